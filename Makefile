@@ -31,7 +31,7 @@ SHELL := /bin/bash
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL: # system packages are installed before Python packages
-.PHONY: help install run cluster wheelhouse needs test test-system repeat lint bench scale chaos operators rollout brokers sources kubernetes mysql vitess s3-tests clean
+.PHONY: help install run cluster wheelhouse needs test test-system repeat lint bench scale chaos operators rollout brokers sources providers kubernetes mysql vitess s3-tests clean
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -104,6 +104,10 @@ brokers: $(TEST) ## test events with RabbitMQ and Kafka, and keys with Vault (do
 
 sources: $(TEST) ## test bucket migration from Garage and SeaweedFS (downloads them)
 	$(BIN)/python -m pytest -n 0 tests/sources
+
+providers: needs $(TEST) ## test single sign-on with Keycloak (downloads it)
+	@$(BIN)/python deploy/needs.py providers
+	$(BIN)/python -m pytest -n 0 tests/providers
 
 kubernetes: $(TEST) ## test the Helm chart on a Kubernetes control plane (downloads it)
 	$(BIN)/python -m pytest -n 0 tests/kubernetes

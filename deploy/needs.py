@@ -79,6 +79,7 @@ SYSTEM_TESTS: Final[Mapping[str, Callable[[], bool]]] = {
     # Message brokers. This one of Redis' packages starts no service, and has the server's program under another name.
     "redis-tools": _program("redis-check-rdb"),
     "nats-server": _program("nats-server"),
+    "slapd": _program("slapd"),  # sign-in with LDAP
     # Tests the alert rules.
     "prometheus": _program("promtool"),
 }
@@ -101,6 +102,8 @@ BROKERS: Final[Mapping[str, Callable[[], bool]]] = {
     "default-jre-headless": _program("java"),
 }
 
+PROVIDERS: Final[Mapping[str, Callable[[], bool]]] = {**BROKERS, "maven": _program("mvn")}
+
 SERVICES: Final[Mapping[str, tuple[str, ...]]] = {
     "docker-registry": (),
     "mariadb-server": (),
@@ -109,6 +112,7 @@ SERVICES: Final[Mapping[str, tuple[str, ...]]] = {
     "caddy": (),
     "prometheus": (),
     "nats-server": (),
+    "slapd": ("libldap-2.5-0", "libltdl7", "libsasl2-2", "libwrap0"),
 }
 """Packages that would start a service, of which only the program is extracted. The values are the packages of the
 libraries that it needs and that a minimal Debian does not have."""
@@ -128,12 +132,18 @@ def extraction(missing: list[str]) -> list[list[str]]:
     """The commands that extract the programs of SERVICES into the cache directory. Any user can run them."""
     scripts = [
         f'work=$(mktemp -d) && cd "$work" && apt-get download {package} && dpkg-deb --extract {package}_*.deb . '
-        f"&& install -D -t {shlex.quote(str(_EXTRACTED))} usr/*bin/{_PROGRAMS.get(package, package)} "
-        '&& rm -r "$work"'
+        f'&& {_copy_command(package)} && rm -r "$work"'
         for package in missing
         if package in SERVICES
     ]
     return [["sh", "-c", script] for script in scripts]
+
+
+def _copy_command(package: str) -> str:
+    programs, tree = shlex.quote(str(_EXTRACTED)), shlex.quote(str(cache_directory() / package))
+    if package == "slapd":  # it also needs its modules and schemas
+        return f"mkdir -p {programs} {tree} && cp -a etc usr {tree} && ln -sf {tree}/usr/sbin/slapd {programs}"
+    return f"install -D -t {programs} usr/*bin/{_PROGRAMS.get(package, package)}"
 
 
 def rank() -> str:
@@ -161,12 +171,12 @@ def _can_install() -> bool:
 def main(what: list[str]) -> int:
     """Check or install the system packages for a make target.
 
-    `what`: run, test-system, rollout, brokers. Returns 0 once everything is installed.
+    `what`: run, test-system, rollout, brokers, providers. Returns 0 once everything is installed.
     """
     if _VERSION not in PYTHONS:
         say(f"{sys.executable} is Python {_VERSION}; ZapFS runs on {', '.join(PYTHONS)}")
         return 1
-    packages = {"run": RUN, "test-system": SYSTEM_TESTS, "rollout": ROLLOUT, "brokers": BROKERS}
+    packages = {"run": RUN, "test-system": SYSTEM_TESTS, "rollout": ROLLOUT, "brokers": BROKERS, "providers": PROVIDERS}
     missing = _missing({name: is_here for each in what for name, is_here in packages[each].items()})
     if not missing:
         return 0

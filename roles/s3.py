@@ -1,7 +1,6 @@
 """Builds the S3 application of a worker, for `zapfs server` and for gateways, which differ in their stores."""
 
 import os
-import time
 from collections.abc import Callable
 from functools import cache, partial
 from typing import NamedTuple
@@ -27,7 +26,6 @@ from app.operations.node import credentials
 from app.operations.node.data_dir import DataDir
 from app.operations.storage import stores
 from app.ports.cluster import Cluster
-from app.ports.identity import OidcTokenVerifier, UserDirectory
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import Remotes
 from app.ports.storage import ChunkStore
@@ -47,8 +45,11 @@ from app.services.auth.authorization import Authorizer
 from app.services.auth.principals import PrincipalTranslator
 from app.services.auth.snapshot_view import bucket_of_alias
 from app.services.background.access_logs import AccessLogWriter
+from app.services.iam.directory_login import DirectoryLogin
+from app.services.iam.external_users import ExternalUsers
 from app.services.iam.iam import Accounts, Iam
-from app.services.iam.sts import DirectoryLogin, DirectoryRole, SecurityTokenService, SessionIssuer, WebIdentityLogin
+from app.services.iam.sts import SecurityTokenService, SessionIssuer
+from app.services.iam.web_login import WebIdentityLogin
 from app.services.kms import Keyring
 from app.services.limits import Quotas
 from app.services.replication.config import ReplicationSettings
@@ -65,6 +66,7 @@ from app.services.tiering.restore import ObjectRestorer
 from roles.admin import key_use
 from roles.admin.auditing import AuditLog
 from roles.control import rate_limits
+from roles.control.identity_providers import build_directory, build_issuers, directory_roles
 from roles.control.key_services import build_key_services
 from roles.control.sealing import build_sealer, viewer_seal
 from roles.jobs import background
@@ -276,44 +278,14 @@ def sts_actions(settings: Settings, cluster: Cluster, tokens: SessionTokens) -> 
     """The actions of STS."""
     made = credentials.generator()
     issuing = SessionIssuer(cluster, tokens.seal, CLOCK_AND_IDS, made)
+    users = ExternalUsers(credentials.command_submitter(cluster, CLOCK_AND_IDS))
+    throttle = LoginThrottle(CLOCK_AND_IDS.now_ms)
     return StsActions(
         SecurityTokenService(cluster, issuing),
-        WebIdentityLogin(cluster, issuing, cache(lambda: _issuers(settings))),
-        DirectoryLogin(cluster, issuing, _directory(settings), _roles(settings), LoginThrottle(CLOCK_AND_IDS.now_ms)),
+        WebIdentityLogin(users, issuing, cache(lambda: build_issuers(settings)), settings.oidc_policy_claim),
+        DirectoryLogin(users, issuing, build_directory(settings), directory_roles(settings), throttle),
         minio=settings.minio_compatibility,
     )
-
-
-def _issuers(settings: Settings) -> OidcTokenVerifier:
-    from app.adapters.identity_providers import IssuerHttpClient, OidcIssuers  # 2 MiB that most servers do not need
-
-    getter = IssuerHttpClient(own_machine=settings.dev)
-    return OidcIssuers(getter.get, time.monotonic, time.time, plain_http=settings.dev)
-
-
-def _directory(settings: Settings) -> UserDirectory | None:
-    if not settings.ldap_url:
-        return None
-    from app.adapters.ldap_directory import LdapDirectory, LdapSettings  # 4 MiB that most servers do not need
-
-    return LdapDirectory(
-        LdapSettings(
-            settings.ldap_url,
-            settings.ldap_bind_dn,
-            settings.ldap_bind_password,
-            settings.ldap_user_base,
-            settings.ldap_user_filter,
-            settings.ldap_group_base,
-            settings.ldap_group_filter,
-            starttls=settings.ldap_tls == "starttls",
-        )
-    )
-
-
-def _roles(settings: Settings) -> tuple[DirectoryRole, ...]:
-    """DNs are compared in lower case."""
-    pairs = (one.rpartition(" ") for one in settings.ldap_role_map)
-    return tuple(DirectoryRole(dn.lower(), role_arn) for dn, _, role_arn in pairs)
 
 
 # --- worker of `zapfs server`

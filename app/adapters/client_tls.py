@@ -7,6 +7,7 @@ continue, and again when the certificates have changed.
 import os
 import ssl
 import threading
+from functools import lru_cache
 from pathlib import Path
 
 import gevent
@@ -14,6 +15,8 @@ from gevent import monkey
 from gevent.event import AsyncResult
 
 from app.adapters.certificate_trust import default_context
+from app.core.errors import Unavailable
+from app.core.typed_text import decode_text
 
 CertificateStamp = tuple[tuple[str, int, int], ...]
 """The paths of the system's certificates, each with modification time in ns and size."""
@@ -38,6 +41,28 @@ def context_with(authorities: str) -> ssl.SSLContext:
     if authorities:
         context.load_verify_locations(cadata=authorities)
     return context
+
+
+def provider_context(ca_file: Path | None) -> ssl.SSLContext:
+    """The shared context for identity providers, which also trusts `identity_ca_file`. Raises Unavailable."""
+    if ca_file is None:
+        return client_context()
+    try:
+        return _provider_context(decode_text(ca_file.read_bytes()).encode("ascii", "ignore").decode(), _stamp())
+    except (OSError, ValueError) as error:
+        raise Unavailable(f"identity_ca_file cannot be read as PEM certificates: {error}") from None
+
+
+@lru_cache(1)
+def _provider_context(authorities: str, _system: CertificateStamp) -> ssl.SSLContext:
+    return context_with(authorities)
+
+
+def connection_failure(error: BaseException) -> str:
+    """The cause of a failed connection to an identity provider, for the operator."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"its certificate is not trusted ({error.verify_message}); for a private CA, set identity_ca_file"
+    return (error.strerror or str(error)) if isinstance(error, OSError) else type(error).__name__
 
 
 def _load_together(stamp: CertificateStamp) -> ssl.SSLContext:

@@ -22,13 +22,14 @@ import threading
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import Any, Final, NamedTuple
 from urllib.parse import urlsplit
 
 import jwt
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
 
-from app.adapters.client_tls import client_context
+from app.adapters.client_tls import connection_failure, provider_context
 from app.core import limits
 from app.core.auth.oidc_discovery import discovery_url, read_configuration, read_object
 from app.core.errors import Unavailable
@@ -86,7 +87,7 @@ class OidcIssuers:
         self._pending_lock = threading.Lock()
 
     def issuer_of(self, token: str) -> str:
-        """See WebIdentities."""
+        """See OidcTokenVerifier."""
         if len(token) > limits.OIDC_TOKEN_CHARS_MAX:
             raise _invalid("The token is too long.")
         try:
@@ -99,7 +100,7 @@ class OidcIssuers:
         return issuer
 
     def claims(self, token: str, issuer: str, audiences: tuple[str, ...]) -> Mapping[str, object]:
-        """See WebIdentities."""
+        """See OidcTokenVerifier."""
         try:
             header = jwt.get_unverified_header(token)
         except jwt.PyJWTError:
@@ -120,10 +121,23 @@ class OidcIssuers:
                 options={"require": ["iss", "sub", "aud", "exp", "iat"], "verify_aud": False, "verify_exp": False},
                 leeway=_CLOCK_LEEWAY_SECONDS,
             )
-        except (jwt.PyJWTError, ValueError):
-            raise _invalid("Couldn't verify the token: its signature, issuer or times are wrong.") from None
+        except jwt.MissingRequiredClaimError as error:
+            raise _invalid(
+                f"The token has no {error.claim} claim. Send an ID token, or add the claim at the issuer."
+            ) from None
+        except jwt.ImmatureSignatureError:
+            raise _invalid("The token is not valid yet. Check the clocks of the issuer and this server.") from None
+        except jwt.InvalidSignatureError:
+            raise _invalid("The token's signature is wrong.") from None
+        except (jwt.PyJWTError, ValueError, TypeError, OverflowError):
+            raise _invalid("The token has a malformed claim.") from None
         self._check(claims, audiences)
         return claims
+
+    def require_keys(self, issuer: str) -> None:
+        """See OidcTokenVerifier."""
+        if not self._issuer_keys(issuer).keys:
+            raise _unreachable("The issuer publishes no signing keys.")
 
     def _check(self, claims: Mapping[str, object], audiences: tuple[str, ...]) -> None:
         expires = claims["exp"]
@@ -132,7 +146,10 @@ class OidcIssuers:
         audience = claims.get("azp") or claims["aud"]
         token_audiences = audience if isinstance(audience, list) else [audience]
         if not any(name in audiences for name in token_audiences if isinstance(name, str)):
-            raise _invalid("Incorrect token audience")
+            cause = f"the token is for {audience}, but the provider's client IDs are {list(audiences)}"
+            raise IdentityRefused("InvalidIdentityToken", "Incorrect token audience", cause)
+        if isinstance(claims["iat"], bool):
+            raise _invalid("The token has a malformed claim.")
         if not isinstance(claims["sub"], str) or not claims["sub"]:
             raise _invalid("The token has no subject.")
 
@@ -175,7 +192,7 @@ class OidcIssuers:
             with self._reserve_fetch(issuer) as fetch, fetch.turn:
                 keys = self._cached_keys(issuer, age_s_max) or self._fetch_keys(issuer)
         if keys.failed:
-            raise _unreachable(keys.failed)
+            raise IdentityRefused("IDPCommunicationError", "The issuer's keys could not be fetched.", keys.failed)
         return keys
 
     @contextmanager
@@ -215,10 +232,10 @@ class OidcIssuers:
             jwks = read_object(self._fetch(url)).get("keys")
             jwks = jwks[: limits.OIDC_KEYS_MAX] if isinstance(jwks, list) else []
             keys = _IssuerKeys(self._monotonic(), tuple(jwk for jwk in jwks if isinstance(jwk, dict)))
-        except (Unavailable, ValueError):
+        except (Unavailable, ValueError) as error:
             # Known keys stay valid while the issuer cannot be reached.
             old_keys = before.keys if before is not None else ()
-            failed = "" if old_keys else "The issuer's keys could not be fetched."
+            failed = "" if old_keys else str(error)
             keys = _IssuerKeys(self._monotonic(), old_keys, failed)
         self._cache[issuer] = keys
         self._cache.move_to_end(issuer)
@@ -245,7 +262,8 @@ class IssuerHttpClient:
     `own_machine`: for development, allow loopback addresses, and HTTP to them.
     """
 
-    def __init__(self, *, own_machine: bool = False) -> None:
+    def __init__(self, *, own_machine: bool = False, ca_file: Path | None = None) -> None:
+        self._ca_file = ca_file
         self._own_machine = own_machine
 
     def get(self, url: str) -> bytes:
@@ -272,7 +290,7 @@ class IssuerHttpClient:
                 connection.sock = self._connect(parts.hostname, connection.port, secure)
                 deadline.start()
                 if secure:
-                    connection.sock = client_context().wrap_socket(
+                    connection.sock = provider_context(self._ca_file).wrap_socket(
                         connection.sock, server_hostname=parts.hostname, do_handshake_on_connect=False
                     )
                     connection.sock.do_handshake()
@@ -286,13 +304,15 @@ class IssuerHttpClient:
                 deadline.cancel()
                 connection.close()
         except (OSError, http.client.HTTPException, ValueError) as error:
-            raise Unavailable(f"the issuer cannot be reached: {type(error).__name__}") from None
+            raise Unavailable(f"the issuer cannot be reached: {connection_failure(error)}") from None
 
     def _connect(self, host: str, port: int, secure: bool) -> socket.socket:
         addresses = [str(info[4][0]) for info in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
         allowed = [address for address in addresses if self._is_allowed_address(address, secure)][:_ADDRESSES_MAX]
         if not allowed:
-            raise Unavailable("the issuer's address is not allowed")
+            raise Unavailable(
+                "the issuer's address is not allowed: loopback and link-local addresses and HTTP are refused"
+            )
         timeout_s = OIDC_SECONDS_MAX / len(allowed)
         for address in allowed[:-1]:
             with suppress(OSError):

@@ -1,24 +1,34 @@
 """Logins at an LDAP directory (RFC 4511). Manual: docs/internals/identity.md."""
 
+import re
 import ssl
 import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from typing import Final
+from pathlib import Path
+from typing import Final, NamedTuple
 from urllib.parse import urlsplit
+from uuid import UUID
 
 import ldap3
 from ldap3.core.exceptions import LDAPException
-from ldap3.utils.conv import escape_filter_chars
+from ldap3.utils.conv import escape_bytes, escape_filter_chars
 
-from app.adapters.client_tls import client_context
+from app.adapters.client_tls import connection_failure, provider_context
 from app.core import limits
 from app.core.errors import Unavailable
-from app.ports.identity import DirectoryUser
+from app.core.policy.claims import normal_ldap_value
+from app.ports.identity import DirectoryUser, IncompleteEntry
 
 _USER: Final = "{user}"
 _DN: Final = "{dn}"
+_PLACEHOLDER: Final = re.compile(r"\{user\}|\{dn\}")
+_NAME_TEST: Final = re.compile(r"\(([\w.-]+)=([^()*]*)\{user\}([^()*]*)\)")
+"""A comparison with the login name in a filter: the attribute, and the text before and after the name."""
+_ATTRIBUTES: Final = ("entryUUID", "objectGUID", "userAccountControl", "pwdAccountLockedTime", "nsAccountLock")
+_SIZE_LIMIT_EXCEEDED: Final = 4
+_BUSY_RESULTS: Final = (51, 52, 80)  # busy, unavailable, other
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,98 +47,187 @@ class LdapSettings:
     group_base: str = ""
     group_filter: str = f"(member={_DN})"
     starttls: bool = True
+    ca_file: Path | None = None
 
 
-class _SystemTls(ldap3.Tls):
-    """Uses the process's TLS context. ldap3 would load the system's certificates for each login."""
+class _Entry(NamedTuple):
+    dn: str
+    attributes: Mapping[str, list[bytes]]
 
-    def wrap_socket(self, connection: ldap3.Connection, do_handshake: bool = False) -> None:
-        """Encrypt the connection. The context verifies the server's certificate and name."""
-        connection.socket = client_context().wrap_socket(
-            connection.socket, server_hostname=connection.server.host, do_handshake_on_connect=do_handshake
+    def texts(self, name: str) -> list[str]:
+        return [value.decode("utf-8", "replace").lower() for value in self.attributes.get(name) or ()]
+
+    @property
+    def entry_id(self) -> str:
+        guids = (str(UUID(bytes_le=value)) for value in self.attributes.get("objectGUID") or () if len(value) == 16)
+        return next(iter((*self.texts("entryUUID"), *guids)), normal_ldap_value(self.dn))
+
+    @property
+    def is_disabled(self) -> bool:
+        """By an administrator of Active Directory, OpenLDAP or 389 Directory Server. A lockout after wrong passwords
+        does not count, because anyone can cause it."""
+        return (
+            any(flags.isdecimal() and int(flags) & 2 for flags in self.texts("userAccountControl"))
+            or "000001010000z" in self.texts("pwdAccountLockedTime")
+            or "true" in self.texts("nsAccountLock")
         )
 
 
+class _SharedTls(ldap3.Tls):
+    """Uses the process's TLS context. ldap3 would load the system's certificates for each login, and wraps the cause of
+    a failure, which is therefore kept in `failure`."""
+
+    def __init__(self, context: ssl.SSLContext) -> None:
+        super().__init__(validate=ssl.CERT_REQUIRED)
+        self._context = context
+        self.failure = ""
+
+    def wrap_socket(self, connection: ldap3.Connection, do_handshake: bool = False) -> None:
+        """Encrypt the connection. The context verifies the server's certificate and name."""
+        try:
+            connection.socket = self._context.wrap_socket(
+                connection.socket, server_hostname=connection.server.host, do_handshake_on_connect=do_handshake
+            )
+        except OSError as error:
+            self.failure = f"TLS: {connection_failure(error)}"
+            raise
+
+
+class _Search:
+    """A DirectorySearch on a bound connection."""
+
+    def __init__(self, connection: ldap3.Connection, settings: LdapSettings) -> None:
+        self._connection = connection
+        self._settings = settings
+        self._name_tests: list[tuple[str, str, str]] = _NAME_TEST.findall(settings.user_filter)
+
+    def find(self, username: str, entry_id: str = "") -> DirectoryUser | None:
+        """See DirectorySearch."""
+        entries = [entry for entry in self.named(username) if entry_id in ("", entry.entry_id)]
+        if entry_id and not entries:
+            entries = self._renamed(entry_id)
+        if len(entries) > 1:
+            raise IncompleteEntry("several entries match ldap_user_filter")
+        return self.user(entries[0], username) if entries else None
+
+    def has_users(self) -> bool:
+        """See DirectorySearch."""
+        present = "".join(f"({attribute}=*)" for attribute, _, _ in self._name_tests)
+        return bool(self._users(f"(|{present})" if present else self._settings.user_filter.replace(_USER, "*")))
+
+    def named(self, username: str) -> list[_Entry]:
+        """Up to two entries that have a login name."""
+        return self._users(self._settings.user_filter.replace(_USER, escape_filter_chars(username)))
+
+    def user(self, entry: _Entry, typed_name: str) -> DirectoryUser:
+        """The entry with all of its groups. A partial list is an error, because a policy may deny a missing group."""
+        username, groups = self._login_name(entry, typed_name), list[_Entry]()
+        if self._settings.group_base:
+            values = {_DN: entry.dn, _USER: username}
+            wanted = _PLACEHOLDER.sub(lambda found: escape_filter_chars(values[found[0]]), self._settings.group_filter)
+            groups = self._search(self._settings.group_base, wanted, limits.LDAP_GROUPS_MAX, [ldap3.NO_ATTRIBUTES])
+            if self._connection.result["result"]:
+                raise IncompleteEntry(
+                    f"the LDAP group search is incomplete ({self._connection.result['description']}); check "
+                    "ldap_group_base, narrow ldap_group_filter, or raise the directory's limits"
+                )
+        dns = tuple(group.dn for group in groups)
+        return DirectoryUser(entry.dn, dns, username.lower(), entry.entry_id, entry.is_disabled)
+
+    def _login_name(self, entry: _Entry, typed_name: str) -> str:
+        """The same name for all spellings and aliases: that in the first attribute which the user filter compares. It
+        keeps the directory's case, because memberUid is case-sensitive."""
+        for attribute, before, after in self._name_tests:
+            pattern = re.compile(f"{re.escape(before)}(.+){re.escape(after)}", re.IGNORECASE)
+            values = (value.decode("utf-8", "replace") for value in entry.attributes.get(attribute) or ())
+            if names := [found[1] for found in map(pattern.fullmatch, values) if found]:
+                return min(names, key=lambda name: (f"={name},".lower() not in entry.dn.lower(), name))
+        return " ".join(typed_name.split())
+
+    def _renamed(self, entry_id: str) -> list[_Entry]:
+        """The entry with a UUID, if the user filter still accepts it under its present name."""
+        try:
+            uuid = UUID(entry_id)
+        except ValueError:
+            return []
+        found = self._users(f"(|(entryUUID={uuid})(objectGUID={escape_bytes(uuid.bytes_le)}))")
+        names = filter(None, (self._login_name(entry, "") for entry in found))
+        return [entry for name in names for entry in self.named(name) if entry.entry_id == entry_id]
+
+    def _users(self, wanted: str) -> list[_Entry]:
+        attributes = [*_ATTRIBUTES, *(attribute for attribute, _, _ in self._name_tests)]
+        entries, result = self._search(self._settings.user_base, wanted, 2, attributes), self._connection.result
+        if result["result"] and not (result["result"] == _SIZE_LIMIT_EXCEEDED and len(entries) > 1):
+            advice = "check ldap_user_base and the rights of ldap_bind_dn"
+            raise Unavailable(f"the LDAP user search failed ({result['description']}); {advice}")
+        return entries
+
+    def _search(self, base: str, wanted: str, limit: int, attributes: list[str]) -> list[_Entry]:
+        self._connection.search(base, wanted, ldap3.SUBTREE, attributes=attributes, size_limit=limit)
+        found = (each for each in self._connection.response or () if each.get("type") == "searchResEntry")
+        return [_Entry(each["dn"], each["raw_attributes"]) for each in found]
+
+
 class LdapDirectory:
-    """Checks passwords at an LDAP directory (ldap3). At most LDAP_AT_ONCE_MAX logins run at a time."""
+    """A UserDirectory (ldap3). At most LDAP_AT_ONCE_MAX logins run at a time."""
 
     def __init__(self, settings: LdapSettings) -> None:
         self._settings = settings
         self._free = threading.BoundedSemaphore(limits.LDAP_AT_ONCE_MAX)
-        parts = urlsplit(settings.url)
-        secure = parts.scheme == "ldaps"
-        tls = _SystemTls(validate=ssl.CERT_REQUIRED) if secure or settings.starttls else None
-        port = parts.port or (636 if secure else 389)
-        seconds = limits.LDAP_SECONDS_MAX
-        self._server = ldap3.Server(
-            parts.hostname or "", port, use_ssl=secure, tls=tls, get_info=ldap3.NONE, connect_timeout=seconds
-        )
-        self._starttls = settings.starttls and not secure
 
     def authenticate(self, username: str, password: str) -> DirectoryUser | None:
-        """See Directories."""
+        """See UserDirectory."""
         if not username or not password:
             return None
+        with self.searching() as search:
+            entries = search.named(username)
+            if len(entries) != 1 or entries[0].is_disabled or not self._is_password(entries[0].dn, password):
+                return None
+            return search.user(entries[0], username)
+
+    @contextmanager
+    def searching(self) -> Iterator[_Search]:
+        """See UserDirectory."""
         if not self._free.acquire(blocking=False):
             raise Unavailable("too many concurrent LDAP logins; try again")
         try:
-            return self._authenticate(username, password)
-        except LDAPException as error:
-            raise Unavailable(f"the LDAP directory failed: {type(error).__name__}") from None
+            with self._connect(self._settings.bind_dn, self._settings.bind_password) as connection:
+                if not connection.bind():
+                    cause = connection.result["description"]
+                    raise Unavailable(f"the LDAP directory rejected ldap_bind_dn and ldap_bind_password ({cause})")
+                yield _Search(connection, self._settings)
         finally:
             self._free.release()
 
-    def _authenticate(self, username: str, password: str) -> DirectoryUser | None:
-        settings = self._settings
-        with self._connect(settings.bind_dn, settings.bind_password) as service:
-            if not service.bind():
-                raise Unavailable("the LDAP directory rejected the configured bind DN and password")
-            user_filter = settings.user_filter.replace(_USER, escape_filter_chars(username))
-            dns = _search(service, settings.user_base, user_filter, 2)
-            if len(dns) != 1:
-                return None
-            dn = dns[0]
-            with self._connect(dn, password) as user:
-                if not user.bind():
-                    return None
-            groups: tuple[str, ...] = ()
-            if settings.group_base:
-                group_filter = settings.group_filter.replace(_DN, escape_filter_chars(dn))
-                group_filter = group_filter.replace(_USER, escape_filter_chars(username))
-                groups = _search(service, settings.group_base, group_filter, limits.LDAP_GROUPS_MAX)
-                _require_complete(service)
-        return DirectoryUser(dn, groups)
+    def _is_password(self, dn: str, password: str) -> bool:
+        with self._connect(dn, password) as connection:
+            if not connection.bind() and connection.result["result"] in _BUSY_RESULTS:
+                raise Unavailable(f"the LDAP directory cannot check passwords ({connection.result['description']})")
+            return bool(connection.bound)
 
     @contextmanager
     def _connect(self, dn: str, password: str) -> Iterator[ldap3.Connection]:
+        settings, parts, seconds = self._settings, urlsplit(self._settings.url), limits.LDAP_SECONDS_MAX
+        secure = parts.scheme == "ldaps"
+        tls = _SharedTls(provider_context(settings.ca_file)) if secure or settings.starttls else None
+        port = parts.port or (636 if secure else 389)
         connection = ldap3.Connection(
-            self._server,
+            ldap3.Server(parts.hostname or "", port, secure, tls=tls, get_info=ldap3.NONE, connect_timeout=seconds),
             dn or None,
             password or None,
             authentication=ldap3.SIMPLE if dn else ldap3.ANONYMOUS,
             auto_referrals=False,
-            receive_timeout=limits.LDAP_SECONDS_MAX,
+            receive_timeout=seconds,
             read_only=True,
         )
         try:
             connection.open()
-            if self._starttls and not connection.start_tls(read_server_info=False):
+            if settings.starttls and not secure and not connection.start_tls(read_server_info=False):
                 raise Unavailable("the LDAP directory does not support StartTLS")
             yield connection
+        except LDAPException as error:
+            cause = (tls and tls.failure) or connection.last_error or error
+            raise Unavailable(f"the request to the LDAP directory {settings.url} failed: {cause}") from None
         finally:
-            connection.unbind()
-
-
-def _search(connection: ldap3.Connection, base: str, search_filter: str, limit: int) -> tuple[str, ...]:
-    """The DNs of at most `limit` entries that match the filter."""
-    connection.search(base, search_filter, ldap3.SUBTREE, attributes=ldap3.NO_ATTRIBUTES, size_limit=limit)
-    return tuple(entry["dn"] for entry in connection.response or () if entry.get("type") == "searchResEntry")
-
-
-def _require_complete(connection: ldap3.Connection) -> None:
-    """Raises Unavailable unless the last search found all groups, because a policy may deny one that is missing."""
-    if connection.result["result"] != 0:
-        raise Unavailable(
-            f"the LDAP group search is incomplete ({connection.result['description']}); check ldap_group_base, narrow "
-            "ldap_group_filter, or raise the directory's limits"
-        )
+            with suppress(LDAPException):  # the outcome is already known
+                connection.unbind()

@@ -19,6 +19,7 @@ from types import MappingProxyType
 from typing import Any, Final
 
 from app.cli.backup import arguments as backup_arguments
+from app.cli.login import arguments as login_arguments
 from app.cli.output import EXIT_INTERRUPTED, EXIT_PIPE_CLOSED, OutputFailed, print_error, print_lines
 from app.cli.serve import minio_form
 from app.config import reference, volume
@@ -52,7 +53,7 @@ _ROLE_TEXTS: Final[Mapping[str, str]] = {
 _HELP_WIDTHS: Final = (80, 110)
 _SUGGESTIONS_MAX: Final = 3
 _MEMBER_VERBS: Final = ("serve", "members", "continue-without")
-_QUICK_COMMANDS: Final = (*ROLES, "health")
+_QUICK_COMMANDS: Final = (*ROLES, "health", "login")
 _SHELLS: Final = ("bash", "zsh", "fish")
 
 
@@ -78,6 +79,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _run_command(given: argparse.Namespace) -> int:
     if given.command in _DOCUMENTS:
         return _print_document(given)
+    if given.command == "login":
+        from app.cli.login import command
+
+        return command.run(given)
     if given.command == "cluster":
         from app.cli.serve import local_cluster
 
@@ -274,6 +279,8 @@ def build_parser(only: str = "") -> argparse.ArgumentParser:
     commands = top.add_subparsers(dest="command", required=True, metavar="COMMAND")
     if only in ROLES:
         _add_role(commands, only)
+    elif only == "login":
+        _add_login(commands)
     elif only:
         _add_health(commands)
     else:
@@ -306,6 +313,7 @@ def _add_all_commands(commands: "argparse._SubParsersAction[_Parser]") -> None:
     _add_settings(fsck, ["data_dir"])
     _add_database(commands)
     _add_health(commands)
+    _add_login(commands)
     _add_admin(commands)
     backup_arguments.add_commands(commands, _connection_flags(), _add_settings)
     completion = commands.add_parser(
@@ -315,6 +323,10 @@ def _add_all_commands(commands: "argparse._SubParsersAction[_Parser]") -> None:
     )
     completion.add_argument("shell", choices=_SHELLS, help="the shell to generate the script for")
     commands.add_parser("man", help="show the manual page, or print its source if the output is redirected")
+
+
+def _add_login(commands: "argparse._SubParsersAction[_Parser]") -> None:
+    login_arguments.add_arguments(commands.add_parser("login", help="sign in through OIDC or LDAP, for the AWS CLI"))
 
 
 def _add_health(commands: "argparse._SubParsersAction[_Parser]") -> None:

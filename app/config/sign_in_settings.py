@@ -2,6 +2,7 @@
 
 import ipaddress
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -23,7 +24,7 @@ class SignInSettings(MemberSettings):
         form.ldap_url,
         "",
         "ldap(s)://HOST:PORT",
-        "LDAP directory whose users can get temporary credentials.",
+        "LDAP directory whose users can sign in.",
         rare=True,
     )
     ldap_tls: str = setting(
@@ -31,7 +32,8 @@ class SignInSettings(MemberSettings):
         form.one_of(*_LDAP_TLS_MODES),
         "starttls",
         "|".join(_LDAP_TLS_MODES),
-        "Encryption of the LDAP connection. The value none is allowed only for a loopback address or with --dev.",
+        "Encryption of an ldap:// connection; ldaps:// always uses TLS. The value none is allowed only for a loopback "
+        "address or with --dev.",
         rare=True,
     )
     ldap_bind_dn: str = setting(
@@ -74,6 +76,31 @@ class SignInSettings(MemberSettings):
         rare=True,
         old="ldap_role_of",
     )
+    ldap_check_interval_s: int = setting(
+        (LDAP, _S3),
+        form.whole_number(1, 86_400),
+        300,
+        "seconds",
+        "Time between checks of all LDAP users against the directory. A removed user keeps access for this long.",
+        rare=True,
+    )
+    identity_ca_file: Path | None = setting(
+        (OIDC, (*_S3, MANAGER)),
+        form.path,
+        None,
+        "path",
+        "PEM certificates to trust for the LDAP directory and OIDC issuers, in addition to those of the system.",
+        rare=True,
+    )
+    oidc_policy_claim: str = setting(
+        (OIDC, _S3),
+        form.text,
+        "",
+        "text",
+        "Claim whose values name managed policies of the operator's account, as in MinIO. Every OIDC provider of that "
+        "account can then grant any of them.",
+        rare=True,
+    )
     oidc_issuer: str = setting(
         (OIDC, _ADMIN),
         form.issuer_url,
@@ -97,8 +124,8 @@ class SignInSettings(MemberSettings):
         form.role_arns,
         (),
         "ROLE_ARN,...",
-        "Roles that console users can assume. A user who does not choose a role gets the first one whose trust policy "
-        "allows them.",
+        "Roles that console users can assume. A person who chooses none and is in no group gets the first one whose "
+        "trust policy allows them.",
         rare=True,
     )
     oidc_button: str = setting(
@@ -115,7 +142,7 @@ def ldap_mistakes(settings: SignInSettings, *, dev: bool) -> list[str]:
         return ["ldap_role_map: requires ldap_url"] if settings.ldap_role_map else []
     mistakes = []
     parts = urlsplit(settings.ldap_url)
-    if (parts.scheme == "ldaps") is not (settings.ldap_tls == "ldaps"):
+    if (parts.scheme, settings.ldap_tls) in (("ldap", "ldaps"), ("ldaps", "none")):
         mistakes.append(f"ldap_url and ldap_tls: {parts.scheme}:// cannot be combined with {settings.ldap_tls}")
     if settings.ldap_tls == "none" and not dev and not _is_loopback(parts.hostname or ""):
         mistakes.append("ldap_tls: none would send passwords unencrypted; it requires a loopback address or --dev")
@@ -125,8 +152,6 @@ def ldap_mistakes(settings: SignInSettings, *, dev: bool) -> list[str]:
         mistakes.append("ldap_user_filter: must contain {user}")
     if bool(settings.ldap_bind_dn) is not bool(settings.ldap_bind_password):
         mistakes.append("ldap_bind_dn and ldap_bind_password: set both or neither")
-    if not settings.ldap_role_map:
-        mistakes.append("ldap_role_map: required with ldap_url, to assign roles to directory users")
     return mistakes
 
 
@@ -141,8 +166,6 @@ def oidc_mistakes(settings: SignInSettings, *, dev: bool) -> list[str]:
         mistakes.append("oidc_issuer: must begin with https://; http:// is only for loopback addresses with --dev")
     if not settings.oidc_client_id:
         mistakes.append("oidc_client_id: required with oidc_issuer")
-    if not settings.oidc_roles:
-        mistakes.append("oidc_roles: required with oidc_issuer, to grant permissions to users who sign in")
     if "openid" not in settings.oidc_scopes.split():
         mistakes.append("oidc_scopes: must contain openid")
     return mistakes

@@ -1,21 +1,24 @@
 """The ports of external identity providers: OIDC issuers and an LDAP directory.
 
-They only authenticate. What a federated user may do is decided by a role's trust policy. See
-docs/internals/identity.md.
+They only authenticate and describe people. See docs/internals/identity.md.
 """
 
 from collections.abc import Mapping
+from contextlib import AbstractContextManager
 from typing import NamedTuple, Protocol
+
+from app.core.errors import Unavailable
 
 
 class IdentityRefused(Exception):
     """A web identity token was refused. `code`: InvalidIdentityToken, ExpiredTokenException or IDPCommunicationError,
-    as in STS. The message holds nothing of the token."""
+    as in STS. The message holds nothing of the token. `cause` may reveal the network, so only operators see it."""
 
-    def __init__(self, code: str, message: str) -> None:
+    def __init__(self, code: str, message: str, cause: str = "") -> None:
         super().__init__(message)
         self.code = code
         self.message = message
+        self.for_operator = f"{message.rstrip('.')}: {cause}" if cause else message
 
 
 class OidcTokenVerifier(Protocol):
@@ -29,12 +32,33 @@ class OidcTokenVerifier(Protocol):
         else `aud`, and must be one of `audiences`. May take seconds when the issuer's keys must be fetched. Raises
         IdentityRefused."""
 
+    def require_keys(self, issuer: str) -> None:
+        """Raises IdentityRefused unless the issuer's signing keys are available."""
+
 
 class DirectoryUser(NamedTuple):
-    """A user's distinguished name and those of the user's groups, as the directory spells them."""
+    """An entry of the directory. `dn`, `groups`: as the directory spells them. `username`: the entry's login name, in
+    lower case. `entry_id`: its UUID, which survives a move and is never reused; without one, its DN."""
 
     dn: str
     groups: tuple[str, ...]
+    username: str
+    entry_id: str
+    is_disabled: bool = False
+
+
+class IncompleteEntry(Unavailable):
+    """The directory responds, but one user or the user's groups cannot be determined."""
+
+
+class DirectorySearch(Protocol):
+    """Reads entries without their passwords. Raises Unavailable."""
+
+    def find(self, username: str, entry_id: str = "") -> DirectoryUser | None:
+        """The entry with a login name; with `entry_id`, that entry under any name. Raises IncompleteEntry."""
+
+    def has_users(self) -> bool:
+        """Whether any entry with a login name is visible."""
 
 
 class UserDirectory(Protocol):
@@ -43,6 +67,9 @@ class UserDirectory(Protocol):
     def authenticate(self, username: str, password: str) -> DirectoryUser | None:
         """The user of this name and password; None when the password is wrong, or when no entry or several match the
         name. Raises Unavailable when the directory does not respond."""
+
+    def searching(self) -> AbstractContextManager[DirectorySearch]:
+        """Open one connection for several searches. Raises Unavailable."""
 
 
 class SignInAttempt(NamedTuple):

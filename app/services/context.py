@@ -14,6 +14,7 @@ from app.core import limits
 from app.core.callbacks import empty_dict
 from app.core.checksums import DeclaredChecksums
 from app.core.cluster import Command
+from app.core.cluster.people import Person
 from app.core.cluster.sessions import Session
 from app.core.errors import CommandRefused, S3Error
 from app.core.model import Body, Bucket, VersionRef
@@ -124,10 +125,10 @@ class RequestTrace:
     `charged`: the requester pays, which the response must say. `decision`: the last authorization decision, None
     without one. `action`: the one refused, such as "s3:GetObject". `resource`: of an administrative action. `chunks`:
     number of chunks read or written. `bucket`: the last one on which an action was authorized or refused.
-    `snapshot`: the one that the request reads, None for the live bucket.
+    `snapshot`: the one that the request reads, None for the live bucket. `person`: of a sign-in.
     """
 
-    __slots__ = ("action", "bucket", "charged", "chunks", "decision", "resource", "seconds", "snapshot")
+    __slots__ = ("action", "bucket", "charged", "chunks", "decision", "person", "resource", "seconds", "snapshot")
 
     def __init__(self) -> None:
         self.seconds: dict[str, float] = {}
@@ -136,6 +137,7 @@ class RequestTrace:
         self.action = ""
         self.resource = ""
         self.chunks = 0
+        self.person: Person | None = None
         self.bucket: Bucket | None = None
         self.snapshot: VersionReader | None = None
 

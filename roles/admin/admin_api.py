@@ -12,6 +12,7 @@ from app.adapters.kms.local import Sealer, SessionTokens
 from app.api.admin import buckets, iam, live, system
 from app.api.admin.app import AdminAuthenticator, AdminCallRecord
 from app.api.admin.endpoints import Endpoint
+from app.api.admin.external import own_key_endpoints
 from app.api.admin.identity_import import import_endpoints
 from app.api.admin.own_access import own_access_endpoints
 from app.api.admin.probes import MetricsAccess
@@ -40,7 +41,7 @@ from app.services.background.lifecycle import LifecycleSweeper
 from app.services.background.lifecycle_preview import LifecyclePreviewer
 from app.services.backup.independence import require_other_installation
 from app.services.cluster.backups import BackupSchedule, ScheduledBackups
-from app.services.context import CommandSubmitter
+from app.services.context import CommandSubmitter, RequestContext
 from app.services.limits import BucketSummaries, LimitSettings
 from app.services.remotes import RemoteSettings
 from app.services.tiering.admin import try_changed_remote
@@ -52,6 +53,7 @@ from roles.node.process import WorkerProcess
 
 if TYPE_CHECKING:
     from app.services.iam.identity_import import IdentityImport
+    from app.services.iam.own_keys import OwnKeys
 
 _MASKED = "********"
 
@@ -86,6 +88,18 @@ def settings_endpoints(settings: Settings) -> list[Endpoint]:
     shown = {**plain, **{name: _MASKED if plain[name] else "" for name in secrets}}
     shown["notification_targets"] = [without_secrets(each, _MASKED) for each in settings.notification_targets]
     return system.configuration_endpoints(shown | {old: shown[new] for old, new in OLD_NAMES.items() if new in shown})
+
+
+def _own_key_endpoints(submitter: CommandSubmitter, sealer: Sealer) -> list[Endpoint]:
+    """The keys that external users create for themselves."""
+
+    def keys_of(call: RequestContext) -> "OwnKeys":
+        from app.services.iam.identity_import import Sealing  # most servers do not need them
+        from app.services.iam.own_keys import OwnKeys
+
+        return OwnKeys(submitter, Sealing(sealer.seal, sealer.unseal), call)
+
+    return own_key_endpoints(keys_of)
 
 
 def _bearer_tokens(sealer: Sealer) -> BearerTokens:
@@ -240,6 +254,7 @@ def command_endpoints(submitter: CommandSubmitter, sealer: Sealer, remotes: Remo
     return [
         *buckets.limit_endpoints(LimitSettings(submitter)),
         *remote_endpoints(RemoteSettings(submitter, sealer.seal, remotes, try_changed_remote)),
+        *_own_key_endpoints(submitter, sealer),
         *import_endpoints(identities, remotes),
     ]
 

@@ -120,7 +120,7 @@ def _provider(running: WorkerProcess, sign_in: SignIn, sealer: Sealer) -> Provid
     )
     provider = OidcSignIn(
         client,
-        IssuerHttpClient(own_machine=settings.dev),
+        IssuerHttpClient(own_machine=settings.dev, ca_file=settings.identity_ca_file),
         monotonic,
         lambda reason: running.log.write("warning", "sign-in provider refused a code", reason=reason),
     )

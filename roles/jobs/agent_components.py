@@ -14,8 +14,9 @@ from app.services.background.counting import TotalsBuilder
 from app.services.background.garbage_collection import GcReport
 from app.services.background.savings import SavingsMeter
 from app.services.cluster.database_binding import DatabaseBinding
+from app.services.iam.policy_review import REVIEW_SECONDS, PolicyReview
 from app.services.leases import Lease
-from roles.admin import admin_api
+from roles.admin import admin_api, sign_in
 from roles.jobs import background, snapshots
 from roles.jobs.transfers import BackgroundDeps
 from roles.node.components import Component
@@ -29,9 +30,13 @@ def start(
     running: WorkerProcess, deps: BackgroundDeps, sealer: Sealer, meter: SavingsMeter, is_muted: Callable[[], bool]
 ) -> list[Component]:
     """Start the background work on buckets. Notifications stay queued while `is_muted()`."""
+    review = PolicyReview(deps.store, deps.cluster.state, now_ms)
+    running.run_every("policy review", REVIEW_SECONDS, review.run).run_now()
     return [
         *background.start(running, deps, is_muted),
         snapshots.start(running, deps, sealer),
+        sign_in.start(running, deps.cluster),
+        Component("policies", conditions=lambda: review.conditions),
         Component("savings", [savings_endpoint(meter.current)], partial(savings.gauges, meter)),
         Component("diagnostics", admin_api.diagnostic_endpoints(running, deps.cluster, deps.store)),
         Component("settings", admin_api.settings_endpoints(running.config.settings)),

@@ -12,7 +12,16 @@ from app.core.cluster import AccessKey, Account, ClusterState, OidcProvider, Rol
 from app.core.errors import CommandRefused, S3Error
 from app.services.auth.authentication import CredentialStore, SessionTokenReader
 from app.services.auth.authorization import AuthorizationRequest
-from app.services.context import Caller, ClockAndIds, CredentialGenerator, RequestContext, RequestFacts, RequestTrace
+from app.services.context import (
+    Caller,
+    ClockAndIds,
+    CommandSubmitter,
+    CredentialGenerator,
+    RequestContext,
+    RequestFacts,
+    RequestTrace,
+)
+from app.services.iam.external_users import ExternalUsers
 from app.services.iam.sts import SecurityTokenService, SessionIssuer, SessionOptions
 
 NOW_MS = 1_800_000_000_000
@@ -64,9 +73,10 @@ class Identities:
         made = CredentialGenerator(
             lambda: f"AKIA{next(numbers):016d}", lambda: f"secret-{next(numbers):033d}", os.urandom
         )
-        self.issuing = SessionIssuer(
-            self, self.tokens.seal, ClockAndIds(lambda: self.now_ms, lambda: os.urandom(16)), made
-        )
+        sources = ClockAndIds(lambda: self.now_ms, lambda: os.urandom(16))
+        self.issuing = SessionIssuer(self, self.tokens.seal, sources, made)
+        self.commands = CommandSubmitter(self, sources, made)
+        self.users = ExternalUsers(self.commands)
         self.sessions = SecurityTokenService(self, self.issuing)
 
     # --- Cluster

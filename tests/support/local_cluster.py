@@ -2,7 +2,7 @@
 
 import json
 import subprocess
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -18,7 +18,12 @@ READY_SECONDS_MAX = 60.0
 
 @contextmanager
 def running(
-    root: Path, *options: str, shape: Sequence[str] = SMALL, zapfs: Sequence[str] = ZAPFS, cwd: Path = ROOT
+    root: Path,
+    *options: str,
+    shape: Sequence[str] = SMALL,
+    zapfs: Sequence[str] = ZAPFS,
+    cwd: Path = ROOT,
+    environment: Mapping[str, str] | None = None,
 ) -> Iterator["subprocess.Popen[bytes]"]:
     """The command, ready; killed at the end if it still runs. `options`: beyond those of its shape."""
     with (root.parent / "out").open("ab") as out:
@@ -35,7 +40,7 @@ def running(
                 *options,
             ],
             cwd=cwd,
-            env=clean_environment(),
+            env=clean_environment(**environment or {}),
             stdin=subprocess.DEVNULL,
             stdout=out,
             stderr=out,

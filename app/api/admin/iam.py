@@ -6,6 +6,7 @@ Endpoints that change what an identity may do are in permissions.py. Manual: doc
 import json
 from collections.abc import Callable, Mapping
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
 from pydantic import Field, create_model
@@ -34,6 +35,8 @@ from app.core.cluster import (
     Who,
     entity_arn,
 )
+from app.core.cluster.people import claim_keys, member_rule
+from app.core.cluster.state import group_names, parent_user, why_not_admitted
 from app.core.cluster.transitions import arns_using_policy
 from app.core.errors import CommandRefused, S3Error
 from app.core.limits import ADMIN_PAGE, ADMIN_PAGE_MAX, BEARER_SECONDS
@@ -286,8 +289,25 @@ Document = dict[str, Any] | str
 """A policy document, as a JSON object or as its text."""
 
 
+class ExternalShape(Shape):
+    """The person behind an external user, as the provider last described them.
+
+    `claims`: by condition key. `groups`: all groups of the user, mapped ones included. `changed`: when the claims last
+    changed. `problem`: why the user has no access, apart from being disabled; "" with access.
+    """
+
+    provider: str
+    subject: str
+    name: str
+    claims: dict[str, list[str]]
+    groups: list[str]
+    changed: str
+    problem: str
+
+
 class UserShape(Shape):
-    """A user. `inline_policies`: names. `attached_policies`, `boundary`: ARNs of managed policies."""
+    """A user. `inline_policies`: names. `attached_policies`, `boundary`: ARNs of managed policies. `parent`, `expires`:
+    of a user's service account, such as a key of an external user."""
 
     username: str
     arn: str
@@ -301,10 +321,14 @@ class UserShape(Shape):
     inline_policies: list[str]
     attached_policies: list[str]
     access_keys: list[KeyShape]
+    parent: str
+    expires: str
+    external: ExternalShape | None
 
 
 class GroupShape(Shape):
-    """A group and its members. `disabled`: its members are denied everything."""
+    """A group and its members. `external`: rules, KEY=VALUE, that make external users members. `disabled`: its
+    members are denied everything."""
 
     name: str
     arn: str
@@ -313,6 +337,7 @@ class GroupShape(Shape):
     created: str
     disabled: bool
     members: list[str]
+    external: list[str]
     inline_policies: list[str]
     attached_policies: list[str]
 
@@ -361,18 +386,22 @@ class OidcProviderShape(Shape):
 
 
 class NewUserShape(Shape):
-    """A new user. `boundary`: the ARN of a managed policy, "" for none."""
+    """A new user. `boundary`: the ARN of a managed policy, "" for none. `provider`, `subject`: of an external user
+    who has not signed in yet."""
 
     username: str = Field(min_length=1)
+    provider: str = ""
+    subject: str = ""
     path: str = "/"
     tags: dict[str, str] = Field(default_factory=dict)
     boundary: str = ""
 
 
 class NewGroupShape(Shape):
-    """A new group, without members."""
+    """A new group. `external`: rules, KEY=VALUE, that make external users members."""
 
     name: str = Field(min_length=1)
+    external: list[str] = Field(default_factory=list)
     path: str = "/"
 
 
@@ -460,6 +489,7 @@ def page_of_entities(request: AdminRequest, entities: Mapping[str, Entity]) -> t
 
 
 def user_shape(account: Account, user: User) -> UserShape:
+    parent = parent_user(account, user)
     return UserShape(
         username=user.name,
         arn=entity_arn(account.account_id, user),
@@ -473,6 +503,20 @@ def user_shape(account: Account, user: User) -> UserShape:
         inline_policies=sorted(user.inline),
         attached_policies=list(user.attached),
         access_keys=[key_shape(key) for key in user.keys],
+        parent=parent.name if parent else "",
+        expires=iso_time_or_empty(user.service.expires_ms),
+        external=_external_shape(account, user) if user.external.provider else None,
+    )
+
+
+def _external_shape(account: Account, user: User) -> ExternalShape:
+    identity = user.external
+    return ExternalShape(
+        **identity.person._asdict(),
+        claims={key: list(values) for key, values in claim_keys(identity.provider, identity.claims).items()},
+        groups=list(group_names(account, user)),
+        changed=iso_time_or_empty(identity.stated_ms),
+        problem=why_not_admitted(account, identity) if identity.claims else "the person has not signed in yet",
     )
 
 
@@ -485,6 +529,7 @@ def _group_shape(account: Account, group: Group) -> GroupShape:
         created=iso_time_or_empty(group.created_ms),
         disabled=group.disabled,
         members=sorted(user.name for user in account.users.values() if group.name in user.groups),
+        external=list(group.external),
         inline_policies=sorted(group.inline),
         attached_policies=list(group.attached),
     )
@@ -560,8 +605,11 @@ class UserChangeShape(Shape):
 
 
 class GroupChangeShape(Shape):
-    """Changes to a group. Omitted fields are unchanged."""
+    """Changes to a group. Omitted fields are unchanged. `external` replaces all external members."""
 
+    external: list[str] | None = None
+    add_external: list[str] = Field(default_factory=list)
+    remove_external: list[str] = Field(default_factory=list)
     disabled: bool | None = None
     new_name: str | None = None
     new_path: str | None = None
@@ -634,7 +682,7 @@ def _entity_endpoints(iam: Iam, kind: str) -> list[Endpoint]:
         for policy_field in ("trust", "document"):
             if policy_field in fields:
                 fields["document"] = document_text(fields.pop(policy_field))
-        fields |= {each: tuple(fields[each]) for each in ("client_ids", "thumbprints") if each in fields}
+        fields |= {each: tuple(fields[each]) for each in ("client_ids", "thumbprints", "external") if each in fields}
         entity = iam.create(Who(request.account, kind, name), EntityFields(**fields))
         return entity_shape(iam, iam.account(request.account), entity)
 
@@ -646,7 +694,7 @@ def _entity_endpoints(iam: Iam, kind: str) -> list[Endpoint]:
 
     collection, path = f"/iam/{COLLECTION_OF[kind]}", entity_path(kind)
     common = entity_common(iam, kind)
-    for_new = {"keys": _creation_condition_keys, "extra_permissions": _tag_permission(iam, kind)}
+    for_new = {"keys": _creation_condition_keys, "extra_permissions": _creation_permissions(iam, kind)}
     name, names = ENTITY_NAMES[kind]
     deletion = f"Delete {name}. It must be unused: without keys, policies, members or attachments."
     return [
@@ -672,11 +720,13 @@ def _creation_condition_keys(_: Mapping[str, str], body: Any) -> Mapping[str, tu
     return {**tag_condition_keys(getattr(body, "tags", {})), **boundary_key}
 
 
-def _tag_permission(iam: Iam, kind: str) -> ExtraPermissionsOf:
-    """Creating an entity with tags also needs the permission to tag it, as on AWS."""
+def _creation_permissions(iam: Iam, kind: str) -> ExtraPermissionsOf:
+    """Creating an entity with tags or members also needs the permission to add them, as on AWS."""
     action, resource = f"Tag{_WORDS[kind][0]}", entity_resource(iam, kind)
 
     def permissions(account_id: str, path_parameters: Mapping[str, str], body: Any) -> list[ExtraPermission]:
+        if getattr(body, "external", ()):
+            return [ExtraPermission(resource(account_id, path_parameters, body), "AddUserToGroup")]
         if not getattr(body, "tags", {}):
             return []
         keys = _creation_condition_keys(path_parameters, body)
@@ -685,7 +735,7 @@ def _tag_permission(iam: Iam, kind: str) -> ExtraPermissionsOf:
     return permissions
 
 
-def _rename_permission(iam: Iam, kind: str) -> ExtraPermissionsOf:
+def _change_permissions(iam: Iam, kind: str) -> ExtraPermissionsOf:
     """Renaming or moving an entity needs the permission for the new ARN as well as for the old, as on AWS."""
 
     def permissions(account_id: str, path_parameters: Mapping[str, str], body: Any) -> list[ExtraPermission]:
@@ -695,9 +745,34 @@ def _rename_permission(iam: Iam, kind: str) -> ExtraPermissionsOf:
         name = body.new_username if isinstance(body, UserChangeShape) else body.new_name
         path = entity.path if body.new_path is None else body.new_path
         moved = replace(entity, name=entity.name if name is None else name, path=path)
-        return [] if moved == entity else [ExtraPermission(entity_arn(account_id, moved))]
+        needed = [] if moved == entity else [ExtraPermission(entity_arn(account_id, moved))]
+        if isinstance(entity, Group):
+            changes = zip(("AddUserToGroup", "RemoveUserFromGroup"), _member_changes(entity, body), strict=True)
+            needed += [ExtraPermission(entity_arn(account_id, entity), action) for action, rules in changes if rules]
+        return needed
 
     return permissions
+
+
+def _member_changes(group: Group, body: GroupChangeShape) -> tuple[list[str], list[str]]:
+    """The external members to add and to remove."""
+    wanted = group.external if body.external is None else body.external
+    old, new = set(map(member_rule, group.external)), set(map(member_rule, wanted))
+    return (
+        [*body.add_external, *(rule for rule in wanted if member_rule(rule) not in old)],
+        [*body.remove_external, *(rule for rule in group.external if member_rule(rule) not in new)],
+    )
+
+
+def _change_group(iam: Iam, request: AdminRequest) -> Shape:
+    body, target = request.body, entity_of_path(request, "group")
+    group = iam.find(target)
+    assert isinstance(group, Group)
+    if any(changes := _member_changes(group, body)):
+        iam.change_external_members(target, *changes)
+    if body.disabled is not None:
+        iam.set_group_disabled(target, body.disabled)
+    return _rename_entity(iam, request, "group", body.new_name, body.new_path)
 
 
 def _change_endpoints(iam: Iam) -> list[Endpoint]:
@@ -706,11 +781,6 @@ def _change_endpoints(iam: Iam) -> list[Endpoint]:
         if body.disabled is not None:
             iam.set_disabled(Holder(request.account, target.name), body.disabled)
         return _rename_entity(iam, request, "user", body.new_username, body.new_path)
-
-    def change_group(request: AdminRequest) -> Shape:
-        if request.body.disabled is not None:
-            iam.set_group_disabled(entity_of_path(request, "group"), request.body.disabled)
-        return _rename_entity(iam, request, "group", request.body.new_name, request.body.new_path)
 
     def change_role(request: AdminRequest) -> Shape:
         iam.set_description(entity_of_path(request, "role"), request.body.description)
@@ -729,7 +799,7 @@ def _change_endpoints(iam: Iam) -> list[Endpoint]:
             change_user,
             UserChangeShape,
         ),
-        ("group", "UpdateGroup", "Rename a group, or change its path.", change_group, GroupChangeShape),
+        ("group", "UpdateGroup", "Rename, disable or map a group.", partial(_change_group, iam), GroupChangeShape),
         ("role", "UpdateRole", "Change the description of a role.", change_role, RoleChangeShape),
         (
             "oidc-provider",
@@ -745,7 +815,7 @@ def _change_endpoints(iam: Iam) -> list[Endpoint]:
         for endpoint in build_endpoints(
             {
                 **entity_common(iam, kind),
-                **({"extra_permissions": _rename_permission(iam, kind)} if kind in ("user", "group") else {}),
+                **({"extra_permissions": _change_permissions(iam, kind)} if kind in ("user", "group") else {}),
             },
             ("PATCH", entity_path(kind), action, summary, handler, body, _SHAPES[kind][1]),
         )

@@ -14,19 +14,16 @@ from app.core.errors import CommandRefused
 from app.core.model import iso_time
 from app.core.s3.compatibility import setting_hint
 from app.services.context import RequestContext
-from app.services.iam.sts import (
-    DirectoryLogin,
-    IssuedCredentials,
-    SecurityTokenService,
-    SessionOptions,
-    WebIdentityLogin,
-)
+from app.services.iam.directory_login import DirectoryLogin
+from app.services.iam.sts import IssuedCredentials, SecurityTokenService, SessionOptions
+from app.services.iam.web_login import WebIdentityLogin
 
 _VERSION: Final = "2011-06-15"
 _UNSIGNED: Final = frozenset({"AssumeRoleWithWebIdentity", "AssumeRoleWithLDAPIdentity"})
 """The token or the password in the request authenticates these."""
 _PRESIGNED: Final = frozenset({"GetCallerIdentity"})
 """A presigned URL of it proves its signer's identity to others."""
+_FALLBACKS_MAX: Final = 100  # each costs a signature check
 _DIGITS: Final = re.compile(r"[0-9]{1,9}", re.ASCII)
 
 
@@ -93,9 +90,12 @@ class StsActions:
 
     def assume_role_with_web_identity(self, call: RequestContext, form: QueryForm) -> ResultValues:
         """https://docs.aws.amazon.com/STS/latest/APIReference/API_AssumeRoleWithWebIdentity.html"""
-        token = _required(form, "WebIdentityToken")
+        token = _required(form, "WebIdentityToken").strip()
         options = _session_options(form, "RoleSessionName", required=False)
-        login = self._web.assume_role(call, _required(form, "RoleArn"), token, options)
+        fallbacks = form.get("FallbackRoleArns", "").split()  # the console's `oidc_roles`
+        if len(fallbacks) > _FALLBACKS_MAX:
+            raise CommandRefused("ValidationError", f"FallbackRoleArns can name up to {_FALLBACKS_MAX} roles.")
+        login = self._web.sign_in(call, form.get("RoleArn", ""), token, options, fallbacks)
         subject = {"SubjectFromWebIdentityToken": login.subject, "Audience": login.audience, "Provider": login.provider}
         return {**_assumed_role_values(login.issued), **subject}
 
@@ -103,7 +103,7 @@ class StsActions:
         """Credentials for an LDAP user. Parameters as in MinIO: LDAPUsername, LDAPPassword, Policy, DurationSeconds."""
         options = SessionOptions(policy=form.get("Policy", ""), seconds=_seconds(form))
         username, password = _required(form, "LDAPUsername"), _required(form, "LDAPPassword")
-        return _assumed_role_values(self._directory.assume_role(call, username, password, options))
+        return _assumed_role_values(self._directory.sign_in(call, username, password, options, form.get("RoleArn", "")))
 
     def decode_authorization_message(self, _: RequestContext, __: QueryForm) -> ResultValues:
         """Always refused: error messages are never encoded here.

@@ -11,7 +11,7 @@ from typing import Any, Final
 from app.api.minio.request import AdminCall, AdminRoute, Fields, invalid, is_disabled, system_arn
 from app.api.wsgi import Response
 from app.core.cluster import User
-from app.core.cluster.state import ServiceTerms, parent_user
+from app.core.cluster.state import ServiceTerms, find_user, parent_user
 from app.core.errors import CommandRefused, S3Error
 from app.core.model import iso_time
 from app.services.iam.minio_identities import shown_name, translate
@@ -30,7 +30,7 @@ def _permission(call: AdminCall, verb: str, parent: User | str | None) -> tuple[
 def _own_parent(call: AdminCall) -> User | str | None:
     """The caller as a parent. For the session of a role, which is none: a resource that no user has."""
     account, key = call.identities.account, call.context.caller.long_term_key
-    user = call.identities.key_holder(key)
+    user = call.identities.key_holder(key) or find_user(account, call.context.caller.identity.unique_id)
     if user is not None:
         return parent_user(account, user) if user.service.parent else user
     return None if any(each.access_key == key for each in account.keys) else "user/"

@@ -23,7 +23,9 @@ from urllib.parse import quote, urlsplit
 from app.adapters.certificate_trust import default_context, trust_only
 from app.cli import output
 from app.cli.admin.commands import find_command
+from app.cli.admin.policy_warnings import policy_warnings
 from app.cli.admin.spec import AdminCommand
+from app.cli.login.profiles import LoginFailed, has_login
 from app.cli.output import (
     EXIT_INTERRUPTED,
     EXIT_PIPE_CLOSED,
@@ -265,6 +267,8 @@ def _send_command(client: AdminClient, command: AdminCommand, given: argparse.Na
     else:
         content = None if command.content is None else command.content(chosen)
         response = client.request_all_pages(command.method, target, content)
+        for warning in policy_warnings(content):
+            print_error(f"warning: {warning}")
     if not chosen.get("detach"):
         response = final_response(client, command, response)
     print_lines([json.dumps(response, indent=1)] if given.json else _format_response(command, given, response))
@@ -494,10 +498,25 @@ def _load_profile(name: str) -> _Profile:
                 raise CannotStart(f"{path} is accessible to other users; run chmod 600 on it")
             found = parse_toml(file.read())
     except FileNotFoundError as error:
+        if has_login(name):
+            return _login_profile(name)
         raise CannotStart(f"the profiles file {path} does not exist; create it or set ZAPFS_PROFILES") from error
     except ValueError as error:
         raise CannotStart(f"{path} {error}") from error
+    if name not in found and has_login(name):
+        return _login_profile(name)
     return _parse_profile(f"{path}: profile {name}", found.get(name))
+
+
+def _login_profile(name: str) -> _Profile:
+    """The credentials that `zapfs login` saved. Its endpoint is that of S3, and therefore not used."""
+    from app.cli.login.flows import current_credentials
+
+    try:
+        saved = current_credentials(name)
+    except LoginFailed as error:
+        raise CannotStart(str(error)) from None
+    return _Profile("", AdminCredentials(saved["AccessKeyId"], saved["SecretAccessKey"], saved["SessionToken"]))
 
 
 def _parse_profile(where: str, table: object) -> _Profile:

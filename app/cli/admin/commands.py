@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from app.cli.admin.cluster_commands import CLUSTER_COMMANDS, DISK_COMMANDS, MANAGER_COMMANDS, STATUS
 from app.cli.admin.declared_commands import APPLY, CREATE_BUCKET, EXPORT
+from app.cli.admin.external_commands import EXTERNAL_ARGUMENTS, MAP_GROUP, OWN_KEY_COMMANDS, TEST_SIGN_IN
 from app.cli.admin.health_commands import CHECK, LOSS_COMMANDS, OK_TO_STOP
 from app.cli.admin.job_commands import JOB_ARGUMENTS, JOB_COMMANDS, RESTORE_TO_TIME, SNAPSHOT_JOB_COMMANDS
 from app.cli.admin.live_commands import AUDIT_COMMANDS, BUCKET_USAGE, HISTORY, REQUESTS_COMMANDS, USAGE, WORK
@@ -47,6 +48,7 @@ SUBJECTS: Final[Mapping[str, str]] = {
     "user": "users of an account",
     "group": "groups of users that share policies",
     "role": "roles, which grant temporary permissions",
+    "own-key": "your access keys, after `zapfs login`",
     "oidc-provider": "OpenID Connect providers whose tokens can be used to assume roles",
     "policy": "managed policies of an account",
     "key": "access keys of users; for an account's own keys, use `account key`",
@@ -191,6 +193,7 @@ ARGUMENTS: Final[Mapping[str, str]] = {
     "release_holds": "stop holding deleted data for the existing backups, which can then no longer restore it",
     "changes": "only actions that modify something",
     **JOB_ARGUMENTS,
+    **EXTERNAL_ARGUMENTS,
 }
 CHOICES: Final[Mapping[str, tuple[str, ...]]] = {
     "kind": ("account", "bucket", "all"),
@@ -228,6 +231,7 @@ METAVARS: Final[Mapping[str, str]] = {
     **dict.fromkeys(("metadata", "has_tag"), "KEY=VALUE"),
     "context": "KEY=VALUE",
     "secret_key_file": "FILE",
+    "token_file": "FILE",
     "authorities": "FILE",
     "resource_policy": "FILE",
     "session_policy": "FILE",
@@ -318,7 +322,7 @@ KEY_COMMANDS: Final[Mapping[str, AdminCommand]] = {
 
 _COLUMNS: Final[Mapping[str, tuple[str, ...]]] = {
     "users": ("username", "path", "groups", "attached_policies", "inline_policies", "disabled", "created"),
-    "groups": ("name", "path", "members", "attached_policies", "inline_policies", "disabled", "created"),
+    "groups": ("name", "path", "members", "attached_policies", "inline_policies", "disabled", "created", "external"),
     "roles": ("name", "path", "attached_policies", "inline_policies", "session_seconds_max", "created"),
 }
 
@@ -329,7 +333,13 @@ def account_command(text: str, method: str, path: str, *names: str, **more: Any)
 
 
 def _user(given: Arguments) -> RequestBody:
-    return {"username": given["name"], **given_fields("path", "boundary")(given), **tags_field(given)}
+    subject = {"subject": given["subject_id"]} if given["subject_id"] else {}
+    return {
+        "username": given["name"],
+        **given_fields("path", "boundary", "provider")(given),
+        **subject,
+        **tags_field(given),
+    }
 
 
 def _user_change(given: Arguments) -> RequestBody:
@@ -424,7 +434,7 @@ IDENTITY_COMMANDS: Final[Mapping[str, Mapping[str, AdminCommand]]] = {
             "POST",
             "/v1/iam/users",
             "name",
-            options=("path", "boundary", "tag*"),
+            options=("path", "boundary", "tag*", "provider", "subject_id"),
             content=_user,
         ),
         **_policy_holder_commands("users", "user"),
@@ -470,6 +480,7 @@ IDENTITY_COMMANDS: Final[Mapping[str, Mapping[str, AdminCommand]]] = {
         "enable": account_command(
             "enable a disabled group", "PATCH", "/v1/iam/groups/{name}", "name", content=fixed_body(disabled=False)
         ),
+        "map": MAP_GROUP,
         "add-user": account_command("add a user to a group", "PUT", _MEMBER, "name", "user"),
         "remove-user": account_command("remove a user from a group", "DELETE", _MEMBER, "name", "user"),
     },
@@ -824,6 +835,7 @@ ADMIN_COMMANDS: Final[Mapping[str, Mapping[str, AdminCommand]]] = {
     **IDENTITY_COMMANDS,
     "policy": POLICY_COMMANDS,
     "key": KEY_COMMANDS,
+    "own-key": OWN_KEY_COMMANDS,
     "kms": KMS_COMMANDS,
     "bucket": {**BUCKET_COMMANDS, "restore": RESTORE_TO_TIME},
     "snapshot": {**SNAPSHOT_COMMANDS, **SNAPSHOT_JOB_COMMANDS},
@@ -856,6 +868,7 @@ SINGLE_COMMANDS: Final[Mapping[str, AdminCommand]] = {
     "token": TOKEN,
     "request": REQUEST,
     "simulate": SIMULATE,
+    "test-sign-in": TEST_SIGN_IN,
     "history": HISTORY,
     "usage": USAGE,
     "work": WORK,

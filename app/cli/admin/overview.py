@@ -24,8 +24,13 @@ TASKS: Final = (
     ),
     HelpGroup(
         "Manage users and permissions",
-        ("account", "user", "group", "role", "policy", "key", "oidc-provider", "simulate"),
+        ("account", "user", "group", "role", "policy", "key", "simulate"),
         ("user create ann", "user attach ann arn:aws:iam::aws:policy/AmazonS3FullAccess", "key create ann"),
+    ),
+    HelpGroup(
+        "Use single sign-on",
+        ("oidc-provider", "test-sign-in", "own-key"),
+        ("test-sign-in --ldap-user ann", "group map devs ldap:groups=cn=devs,dc=example,dc=com"),
     ),
     HelpGroup(
         "Manage buckets", ("bucket", "limit", "lifecycle"), ("bucket list", "limit set bucket photos --bytes 10GiB")
@@ -64,7 +69,8 @@ _NOTES: Final = (
     "ZAPFS_ACCESS_KEY, ZAPFS_SECRET_KEY) or the data directory of a local server, in this order. An endpoint without "
     "a scheme uses https, or http if it is a loopback address.",
     "In a cluster, send the commands for buckets, objects, snapshots, declared state, lifecycle rules, replication, "
-    "bucket migrations, tiers, garbage collection and requests to a gateway. Send all other commands to a manager.",
+    "bucket migrations, tiers, garbage collection, sign-in tests and requests to a gateway. "
+    "Send all other commands to a manager.",
     EXIT_CODES_HELP,
 )
 

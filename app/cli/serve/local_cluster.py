@@ -38,6 +38,8 @@ from app.runtime.process import die_with_parent
 # --- the plan: directory, secrets, addresses, and a settings file for each node
 
 
+_INHERITED: Final = ("ZAPFS_LDAP_", "ZAPFS_OIDC_", "ZAPFS_IDENTITY_", "ZAPFS_AUDIT_")
+"""Variables that the nodes inherit, because they do not affect the layout."""
 HOST: Final = "127.0.0.1"
 PLAN_FILE: Final = "cluster.json"
 _PORTS: Final = range(12_000, 32_000)  # below the ports of outgoing connections
@@ -350,7 +352,11 @@ class ClusterProcess:
     def start(self, at_birth: Callable[[], None] | None = None) -> None:
         """Start it in its own session, so that Ctrl-C does not reach it. `at_birth` runs in the child before the
         command. Raises OSError."""
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("ZAPFS_")}
+        environment = {
+            name: value
+            for name, value in os.environ.items()
+            if not name.startswith("ZAPFS_") or name.startswith(_INHERITED)
+        }
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(  # noqa: S603 -- our own interpreter, or a server found on this machine
                 self.command,
@@ -608,12 +614,14 @@ class _StopSignals:
 
 
 def settings_of_environment(environment: Mapping[str, str]) -> dict[str, dict[str, Any]]:
-    """Role -> additional settings. Nodes do not inherit ZAPFS_ variables, so only ZAPFS_BUCKETS is passed on, and other
-    settings are named in a warning. Raises SettingsError."""
+    """Role -> additional settings. ZAPFS_BUCKETS is passed on, and settings that nodes do not inherit
+    are named in a warning. Raises SettingsError."""
     passed = variable_of("buckets")
     buckets = resolve_settings({}, {passed: environment[passed]} if passed in environment else {}).buckets
     of_nodes = {variable_of(name) for name, setting in SETTINGS.items() if set(setting.metadata["roles"]) & {*ROLES}}
-    if ignored := sorted(environment.keys() & (of_nodes - {passed})):
+    if ignored := sorted(
+        name for name in environment.keys() & (of_nodes - {passed}) if not name.startswith(_INHERITED)
+    ):
         print_error(f"warning: `zapfs cluster` does not pass these variables to its nodes: {', '.join(ignored)}")
     return {GATEWAY: {"buckets": list(buckets)}} if buckets else {}
 

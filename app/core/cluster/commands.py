@@ -756,8 +756,33 @@ class PutTranslatedPolicy:
     policy: ManagedPolicy
 
 
+@dataclass(frozen=True, slots=True)
+class PutExternalUser:
+    """Stores `user.external` in the person's user, unless that has a newer statement. Needs EXTERNAL_USERS.
+
+    A person without a user gets `user`, under the first free one of `names`. Without names, no user is created.
+    """
+
+    command_id: str
+    account: str
+    user: User
+    names: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeExternalMembers:
+    """Adds and removes external members of a group. Needs EXTERNAL_USERS."""
+
+    command_id: str
+    who: Who
+    add: tuple[str, ...]
+    remove: tuple[str, ...]
+
+
 IdentityCommand = (
     CreateUserWithKey
+    | PutExternalUser
+    | ChangeExternalMembers
     | ReplaceKey
     | UpdateServiceAccount
     | RemoveUser

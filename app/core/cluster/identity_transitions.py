@@ -1,4 +1,4 @@
-"""Applies the commands that do several things to users, groups and policies in one step, as MinIO's admin API does.
+"""Applies the commands that change external users, and those of MinIO's admin API, which do several things at once.
 
 The rules of transitions.py apply.
 """
@@ -20,6 +20,7 @@ from app.core.cluster.state import (
     User,
     check_limit,
     find_managed_policy,
+    find_user,
     is_name_taken,
     no_such,
     parent_user,
@@ -38,6 +39,30 @@ def refuse_service_account(account: Account, name: str) -> None:
     if user is not None and user.service.parent:
         text = f"{name} is a service account: change its parent, or use `mc admin user svcacct edit`."
         raise Refused("InvalidInput", text)
+
+
+def refuse_lasting_key(account: Account, name: str) -> None:
+    """Raises Refused if the user with this name cannot have a further key that never expires."""
+    refuse_service_account(account, name)
+    if name in account.users and account.users[name].external.provider:
+        text = f"{name} is an external user, and creates expiring keys in the console or with `zapfs admin own-key`."
+        raise Refused("InvalidInput", text)
+
+
+def check_new_user(account: Account, user: User) -> None:
+    """Raises Refused if the person has a user, or the account has no room. External users and their keys do not count
+    towards IAM's quota."""
+    if user.external.provider and (known := find_user(account, user.external.person.key)):
+        raise Refused("EntityAlreadyExists", f"This person is already the user {known.name}.")
+    if _is_external(account, user):
+        check_limit(len(account.users) + 1, limits.EXTERNAL_USERS_MAX, "ExternalUsersPerAccount")
+    elif len(account.users) >= limits.USERS_MAX:
+        local = sum(not _is_external(account, each) for each in account.users.values())
+        check_limit(local + 1, limits.USERS_MAX, "UsersPerAccount")
+
+
+def _is_external(account: Account, user: User) -> bool:
+    return bool((parent_user(account, user) or user).external.provider)
 
 
 def without_user(state: ClusterState, account: Account, user: User) -> ClusterState:
@@ -73,7 +98,7 @@ def _create_user(state: ClusterState, command: commands.CreateUserWithKey) -> Cl
         raise Refused("EntityAlreadyExists", f"User with name {user.name} already exists.")
     if any(key.access_key in state.by_access_key for key in user.keys):
         raise Refused("EntityAlreadyExists", "Another account or user has this access key.")
-    check_limit(len(account.users) + 1, limits.USERS_MAX, "UsersPerAccount")
+    check_new_user(account, user)
     if user.service.parent not in ("", account.account_id):
         parent = parent_user(account, user)
         if parent is None:
@@ -145,8 +170,30 @@ def _put_policy(state: ClusterState, command: commands.PutTranslatedPolicy) -> C
     return _with_account(state, replace(account, policies=with_named(account.policies, policy.name, policy)))
 
 
+def _put_external_user(state: ClusterState, command: commands.PutExternalUser) -> ClusterState:
+    account, identity = _find(state.accounts, "account", command.account), command.user.external
+    if known := find_user(account, identity.person.key):
+        is_outdated = identity.stated_ms < known.external.stated_ms
+        return state if is_outdated else _with_holder(state, account, replace(known, external=identity))
+    for name in command.names:
+        if not is_name_taken(account.users, name):
+            check_new_user(account, command.user)
+            return _with_holder(state, account, replace(command.user, name=name))
+    return state
+
+
+def _change_external_members(state: ClusterState, command: commands.ChangeExternalMembers) -> ClusterState:
+    account = _find(state.accounts, "account", command.who.account)
+    group = _find(account.groups, "group", command.who.name)
+    rules = tuple(sorted({*group.external, *command.add} - set(command.remove)))
+    check_limit(len(rules), limits.EXTERNAL_MEMBERS_MAX, "ExternalMembersPerGroup")
+    return _with_holder(state, account, replace(group, external=rules))
+
+
 IDENTITY_TRANSITIONS: Final[Mapping[type, Callable[[ClusterState, Any], ClusterState]]] = {
     commands.CreateUserWithKey: _create_user,
+    commands.PutExternalUser: _put_external_user,
+    commands.ChangeExternalMembers: _change_external_members,
     commands.ReplaceKey: _replace_key,
     commands.UpdateServiceAccount: _update_service_account,
     commands.RemoveUser: _remove_user,

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, replace
 from typing import Any, Final, NamedTuple
 
+from app.core.cluster.people import person_of
 from app.core.cluster.state import (
     EMPTY_POLICY,
     Account,
@@ -18,6 +19,8 @@ from app.core.cluster.state import (
     User,
     entity_arn,
     expiry_policies,
+    find_user,
+    is_person_disabled,
     is_user_enabled,
     policy_text,
     principal_of_role,
@@ -140,6 +143,9 @@ def resolve_session(state: ClusterState, session: Session) -> Standing | None:
     principal = _session_principal(account, entity, session)
     for user in _users(state, session.chain):
         principal = replace(principal, identity=(*expiry_policies(user), *principal.identity))
+    for origin in filter(None, (_resolve_party(state, party) for party in session.chain)):
+        if isinstance(origin.entity, User):  # a role does not shed the claims of an external user
+            principal = replace(principal, keys=principal_of_user(origin.account, origin.entity).keys)
     session_policies = (
         *(AttachedPolicy("session", "inline", text) for text in session.policies),
         *(
@@ -155,12 +161,10 @@ def resolve_session(state: ClusterState, session: Session) -> Standing | None:
     tags = {name: value for name, value in principal.tags.items() if name.lower() not in session_tag_names} | dict(
         session.tags
     )
-    return Standing(
-        account,
-        replace(
-            principal, session=principal.session + session_policies, tags=tags, keys=_session_condition_keys(session)
-        ),
-    )
+    keys = {**principal.keys, **_session_condition_keys(session)}
+    principal = replace(principal, session=principal.session + session_policies, tags=tags, keys=keys)
+    person = person_of(principal)
+    return None if person and is_person_disabled(state, account, person) else Standing(account, principal)
 
 
 def limit_expiry(state: ClusterState, parties: tuple[Party, ...], expires_ms: int) -> int:
@@ -179,8 +183,8 @@ def _resolve_party(state: ClusterState, party: Party) -> _Found | None:
         return None
     entity: User | Role | None = None
     if party.kind == USER:
-        entity = _find_user(account, party)
-        if entity is None or not is_user_enabled(account, entity):
+        entity = find_user(account, party.unique_id)
+        if entity is None or not is_user_enabled(state, account, entity):
             return None
     elif party.kind == ROLE:
         entity = account.roles.get(party.name)
@@ -193,14 +197,6 @@ def _resolve_party(state: ClusterState, party: Party) -> _Found | None:
     if party.access_key and not _has_key(account, entity, party):
         return None
     return _Found(account, entity)
-
-
-def _find_user(account: Account, party: Party) -> User | None:
-    """The user by name or, after a rename, by unique id."""
-    user = account.users.get(party.name)
-    if user is None or user.unique_id != party.unique_id:
-        user = next((other for other in account.users.values() if other.unique_id == party.unique_id), None)
-    return user
 
 
 def _has_key(account: Account, entity: User | Role | None, party: Party) -> bool:
@@ -230,6 +226,7 @@ def _session_principal(account: Account, entity: User | Role | None, session: Se
         identity=identity,
         boundary=own.boundary,
         session=own.session,
+        keys=own.keys,
     )
 
 

@@ -10,11 +10,13 @@ from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple, TypeVar
 
 from app.core.cluster.origin import NO_ORIGIN, Origin
+from app.core.cluster.people import NOT_EXTERNAL, ExternalIdentity, Person, member_rule
 from app.core.cluster.remotes import Remote, Tier
 from app.core.health.silences import Silence
 from app.core.limits import ROLE_SESSION_SECONDS
 from app.core.model import iso_time
 from app.core.placement.cluster_map import EMPTY_PLACEMENT, OMITTED_IF_DEFAULT, Placement
+from app.core.policy.claims import LDAP_PROVIDER
 from app.core.policy.document import SERVICE_ACCOUNT_POLICY, AttachedPolicy, Principal, account_root
 
 # Mappings by name. As in IAM, names that differ only in case are equal.
@@ -23,14 +25,29 @@ V = TypeVar("V")
 
 
 class Named(dict[str, V]):
-    """A mapping that is not changed after its creation. `seen`: its names in lower case, and some of the mappings
-    that it was copied from: copies share the set, which only grows."""
+    """A mapping that is not changed after its creation.
 
-    __slots__ = ("seen",)
+    Its copies share two indices, which only grow and may therefore describe another copy. `seen`: the names in lower
+    case. `users`: the names of users by unique ID and by `Person.key`.
+    """
 
-    def __init__(self, entries: Mapping[str, V], seen: set[str]) -> None:
+    __slots__ = ("seen", "users")
+    seen: set[str]
+    users: dict[str, str]
+
+    def __init__(self, entries: Mapping[str, V]) -> None:
         super().__init__(entries)
-        self.seen = seen
+        if isinstance(entries, Named) and len(entries.seen) + len(entries.users) <= 6 * len(entries) + 1:
+            self.seen, self.users = entries.seen, entries.users
+        else:
+            self.seen, self.users = set(), {}
+            for name, value in entries.items():
+                self.index(name, value)
+
+    def index(self, name: str, value: V) -> None:
+        self.seen.add(name.lower())
+        if isinstance(value, User):
+            self.users.update(dict.fromkeys(value.identifiers, name))
 
 
 def is_name_taken(entries: Mapping[str, V], name: str) -> bool:
@@ -43,19 +60,15 @@ def is_name_taken(entries: Mapping[str, V], name: str) -> bool:
 
 def with_named(entries: Mapping[str, V], name: str, value: V) -> Mapping[str, V]:
     """A copy with an entry added or replaced."""
-    if isinstance(entries, Named) and len(entries.seen) <= 2 * len(entries) + 1:
-        seen = entries.seen
-        seen.add(name.lower())
-    else:
-        seen = {other.lower() for other in (*entries, name)}
-    copy = Named(entries, seen)
+    copy = Named(entries)
+    copy.index(name, value)
     copy[name] = value
     return copy
 
 
 def without_named(entries: Mapping[str, V], name: str) -> Mapping[str, V]:
     """A copy without an entry."""
-    copy = Named(entries, entries.seen if isinstance(entries, Named) else {other.lower() for other in entries})
+    copy = Named(entries)
     copy.pop(name, None)
     return copy
 
@@ -196,12 +209,18 @@ class User:
     keys: tuple[AccessKey, ...] = ()
     disabled: bool = False
     service: ServiceTerms = field(default=NO_SERVICE_TERMS, metadata=OMITTED_IF_DEFAULT)
+    external: ExternalIdentity = field(default=NOT_EXTERNAL, metadata=OMITTED_IF_DEFAULT)
+
+    @property
+    def identifiers(self) -> tuple[str, ...]:
+        """The values by which `find_user` finds the user."""
+        return (self.unique_id, self.external.person.key) if self.external.provider else (self.unique_id,)
 
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """As User, with an AGPA id. Its members are the users whose `groups` contain it. `disabled`: its members are
-    denied everything."""
+    """As User, with an AGPA id. Its members are the users whose `groups` contain it, and the external users who match
+    a rule in `external`. `disabled`: its members are denied everything."""
 
     name: str
     unique_id: str
@@ -210,6 +229,7 @@ class Group:
     inline: Mapping[str, str] = field(default_factory=dict)
     attached: tuple[str, ...] = ()
     disabled: bool = field(default=False, metadata=OMITTED_IF_DEFAULT)
+    external: tuple[str, ...] = field(default=(), metadata=OMITTED_IF_DEFAULT)
 
 
 @dataclass(frozen=True, slots=True)
@@ -309,6 +329,10 @@ class Account:
     disabled: bool = False
     oidc_providers: Mapping[str, OidcProvider] = field(default_factory=dict)
 
+    def __post_init__(self) -> None:
+        if not isinstance(self.users, Named):
+            object.__setattr__(self, "users", Named(self.users))
+
     @property
     def shown_name(self) -> str:
         """The name that S3 returns beside the canonical id."""
@@ -343,6 +367,18 @@ class Holder(NamedTuple):
 def entity_arn(account_id: str, entity: Entity) -> str:
     """The ARN of a user, group, role, managed policy or OIDC provider."""
     return f"arn:aws:iam::{account_id}:{ENTITY_KINDS[type(entity)]}{entity.path}{entity.name}"
+
+
+def find_user(account: Account, identifier: str) -> User | None:
+    """The user with a unique ID or a `Person.key`, in constant time unless the user was deleted or renamed."""
+    assert isinstance(account.users, Named)
+    name = account.users.users.get(identifier)
+    if name is None:
+        return None
+    user: User | None = account.users.get(name)
+    if user is not None and identifier in user.identifiers:
+        return user
+    return next((each for each in account.users.values() if identifier in each.identifiers), None)
 
 
 def find_managed_policy(account: Account, policy_arn: str) -> ManagedPolicy | None:
@@ -436,6 +472,8 @@ CHECKED_KEY_DELETION: Final = 7
 """Level of formats: the destruction of a KMS key may depend on its being unused."""
 INCARNATIONS: Final = 7
 """Level of formats: states are imported and merged, and every node states its incarnation to file hosts."""
+EXTERNAL_USERS: Final = 7
+"""Level of formats: users of identity providers, and external members of groups."""
 FORMATS: Final = LAYOUT_CHANGES
 """The newest level of formats that this release reads. A form that the release before cannot read gets the next level,
 and is written only where `ClusterState.written_formats` has it. 0: what commit 4eb2e79 reads."""
@@ -490,6 +528,11 @@ class ClusterState:
     def written_formats(self) -> int:
         """The level of the formats to write now. A single machine has no nodes of an older release."""
         return min(self.formats, FORMATS) if self.cluster_id else FORMATS
+
+    @property
+    def operator(self) -> Account | None:
+        """The operator's account, which is usually the first."""
+        return next((account for account in self.accounts.values() if account.root), None)
 
     def limits_of(self, scope: Scope) -> Limits:
         """The limits of a scope."""
@@ -606,23 +649,65 @@ def principal_of_user(account: Account, user: User | None) -> Principal:
         name=user.name,
         unique_id=user.unique_id,
         tags=user.tags,
-        identity=(*_own_policies(account, user), *_group_policies(account, user)),
+        identity=(*_own_policies(account, user), *_group_policies(account, user), *_claimed_policies(account, user)),
         boundary=_boundary_policy(account, user),
+        keys=user.external.condition_keys(account.account_id) if user.external.provider else {},
     )
 
 
 def parent_user(account: Account, user: User) -> User | None:
     """The user that a service account belongs to; None for one of the account itself, and for an ordinary user."""
-    parent = user.service.parent
-    return next((each for each in account.users.values() if each.unique_id == parent), None) if parent else None
+    return find_user(account, user.service.parent) if user.service.parent else None
 
 
-def is_user_enabled(account: Account, user: User) -> bool:
+def is_user_enabled(state: ClusterState, account: Account, user: User) -> bool:
     """Whether the user's credentials are accepted. Those of a service account need an enabled parent."""
+    if user.external.provider:
+        return not (
+            is_person_disabled(state, account, user.external.person) or why_not_admitted(account, user.external)
+        )
     if user.disabled or user.service.parent in ("", account.account_id):
         return not user.disabled
     parent = parent_user(account, user)
-    return parent is not None and not parent.disabled
+    return parent is not None and is_user_enabled(state, account, parent)
+
+
+def is_person_disabled(state: ClusterState, account: Account, person: Person) -> bool:
+    """Whether the person's user is disabled in this account, or in the operator's, which applies to all."""
+    users = (find_user(each, person.key) for each in (account, state.operator) if each is not None)
+    return any(user is not None and user.disabled for user in users)
+
+
+def why_not_admitted(account: Account, identity: ExternalIdentity) -> str:
+    """Why a person has no access as a user of the account; "" with access."""
+    if identity.removed:
+        return "the directory has removed or disabled the entry"
+    if identity.provider != LDAP_PROVIDER and identity.provider not in account.oidc_providers:
+        return "the OIDC provider was deleted"
+    if any(name in account.policies for name in identity.policies) or _mapped_groups(account, identity):
+        return ""
+    return "no group has the person as an external member"
+
+
+def group_names(account: Account, user: User) -> tuple[str, ...]:
+    """The groups that the user was added to, and those whose external members include the user."""
+    if not user.external.provider:
+        return user.groups
+    return tuple(dict.fromkeys((*user.groups, *_mapped_groups(account, user.external))))
+
+
+def _mapped_groups(account: Account, identity: ExternalIdentity) -> list[str]:
+    matching = identity.memberships()
+    return sorted(
+        name
+        for name, group in account.groups.items()
+        if group.external and not matching.isdisjoint(map(member_rule, group.external))
+    )
+
+
+def _claimed_policies(account: Account, user: User) -> Iterator[AttachedPolicy]:
+    for policy in filter(None, map(account.policies.get, user.external.policies)):
+        yield AttachedPolicy("managed", entity_arn(account.account_id, policy), policy.text)
 
 
 def _principal_of_service_account(account: Account, user: User) -> Principal:
@@ -678,7 +763,7 @@ def _own_policies(account: Account, entity: User | Role) -> Iterator[AttachedPol
 
 
 def _group_policies(account: Account, user: User) -> Iterator[AttachedPolicy]:
-    for group in (account.groups[name] for name in user.groups if name in account.groups):
+    for group in (account.groups[name] for name in group_names(account, user) if name in account.groups):
         if group.disabled:
             yield AttachedPolicy("group-inline", f"{group.name}/disabled", _denying_all())
         for name, text in group.inline.items():

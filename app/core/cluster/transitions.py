@@ -309,7 +309,6 @@ RESTORE_TRANSITIONS: Final[Mapping[type, Callable[[ClusterState, Any], ClusterSt
 # Entities of an account: users, groups, roles, managed policies, OIDC providers.
 
 _MOST: Final = {
-    "user": limits.USERS_MAX,
     "group": limits.GROUPS_MAX,
     "role": limits.ROLES_MAX,
     "policy": limits.POLICIES_MAX,
@@ -358,7 +357,10 @@ def _create(account: Account, command: commands.Create) -> Account:
     # IAM keeps the case of names, but names must differ by more than case.
     if is_name_taken(existing, entity.name):
         raise Refused("EntityAlreadyExists", f"{kind.capitalize()} with name {entity.name} already exists.")
-    check_limit(len(existing) + 1, _MOST[kind], ENTITY_FIELDS[kind].capitalize() + "PerAccount")
+    if isinstance(entity, User):
+        identity_transitions.check_new_user(account, entity)
+    else:
+        check_limit(len(existing) + 1, _MOST[kind], ENTITY_FIELDS[kind].capitalize() + "PerAccount")
     if isinstance(entity, ManagedPolicy):
         _check_size(entity.text, limits.MANAGED_POLICY_CHARS_MAX, "PolicySize")
     if isinstance(entity, Role):
@@ -402,6 +404,8 @@ def _check_detached(account: Account, entity: User | Group | Role) -> None:
         raise Refused("DeleteConflict", "Cannot delete entity, must delete access keys first.")
     if isinstance(entity, User) and entity.groups:
         raise Refused("DeleteConflict", "Cannot delete entity, must remove users from group first.")
+    if isinstance(entity, Group) and entity.external:
+        raise Refused("DeleteConflict", "Remove the external members first, with `zapfs admin group map --remove`.")
     if isinstance(entity, Group) and any(entity.name in user.groups for user in account.users.values()):
         raise Refused("DeleteConflict", "Cannot delete entity, must remove users from group first.")
 
@@ -664,7 +668,7 @@ def _account(state: ClusterState, name: str) -> Account:
 
 def _add_key(state: ClusterState, command: commands.AddKey) -> ClusterState:
     keys = _keys(state, command.holder)
-    identity_transitions.refuse_service_account(state.accounts[command.holder.account], command.holder.user)
+    identity_transitions.refuse_lasting_key(state.accounts[command.holder.account], command.holder.user)
     check_limit(len(keys) + 1, ACCESS_KEYS_MAX, "AccessKeysPerUser")
     _check_new_key(state, command.key)
     changed = _with_keys(state, command.holder, (*keys, command.key))

@@ -338,6 +338,21 @@ RULE_STOPPED: Final = ConditionKind(
     "access; see docs/rule-permissions.md",
     is_private=True,
 )
+DIRECTORY_UNCHECKED: Final = ConditionKind(
+    "directory_unchecked",
+    WARNING,
+    "LDAP users cannot be checked against the directory, so leavers keep their access",
+    "find the cause with `zapfs admin test-sign-in --ldap-user NAME`; until then, remove leavers with "
+    "`zapfs admin user disable NAME`",
+    is_private=True,
+)
+POLICY_KEY_ABSENT: Final = ConditionKind(
+    "policy_key_absent",
+    INFO,
+    "a policy uses a condition key or variable that never has a value",
+    "correct or remove the statement, and check the result with `zapfs admin simulate`",
+    is_private=True,
+)
 KEY_DELETION_WAITING: Final = ConditionKind(
     "key_deletion_waiting",
     WARNING,

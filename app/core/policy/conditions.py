@@ -18,6 +18,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_add
 from typing import Final, NamedTuple, Protocol
 
 from app.core import limits
+from app.core.policy.claims import LDAP_KEYS, is_claim_key, normal_ldap_value
 
 # Comparisons. Each function takes the text in the policy and returns a test for values of a request.
 
@@ -184,9 +185,9 @@ def canonical_key(name: str) -> str:
 
 
 def is_known_key(key: str) -> bool:
-    """Whether a bucket policy can use the canonical key: S3's own, or a global one."""
+    """Whether a bucket policy can use the canonical key: S3's own, a global one, or a claim."""
     family = key.partition("/")[0]
-    return family in S3_KEYS or (family.startswith("aws:") and len(family) > len("aws:"))
+    return family in S3_KEYS or is_claim_key(key) or (family.startswith("aws:") and len(family) > len("aws:"))
 
 
 def is_object_tag_key(key: str) -> bool:
@@ -524,7 +525,7 @@ class PolicyCondition:
             if tokens is None:
                 self._templates.append(parts)
             elif template is not None:
-                self._fixed.append(template(tokens))
+                self._fixed.append(template(self._comparable(tokens)))
 
     @property
     def negated(self) -> bool:
@@ -548,6 +549,8 @@ class PolicyCondition:
                 return True
             return family.negated and qualifier != FOR_ANY_VALUE
         tests = self._tests(context, family) if self._templates else self._fixed
+        if self.key in LDAP_KEYS:
+            found = tuple(map(normal_ldap_value, found))
         negated = family.negated
         if qualifier == FOR_ALL_VALUES:
             return all(_passes(value, tests) is not negated for value in found)
@@ -560,8 +563,14 @@ class PolicyCondition:
         for parts in self._templates:
             tokens = fill_template(parts, context)
             if tokens is not None and family.template is not None:
-                tests.append(family.template(tokens))
+                tests.append(family.template(self._comparable(tokens)))
         return tests
+
+    def _comparable(self, tokens: tuple[Token, ...]) -> tuple[Token, ...]:
+        if self.key not in LDAP_KEYS:
+            return tokens
+        # The sentinels keep the spaces next to a wildcard.
+        return tuple(normal_ldap_value(f"|{each}|")[1:-1] if isinstance(each, str) else each for each in tokens)
 
 
 def _passes(value: str, tests: list[Test]) -> bool:
@@ -582,7 +591,7 @@ class PolicyVariable(NamedTuple):
 TemplatePart = Token | PolicyVariable
 
 _MARK: Final = re.compile(r"\$\{([^}]*)\}")
-_NAMED: Final = re.compile(r"\s*([A-Za-z0-9-]+:[^\s,']{1,256})\s*(?:,\s*'([^']*)'\s*)?")
+_NAMED: Final = re.compile(r"\s*([A-Za-z0-9_.-]+(?:/[^\s,':]*)?:[^\s,']{1,256})\s*(?:,\s*'([^']*)'\s*)?")
 
 
 def parse_template(text: str, variables: bool, wildcards: bool) -> tuple[TemplatePart, ...]:

@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from app.core import limits
 from app.core.errors import S3Error
+from app.core.policy.claims import UnknownClaim
 from app.core.policy.conditions import (
     ArnPattern,
     Context,
@@ -185,7 +186,7 @@ class Principal:
     aws:PrincipalTag.
 
     `identity`: one of these policies must allow a request. So must `boundary`, and one of `session`, if there are
-    any. `keys`: canonical condition keys of temporary credentials.
+    any. `keys`: canonical condition keys of temporary credentials and external users.
     """
 
     kind: str
@@ -404,10 +405,13 @@ class Statement:
                 match = self._negate_match(match)
         if match is PrincipalMatch.NOT:
             return match
-        if self.resources is not None and self._has_resource(request) is self.negation.resource:
-            return PrincipalMatch.NOT
-        if self.conditions and not all(condition.holds(request.context) for condition in self.conditions):
-            return PrincipalMatch.NOT
+        try:
+            if self.resources is not None and self._has_resource(request) is self.negation.resource:
+                return PrincipalMatch.NOT
+            if self.conditions and not all(condition.holds(request.context) for condition in self.conditions):
+                return PrincipalMatch.NOT
+        except UnknownClaim:
+            return PrincipalMatch.NOT if self.allows else match
         return match
 
     def _has_action(self, action: str) -> bool:
@@ -806,6 +810,8 @@ def _values(value: object) -> tuple[str, ...]:
 def _iam_equivalents(action: str) -> tuple[str, ...]:
     """The IAM actions that do the same as an action of the admin API, in lower case."""
     name = action[len(_ADMIN) :]
+    if name == "createownkey":
+        return ("iam:createaccesskey",)
     if name == "updateoidcprovider":
         return (
             f"iam:{name}",

@@ -10,6 +10,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
+from app.core.policy.claims import LDAP_KEYS
 from app.core.policy.conditions import (
     FOR_ALL_VALUES,
     FOR_ANY_VALUE,
@@ -276,6 +277,7 @@ def _admin_statements(source: _Source, losses: list[str], *, admin_losses: bool)
 # Resources.
 
 _VARIABLE: Final = re.compile(r"\$\{[^}]*\}?")
+_CLAIM_VARIABLE: Final = re.compile(r"\$\{(ldap:user|ldap:username|jwt:(sub|preferred_username|email|upn|name))\}")
 _USER_NAME: Final = "aws:username"
 _USER_VARIABLES: Final = ("${aws:username}", "${aws:userid}")
 
@@ -285,7 +287,14 @@ def _has_wildcard(pattern: str) -> bool:
 
 
 def _has_foreign_variable(text: str) -> bool:
-    return any(found not in _USER_VARIABLES for found in _VARIABLE.findall(text))
+    return any(_local_variable(found) == "*" for found in _VARIABLE.findall(text))
+
+
+def _local_variable(variable: str) -> str:
+    """The equivalent of a variable, "*" without one."""
+    if variable in _USER_VARIABLES:
+        return _USER_VARIABLES[0]
+    return variable if _CLAIM_VARIABLE.fullmatch(variable) else "*"
 
 
 def _patterns(source: _Source, losses: list[str]) -> list[str]:
@@ -296,9 +305,7 @@ def _patterns(source: _Source, losses: list[str]) -> list[str]:
             losses.append(f"statement {source.number}: the variable in {pattern} has no equivalent")
             if source.resources_grant:
                 continue
-        patterns.append(
-            _VARIABLE.sub(lambda found: _USER_VARIABLES[0] if found[0] in _USER_VARIABLES else "*", pattern)
-        )
+        patterns.append(_VARIABLE.sub(lambda found: _local_variable(found[0]), pattern))
     return patterns
 
 
@@ -353,6 +360,8 @@ _SAME_KEYS: Final = _EMPTY_IF_ABSENT | {
     *(f"s3:x-amz-{name}" for name in ("content-sha256", "copy-source", "metadata-directive", "storage-class")),
     *(f"s3:x-amz-server-side-encryption{name}" for name in ("", "-aws-kms-key-id", "-customer-algorithm")),
     "s3:requestobjecttagkeys",
+    *LDAP_KEYS,
+    *(f"jwt:{name}" for name in ("sub", "iss", "groups", "preferred_username", "email", "upn", "name")),
 }
 _TAG_KEYS: Final = ("s3:existingobjecttag/", "s3:requestobjecttag/")
 _SEES_TAGS: Final = frozenset(

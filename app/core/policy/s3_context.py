@@ -12,6 +12,7 @@ from typing import Final, NamedTuple, Protocol
 
 from app.core.errors import S3Error
 from app.core.model import iso_time
+from app.core.policy.claims import LDAP_PROVIDER, OMITTED_KEY, PERSON_KEY, PROVIDER_KEY, UnknownClaim
 from app.core.policy.document import ANONYMOUS_USER_ID, Principal
 from app.core.s3.headers import TAGGING_HEADER, parse_tagging_header
 from app.core.s3.object_lock import RETAIN_UNTIL_HEADER
@@ -82,7 +83,7 @@ class S3Context:
         family, slash, tag = key.partition("/")
         if slash:
             # Keys of OIDC claims start with the issuer's name, which may contain slashes.
-            return self._tag(family, tag) or self._principal.keys.get(key)
+            return self._tag(family, tag) or self._claim(key)
         header = _HEADERS.get(key)
         if header is not None:
             return _single_value(self._wire.headers.get(header))
@@ -90,7 +91,21 @@ class S3Context:
         if parameter is not None:
             return _single_value(self._wire.parameters.get(parameter))
         make = _MAKERS.get(key)
-        return self._principal.keys.get(key, _WITHOUT_SESSION.get(key)) if make is None else make(self)
+        return self._claim(key) if make is None else make(self)
+
+    def _claim(self, key: str) -> Values:
+        """A key of the session or person. Raises UnknownClaim."""
+        keys = self._principal.keys
+        omitted = keys.get(OMITTED_KEY, ())
+        if key.startswith("jwt:") and PERSON_KEY in keys and keys[PERSON_KEY][0] != LDAP_PROVIDER:
+            # This name omits the issuer, and another account can register an issuer that claims anything.
+            if self._acted.account_id not in ("", keys[PROVIDER_KEY][0].split(":")[4]):
+                raise UnknownClaim
+            wanted = (keys[PERSON_KEY][0] + key.removeprefix("jwt")).lower()
+            key = next((name for name in (*keys, *omitted) if name.lower() == wanted), key)
+        if key in omitted:
+            raise UnknownClaim
+        return keys.get(key, _WITHOUT_SESSION.get(key))
 
     def _tag(self, family: str, tag: str) -> Values:
         """The value of a tag. Names of object tags are case-sensitive, those of principals, buckets and IAM entities
@@ -256,6 +271,7 @@ _MAKERS: Final[dict[str, Callable[[S3Context], Values]]] = {
     "s3:signatureage": S3Context._signature_age,
     "s3:signatureversion": S3Context._signature_version,
 }
+REQUEST_KEYS: Final = frozenset({*_HEADERS, *_PARAMETERS, *_MAKERS})
 
 
 def _single_value(value: str | None) -> Values:

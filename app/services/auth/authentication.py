@@ -164,7 +164,7 @@ def _caller_of_key(state: ClusterState, access_key: str) -> _CachedCaller | None
     if found is None:
         return None
     account, user = found
-    enabled = not account.disabled and (user is None or is_user_enabled(account, user))
+    enabled = not account.disabled and (user is None or is_user_enabled(state, account, user))
     keys = account.keys if user is None else user.keys
     sealed = next((key.sealed_secret for key in keys if key.access_key == access_key and key.active), None)
     return _CachedCaller(caller_of(account, user, access_key), sealed if enabled else None)

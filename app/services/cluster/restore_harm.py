@@ -18,7 +18,7 @@ def working_keys(state: ClusterState) -> dict[str, AccessKey]:
     """The access keys that are accepted, each under the name "KEY of HOLDER"."""
     found: dict[str, AccessKey] = {}
     for account in (one for one in state.accounts.values() if not one.disabled):
-        users = (one for one in account.users.values() if is_user_enabled(account, one))
+        users = (one for one in account.users.values() if is_user_enabled(state, account, one))
         for name, keys in ((account.name, account.keys), *((f"{account.name}/{one.name}", one.keys) for one in users)):
             found |= {f"{key.access_key} of {name}": key for key in keys if key.active}
     return found

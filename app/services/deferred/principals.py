@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 from app.core import limits
 from app.core.cluster import ClusterState, find_access_key_holder, sessions
+from app.core.cluster.people import person_keys
 from app.core.cluster.sessions import Party, Session
 from app.core.errors import Conflict, Missing, S3Error
 from app.core.model import Bucket
@@ -163,6 +164,8 @@ class RulePrincipals:
             if caller is None:
                 raise RuleDenied(f"{submitter.arn}, which saved the rule, was deleted or disabled.")
             if caller.session is not None and caller.session.kind == _LONG_TERM:
-                caller = caller._replace(session=None, principal=replace(caller.identity, keys={}))
+                caller = caller._replace(
+                    session=None, principal=replace(caller.identity, keys=person_keys(caller.identity))
+                )
             self._callers[submitter] = caller
         return self._callers[submitter]

@@ -4,6 +4,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from app.core.cluster import AccessKey, ClusterState, find_access_key_holder, sessions
+from app.core.cluster.people import person_of
 from app.core.cluster.state import is_user_enabled
 from app.services.auth.authentication import caller_of, caller_of_session
 from app.services.context import Caller, RequestContext, RequestFacts
@@ -54,10 +55,15 @@ def submitter_of(call: RequestContext, state: ClusterState) -> Submitter:
 
 def owner_of(caller: Caller, state: ClusterState) -> str:
     """The same for all keys and sessions of a user; "" for the account's root user. A service account is distinct from
-    its parent, and so is each session name of a role."""
+    its parent, and so is each external person, or else each session name, of a role."""
     if caller.session is not None:
         acts = caller.session.acts
-        return f"{acts.unique_id}:{caller.session.name}" if acts.kind == sessions.ROLE else acts.unique_id
+        person = person_of(caller.identity)
+        return (
+            f"{acts.unique_id}:{person.key if person else caller.session.name}"
+            if acts.kind == sessions.ROLE
+            else acts.unique_id
+        )
     _, user = find_access_key_holder(state, caller.access_key_id) or (None, None)
     if user is not None:
         return user.unique_id
@@ -79,7 +85,7 @@ def find_caller(submitter: Submitter, state: ClusterState) -> Caller | None:
     account, user = holder
     caller = caller_of(account, user, submitter.access_key)
     is_same = (account.account_id, owner_of(caller, state)) == (submitter.account_id, submitter.owner)
-    if not is_same or account.disabled or (user is not None and not is_user_enabled(account, user)):
+    if not is_same or account.disabled or (user is not None and not is_user_enabled(state, account, user)):
         return None
     return caller
 

@@ -6,7 +6,7 @@ this is checked before, by the API. See docs/internals/identity.md.
 """
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NamedTuple
@@ -53,21 +53,22 @@ from app.core.cluster import (
     apply,
     entity_arn,
 )
-from app.core.cluster.commands import SeedAccount, SeedEntity, SeedKey, SetGroupDisabled
-from app.core.cluster.state import ENTITY_FIELDS, MINIO_IDENTITIES, NO_LIMITS, SCOPE_ACCOUNT, Scope
+from app.core.cluster.commands import ChangeExternalMembers, SeedAccount, SeedEntity, SeedKey, SetGroupDisabled
+from app.core.cluster.people import NOT_EXTERNAL, ExternalIdentity, member_rule
+from app.core.cluster.state import ENTITY_FIELDS, EXTERNAL_USERS, MINIO_IDENTITIES, NO_LIMITS, SCOPE_ACCOUNT, Scope
 from app.core.errors import CommandRefused, S3Error
 from app.core.policy import document as policy_document
 from app.ports.metadata import MetadataStore
 from app.services.auth.principals import PrincipalTranslator
 from app.services.context import CommandSubmitter, ValueRule, value_rules
-from app.services.iam.names import NAME_RULES, check_tags
+from app.services.iam.names import NAME_RULES, check_member_rules, check_person, check_tags
 
 
 @dataclass(frozen=True, slots=True)
 class EntityFields:
     """The fields of a new user, group, role, managed policy or OIDC provider, as far as its kind has them.
     `document`: the text of a managed policy, or a role's trust policy. `boundary`: ARN of a managed policy.
-    `client_ids`, `thumbprints`: of an OIDC provider."""
+    `client_ids`, `thumbprints`: of an OIDC provider. `external`: of a group. `provider`, `subject`: of a person."""
 
     path: str = "/"
     tags: Mapping[str, str] = field(default_factory=dict)
@@ -77,6 +78,9 @@ class EntityFields:
     description: str = ""
     client_ids: tuple[str, ...] = ()
     thumbprints: tuple[str, ...] = ()
+    external: tuple[str, ...] = ()
+    provider: str = ""
+    subject: str = ""
 
 
 class Iam:
@@ -139,16 +143,29 @@ class Iam:
         NAME_RULES[prefix + "path"].check("path", fields.path)
         NAME_RULES[prefix + "description"].check("description", fields.description)
         check_tags(fields.tags)
+        if fields.provider or fields.subject:
+            self._require_formats(EXTERNAL_USERS)
+            check_person(self.account(who.account), fields.provider, fields.subject)
+        if fields.external:
+            self._require_formats(EXTERNAL_USERS)
+            check_member_rules(self.account(who.account), fields.external)
         entity = _BUILDERS[who.kind](self, who.name, fields)
         self._commands.submit(lambda command_id: Create(command_id, who.account, entity))
         return entity
 
     def _user(self, name: str, fields: EntityFields) -> User:
         unique_id, now_ms = self._commands.unique_id("AIDA"), self._commands.now_ms()
-        return User(name, unique_id, now_ms, fields.path, fields.tags, boundary=fields.boundary)
+        external = ExternalIdentity(fields.provider, fields.subject, name) if fields.provider else NOT_EXTERNAL
+        return User(name, unique_id, now_ms, fields.path, fields.tags, boundary=fields.boundary, external=external)
 
     def _group(self, name: str, fields: EntityFields) -> Group:
-        return Group(name, self._commands.unique_id("AGPA"), self._commands.now_ms(), fields.path)
+        return Group(
+            name,
+            self._commands.unique_id("AGPA"),
+            self._commands.now_ms(),
+            fields.path,
+            external=tuple(sorted(set(fields.external))),
+        )
 
     def _role(self, name: str, fields: EntityFields) -> Role:
         return Role(
@@ -258,9 +275,25 @@ class Iam:
 
     def set_group_disabled(self, who: Who, disabled: bool) -> None:
         """The members of a disabled group are denied everything. Raises UpgradeInProgress."""
-        if self._commands.cluster.state().written_formats < MINIO_IDENTITIES:
-            raise CommandRefused("UpgradeInProgress", "Some nodes of the cluster run an earlier release. Upgrade them.")
+        self._require_formats(MINIO_IDENTITIES)
         self._commands.submit(lambda command_id: SetGroupDisabled(command_id, who, disabled))
+
+    def change_external_members(self, who: Who, add: Sequence[str], remove: Sequence[str]) -> None:
+        """Add and remove rules of a group, in any spelling. Raises NoSuchEntity for removing one that it lacks."""
+        self._require_formats(EXTERNAL_USERS)
+        group = self.find(who)
+        assert isinstance(group, Group)
+        present, unwanted = set(map(member_rule, group.external)), set(map(member_rule, remove))
+        if missing := [rule for rule in remove if member_rule(rule) not in present]:
+            raise CommandRefused("NoSuchEntity", f"The group {who.name} has no external member {missing[0][:200]}.")
+        added = tuple(rule for rule in add if member_rule(rule) not in present)
+        check_member_rules(self.account(who.account), added)
+        removed = tuple(rule for rule in group.external if member_rule(rule) in unwanted)
+        self._commands.submit(lambda command_id: ChangeExternalMembers(command_id, who, added, removed))
+
+    def _require_formats(self, level: int) -> None:
+        if self._commands.cluster.state().written_formats < level:
+            raise CommandRefused("UpgradeInProgress", "Some nodes of the cluster run an earlier release. Upgrade them.")
 
     def set_member(self, account: str, group: str, user: str, member: bool) -> None:
         """Add a user to a group, or remove it."""

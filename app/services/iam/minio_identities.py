@@ -32,6 +32,8 @@ from app.core.cluster.state import (
     SERVICE_ACCOUNT_PATH,
     ServiceTerms,
     entity_arn,
+    find_user,
+    group_names,
     is_name_taken,
 )
 from app.core.cluster.transitions import arns_using_policy
@@ -49,6 +51,7 @@ _RULES: Final = value_rules(
     label=(r"[^\x00-\x1f\x7f\ud800-\udfff]{0,256}", "up to 256 characters without control characters"),
 )
 _NOT_IN_NAMES: Final = re.compile(r"[^A-Za-z0-9_+=,.@-]")
+_DAY_MS: Final = 86_400_000
 _NAME_STEM_CHARS: Final = 53  # with a dash and a digest, the longest name of a user
 
 
@@ -233,7 +236,7 @@ class MinioIdentities:
 
     def remove_group(self, group: Group) -> None:
         """Delete a group without members, whatever policies it has."""
-        if self.members(group):
+        if group.external or self.members(group):
             raise CommandRefused("GroupNotEmpty", f"The group {group.name} has members: remove them first.")
         self.change_attached(group, (), group.attached)
         for name in group.inline:
@@ -259,7 +262,7 @@ class MinioIdentities:
         """The statements of the policies attached to a user and its groups; for None, those of an administrator."""
         if user is None:
             return BUILT_IN["consoleAdmin"]
-        holders: list[User | Group] = [user, *map(self.group, user.groups)]
+        holders: list[User | Group] = [user, *map(self.group, group_names(self.account, user))]
         statements = []
         for name in sorted({name for holder in holders for name in policy_names(holder)}):
             found = self.policy_document(name).get("Statement") or []
@@ -361,3 +364,10 @@ class MinioIdentities:
         _RULES["label"].check("The description", terms.description)
         if terms.expires_ms not in (0, old.expires_ms) and terms.expires_ms <= self._submitter.now_ms():
             raise CommandRefused("InvalidInput", "The expiration is in the past.")
+        parent, days = find_user(self.account, terms.parent), limits.OWN_KEY_DAYS_MAX
+        if (
+            parent
+            and parent.external.provider
+            and not 0 < terms.expires_ms <= self._submitter.now_ms() + days * _DAY_MS
+        ):
+            raise CommandRefused("InvalidInput", f"A key of an external user must expire within {days} days.")

@@ -6,9 +6,15 @@ https://docs.aws.amazon.com/STS/latest/APIReference/API_AssumeRole.html,
 https://docs.aws.amazon.com/IAM/latest/UserGuide/id_tags.html#id_tags_rules
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
+from app.core import limits
+from app.core.cluster import Account
+from app.core.cluster.people import member_rule
+from app.core.errors import CommandRefused
+from app.core.policy.claims import LDAP_KEYS, LDAP_PROVIDER, SIGN_IN_CLAIMS, TOKEN_CLAIMS
+from app.core.policy.conditions import canonical_key
 from app.services.context import ValueRule, value_rules
 
 _WORD_CHARS: Final = "A-Za-z0-9_"
@@ -39,6 +45,7 @@ NAME_RULES: Final[Mapping[str, ValueRule]] = value_rules(
     description=(rf"[{_LATIN1_CHARS}]{{0,1000}}", "up to 1000 printable characters of Latin-1"),
     policy_description=(r"[^\x00-\x08\x0b\x0c\x0e-\x1f\x7f\ud800-\udfff\ufffe\uffff]{0,1000}", "up to 1000 characters"),
     client_id=(r"[^\x00-\x1f\x7f]{1,255}", "1..255 characters without control characters"),
+    subject=(r"[^\x00-\x1f\x7f\ud800-\udfff]{1,1024}", "1..1024 characters without control characters"),
     thumbprint=(r"[0-9A-Za-z]{40}", "40 hex digits"),
     role_session_name=(rf"[{_WORD_CHARS}+=,.@-]{{2,64}}", f"2..64 {_NAME_TEXT}"),
     name=(rf"[{_WORD_CHARS}+=,.@-]{{2,32}}", f"2..32 {_NAME_TEXT}"),
@@ -48,7 +55,7 @@ NAME_RULES: Final[Mapping[str, ValueRule]] = value_rules(
     # this name, so it must not be the prefix of another service's keys.
     **{
         "oidc-provider": (
-            r"(?=.{1,247}\Z)(?!(?i:aws|s3|iam|sts|kms|ldap|saml|admin|zapfs)([:/]|\Z))"
+            r"(?=.{1,247}\Z)(?!(?i:aws|s3|iam|sts|kms|jwt|ldap|saml|admin|zapfs)([:/]|\Z))"
             r"[A-Za-z0-9_.:-]+(/[\x21\x22\x24-\x3e\x40-\x7e]*)?",
             "an issuer's URL of up to 255 characters, without https:// or a query, not beginning with a service's name",
         )
@@ -64,3 +71,38 @@ def check_tags(tags: Mapping[str, str], present: Mapping[str, str] | None = None
         if present is None or present.get(key) != value:
             NAME_RULES["tag_key"].check("a tag's key", key)
             NAME_RULES["tag_value"].check("a tag's value", value)
+
+
+def check_person(account: Account, provider: str, subject: str) -> None:
+    """Raises CommandRefused InvalidInput unless such a person can sign in."""
+    NAME_RULES["subject"].check("the subject", subject)
+    if provider != LDAP_PROVIDER and provider not in account.oidc_providers:
+        raise CommandRefused(
+            "InvalidInput", "The provider must be ldap or the name of an OIDC provider of the account."
+        )
+
+
+def check_member_rules(account: Account, rules: Sequence[str]) -> None:
+    """Raises CommandRefused for an external member that could never match a person."""
+    if len(rules) > limits.EXTERNAL_MEMBERS_MAX:
+        raise CommandRefused("LimitExceeded", f"A group can have {limits.EXTERNAL_MEMBERS_MAX} external members.")
+    for rule in rules:
+        if mistake := _member_rule_mistake(account, *member_rule(NAME_RULES["subject"].check("a member", rule))):
+            raise CommandRefused("InvalidInput", f"The external member {rule[:200]} {mistake}.")
+
+
+def _member_rule_mistake(account: Account, key: str, value: str) -> str:
+    prefixes = [canonical_key(f"{name}:") for name in account.oidc_providers]
+    claims = {key.removeprefix(prefix) for prefix in prefixes if key.startswith(prefix)} - {""}
+    if not value or not (claims or key in LDAP_KEYS):
+        return (
+            "must be ldap:groups=DN, ldap:user=DN, ldap:username=NAME or PROVIDER:CLAIM=VALUE, with a name that "
+            "`zapfs admin oidc-provider list` shows"
+        )
+    if claims & (SIGN_IN_CLAIMS | TOKEN_CLAIMS):
+        return "names a claim that describes a token, not a person"
+    if "*" in value and value != "*":
+        return "has a pattern; give one value, or * alone for any value"
+    if key in ("ldap:groups", "ldap:user") and value != "*" and "=" not in value:
+        return "needs a whole DN, such as cn=devs,ou=groups,dc=example,dc=com"
+    return ""

@@ -1,24 +1,23 @@
-"""STS: temporary credentials for callers with an account here, for users of an OIDC issuer, and for users of an LDAP
-directory.
+"""STS: temporary credentials for callers with an account here, and the trust policies of roles.
 
 Nothing is stored: a session is a token, encrypted by the cluster. Its permissions are evaluated with every request
 that it signs. See docs/internals/identity.md.
 https://docs.aws.amazon.com/STS/latest/APIReference/API_AssumeRole.html
 """
 
+import json
 import re
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
 from app.core import limits
-from app.core.cluster import Account, OidcProvider, Role
+from app.core.cluster import Account, ClusterState, Role, User
 from app.core.cluster.sessions import (
     ASSUMED_ROLE,
     CONSOLE,
     FEDERATED_USER,
     LDAP,
-    OIDC_PROVIDER,
     ROLE,
     ROOT,
     SESSION,
@@ -28,17 +27,15 @@ from app.core.cluster.sessions import (
     Session,
     limit_expiry,
 )
-from app.core.cluster.state import entity_arn, policy_text
+from app.core.cluster.state import entity_arn, find_user, policy_text
 from app.core.errors import CommandRefused, S3Error
 from app.core.policy import document
-from app.core.policy.conditions import canonical_key
+from app.core.policy.claims import OMITTED_KEY
 from app.core.policy.document import TRUST_POLICY, PolicyRequest, Principal, parse_policy
 from app.core.policy.evaluation import Decision, Effect, decide, is_trusted
 from app.core.policy.s3_context import ResourceFacts, S3Context
 from app.core.typed_text import parse_json
 from app.ports.cluster import Cluster
-from app.ports.identity import DirectoryUser, IdentityRefused, OidcTokenVerifier, UserDirectory
-from app.services.auth.authentication import LoginThrottle
 from app.services.auth.authorization import (
     AuthorizationRequest,
     evaluate,
@@ -52,6 +49,7 @@ from app.services.iam.names import NAME_RULES, check_tags
 # Issuing a session: its access key, secret, policies, tags and expiry.
 
 
+_SMALL_CLAIM_CHARS: Final = 512  # a subject, DN or ARN, which every token keeps
 _NO_TAGS: Final[Mapping[str, str]] = {}
 
 
@@ -132,13 +130,33 @@ class SessionIssuer:
             keys=grant.keys,
             version=self._cluster.state().version,
         )
-        token = self._seal(session)
+        session, token = self._seal_within_size(session)
         if len(token) > limits.SESSION_TOKEN_CHARS_MAX:
             raise CommandRefused(
                 "PackedPolicyTooLarge", "The combined size of the session's policies and tags is too large."
             )
         percent = -(-100 * len(token) // limits.SESSION_TOKEN_CHARS_MAX)
-        return IssuedCredentials(session, token, *_arn_and_unique_id(account.account_id, session), percent)
+        return IssuedCredentials(session, token, *self._caller_names(account, session), percent)
+
+    def _seal_within_size(self, session: Session) -> tuple[Session, str]:
+        """The token of a session, from which the largest lists of claims are omitted if necessary."""
+        token = self._seal(session)
+        sizes = {key: sum(map(len, values)) for key, values in session.keys.items() if not key.startswith("zapfs:")}
+        for key in sorted(sizes, key=sizes.__getitem__, reverse=True):
+            is_small = sum(sizes.values()) <= limits.SESSION_DOCUMENT_BYTES_MAX // 8  # it must also decompress
+            if (is_small and len(token) <= limits.SESSION_CLAIMS_CHARS_MAX) or sizes.pop(key) <= _SMALL_CLAIM_CHARS:
+                break
+            keys = {**session.keys, OMITTED_KEY: (*session.keys.get(OMITTED_KEY, ()), key)}
+            del keys[key]
+            session = replace(session, keys=keys)
+            token = self._seal(session)
+        return session, token
+
+    def _caller_names(self, account: Account, session: Session) -> tuple[str, str]:
+        if session.acts.kind == USER and session.kind in (WEB_IDENTITY, LDAP):
+            user = find_user(self._cluster.state().accounts.get(account.name, account), session.acts.unique_id)
+            return entity_arn(account.account_id, user) if user else "", session.acts.unique_id
+        return _arn_and_unique_id(account.account_id, session)
 
 
 def _arn_and_unique_id(account_id: str, session: Session) -> tuple[str, str]:
@@ -258,6 +276,7 @@ class SecurityTokenService:
             self._session_chain(call),
             options.name,
             seconds_of(options.seconds, limits.ROLE_SESSION_SECONDS, seconds_max),
+            keys=session.keys if session else {},
             source_identity=source_identity,
         )
         if len(grant.chain) > limits.SESSION_CHAIN_MAX:
@@ -300,6 +319,26 @@ class SecurityTokenService:
         self._long_term(call, "sts:GetSessionToken")
         grant = SessionGrant(CONSOLE, self._party(call), (), "", limits.CONSOLE_SESSION_SECONDS)
         return self._session_issuer.issue(self._account(call), grant, "", ())
+
+    def link_session(self, call: RequestContext, bucket: str, key: str, seconds: int) -> IssuedCredentials:
+        """Credentials for a share link of an external user. They outlast the sign-in, but can only read one object, and
+        only while the user can. Their secret must not leave the server."""
+        account, _ = signed_in_user(self._cluster.state(), call)
+        arn = f"arn:aws:s3:::{bucket}/{key}"
+        request = AuthorizationRequest("admin:CreateShareLink", arn, account.account_id)
+        if evaluate(call, request).effect is Effect.EXPLICIT_DENY:
+            require_allowed(call, request)
+        if not 0 < seconds <= limits.LINK_SECONDS_MAX:
+            raise CommandRefused("ValidationError", f"A link can last up to {limits.LINK_SECONDS_MAX} seconds.")
+        literal = re.sub(r"[*?$]", r"${\g<0>}", arn)
+        statement = {"Effect": "Allow", "Action": ["s3:GetObject", "s3:GetObjectVersion"], "Resource": literal}
+        policy = json.dumps({"Version": document.LATEST, "Statement": statement}, ensure_ascii=False)
+        session = call.caller.session
+        assert session is not None
+        grant = SessionGrant(
+            SESSION, session.acts, session.chain, "", seconds, session.keys, policy_chars_max=len(policy)
+        )
+        return self._session_issuer.issue(account, grant, policy, ())
 
     def federation_token(self, call: RequestContext, options: SessionOptions) -> IssuedCredentials:
         """Credentials for another person, named `options.name`: allowed is what both the caller's policies and the
@@ -369,6 +408,17 @@ def require_caller(call: RequestContext) -> Principal:
     return call.caller.identity
 
 
+def signed_in_user(state: ClusterState, call: RequestContext) -> tuple[Account, User]:
+    """The external user whose sign-in made the request. Raises AccessDenied for other credentials, including the
+    user's keys and restricted sessions, which must not create anything that exceeds them."""
+    session = call.caller.session
+    if session and session.kind in (WEB_IDENTITY, LDAP) and not (session.policies or session.policy_arns):
+        account = state.accounts[state.by_account_id[call.caller.account_id]]
+        if user := find_user(account, session.acts.unique_id):
+            return account, user
+    raise S3Error("AccessDenied", "Sign in through OIDC or LDAP for this, without a role or a session policy.")
+
+
 def check_names(options: SessionOptions, name: str) -> None:
     """Raises ValidationError for an invalid session name, source identity or external id. `name`: the rule for the
     name."""
@@ -419,257 +469,6 @@ def find_role(
 def party_of_role(account: Account, role: Role) -> Party:
     """A role as a party of a session."""
     return Party(ROLE, account.account_id, account.created_ms, role.name, role.unique_id)
-
-
-# Credentials for users of an OIDC issuer, and for users of an LDAP directory.
-
-
-LDAP_PROVIDER: Final = "ldap"
-_TAGS_CLAIM: Final = "https://aws.amazon.com/tags"
-_SOURCE_CLAIM: Final = "https://aws.amazon.com/source_identity"
-_ROLES_CLAIM: Final = "https://aws.amazon.com/roles"
-_NAME_CLAIM: Final = "https://aws.amazon.com/role_session_name"
-_SECONDS_CLAIM: Final = "https://aws.amazon.com/session_duration"
-_SESSION_CLAIMS: Final = ("aud", "sub", "amr", "oaud")
-_NOT_IN_NAMES: Final = re.compile(r"[^\w+=,.@-]", re.ASCII)
-_SECONDS: Final = re.compile(r"[0-9]{1,9}", re.ASCII)
-_LOGIN_FAILED: Final = "The username or password is wrong, or no role is mapped to this user (ldap_role_map)."
-
-
-class WebIdentityCredentials(NamedTuple):
-    """The credentials issued for an OIDC token.
-
-    `subject` and `audience`: claims of the token. `provider`: its issuer.
-    """
-
-    issued: IssuedCredentials
-    subject: str
-    audience: str
-    provider: str
-
-
-class DirectoryRole(NamedTuple):
-    """The role of a directory entry: of a group's members, or of one user. `dn`: in lower case."""
-
-    dn: str
-    role_arn: str
-
-
-class WebIdentityLogin:
-    """Issues credentials for tokens of OIDC issuers. One per process. Raises CommandRefused InvalidIdentityToken,
-    ExpiredTokenException, IDPCommunicationError; S3Error AccessDenied; and as SessionIssuer.issue."""
-
-    def __init__(
-        self, cluster: Cluster, session_issuer: SessionIssuer, identities: Callable[[], OidcTokenVerifier]
-    ) -> None:
-        """Set up the login. `identities` is called for each token."""
-        self._cluster = cluster
-        self._session_issuer = session_issuer
-        self._identities = identities
-
-    def assume_role(
-        self, call: RequestContext, role_arn: str, token: str, options: SessionOptions
-    ) -> WebIdentityCredentials:
-        """Credentials of a role for a token of an issuer, which must be an OIDC provider of the role's account.
-        Claims of the token may restrict the role and the duration, and set the session's name, tags and source
-        identity."""
-        if options.name:
-            check_names(options, "role_session_name")
-        action = "sts:AssumeRoleWithWebIdentity"
-        account, role = find_role(self._cluster, call, Principal("web-identity", "", ""), action, role_arn)
-        try:
-            identities = self._identities()
-            issuer = identities.issuer_of(token)
-            provider = _provider(account, issuer)
-            claims = identities.claims(token, issuer, provider.client_ids)
-        except IdentityRefused as refused:
-            raise CommandRefused(refused.code, refused.message) from None
-        keys = _claim_keys(account, provider, claims) | _check_roles_claim(claims, role_arn)
-        tags, transitive = _tags_of(claims)
-        source = claims.get(_SOURCE_CLAIM)
-        source_identity = source if isinstance(source, str) else ""
-        name = _name_of(claims, options.name)
-        check_names(SessionOptions(name, source_identity=source_identity), "role_session_name")
-        assumption = RoleAssumption(account, role, name, tags, transitive, source_identity)
-        principal = Principal("web-identity", "", "", name=entity_arn(account.account_id, provider), keys=keys)
-        check_trust(call, principal, action, assumption)
-        origin = Party(OIDC_PROVIDER, account.account_id, account.created_ms, provider.name, str(provider.created_ms))
-        session_keys = {"aws:federatedprovider", *(f"{provider.name}:{claim}" for claim in _SESSION_CLAIMS)}
-        grant = SessionGrant(
-            WEB_IDENTITY,
-            party_of_role(account, role),
-            (origin,),
-            name,
-            min(
-                seconds_of(options.seconds, limits.ROLE_SESSION_SECONDS, role.session_seconds_max),
-                _seconds_of(claims),
-            ),
-            {name: values for name, values in keys.items() if name in session_keys},
-            source_identity,
-        )
-        issued = self._session_issuer.issue(account, grant, options.policy, options.policy_arns, tags, transitive)
-        audience = keys.get(canonical_key(f"{provider.name}:aud"), ("",))[0]
-        return WebIdentityCredentials(issued, str(claims.get("sub", "")), audience, issuer)
-
-
-class DirectoryLogin:
-    """Issues credentials for users of an LDAP directory. One per process. `roles`: the first that matches a user
-    applies. `throttle`: guessed passwords are stopped here, because failures at the directory may lock its users
-    out.
-
-    Raises as WebIdentityLogin; TooManyFailures; Unavailable when the directory does not respond.
-    """
-
-    def __init__(
-        self,
-        cluster: Cluster,
-        session_issuer: SessionIssuer,
-        directory: UserDirectory | None,
-        roles: tuple[DirectoryRole, ...],
-        throttle: LoginThrottle,
-    ) -> None:
-        self._cluster = cluster
-        self._session_issuer = session_issuer
-        self._directory = directory
-        self._roles = roles
-        self._throttle = throttle
-
-    def assume_role(
-        self, call: RequestContext, username: str, password: str, options: SessionOptions
-    ) -> IssuedCredentials:
-        """Credentials of the role mapped to a user, if the role's trust policy allows it."""
-        if self._directory is None:
-            raise CommandRefused("InvalidAction", "No LDAP directory is configured (ldap_url).")
-        user = self._authenticate(self._directory, call.facts.remote, username, password)
-        role_arn = "" if user is None else self._role_of(user)
-        if user is None or not role_arn:
-            raise S3Error("AccessDenied", _LOGIN_FAILED)
-        action = "sts:AssumeRoleWithLDAPIdentity"
-        keys = _directory_keys(user, username)
-        principal = Principal("web-identity", "", "", name=LDAP_PROVIDER, keys=keys)
-        account, role = find_role(self._cluster, call, principal, action, role_arn)
-        name = _NOT_IN_NAMES.sub("-", username)[:64].ljust(2, "-")
-        check_trust(call, principal, action, RoleAssumption(account, role, name))
-        seconds = seconds_of(options.seconds, limits.ROLE_SESSION_SECONDS, role.session_seconds_max)
-        session_keys = {key: values for key, values in keys.items() if key != "ldap:groups"}
-        grant = SessionGrant(LDAP, party_of_role(account, role), (), name, seconds, session_keys)
-        return self._session_issuer.issue(account, grant, options.policy, options.policy_arns)
-
-    def _authenticate(
-        self, directory: UserDirectory, address: str, username: str, password: str
-    ) -> DirectoryUser | None:
-        # Directories accept a name with an empty password as an anonymous login.
-        if not username or not password or len(username) + len(password) > limits.LDAP_NAME_CHARS_MAX:
-            return None
-        name = username.strip().lower()  # directories ignore case and surrounding spaces
-        self._throttle.check(address, name)
-        user = directory.authenticate(username, password)
-        if user is None:
-            self._throttle.record_failure(address, name)
-        else:
-            self._throttle.record_success(address, name)
-        return user
-
-    def _role_of(self, user: DirectoryUser) -> str:
-        names = {user.dn.lower(), *(group.lower() for group in user.groups)}
-        return next((role.role_arn for role in self._roles if role.dn in names), "")
-
-
-def _provider(account: Account, issuer: str) -> OidcProvider:
-    """The account's OIDC provider for an issuer's URL. A slash at the end is ignored, because earlier releases
-    removed it when they stored the URL."""
-    name = issuer.partition("://")[2]
-    other = name[:-1] if name.endswith("/") else f"{name}/"
-    provider = account.oidc_providers.get(name) or account.oidc_providers.get(other)
-    if provider is None:
-        text = f"No OpenIDConnect provider found in your account for {issuer[:200]}"
-        raise CommandRefused("InvalidIdentityToken", text)
-    return provider
-
-
-def _claim_keys(account: Account, provider: OidcProvider, claims: Mapping[str, object]) -> dict[str, tuple[str, ...]]:
-    """The token's claims as condition keys, "ISSUER:claim". If there is an azp claim it replaces aud, as on AWS."""
-    keys: dict[str, tuple[str, ...]] = {"aws:federatedprovider": (entity_arn(account.account_id, provider),)}
-    effective = dict(list(claims.items())[: limits.OIDC_CLAIMS_MAX])
-    if isinstance(claims.get("azp"), str):
-        effective |= {"aud": claims["azp"], "oaud": claims.get("aud")}
-    for name, value in effective.items():
-        values = tuple(_claim_text(item) for item in (value if isinstance(value, list) else [value]))
-        if values and all(values):
-            keys[canonical_key(f"{provider.name}:{name}")] = values
-    return keys
-
-
-def _claim_text(value: object) -> str:
-    if isinstance(value, bool):
-        return "true" if value else "false"
-    return str(value)[: limits.POLICY_PATTERN_CHARS_MAX] if isinstance(value, str | int | float) else ""
-
-
-def _tags_of(claims: Mapping[str, object]) -> tuple[dict[str, str], tuple[str, ...]]:
-    """The session tags in the token. Raises InvalidIdentityToken for a malformed claim.
-
-    https://docs.aws.amazon.com/IAM/latest/UserGuide/id_session-tags.html
-    """
-    claim = claims.get(_TAGS_CLAIM)
-    if claim is None:
-        return {}, ()
-    malformed = CommandRefused("InvalidIdentityToken", "The session tags in the token are malformed.")
-    if not isinstance(claim, dict):
-        raise malformed
-    tags, transitive = claim.get("principal_tags", {}), claim.get("transitive_tag_keys", [])
-    if not isinstance(tags, dict) or not isinstance(transitive, list):
-        raise malformed
-    values = {name: value[0] if isinstance(value, list) and len(value) == 1 else value for name, value in tags.items()}
-    if not all(isinstance(text, str) for text in (*values.values(), *transitive)):
-        raise malformed
-    return values, tuple(transitive)
-
-
-def _check_roles_claim(claims: Mapping[str, object], role_arn: str) -> dict[str, tuple[str, ...]]:
-    """The condition key that the issuer named the role. Raises InvalidIdentityToken if the token names only other
-    roles."""
-    roles = claims.get(_ROLES_CLAIM)
-    if roles is None:
-        return {}
-    if role_arn not in (roles if isinstance(roles, list) else [roles]):
-        raise CommandRefused("InvalidIdentityToken", "The token does not allow this role.")
-    return {"sts:roleauthorizedbyidp": ("true",)}
-
-
-def _name_of(claims: Mapping[str, object], requested: str) -> str:
-    """The session's name, from the token or the request. If both have one they must agree."""
-    claimed = claims.get(_NAME_CLAIM)
-    if claimed is None and not requested:
-        raise CommandRefused("ValidationError", "RoleSessionName is missing in the request, and the token has none.")
-    if claimed is None:
-        return requested
-    if not isinstance(claimed, str) or not NAME_RULES["role_session_name"].pattern.fullmatch(claimed):
-        raise CommandRefused("InvalidIdentityToken", "The session name in the token is malformed.")
-    if requested not in ("", claimed):
-        raise CommandRefused("ValidationError", "RoleSessionName differs from the session name in the token.")
-    return claimed
-
-
-def _seconds_of(claims: Mapping[str, object]) -> int:
-    """The longest duration that the token allows, in seconds."""
-    claimed, seconds_max = claims.get(_SECONDS_CLAIM), limits.ROLE_SESSION_SECONDS_MAX
-    if claimed is None:
-        return seconds_max
-    text = str(claimed) if isinstance(claimed, int | str) else ""
-    if not _SECONDS.fullmatch(text) or not limits.SESSION_SECONDS_MIN <= int(text) <= seconds_max:
-        text = f"The session duration in the token must be {limits.SESSION_SECONDS_MIN}..{seconds_max} seconds."
-        raise CommandRefused("InvalidIdentityToken", text)
-    return int(text)
-
-
-def _directory_keys(user: DirectoryUser, username: str) -> dict[str, tuple[str, ...]]:
-    keys: dict[str, tuple[str, ...]] = {
-        "aws:federatedprovider": (LDAP_PROVIDER,),
-        "ldap:user": (user.dn,),
-        "ldap:username": (username,),
-    }
-    return keys | ({"ldap:groups": user.groups} if user.groups else {})
 
 
 # Whether a principal may assume a role, by the role's trust policy and the principal's own policies.

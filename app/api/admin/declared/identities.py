@@ -1,4 +1,4 @@
-"""The sections [[policy]], [[group]], [[user]] and [[role]]. Their keys are named as in the seed file (iam_seed)."""
+"""The sections [[oidc_provider]], [[policy]], [[group]], [[user]] and [[role]]. Keys are named as in a seed file."""
 
 import hmac
 from collections.abc import Callable
@@ -18,7 +18,7 @@ from app.api.admin.declared.values import (
     table,
     typed,
 )
-from app.core.cluster import entity_arn
+from app.core.cluster import User, entity_arn
 from app.core.errors import CommandRefused
 from app.core.limits import POLICY_VERSIONS_MAX
 
@@ -36,7 +36,15 @@ _NO_TRUST: Final = {
 def _names(word: str, session: ApplySession) -> list[str]:
     plural = _PLURALS[word]
     session.require(f"List{plural.capitalize()}")
-    return sorted(name for name in getattr(session.account, plural) if not _is_service_account(word, session, name))
+    return sorted(
+        name for name, each in getattr(session.account, plural).items() if word != "User" or _is_declared(each)
+    )
+
+
+def _is_declared(user: User) -> bool:
+    """A sign-in creates an external user again, but not what an administrator has set."""
+    is_changed = any((user.disabled, user.boundary, user.tags, user.groups, user.attached, user.inline))
+    return is_changed if user.external.claims else not user.service.parent
 
 
 def _is_service_account(word: str, session: ApplySession, name: str) -> bool:
@@ -52,8 +60,14 @@ def _ensure(word: str, session: ApplySession, name: str, entry: Table) -> bool:
     else:
         if _is_service_account(word, session, name):
             raise InvalidDeclaration("is a service account, which has its parent's permissions; use `mc admin` for it")
+        if word == "User" and "external" not in entry and (person := _read_person(session, name)):
+            # A person may have taken the name of a local user that the file declares.
+            line = f'external = {{ provider = "{person["provider"]}", subject = "{person["subject"]}" }}'
+            raise InvalidDeclaration(f"is an external user; if you mean this person, add {line}")
         return False
     body = {"username" if word == "User" else "name": name, "path": entry.get("path") or "/"}
+    if word == "User" and entry.get("external"):
+        body |= table(entry["external"], provider=str, subject=str)
     if word == "Policy":
         if "document" not in entry:
             raise InvalidDeclaration("a new policy needs document or file")
@@ -264,6 +278,42 @@ def _has_other_secret(unseal: Unseal, session: ApplySession, name: str, key: Tab
     return not hmac.compare_digest(secret.encode(), key["secret_key"].encode("utf-8", "replace"))
 
 
+# --- external identities
+
+
+def _read_person(session: ApplySession, name: str) -> Table:
+    external = _field("User", "external")(session, name)
+    return {key: external[key] for key in ("provider", "subject")} if external else {}
+
+
+def _write_members(session: ApplySession, name: str, _: list[str], declared: Any) -> None:
+    session.admin("UpdateGroup", {"external": strings(declared)}, name=name)
+
+
+def _provider_names(session: ApplySession) -> list[str]:
+    if session.account.oidc_providers:
+        session.require("ListOidcProviders")
+    return sorted(session.account.oidc_providers)
+
+
+def _ensure_provider(session: ApplySession, name: str, _: Table) -> bool:
+    is_new = name not in session.account.oidc_providers
+    if is_new:
+        session.admin("CreateOidcProvider", {"name": name})
+    return is_new
+
+
+def _read_audiences(session: ApplySession, name: str) -> Table:
+    provider = session.admin("GetOidcProvider", name=name)
+    return {key: sorted(provider[key]) for key in ("client_ids", "thumbprints")}
+
+
+def _write_audiences(session: ApplySession, name: str, present: Table, declared: Table) -> None:
+    wanted = {key: sorted(strings(values)) for key, values in {**present, **declared}.items()}
+    if wanted != present:
+        session.admin("UpdateOidcProvider", wanted, name=name)
+
+
 def identity_sections(unseal: Unseal) -> list[Section]:
     """In the order in which they can refer to each other. Keys and trust policies come last, so that they never give
     access to permissions that the declaration takes away."""
@@ -274,8 +324,14 @@ def identity_sections(unseal: Unseal) -> list[Section]:
             _tags("Policy"),
             single("document", _read_document, _write_document),
         ],
-        "Group": [_path("Group"), _attached("Group"), _inline("Group")],
+        "Group": [
+            _path("Group"),
+            _attached("Group"),
+            _inline("Group"),
+            single("external", _field("Group", "external"), _write_members, late=True),
+        ],
         "User": [
+            single("external", _read_person, _refuse_change),
             _path("User"),
             single("disabled", _field("User", "disabled"), _write_disabled),
             _boundary("User"),
@@ -295,6 +351,11 @@ def identity_sections(unseal: Unseal) -> list[Section]:
             Setting(("trust", "session_seconds_max"), _read_trust, _write_trust, late=True, explicit=True),
         ],
     }
+    audiences = Setting(("client_ids", "thumbprints"), _read_audiences, _write_audiences)
     return [
-        Section(word.lower(), partial(_names, word), partial(_ensure, word), each) for word, each in settings.items()
+        Section("oidc_provider", _provider_names, _ensure_provider, [audiences]),
+        *(
+            Section(word.lower(), partial(_names, word), partial(_ensure, word), each)
+            for word, each in settings.items()
+        ),
     ]

@@ -364,8 +364,8 @@ def test_a_user_that_left_the_source_is_reported(identities):
     "untranslatable",
     [
         {"Condition": {"StringEquals": {"aws:groups": ["staff"]}}},
-        {"Condition": {"StringNotEquals": {"jwt:sub": ["x"]}}},
-        {"Resource": ["arn:aws:s3:::${ldap:username}/*"]},
+        {"Condition": {"StringNotEquals": {"jwt:jti": ["x"]}}},
+        {"Resource": ["arn:aws:s3:::${ldap:groups}/*"]},
     ],
 )
 @pytest.mark.parametrize("effect", ["Allow", "Deny"])

@@ -9,7 +9,8 @@ from app.core import limits
 from app.core.errors import CommandRefused, S3Error, Unavailable
 from app.services.auth.authentication import LoginThrottle
 from app.services.context import ANONYMOUS_CALLER
-from app.services.iam.sts import DirectoryLogin, DirectoryRole, SessionOptions
+from app.services.iam.directory_login import DirectoryLogin, DirectoryRole
+from app.services.iam.sts import SessionOptions
 from tests.support.certificates import certificate, contexts, pem
 from tests.support.identities import ROLE_ARN, TEAM, Identities, allow, trust
 from tests.support.ldap_server import Directory
@@ -43,8 +44,8 @@ def ldap(directory):
 
 
 def test_a_person_is_known_by_their_own_password_with_their_groups(ldap):
-    assert ldap.authenticate("ann", "ann's password") == (ANN, (STAFF,))
-    assert ldap.authenticate("ben", "ben's password") == (BEN, ())
+    assert ldap.authenticate("ann", "ann's password")[:2] == (ANN, (STAFF,))
+    assert ldap.authenticate("ben", "ben's password")[:2] == (BEN, ())
     assert ldap.authenticate("ann", "ben's password") is None
     assert ldap.authenticate("eve", "ann's password") is None
 
@@ -80,7 +81,7 @@ def test_unreachable_directory_or_rejected_service_account_is_unavailable(direct
 def test_directory_is_verified_and_system_certificates_are_read_once(pem, tmp_path, contexts):
     with Directory(PEOPLE, {STAFF: [ANN]}, pem) as directory:
         for _ in range(2):
-            assert LdapDirectory(place(directory)).authenticate("ann", "ann's password") == (ANN, (STAFF,))
+            assert LdapDirectory(place(directory)).authenticate("ann", "ann's password")[:2] == (ANN, (STAFF,))
     assert len(contexts) == 1
     certificate(pem, "127.0.0.2")
     with Directory(PEOPLE, {}, pem) as another, pytest.raises(Unavailable):
@@ -119,8 +120,8 @@ def env():
 
 def login(env, ldap, username, password, *roles, **wanted):
     given = roles or (DirectoryRole(STAFF.lower(), ROLE_ARN),)
-    logins = DirectoryLogin(env, env.issuing, ldap, given, LoginThrottle(lambda: env.now_ms))
-    return logins.assume_role(env.call_of(ANONYMOUS_CALLER), username, password, SessionOptions(**wanted))
+    logins = DirectoryLogin(env.users, env.issuing, ldap, given, LoginThrottle(lambda: env.now_ms))
+    return logins.sign_in(env.call_of(ANONYMOUS_CALLER), username, password, SessionOptions(**wanted))
 
 
 def refused(*arguments, **wanted):
@@ -134,7 +135,7 @@ def test_a_member_of_the_group_gets_its_role(env, ldap):
     who = env.by(issued).caller.identity
     assert who.arn == f"arn:aws:sts::{TEAM}:assumed-role/reader/ann"
     assert who.keys["ldap:user"] == (ANN,)
-    assert "ldap:groups" not in who.keys
+    assert who.keys["ldap:groups"] == (STAFF,)
     assert len(who.session) == 1
 
 
@@ -168,11 +169,11 @@ def test_login_fails_without_configured_directory(env):
 
 def test_password_guessing_is_throttled_before_reaching_directory(directory, env, ldap):
     roles = (DirectoryRole(STAFF.lower(), ROLE_ARN),)
-    logins = DirectoryLogin(env, env.issuing, ldap, roles, LoginThrottle(lambda: env.now_ms))
+    logins = DirectoryLogin(env.users, env.issuing, ldap, roles, LoginThrottle(lambda: env.now_ms))
 
     def code(password):
         try:
-            logins.assume_role(env.call_of(ANONYMOUS_CALLER), "ann", password, SessionOptions())
+            logins.sign_in(env.call_of(ANONYMOUS_CALLER), "ann", password, SessionOptions())
         except S3Error as error:
             return error.code
         return ""

@@ -13,7 +13,8 @@ from app.core import limits
 from app.core.errors import CommandRefused, S3Error, Unavailable
 from app.ports.identity import IdentityRefused
 from app.services.context import ANONYMOUS_CALLER
-from app.services.iam.sts import SessionOptions, WebIdentityLogin
+from app.services.iam.sts import SessionOptions
+from app.services.iam.web_login import WebIdentityLogin
 from tests.support.identities import ROLE_ARN, TEAM, Identities, allow, trust
 from tests.support.oidc_issuer import PATH, Issuer, ec_key, edwards_key, public, rsa_key
 
@@ -286,8 +287,8 @@ def env(issuer):
 
 
 def login(env, issuers, token, name="ann", **wanted):
-    logins = WebIdentityLogin(env, env.issuing, lambda: issuers)
-    return logins.assume_role(env.call_of(ANONYMOUS_CALLER), ROLE_ARN, token, SessionOptions(name, **wanted))
+    logins = WebIdentityLogin(env.users, env.issuing, lambda: issuers)
+    return logins.sign_in(env.call_of(ANONYMOUS_CALLER), ROLE_ARN, token, SessionOptions(name, **wanted))
 
 
 def refused(env, issuers, token, **wanted):
@@ -332,7 +333,7 @@ def test_an_issuer_may_name_the_session(env, issuer, issuers):
     for name in ("", "ann"):
         assert login(env, issuers, token, name=name).issued.session.name == "ann"
     assert refused(env, issuers, token, name="Ann") == "ValidationError"
-    assert refused(env, issuers, issuer.token(), name="") == "ValidationError"
+    assert login(env, issuers, issuer.token(sub="ben"), name="").issued.session.name == "ben"
     for wrong in ("a", "a b", 5, "x" * 65):
         token = issuer.token(**{"https://aws.amazon.com/role_session_name": wrong})
         assert refused(env, issuers, token, name="") == "InvalidIdentityToken"

@@ -1,0 +1,1 @@
+"""`zapfs login`: temporary credentials from an OIDC provider or an LDAP directory."""

@@ -1,0 +1,271 @@
+"""Issues credentials for the tokens of OIDC issuers."""
+
+import re
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from app.core import limits
+from app.core.cluster import Account, OidcProvider
+from app.core.cluster.people import ExternalIdentity, Person, claim_keys
+from app.core.cluster.sessions import (
+    OIDC_PROVIDER,
+    WEB_IDENTITY,
+    Party,
+)
+from app.core.errors import CommandRefused, S3Error
+from app.core.policy.claims import (
+    OMITTED_KEY,
+    PROVIDER_KEY,
+    SIGN_IN_CLAIMS,
+    TOKEN_CLAIMS,
+    Claims,
+    token_claims,
+    withheld_claims,
+)
+from app.core.policy.conditions import canonical_key
+from app.core.policy.document import Principal
+from app.ports.identity import IdentityRefused, OidcTokenVerifier
+from app.services.context import RequestContext
+from app.services.iam.external_users import ExternalUsers, is_role_arn, local_name, refuse_disabled, user_grant
+from app.services.iam.names import NAME_RULES
+from app.services.iam.sts import (
+    IssuedCredentials,
+    RoleAssumption,
+    SessionGrant,
+    SessionIssuer,
+    SessionOptions,
+    check_names,
+    check_trust,
+    find_role,
+    party_of_role,
+    seconds_of,
+)
+
+WEB_ACTION: Final = "sts:AssumeRoleWithWebIdentity"
+_NAME_CLAIMS: Final = ("preferred_username", "email", "sub")
+_NAME_CHARS_MAX: Final = 256
+_TAGS_CLAIM: Final = "https://aws.amazon.com/tags"
+_SOURCE_CLAIM: Final = "https://aws.amazon.com/source_identity"
+_ROLES_CLAIM: Final = "https://aws.amazon.com/roles"
+_NAME_CLAIM: Final = "https://aws.amazon.com/role_session_name"
+_SECONDS_CLAIM: Final = "https://aws.amazon.com/session_duration"
+_SECONDS: Final = re.compile(r"[0-9]{1,9}", re.ASCII)
+
+
+class WebIdentityCredentials(NamedTuple):
+    """The credentials issued for an OIDC token.
+
+    `subject` and `audience`: claims of the token. `provider`: its issuer.
+    """
+
+    issued: IssuedCredentials
+    subject: str
+    audience: str
+    provider: str
+
+
+class VerifiedToken(NamedTuple):
+    """A valid token. `origin`: its provider. `keys`: all claims as condition keys. `identity`: the lasting ones."""
+
+    origin: Party
+    claims: Mapping[str, object]
+    keys: Claims
+    identity: ExternalIdentity
+
+    def keys_of(self, names: frozenset[str]) -> dict[str, tuple[str, ...]]:
+        """The condition keys of some claims."""
+        wanted = claim_keys(self.origin.name, dict.fromkeys(names, ()))
+        return {key: values for key, values in self.keys.items() if key in wanted}
+
+    @property
+    def incompleteness(self) -> str:
+        """Why the person's groups cannot be determined, or ""."""
+        names = ", ".join(withheld_claims(self.claims))
+        return (
+            names and f"The issuer left {names} out of the token. Configure it to send only the groups that ZapFS uses."
+        )
+
+    def response(self, issued: IssuedCredentials) -> WebIdentityCredentials:
+        audience = self.keys.get(canonical_key(f"{self.origin.name}:aud"), ("",))[0]
+        return WebIdentityCredentials(issued, str(self.claims["sub"]), audience, str(self.claims["iss"]))
+
+
+def verify_token(issuers: OidcTokenVerifier, account: Account, token: str, policy_claim: str) -> VerifiedToken:
+    """Raises IdentityRefused unless the token is valid for one of the account's providers."""
+    issuer = issuers.issuer_of(token)
+    provider = find_provider(account, issuer)
+    claims = issuers.claims(token, issuer, provider.client_ids)
+    texts = token_claims(claims)
+    name = next(texts[claim][0] for claim in _NAME_CLAIMS if claim in texts)[:_NAME_CHARS_MAX]
+    lasting = {claim: tuple(sorted(texts[claim])) for claim in sorted(texts.keys() - SIGN_IN_CLAIMS - TOKEN_CLAIMS)}
+    named = texts.get(policy_claim, ()) if policy_claim and account.root else ()
+    policies = tuple(sorted({policy.strip() for value in named for policy in value.split(",")}))
+    issued_ms = int(float(texts["iat"][0]) * 1000)
+    identity = ExternalIdentity(provider.name, texts["sub"][0], name, lasting, policies, issued_ms)
+    keys = claim_keys(provider.name, texts) | identity.condition_keys(account.account_id)
+    if withheld := withheld_claims(claims):
+        keys[OMITTED_KEY] = tuple(claim_keys(provider.name, dict.fromkeys(withheld, ())))
+    origin = Party(OIDC_PROVIDER, account.account_id, account.created_ms, provider.name, str(provider.created_ms))
+    return VerifiedToken(origin, claims, keys, identity)
+
+
+class WebIdentityLogin:
+    """Signs in with a token. One per process. `issuers` is called for each token.
+
+    Raises CommandRefused InvalidIdentityToken, ExpiredTokenException, IDPCommunicationError; S3Error AccessDenied;
+    Unavailable; and as SessionIssuer.issue.
+    """
+
+    def __init__(
+        self,
+        users: ExternalUsers,
+        session_issuer: SessionIssuer,
+        issuers: Callable[[], OidcTokenVerifier],
+        policy_claim: str = "",
+    ) -> None:
+        self._users = users
+        self._session_issuer = session_issuer
+        self._issuers = issuers
+        self._policy_claim = policy_claim
+
+    def sign_in(
+        self, call: RequestContext, role_arn: str, token: str, options: SessionOptions, fallbacks: Sequence[str] = ()
+    ) -> WebIdentityCredentials:
+        """Credentials of the role `role_arn`, or else of the person's user. If that is refused, those of the first role
+        in `fallbacks` that trusts the person."""
+        refusals: list[S3Error | CommandRefused] = []
+        for arn in dict.fromkeys((role_arn, *fallbacks)):
+            try:
+                return (self._assume_role if is_role_arn(arn) else self._as_user)(call, arn, token, options)
+            except (S3Error, CommandRefused) as refused:
+                if refused.code not in ("AccessDenied", "InvalidIdentityToken"):
+                    raise
+                refusals.append(refused)
+        raise next((refused for refused in refusals if refused.code == "AccessDenied"), refusals[-1])
+
+    def _verify(self, call: RequestContext, account: Account, token: str) -> VerifiedToken:
+        try:
+            if call.stages.person is None:
+                call.stages.person = Person(
+                    self._issuers().issuer_of(token).partition("://")[2][:_NAME_CHARS_MAX], "", ""
+                )
+            verified = verify_token(self._issuers(), account, token, self._policy_claim)
+        except IdentityRefused as refused:
+            raise CommandRefused(refused.code, refused.message) from None
+        call.stages.person = verified.identity.person
+        refuse_disabled(self._users.cluster.state(), account, verified.identity.person)
+        return verified
+
+    def _as_user(
+        self, call: RequestContext, account_arn: str, token: str, options: SessionOptions
+    ) -> WebIdentityCredentials:
+        account = self._users.account_of(account_arn)
+        verified = self._verify(call, account, token)
+        if verified.incompleteness:
+            raise S3Error("AccessDenied", verified.incompleteness)
+        user = self._users.admit(account, verified.identity)
+        if user is None:
+            text = f"{verified.identity.name} is not a member of any group that has access. Ask an administrator."
+            raise S3Error("AccessDenied", text)
+        grant = user_grant(WEB_IDENTITY, account, user, options)
+        seconds = min(grant.seconds, _seconds_of(verified.claims))
+        grant = grant._replace(chain=(verified.origin,), seconds=seconds, keys=verified.keys_of(SIGN_IN_CLAIMS))
+        return verified.response(self._session_issuer.issue(account, grant, options.policy, options.policy_arns))
+
+    def _assume_role(
+        self, call: RequestContext, role_arn: str, token: str, options: SessionOptions
+    ) -> WebIdentityCredentials:
+        """Claims may restrict the role and the duration, and set the session's name, tags and source identity."""
+        if options.name:
+            check_names(options, "role_session_name")
+        account, role = find_role(self._users.cluster, call, Principal("web-identity", "", ""), WEB_ACTION, role_arn)
+        verified = self._verify(call, account, token)
+        claims = verified.claims
+        keys = {**verified.keys, **_check_roles_claim(claims, role_arn)}
+        tags, transitive = _tags_of(claims)
+        source = claims.get(_SOURCE_CLAIM)
+        source_identity = source if isinstance(source, str) else ""
+        name = _name_of(claims, options.name) or local_name(verified.identity.person)
+        check_names(SessionOptions(name, source_identity=source_identity), "role_session_name")
+        principal = Principal("web-identity", "", "", name=keys[PROVIDER_KEY][0], keys=keys)
+        check_trust(call, principal, WEB_ACTION, RoleAssumption(account, role, name, tags, transitive, source_identity))
+        seconds = seconds_of(options.seconds, limits.ROLE_SESSION_SECONDS, role.session_seconds_max)
+        of_token = verified.keys_of(TOKEN_CLAIMS)
+        grant = SessionGrant(
+            WEB_IDENTITY,
+            party_of_role(account, role),
+            (verified.origin,),
+            name,
+            min(seconds, _seconds_of(claims)),
+            {key: values for key, values in verified.keys.items() if key not in of_token},
+            source_identity,
+        )
+        issued = self._session_issuer.issue(account, grant, options.policy, options.policy_arns, tags, transitive)
+        return verified.response(issued)
+
+
+def find_provider(account: Account, issuer: str) -> OidcProvider:
+    """The account's OIDC provider for an issuer's URL. A slash at the end is ignored, because earlier releases
+    removed it when they stored the URL. Raises IdentityRefused."""
+    name = issuer.partition("://")[2]
+    other = name[:-1] if name.endswith("/") else f"{name}/"
+    provider = account.oidc_providers.get(name) or account.oidc_providers.get(other)
+    if provider is None:
+        text = f"No OpenIDConnect provider found in your account for {issuer[:200]}"
+        raise IdentityRefused("InvalidIdentityToken", text, "add it with `zapfs admin oidc-provider create`")
+    return provider
+
+
+def _tags_of(claims: Mapping[str, object]) -> tuple[dict[str, str], tuple[str, ...]]:
+    """The session tags in the token. Raises InvalidIdentityToken for a malformed claim.
+
+    https://docs.aws.amazon.com/IAM/latest/UserGuide/id_session-tags.html
+    """
+    claim = claims.get(_TAGS_CLAIM)
+    if claim is None:
+        return {}, ()
+    malformed = CommandRefused("InvalidIdentityToken", "The session tags in the token are malformed.")
+    if not isinstance(claim, dict):
+        raise malformed
+    tags, transitive = claim.get("principal_tags", {}), claim.get("transitive_tag_keys", [])
+    if not isinstance(tags, dict) or not isinstance(transitive, list):
+        raise malformed
+    values = {name: value[0] if isinstance(value, list) and len(value) == 1 else value for name, value in tags.items()}
+    if not all(isinstance(text, str) for text in (*values.values(), *transitive)):
+        raise malformed
+    return values, tuple(transitive)
+
+
+def _check_roles_claim(claims: Mapping[str, object], role_arn: str) -> dict[str, tuple[str, ...]]:
+    """The condition key that the issuer named the role. Raises InvalidIdentityToken if the token names only other
+    roles."""
+    roles = claims.get(_ROLES_CLAIM)
+    if roles is None:
+        return {}
+    if role_arn not in (roles if isinstance(roles, list) else [roles]):
+        raise CommandRefused("InvalidIdentityToken", "The token does not allow this role.")
+    return {"sts:roleauthorizedbyidp": ("true",)}
+
+
+def _name_of(claims: Mapping[str, object], requested: str) -> str:
+    """The session's name, from the token or the request. If both have one they must agree."""
+    claimed = claims.get(_NAME_CLAIM)
+    if claimed is None:
+        return requested
+    if not isinstance(claimed, str) or not NAME_RULES["role_session_name"].pattern.fullmatch(claimed):
+        raise CommandRefused("InvalidIdentityToken", "The session name in the token is malformed.")
+    if requested not in ("", claimed):
+        raise CommandRefused("ValidationError", "RoleSessionName differs from the session name in the token.")
+    return claimed
+
+
+def _seconds_of(claims: Mapping[str, object]) -> int:
+    """The longest duration that the token allows, in seconds."""
+    claimed, seconds_max = claims.get(_SECONDS_CLAIM), limits.ROLE_SESSION_SECONDS_MAX
+    if claimed is None:
+        return seconds_max
+    text = str(claimed) if isinstance(claimed, int | str) else ""
+    if not _SECONDS.fullmatch(text) or not limits.SESSION_SECONDS_MIN <= int(text) <= seconds_max:
+        text = f"The session duration in the token must be {limits.SESSION_SECONDS_MIN}..{seconds_max} seconds."
+        raise CommandRefused("InvalidIdentityToken", text)
+    return int(text)

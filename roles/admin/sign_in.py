@@ -1,0 +1,40 @@
+"""Starts the periodic check of LDAP users, and builds the test of sign-ins."""
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from app.api.admin.external import sign_in_test_endpoint
+from app.core.cluster import Account, User, entity_arn
+from app.core.cluster.people import ExternalIdentity
+from app.operations.clock import CLOCK_AND_IDS, now_ms
+from app.operations.node.credentials import command_submitter
+from app.ports.cluster import Cluster
+from app.services.iam.directory_check import DirectoryCheck
+from app.services.iam.external_users import ExternalUsers
+from roles.control.identity_providers import build_directory, build_issuers, directory_roles
+from roles.node.components import Component
+from roles.node.process import WorkerProcess
+
+if TYPE_CHECKING:
+    from app.services.iam.sign_in_trial import SignInTest
+
+
+def start(running: WorkerProcess, cluster: Cluster) -> Component:
+    """For the agent of a server or gateway. Every gateway checks, so that a removal depends on no single node."""
+    settings = running.config.settings
+    directory = build_directory(settings)
+
+    def report(account: Account, user: User, identity: ExternalIdentity) -> None:
+        old, new = (set(each.claims.get("groups", ())) for each in (user.external, identity))
+        change = "was removed" if identity.removed else f"joined {sorted(new - old)} and left {sorted(old - new)}"
+        running.log.write("info", "LDAP user changed", reason=f"{entity_arn(account.account_id, user)} {change}")
+
+    def build_test() -> "SignInTest":
+        from app.services.iam.sign_in_trial import SignInTest  # most servers do not need it
+
+        issuers = partial(build_issuers, settings)
+        return SignInTest(cluster, directory, directory_roles(settings), issuers, settings.oidc_policy_claim)
+
+    check = DirectoryCheck(ExternalUsers(command_submitter(cluster, CLOCK_AND_IDS)), directory, now_ms, report)
+    running.run_every("LDAP users", settings.ldap_check_interval_s, check.run).run_now()
+    return Component("sign-in", [sign_in_test_endpoint(build_test)], conditions=lambda: check.conditions)

@@ -1,0 +1,1 @@
+"""Sign-in with a real Keycloak: `make providers`."""

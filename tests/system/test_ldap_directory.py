@@ -1,0 +1,164 @@
+"""Sign-in and the periodic check against real slapd."""
+
+import json
+from dataclasses import replace
+
+import ldap3
+import pytest
+
+from app.adapters.ldap_directory import LdapDirectory, LdapSettings
+from app.core.cluster import Group
+from app.core.errors import Unavailable
+from app.services.auth.authentication import LoginThrottle
+from app.services.auth.authorization import evaluate
+from app.services.context import ANONYMOUS_CALLER
+from app.services.iam.directory_check import DirectoryCheck
+from app.services.iam.directory_login import DirectoryLogin, DirectoryRole
+from app.services.iam.sign_in_trial import SignInTest
+from app.services.iam.sts import SessionOptions
+from tests.support.identities import GET, ROLE_ARN, TEAM, Identities, allow, refused, text, trust
+from tests.support.slapd import BASE, GROUPS, PEOPLE, SERVICE, SERVICE_PASSWORD, Slapd, group_dn, password_of, person_dn
+
+ACCOUNT = f"arn:aws:iam::{TEAM}:root"
+STAFF_AS_TYPED = "CN=Staff, OU=groups, DC=example, DC=com"
+
+
+class Office(Identities):
+    def __init__(self, slapd):
+        super().__init__()
+        self.slapd = slapd
+        self.settings = LdapSettings(
+            slapd.url, SERVICE, SERVICE_PASSWORD, PEOPLE, group_base=GROUPS, ca_file=slapd.authority.path
+        )
+        staff = Group("staff", "AGPA1", 1, inline={"all": allow("s3:*")}, external=(f"ldap:groups={STAFF_AS_TYPED}",))
+        self.change(groups={"staff": staff})
+        self.set_role(trust=trust({"Federated": "ldap"}, "sts:*"))
+
+    def directory(self, **changes):
+        return LdapDirectory(replace(self.settings, **changes))
+
+    def sign_in(self, name, role=ACCOUNT, typed="", **changes):
+        roles = (DirectoryRole(STAFF_AS_TYPED, ROLE_ARN),)
+        login = DirectoryLogin(self.users, self.issuing, self.directory(**changes), roles, LoginThrottle(int))
+        return login.sign_in(self.call_of(ANONYMOUS_CALLER), typed or name, password_of(name), SessionOptions(), role)
+
+    def check(self, **changes):
+        check = DirectoryCheck(self.users, self.directory(**changes), lambda: self.now_ms, lambda *_: None)
+        check.run()
+        return " ".join(condition.message for condition in check.conditions)
+
+    def can_read(self, issued):
+        return evaluate(self.by(issued), GET).allowed
+
+
+@pytest.fixture
+def office(tmp_path):
+    with Slapd(tmp_path / "ldap", size_limit=5) as slapd:
+        slapd.add_person("ann", "staff", mail="ann@example.com")
+        slapd.add_person("carl", "staff", "contractors")
+        yield Office(slapd)
+
+
+def denial(condition, **elements):
+    return {"Effect": "Deny", "Action": "*", "Condition": condition, **elements}
+
+
+@pytest.mark.parametrize("role", [ACCOUNT, ROLE_ARN])
+def test_deny_by_group_applies_to_users_and_roles(office, role):
+    condition = {"ForAnyValue:StringEquals": {"ldap:groups": group_dn("contractors").upper().replace(",", ", ")}}
+    inline = {"all": allow("s3:*"), "deny": text(denial(condition, Resource="*"))}
+    office.set_role(inline=inline)
+    office.change(groups={"staff": replace(office.now.accounts["team"].groups["staff"], inline=inline)})
+    assert office.can_read(office.sign_in("ann", role))
+    assert not office.can_read(office.sign_in("carl", role))
+
+
+@pytest.mark.parametrize("typed", ["Carl", " carl ", "\uff43arl"])
+def test_trust_policy_denies_a_name_in_every_spelling(office, typed):
+    trusted = json.loads(office.now.accounts["team"].roles["reader"].trust)["Statement"]
+    assert office.sign_in("carl", ROLE_ARN, typed).session.name == "carl"
+    denied = denial({"StringEquals": {"ldap:username": "carl"}}, Principal={"Federated": "ldap"})
+    office.set_role(trust=text(*trusted, denied))
+    assert refused(office.sign_in, "carl", ROLE_ARN, typed) == "AccessDenied"
+
+
+@pytest.mark.parametrize("role", [ACCOUNT, ROLE_ARN])
+def test_identity_follows_the_entry_and_not_the_name(office, role):
+    for name in ("иван", "олег"):
+        office.slapd.add_person(name, "staff")
+    assert office.sign_in("иван", role).unique_id != office.sign_in("олег", role).unique_id
+    by_mail = office.sign_in("ann", role, "Ann@example.com", user_filter="(|(uid={user})(mail={user}))")
+    assert by_mail.unique_id == office.sign_in("ann", role).unique_id
+
+
+def test_successor_with_the_same_dn_is_another_user(office):
+    first = office.sign_in("ann")
+    office.slapd.remove_person("ann")
+    office.slapd.add_person("ann")
+    second = office.sign_in("ann")
+    assert office.check() == ""
+    assert second.arn != first.arn
+    assert refused(office.by, first) == "InvalidToken"
+    assert office.can_read(second)
+
+
+def test_renamed_entry_keeps_its_user(office):
+    issued = office.sign_in("ann")
+    with office.slapd.managing() as manager:
+        manager.modify_dn(person_dn("ann"), "uid=anna")
+    office.slapd.join("anna", "staff")
+    assert office.check() == ""
+    assert office.by(issued).caller.identity.keys["ldap:username"] == ("anna",)
+
+
+def test_locked_entry_loses_access_until_it_is_unlocked(office):
+    issued = office.sign_in("ann")
+    with office.slapd.managing() as manager:
+        manager.modify(person_dn("ann"), {"pwdAccountLockedTime": [(ldap3.MODIFY_REPLACE, ["000001010000Z"])]})
+        office.check()
+        assert refused(office.by, issued) == "InvalidToken"
+        manager.modify(person_dn("ann"), {"pwdAccountLockedTime": [(ldap3.MODIFY_REPLACE, [])]})
+    office.check()
+    assert office.can_read(issued)
+
+
+@pytest.mark.parametrize(
+    ("fault", "cause"),
+    [
+        ({"ca_file": None}, "set identity_ca_file"),
+        ({"bind_password": "wrong"}, "invalidCredentials"),
+        ({"bind_dn": "", "bind_password": ""}, "rights of ldap_bind_dn"),
+        ({"user_base": f"ou=none,{BASE}"}, "ldap_user_base"),
+        ({"user_base": GROUPS}, "ldap_user_base"),
+        ({"group_base": f"ou=none,{BASE}"}, "ldap_group_base"),
+        ({}, "Connection refused"),
+    ],
+)
+def test_fault_of_the_directory_is_named_and_removes_no_user(office, fault, cause):
+    issued = office.sign_in("ann")
+    if not fault:
+        office.slapd.stop()
+    assert cause in office.check(**fault)
+    assert office.can_read(issued)
+    test = SignInTest(office, office.directory(**fault), (), None, "")
+    assert cause in test.of_ldap_user(office.call("AKIAROOT"), office.now.accounts["team"], "ann").problem
+
+
+def test_incomplete_groups_refuse_a_sign_in_and_do_not_stop_the_check_of_others(office):
+    ann, carl = office.sign_in("ann"), office.sign_in("carl")
+    for number in range(5):
+        office.slapd.join("ann", f"more-{number}")
+    office.slapd.remove_person("carl")
+    with pytest.raises(Unavailable, match="sizeLimitExceeded"):
+        office.sign_in("ann")
+    assert "1 cannot be checked, such as ann" in office.check()
+    assert office.can_read(ann)
+    assert refused(office.by, carl) == "InvalidToken"
+
+
+def test_unchanged_entry_causes_no_write_and_starttls_uses_the_private_ca(office):
+    office.sign_in("ann")
+    state, office.now_ms = office.now, office.now_ms + 1000
+    office.sign_in("ann", url=f"ldap://127.0.0.1:{office.slapd.port}")
+    assert office.check() == ""
+    assert office.now is state
