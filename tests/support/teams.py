@@ -7,7 +7,6 @@ import tomllib
 from contextlib import contextmanager
 
 from tests.support.local_cluster import running
-from tests.support.preloaded import install_aws
 from tests.support.server import ROOT, Server, clean_environment
 from tests.support.shell import PROGRAMS
 from tests.support.wire.signer import Credentials
@@ -32,9 +31,8 @@ class Terminal:
 
     def __init__(self, home, names, **variables):
         home.mkdir()
-        install_aws(home)
         self.home, self.names = home, names
-        path = f"{home}:{PROGRAMS}:{clean_environment()['PATH']}"
+        path = f"{PROGRAMS}:{clean_environment()['PATH']}"
         self.environment = clean_environment(HOME=str(home), PATH=path, AWS_DEFAULT_REGION="us-east-1", **variables)
         for name in ("teams.toml", "secret.json", "web-trust.json"):
             (home / name).write_text(with_names(BLOCKS[name], names))

@@ -56,7 +56,7 @@ def test_member_of_two_groups_works_until_removed_and_is_named_in_the_audit_log(
     ann.run(f"env -u AWS_CA_BUNDLE rclone {remote} --s3-secret-access-key={key['secret_key']} delete :s3:design/drafts")
 
     (deletion,) = wait_until(lambda: [line for line in store.audit() if "DeleteObject" in line["action"]])
-    assert deletion["person"]["name"] == "ann"
+    assert deletion["person"] == "ann"
     assert "design/drafts/" in deletion["resource"]
     assert not any(secret in json.dumps(store.audit()) for secret in (password_of("ann"), key["secret_key"]))
 

@@ -188,3 +188,15 @@ def test_invalid_or_expired_token_is_challenged(env):
         response = env.face.test_client().get("/v1/iam/users", headers=headers, environ_overrides={"RAW_URI": "/"})
         assert (response.status_code, response.json["error"]) == (401, code)
         assert response.headers["WWW-Authenticate"].startswith("Bearer")
+
+
+def test_mapping_a_group_requires_the_permissions_for_its_members(env):
+    everyone, path = ["ldap:user=*"], "/v1/iam/groups/staff"
+    assert env.ask("AKIAMIA", "POST", "/v1/iam/groups", name="staff", external=["ldap:username=ann"]) == 201
+    env.mia_may(deny("iam:AddUserToGroup"))
+    assert env.ask("AKIAMIA", "POST", "/v1/iam/groups", name="all", external=everyone) == 403
+    assert {env.ask("AKIAMIA", "PATCH", path, **{field: everyone}) for field in ("external", "add_external")} == {403}
+    env.mia_may(deny("iam:RemoveUserFromGroup"))
+    assert env.ask("AKIAMIA", "PATCH", path, external=everyone) == 403
+    assert env.ask("AKIAMIA", "DELETE", path) == 409
+    assert env.ask("AKIAMIA", "PATCH", path, add_external=everyone) == 200
