@@ -30,7 +30,7 @@ TASKS: Final = (
     HelpGroup(
         "Use single sign-on",
         ("oidc-provider", "test-sign-in", "own-key"),
-        ("test-sign-in --ldap-user ann", "group map devs ldap:groups=cn=devs,dc=example,dc=com"),
+        ("test-sign-in --ldap-user ann",),
     ),
     HelpGroup(
         "Manage buckets", ("bucket", "limit", "lifecycle"), ("bucket list", "limit set bucket photos --bytes 10GiB")
