@@ -7,6 +7,7 @@ from typing import Final
 import gevent
 
 from app.api.admin.migrations import migration_endpoints
+from app.api.admin.remote_buckets import remote_bucket_endpoints
 from app.core.s3.migration import Obstacle
 from app.operations.clock import CLOCK_AND_IDS
 from app.runtime.telemetry.metrics import Labels, Readings
@@ -54,7 +55,8 @@ def start(running: WorkerProcess, deps: BackgroundDeps, holder: str, arns: Seque
         deps.store, cluster.state, deps.remotes, BucketAdopter(rules), comparer, CLOCK_AND_IDS, holder
     )
     migrations = Migrations(parts)
-    return Component("migrations", migration_endpoints(migrations), partial(_gauges, migrations))
+    endpoints = [*migration_endpoints(migrations), *remote_bucket_endpoints(deps.remotes)]
+    return Component("migrations", endpoints, partial(_gauges, migrations))
 
 
 def _gauges(migrations: Migrations) -> Readings:

@@ -4,9 +4,11 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from tests.console.browsing import press, sign_in
+from tests.console.crawler import crawl
 from tests.console.http_client import csrf_of
-from tests.support.iam_users import user_with_policy
-from tests.support.minio_server import ROOT_KEYS, MinioServer
+from tests.support.console_user import Person
+from tests.support.iam_users import iam_client, user_with_policy
+from tests.support.minio_server import ALIAS, ROOT_KEYS, MinioServer
 from tests.support.server import Server
 from tests.support.waiting import wait_until
 
@@ -37,6 +39,10 @@ def remote(server, minio, tmp_path_factory):
 def test_a_bucket_is_migrated_from_minio_step_by_step(server, minio, root: Page, accessible):
     minio.client().create_bucket(Bucket="moved")
     minio.client().put_object(Bucket="moved", Key="a/<b>", Body=b"content")
+    minio.client().create_bucket(Bucket="stays")
+    minio.mc("anonymous", "set", "download", f"{ALIAS}/moved")
+    minio.mc("quota", "set", f"{ALIAS}/moved", "--size", "1GiB")
+    minio.mc("admin", "user", "add", ALIAS, "mover", "the-secret-of-mover")
     root.get_by_role("link", name="Migration").click()
     root.get_by_role("link", name="New migration").click()
     root.get_by_label("Name", exact=True).fill("old")
@@ -49,12 +55,29 @@ def test_a_bucket_is_migrated_from_minio_step_by_step(server, minio, root: Page,
     accessible(root)
     root.get_by_label("Secret key").fill(ROOT_KEYS.secret_key)
     press(root, "Connect")
-    root.get_by_label("Buckets").fill("moved, ")
+    expect(root.get_by_role("row", name="moved")).to_contain_text("7 B")
+    root.get_by_label("Select all").uncheck()
     press(root, "Run dry run")
-    expect(root.get_by_role("region", name="Result of the dry run")).to_contain_text("Buckets to migrate: 1")
+    expect(root.get_by_role("alert")).to_have_text("Select at least one bucket.")
+    root.get_by_label("stays").check()
+    press(root, "Run dry run")
+    expect(root.get_by_text("Size: 0 B")).to_be_visible()
+    root.get_by_label("stays").uncheck()
+    root.get_by_label("moved").check()
+    press(root, "Start migration")  # the changed selection is reviewed first
+    expect(root.locator(".notice.warn")).to_contain_text("will be public, as they are at the source: moved")
+    expect(root.locator(".notice code")).to_have_text("mc watch")
+    expect(root.get_by_text("User mover")).to_be_visible()
+    accessible(root)
+    expect(root.get_by_role("region", name="Result of the dry run")).to_contain_text(
+        "migrate: 1. Objects: 1. Size: 7 B"
+    )
     assert "moved" not in [bucket["Name"] for bucket in server.client().list_buckets()["Buckets"]]
     press(root, "Start migration")
     expect(root.get_by_role("status")).to_contain_text("Every bucket has been copied once", timeout=60_000)
+    assert iam_client(server).list_access_keys(UserName="mover")["AccessKeyMetadata"][0]["AccessKeyId"] == "mover"
+    observer = user_with_policy(server, "observer", {"Action": ["admin:Get*", "admin:List*"], "Resource": "*"})
+    assert crawl(Person(server, observer))[1] == []
     press(root, "Verify")
     expect(root.get_by_role("region", name="Last verification")).to_contain_text("No differences", timeout=60_000)
     accessible(root)

@@ -138,7 +138,7 @@ class Migrations:
             raise CommandRefused("NoSuchEntity", f"There is no account named {account}.")
         try:
             remote = self._parts.remotes.get(remote_name)
-            adopted = self._adopt_all(remote, sorted(set(buckets) or _list_buckets(remote)))
+            adopted = self._adopt_all(remote, sorted(set(buckets) or list_buckets(remote)))
         except Missing as error:
             raise CommandRefused("NoSuchEntity", str(error)) from error
         except (RemoteRefusal, Unavailable) as error:
@@ -323,7 +323,7 @@ class Migrations:
             return []
         others = [view.migration for view in self.list_migrations() if view.migration.remote == migration.remote]
         migrated = {name for other in others if other.state != "cancelled" for name in other.buckets}
-        return sorted(_list_buckets(self._parts.remotes.get(migration.remote)) - migrated - set(migration.buckets))
+        return sorted(list_buckets(self._parts.remotes.get(migration.remote)) - migrated - set(migration.buckets))
 
     def cancel(self, name: str) -> MigrationView:
         """End a migration as it is. Its buckets keep what is here."""
@@ -436,7 +436,7 @@ class Migrations:
             self._store.note_put(recheck_note(migration.name, bucket.name), b"")
 
 
-def _list_buckets(remote: RemoteStore) -> set[str]:
+def list_buckets(remote: RemoteStore) -> set[str]:
     """Raises RemoteRefusal, Unavailable."""
     try:  # AWS rejects a request without MaxBuckets from accounts that may have more than 10,000
         response = remote.call("list_buckets", MaxBuckets=limits.LIST_KEYS_MAX)

@@ -55,5 +55,17 @@ def time(moment: float | str | datetime | None) -> Markup:
     return Markup('<time datetime="{}">{}</time>').format(iso, f"{moment:%Y-%m-%d %H:%M} UTC")
 
 
-FILTERS: Final[Mapping[str, object]] = {"size": size, "number": number, "span": span, "time": time}
+def sentence(text: str) -> Markup:
+    """A remark of the API with a capital letter and a full stop, and with its `commands` as code."""
+    pieces = f"{text[:1].upper()}{text[1:].removesuffix('.')}.".split("`")
+    return Markup().join(Markup("<code>{}</code>").format(each) if at % 2 else each for at, each in enumerate(pieces))
+
+
+FILTERS: Final[Mapping[str, object]] = {
+    "size": size,
+    "number": number,
+    "span": span,
+    "time": time,
+    "sentence": sentence,
+}
 """By their names in templates."""

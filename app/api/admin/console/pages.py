@@ -12,7 +12,7 @@ from app.api.admin.console.buckets import index as buckets
 from app.api.admin.console.context import ConsoleContext
 from app.api.admin.console.objects import changes, contents, details, searches, uploads
 from app.api.admin.console.objects import index as objects
-from app.api.admin.console.operations import keys, migrations, remotes, replication, tiers
+from app.api.admin.console.operations import keys, migration_plan, migrations, remotes, replication, tiers
 from app.api.admin.console.people import access, accounts, bucket_access, holders, managed_policies, own_keys
 from app.api.admin.console.people import index as people
 from app.api.admin.console.snapshots import contents as snapshot_contents
@@ -167,8 +167,8 @@ PAGES: Final[Sequence[Page]] = (
     Page("GET", "/migrations", migrations.show_migrations),
     Page("GET", "/migrations/new", migrations.show_source),
     Page("POST", "/migrations/new", migrations.connect_source),
-    Page("GET", "/migrations/new/buckets", migrations.show_plan),
-    Page("POST", "/migrations/new/buckets", migrations.plan),
+    Page("GET", "/migrations/new/buckets", migration_plan.show_plan),
+    Page("POST", "/migrations/new/buckets", migration_plan.plan),
     Page("GET", "/migrations/status/<name>", migrations.show_migration),
     Page("POST", "/migrations/status/<name>", migrations.change_migration),
     Page("GET", "/remotes", remotes.show_remotes),

@@ -1,20 +1,15 @@
 """The guided bucket migration: connect, dry run, copy, verify, finish. Manual: docs/migrating.md"""
 
-import re
 from collections.abc import Mapping
 from typing import Any
 from urllib.parse import quote
 
-from flask import request
-
 from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.operations.forms import (
-    checks_of,
     chosen_action,
     refusals_shown_on,
     remote_choices,
     step,
-    text,
 )
 from app.api.admin.console.operations.remotes import add_remote
 
@@ -33,26 +28,6 @@ def show_source(console: ConsoleContext) -> Any:
 def connect_source(console: ConsoleContext) -> Any:
     """Add a remote, and continue with it."""
     return console.go(f"/console/migrations/new/buckets?remote={quote(add_remote(console), safe='')}")
-
-
-def show_plan(console: ConsoleContext, dry_run: Mapping[str, Any] | None = None) -> Any:
-    """Step 2: the buckets, and the result of the dry run."""
-    return console.page("operations/migration_plan.html", remote=request.args.get("remote", ""), dry_run=dry_run)
-
-
-@refusals_shown_on(show_plan)
-def plan(console: ConsoleContext) -> Any:
-    """Make a dry run, or start."""
-    is_dry = chosen_action("dry_run", "start") == "dry_run"
-    wanted = {
-        "name": text("name"),
-        "remote": request.args.get("remote", ""),
-        "buckets": re.findall(r"[^\s,;]+", text("buckets")),
-        "account": text("account"),
-        **checks_of("force"),
-    }
-    response = console.admin("POST", "/v1/migrations", {**wanted, "dry_run": is_dry})
-    return show_plan(console, response) if is_dry else console.go(f"/console/migrations/status{step(response['name'])}")
 
 
 def show_migration(console: ConsoleContext, name: str) -> Any:
