@@ -122,3 +122,12 @@ def test_snapshot_without_a_name_is_named_when_it_is_taken(server):
     admin = Person(server)
     assert "manual-20" not in admin.get("buckets/unnamed/snapshots").text
     assert "snapshots/manual-20" in admin.fill("unnamed/snapshots", do="create", name="").text
+
+
+def test_sizes_capacity_and_breadcrumbs_are_labelled_consistently(server):
+    server.client().create_bucket(Bucket="labels")
+    admin = Person(server)
+    assert "</span>Size</th>" in admin.get("buckets/labels/sizes").text
+    assert "including other files on the same disks" in admin.get("overview").text
+    for path in ("buckets/labels?prefix=a/", "buckets/labels/empty"):
+        assert re.search(r'aria-current="page">[^<]+</span></li>\s*</ol></nav>\s*<h1>', admin.get(path).text)

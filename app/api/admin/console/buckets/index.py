@@ -11,10 +11,10 @@ from flask import request
 from app.api.admin.console.buckets.bucket_fields import HELPERS, Values, WrongField, entered, of_bucket
 from app.api.admin.console.buckets.bucket_kinds import SETTINGS, BucketSetting
 from app.api.admin.console.buckets.bucket_settings import about_bucket, save_or_show, typed
-from app.api.admin.console.buckets.own_buckets import listable_places
 from app.api.admin.console.charts import usage_charts
 from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.objects.index import list_address, show_places
+from app.api.admin.console.objects.places import listable_places
 from app.api.admin.console.texts import say
 
 _ROWS: Final = 100  # of one page

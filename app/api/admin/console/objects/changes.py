@@ -7,11 +7,11 @@ from flask import request
 
 from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.objects import jobs, names, searches
+from app.api.admin.console.objects.coverage import Coverage, coverage_of
 from app.api.admin.console.objects.index import list_address, versioning
 from app.api.admin.console.objects.jobs import JobView
 from app.api.admin.console.objects.listings import ROWS, ListingScope, list_versions
 from app.api.admin.console.objects.selections import Selection
-from app.api.admin.console.snapshots.coverage import Coverage, coverage_of
 from app.api.admin.console.texts import say, texts_below
 
 _BUCKETS_OFFERED: Final = 200

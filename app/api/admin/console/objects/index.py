@@ -7,7 +7,6 @@ from urllib.parse import quote
 
 from flask import request
 
-from app.api.admin.console.buckets.own_buckets import places_below
 from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.objects import jobs, names
 from app.api.admin.console.objects.listings import (
@@ -20,6 +19,7 @@ from app.api.admin.console.objects.listings import (
     target_of,
     xml_of,
 )
+from app.api.admin.console.objects.places import places_below
 from app.api.admin.console.texts import say, texts_below
 from app.core.limits import LIST_KEYS_MAX
 

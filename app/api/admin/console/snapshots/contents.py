@@ -7,10 +7,10 @@ from urllib.parse import urlencode
 from flask import request
 
 from app.api.admin.console.buckets.bucket_fields import of_bucket
-from app.api.admin.console.buckets.own_buckets import places_below
 from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.objects import names
 from app.api.admin.console.objects.listings import Listed, ListingScope, list_objects
+from app.api.admin.console.objects.places import places_below
 from app.api.admin.console.snapshots.index import address, listing, named
 from app.api.admin.console.texts import say
 from app.core.snapshot_rules import split_alias

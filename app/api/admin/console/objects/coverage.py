@@ -2,11 +2,11 @@
 
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
+from urllib.parse import quote
 
 from app.api.admin.console.context import ApiError, ConsoleContext
 from app.api.admin.console.objects.listings import ListingScope, list_objects
 from app.api.admin.console.objects.selections import Selection
-from app.api.admin.console.snapshots.index import listing
 
 _SNAPSHOTS_MAX: Final = 3
 _NAMES_MAX: Final = 5  # each costs a request for each snapshot
@@ -25,7 +25,7 @@ def coverage_of(console: ConsoleContext, selection: Selection) -> Coverage:
         return Coverage()
     names = [*selection.folders, *selection.keys]
     try:
-        snapshots = listing(console, selection.bucket)["snapshots"]
+        snapshots = console.admin("GET", f"/v1/buckets/{quote(selection.bucket, safe='')}/snapshots")["snapshots"][::-1]
         for snapshot in snapshots[:_SNAPSHOTS_MAX]:
             for name in names[:_NAMES_MAX]:
                 found = list_objects(console, ListingScope(snapshot["alias"], name), rows=1).found
