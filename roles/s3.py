@@ -64,7 +64,7 @@ from app.services.storage.storage_classes import ProfileSelector
 from app.services.storage.writer import ObjectWriter
 from app.services.tiering.restore import ObjectRestorer
 from roles.admin import key_use
-from roles.admin.auditing import AuditLog
+from roles.admin.auditing import AuditLog, audit_log
 from roles.control import rate_limits
 from roles.control.identity_providers import build_directory, build_issuers, directory_roles
 from roles.control.key_services import build_key_services
@@ -129,7 +129,7 @@ def build_application(running: WorkerProcess, deps: S3Deps) -> Application:
         table,
         authenticator,
         CLOCK_AND_IDS,
-        RequestObserver(running, logs, AuditLog(running)).observe,
+        RequestObserver(running, logs, audit_log(running, cluster)).observe,
         lambda request_id, error: running.log.failure("request failed", error, request_id=request_id),
         Middleware(
             settings.s3_domain,

@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from time import perf_counter
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from app.core import limits
 from app.core.callbacks import empty_dict
@@ -113,6 +113,7 @@ class RequestFacts(NamedTuple):
 
 
 NO_FACTS = RequestFacts()
+_NO_VALUES: Final[Mapping[str, Any]] = {}
 
 
 ALLOWED_AS_OWNER: Final = Decision(Effect.ALLOW, "owner")
@@ -126,9 +127,25 @@ class RequestTrace:
     without one. `action`: the one refused, such as "s3:GetObject". `resource`: of an administrative action. `chunks`:
     number of chunks read or written. `bucket`: the last one on which an action was authorized or refused.
     `snapshot`: the one that the request reads, None for the live bucket. `person`: of a sign-in.
+
+    `parameters`, `result`: of a change, with its secrets; app/core/audit_fields.py selects what is logged.
+    `posted`: the signer and the key of an HTML form, which are known only after its body has been read.
     """
 
-    __slots__ = ("action", "bucket", "charged", "chunks", "decision", "person", "resource", "seconds", "snapshot")
+    __slots__ = (
+        "action",
+        "bucket",
+        "charged",
+        "chunks",
+        "decision",
+        "parameters",
+        "person",
+        "posted",
+        "resource",
+        "result",
+        "seconds",
+        "snapshot",
+    )
 
     def __init__(self) -> None:
         self.seconds: dict[str, float] = {}
@@ -136,6 +153,8 @@ class RequestTrace:
         self.decision: Decision | None = None
         self.action = ""
         self.resource = ""
+        self.parameters = self.result = _NO_VALUES
+        self.posted: tuple[Caller, bytes] | None = None
         self.chunks = 0
         self.person: Person | None = None
         self.bucket: Bucket | None = None

@@ -46,7 +46,7 @@ from app.services.limits import BucketSummaries, LimitSettings
 from app.services.remotes import RemoteSettings
 from app.services.tiering.admin import try_changed_remote
 from roles.admin import key_use
-from roles.admin.auditing import AuditLog
+from roles.admin.auditing import audit_log
 from roles.control import control_plane
 from roles.node.components import Component
 from roles.node.process import WorkerProcess
@@ -60,11 +60,11 @@ _MASKED = "********"
 
 def build_authenticator(running: WorkerProcess, cluster: Cluster, sealer: Sealer) -> AdminAuthenticator:
     """Authenticates callers by access key, session or bearer token, and writes the audit log."""
-    settings, audit, note_key = running.config.settings, AuditLog(running), key_use.start(running)
+    settings, audit, note_key = running.config.settings, audit_log(running, cluster), key_use.start(running)
 
     def record_call(call: AdminCallRecord) -> None:
         audit.record_admin_call(call)
-        note_key(call.long_term_key, call.at_ms)
+        note_key(call.context.caller.long_term_key, call.context.now_ms)
 
     return AdminAuthenticator(
         cluster,

@@ -8,30 +8,37 @@ from typing import TYPE_CHECKING, Final
 
 from app.adapters.events.webhook import WebhookClient
 from app.api.s3.request import RequestRecord
+from app.core.audit_fields import audited_parameters, audited_result
 from app.core.errors import Unavailable
-from app.core.limits import AUDIT_FLUSH_SECONDS, AUDIT_RETRY_SECONDS
+from app.core.limits import AUDIT_FLUSH_SECONDS, AUDIT_RECORD_LINES_MAX, AUDIT_RETRY_SECONDS, CHANGES_RECORD_LINES_MAX
 from app.core.typed_text import parse_secret
 from app.operations.clock import now_ms
 from app.operations.node.data_dir import DataDir
+from app.ports.cluster import Cluster
 from app.runtime.telemetry.audit import (
     FILE_SINK,
     WEBHOOK_SINK,
     AuditEntry,
     AuditFile,
     AuditQueue,
-    audit_line,
+    audit_lines,
     dropped_line_maker,
     is_change,
 )
 from app.runtime.telemetry.traces import arn_of
+from app.services.auth.origins import origin_of
+from app.services.context import ANONYMOUS_CALLER, Caller, RequestTrace
+from app.services.deferred.submitters import find_caller
 from app.services.events import EventTarget
 from roles.node.process import WorkerProcess
 
 if TYPE_CHECKING:
     from app.api.admin.app import AdminCallRecord  # S3 workers do without the admin API
+    from app.services.jobs.records import JobDefinition, JobStatus
 
 _LINES: Final = "application/x-ndjson"
 _QUERY_UNREAD: Final = "CallIdentityService"
+_READS: Final = ("GET", "HEAD")
 _PARTS: Final = ("UploadPart", "UploadPartCopy")  # the completion of their upload is recorded
 _OF_STORES: Final = {"Missing": 404, "Conflict": 409, "Full": 507, "Unavailable": 503, "Corrupt": 503}
 """HTTP status of a store error. The call is recorded before the error becomes a response."""
@@ -40,7 +47,8 @@ _OF_STORES: Final = {"Missing": 404, "Conflict": 409, "Full": 507, "Unavailable"
 class AuditLog:
     """One per process. Recording never waits. Without an audit file the server keeps the newest changes by itself."""
 
-    def __init__(self, running: WorkerProcess) -> None:
+    def __init__(self, running: WorkerProcess, cluster: Cluster) -> None:
+        self._state = cluster.state
         settings = running.config.settings
         self._role, self._node, self._worker = running.config.role, settings.node_id, os.getpid()
         self._s3 = settings.audit_s3
@@ -79,56 +87,99 @@ class AuditLog:
 
     def record_admin_call(self, call: "AdminCallRecord") -> None:
         """Record a finished admin request, successful or not."""
-        self._put(
-            AuditEntry(
-                "admin",
-                call.at_ms,
-                call.request_id,
-                f"admin:{call.action}",
-                call.resource,
-                # An unauthenticated caller has no account, and so no ARN.
-                call.arn if call.account_id else "",
-                call.account_id,
-                call.access_key_id,
-                call.remote,
-                _OF_STORES.get(call.error, call.status),
-                call.error,
-            )
+        context, caller = call.context, call.context.caller
+        entry = AuditEntry(
+            "admin",
+            context.now_ms,
+            context.request_id,
+            f"admin:{call.action}",
+            call.resource,
+            arn_of(caller),
+            caller.account_id,
+            caller.access_key_id,
+            call.remote,
+            _OF_STORES.get(call.error, call.status),
+            call.error,
         )
+        self._put(entry, caller, context.stages)
+
+    def record_job_end(self, job: "JobDefinition", status: "JobStatus") -> None:
+        """Record what a job did. Its submission shows only what was requested."""
+        by, trace = job.submitter, RequestTrace()
+        trace.result = {"id": status.job_id, "state": status.state, "counts": dict(status.counts)}
+        trace.parameters = {"bucket": status.bucket, "prefixes": job.request.prefixes}
+        entry = AuditEntry(
+            "admin",
+            status.finished_ms,
+            status.job_id,
+            "admin:DryRunFinishJob" if status.dry_run else "admin:FinishJob",
+            f"arn:aws:zapfs:::buckets/{status.bucket}/jobs/{status.operation}",
+            by.arn,
+            by.account_id,
+            by.access_key,
+            by.remote,
+            200,
+            "",
+            status.error,
+        )
+        self._put(entry, find_caller(by, self._state()) or ANONYMOUS_CALLER, trace)
 
     def record_request(self, record: RequestRecord) -> None:
         """Record a finished request of the S3 port: IAM and STS requests and the console's changes always, other S3
         requests with audit_s3."""
         query = ":" in record.operation or record.operation == _QUERY_UNREAD
-        of_console = record.of_console and record.method not in ("GET", "HEAD") and record.operation not in _PARTS
+        of_console = record.of_console and record.method not in _READS and record.operation not in _PARTS
         if not query and not of_console and not (self._s3 and self._queues):
             return
+        if record.method not in _READS:
+            record.note_change()
         caller, decision = record.caller, record.marks.decision
-        self._put(
-            AuditEntry(
-                "query" if query else "s3",
-                now_ms(),
-                record.request_id,
-                record.operation,
-                record.marks.resource if query else _resource(record),
-                arn_of(caller),
-                caller.account_id,
-                record.access_key_id,
-                record.remote,
-                record.status,
-                record.code,
-                "" if decision is None else decision.reason,
-            ),
-            of_console=of_console,
+        entry = AuditEntry(
+            "query" if query else "s3",
+            now_ms(),
+            record.request_id,
+            record.operation,
+            record.marks.resource if query else _resource(record),
+            arn_of(caller),
+            caller.account_id,
+            record.access_key_id,
+            record.remote,
+            record.status,
+            record.code,
+            (record.reason if query else "") if decision is None else decision.reason,
         )
+        self._put(entry, caller, record.marks, of_console=of_console)
 
-    def _put(self, entry: AuditEntry, *, of_console: bool = False) -> None:
-        kept = [self._changes] if self._changes is not None and is_change(entry, of_console=of_console) else []
-        queues = [*self._queues, *kept]
-        if queues:
-            line = audit_line(entry._replace(role=self._role, node=self._node, worker=self._worker))
-            for queue in queues:
-                queue.put(line)
+    def _put(self, entry: AuditEntry, caller: Caller, trace: RequestTrace, *, of_console: bool = False) -> None:
+        changes = [self._changes] if self._changes is not None and is_change(entry, of_console=of_console) else []
+        if not self._queues and not changes:
+            return
+        provider, subject, name = origin_of(caller, self._state())
+        entry = entry._replace(
+            role=self._role,
+            node=self._node,
+            worker=self._worker,
+            person=name,
+            person_provider=provider,
+            person_subject=subject,
+            parameters=audited_parameters(trace.parameters),
+            result=audited_result(trace.result),
+        )
+        is_refused = 400 <= entry.status < 500  # anyone can cause these, so they must not fill the queue
+        for queues, lines_max in ((self._queues, AUDIT_RECORD_LINES_MAX), (changes, CHANGES_RECORD_LINES_MAX)):
+            for line in audit_lines(entry, 1 if is_refused else lines_max) if queues else ():
+                for queue in queues:
+                    queue.put(line)
+
+
+_logs: dict[WorkerProcess, AuditLog] = {}
+
+
+def audit_log(running: WorkerProcess, cluster: Cluster) -> AuditLog:
+    """The audit log of a process, which the first call starts."""
+    if running not in _logs:
+        _logs[running] = AuditLog(running, cluster)
+    return _logs[running]
 
 
 class _BackoffQueue:

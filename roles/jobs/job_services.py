@@ -26,6 +26,7 @@ from app.services.s3.buckets import Buckets
 from app.services.s3.copy import ObjectCopier, ObjectRenamer
 from app.services.s3.objects import NewObjectBuilder, ObjectDeleter, Objects
 from app.services.snapshots.admin import Snapshots
+from roles.admin.auditing import audit_log
 from roles.jobs.read_through import CopierDeps, reading_through
 from roles.jobs.transfers import BackgroundDeps, Transfers, live_stores
 from roles.node.process import WorkerProcess
@@ -54,7 +55,9 @@ def build_job_services(host: JobHost, wake: Callable[[], object], counts: JobCou
     running, deps = host.running, host.deps
     services, queue, state = _object_services(host), JobQueue(deps.store), deps.cluster.state
     failed, minio = partial(running.log.failure, "job failed"), running.config.settings.minio_compatibility
-    settings = RunnerSettings(host.holder, gevent.sleep, failed, counts, minio)
+    settings = RunnerSettings(
+        host.holder, gevent.sleep, failed, counts, minio, audit_log(running, deps.cluster).record_job_end
+    )
     runner = JobRunner(queue, services, state, settings)
     running.at_end(runner.close)
     ownership, defaults = AclResolver(AccountDirectory(deps.cluster)), bucket_defaults(running.config.settings)

@@ -29,6 +29,7 @@ from app.api.admin.endpoints import (
 )
 from app.api.admin.probes import MetricsAccess, Probes
 from app.core.auth import sigv4
+from app.core.cluster import find_access_key_holder
 from app.core.errors import CommandRefused, Conflict, Full, Missing, S3Error, StoreError
 from app.core.limits import ADMIN_BODY_BYTES_MAX
 from app.core.policy.evaluation import Effect
@@ -50,23 +51,14 @@ _OPERATORS_ONLY: Final = "This operation requires the operator's account."
 
 
 class AdminCallRecord(NamedTuple):
-    """A finished call of an endpoint, for the audit log. It has no body and no headers, hence no secrets.
+    """A finished call of an endpoint, for the audit log. `error`: its code, "" for success."""
 
-    `arn`, `account_id`, `access_key_id`: the caller's, "" when authentication failed. `error`: its code, "" for
-    success. `long_term_key`: as of Caller.
-    """
-
-    request_id: str
-    at_ms: int
+    context: RequestContext
     action: str
     resource: str
-    arn: str
-    account_id: str
-    access_key_id: str
     remote: str
     status: int
     error: str
-    long_term_key: str = ""
 
 
 RecordAdminCall = Callable[[AdminCallRecord], object]
@@ -110,8 +102,11 @@ class AdminAuthenticator:
             resource = endpoint.arn(account_id, path_parameters, body)
             if getattr(body, "dry_run", False):
                 action = f"DryRun{action}"
+            call = AdminRequest(context, account, path_parameters, request.args, body, content)
+            note_parameters(context.stages, endpoint, call)
             require_permissions(context, endpoint, account_id, path_parameters, body)
-            result = endpoint.handler(AdminRequest(context, account, path_parameters, request.args, body, content))
+            result = endpoint.handler(call)
+            note_result(context.stages, endpoint, result)
             response = _to_response(endpoint, result)
             status, error = response.status_code, ""
         except Exception as raised:
@@ -128,22 +123,7 @@ class AdminAuthenticator:
 
     def record(self, context: RequestContext, action: str, resource: str, status: int, error: str) -> None:
         """Record a finished call, or one of its steps, for the audit log."""
-        identity = context.caller.identity
-        self._record_call(
-            AdminCallRecord(
-                context.request_id,
-                context.now_ms,
-                action,
-                resource,
-                identity.arn,
-                identity.account_id,
-                context.caller.access_key_id,
-                request.remote_addr or "",
-                status,
-                error,
-                context.caller.long_term_key,
-            )
-        )
+        self._record_call(AdminCallRecord(context, action, resource, request.remote_addr or "", status, error))
 
     def _check_large_body(self, endpoint: Endpoint) -> None:
         """Before a large body is read, the caller must have signed the hash that the request declares for it.
@@ -196,6 +176,8 @@ class AdminAuthenticator:
         try:
             caller = self._throttle_guesses(access_key, lambda: self._verify_secret(access_key, secret))
         except S3Error as error:
+            if find_access_key_holder(self._cluster.state(), access_key):  # other text may be a misplaced secret
+                context.stages.parameters = {"access_key": access_key}
             self.record(context, "SignIn", "", error.status, error.code)
             raise
         self.record(context._replace(caller=caller), "SignIn", "", 200, "")
@@ -266,6 +248,22 @@ class AdminAuthenticator:
         if not caller.root or caller.session is not None:
             raise S3Error("AccessDenied", "This operation requires the root account.")
         return content
+
+
+def note_parameters(trace: RequestTrace, endpoint: Endpoint, call: AdminRequest) -> None:
+    """Keep the path, query and body of a call for the audit log. Of a body without a shape, only the size is kept."""
+    if endpoint.method == "GET":
+        return
+    query = {name: call.query[name] for name in ("account", *endpoint.query) if name in call.query}
+    size = {"body_bytes": len(call.content)} if call.content else {}
+    body = size if call.body is None else call.body.model_dump(mode="json", exclude_unset=True)
+    trace.parameters = {**query, **call.path_parameters, **body}
+
+
+def note_result(trace: RequestTrace, endpoint: Endpoint, result: object) -> None:
+    """Keep the response of a call for the audit log."""
+    if endpoint.method != "GET" and isinstance(result, BaseModel):
+        trace.result = vars(result)
 
 
 def require_permissions(

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
 
 NAMES_MAX: Final = 10_000  # keys, and prefixes, of one job
 RATE_MAX: Final = 1_000_000  # keys per second
+_SHOWN_MAX: Final = 100  # keys, and prefixes, in a report
 _WAIT_SECONDS_MAX: Final = 30
 _OPTIONS: Final = {
     **dict.fromkeys(("target_bucket", "base", "to", "overwrite", "defaults"), (COPY, MOVE)),
@@ -136,12 +137,14 @@ class JobSummaryShape(Shape):
 class JobReportShape(JobSummaryShape):
     """A job with its report. `problems`: the first 100 keys that were skipped or failed. `changes`: the first 100
     changes of a dry run. `harm`: a key fails if its harm is not allowed. `verifying`: a restore has made its changes,
-    and reads the objects that needed none."""
+    and reads the objects that needed none. `keys`, `prefixes`: the first 100 of each that were selected."""
 
     problems: list[KeyOutcomeShape]
     changes: list[KeyOutcomeShape]
     harm: list[HarmShape]
     verifying: bool
+    keys: list[str]
+    prefixes: list[str]
 
 
 class JobsShape(Shape):
@@ -314,6 +317,8 @@ def job_report(job: JobStatus) -> JobReportShape:
         changes=_outcomes(job.changes),
         harm=harm_shapes(job.harm),
         verifying=job.is_verifying,
+        keys=list(job.request.keys[:_SHOWN_MAX]) if job.request else [],
+        prefixes=list(job.request.prefixes[:_SHOWN_MAX]) if job.request else [],
     )
 
 

@@ -78,7 +78,8 @@ class QueryApplication:
             namespace, operation = service.namespace, f"{service.name}:{form['Action']}"
             identity = self._authenticate(request, body, service, form["Action"], call.now_ms)
             facts = call.facts._replace(auth_type=identity.auth_type, signature_version=identity.signature_version)
-            values = action(call._replace(caller=identity.caller, facts=facts), form)
+            call.stages.parameters = {name: value for name, value in form.items() if name not in ("Action", "Version")}
+            call.stages.result = values = action(call._replace(caller=identity.caller, facts=facts), form)
             document = result_document(form["Action"], namespace, values, call.request_id)
             note(QueryOutcome(operation, identity, None))
             return Response(200, [_XML], (document,), len(document))

@@ -97,6 +97,7 @@ class MinioAdminApi:
         account = deps.submitter.cluster.state().by_account_id[context.caller.account_id]
         identities = MinioIdentities(deps.submitter, deps.secrets, account)
         context, query = context._replace(caller=credential.caller), _parse_query(route, request.target)
+        context.stages.parameters = {name: ",".join(values) for name, values in query.items()}
         call = AdminCall(deps, context, identities, query, body, credential.secret, route.actions)
         return route.handler(call)
 

@@ -67,17 +67,17 @@ class Fields:
         for name, value in document.items():
             if value and name not in known:
                 raise S3Error("NotImplemented", f"ZapFS does not support the option {name[:64]!a} of this call.")
-        self._values = document
+        self.values = document
 
     def get(self, name: str, default: T) -> T:
         """A member of the type of `default`, which also stands for null."""
-        value = self._values.get(name)
+        value = self.values.get(name)
         if value is not None and type(value) is not type(default):
             raise invalid(f"{name} must be {_TYPE_NAMES[type(default)]}.")
         return default if value is None else value
 
     def has(self, name: str) -> bool:
-        return self._values.get(name) is not None
+        return self.values.get(name) is not None
 
     def names(self, name: str) -> list[str]:
         """A list of strings, without repetitions."""
@@ -146,17 +146,33 @@ class AdminCall:
 
     def document(self) -> object:
         """The JSON value of a plain body."""
-        return _parsed(self.body)
+        document = _parsed(self.body)
+        self._note({"document": document})
+        return document
+
+    def plain_fields(self, *known: str) -> Fields:
+        """The members of a plain body."""
+        return self._fields(self.body, known)
 
     def sealed_fields(self, *known: str) -> Fields:
         """The members of a sealed body."""
         self._check_authorized()
         content, self._key = self.deps.bodies.open(self.secret, self.body)
-        return Fields(_parsed(content), known)
+        return self._fields(content, known)
+
+    def _fields(self, content: bytes, known: Sequence[str]) -> Fields:
+        fields = Fields(_parsed(content), known)
+        self._note({name: fields.values[name] for name in known if fields.has(name)})
+        return fields
+
+    def _note(self, parameters: Mapping[str, object]) -> None:
+        self.context.stages.parameters = {**self.context.stages.parameters, **parameters}
 
     def sealed_response(self, value: object) -> Response:
         """After `sealed_fields` this derives no key, and so cannot fail after a change was made."""
         self._check_authorized()
+        if self._key is not None and isinstance(value, dict):  # only changes have a sealed request
+            self.context.stages.result = value
         key = self._key or self.deps.bodies.new_key(self.secret)
         body = self.deps.bodies.seal(key, json.dumps(value).encode())
         return Response(200, [("Content-Type", "application/octet-stream")], (body,), len(body))

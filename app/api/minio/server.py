@@ -3,7 +3,7 @@
 from dataclasses import replace
 from typing import Final
 
-from app.api.minio.request import AdminCall, AdminRoute, Fields, invalid, json_response, system_arn
+from app.api.minio.request import AdminCall, AdminRoute, invalid, json_response, system_arn
 from app.api.wsgi import Response
 from app.core import limits
 from app.core.cluster.state import NO_LIMITS, SCOPE_BUCKET, Scope
@@ -95,7 +95,7 @@ def _set_quota(call: AdminCall) -> Response:
     """The bucket's other limits remain."""
     name = call.parameter("bucket")
     call.require_operator("PutLimits", f"limits/bucket/{name}")
-    fields = Fields(call.document(), ("quota", "size", "quotatype"))
+    fields = call.plain_fields("quota", "size", "quotatype")
     size = fields.get("size", 0) or fields.get("quota", 0)
     if fields.get("quotatype", "") not in ("", "hard"):
         raise S3Error("NotImplemented", "ZapFS supports hard quotas only.")

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from app.api.minio.request import AdminCall, AdminRoute, Fields, is_disabled, json_response
+from app.api.minio.request import AdminCall, AdminRoute, is_disabled, json_response
 from app.api.wsgi import Response
 from app.core.cluster import Group, User
 from app.core.errors import S3Error
@@ -77,7 +77,7 @@ def _set_user_status(call: AdminCall) -> Response:
 
 def _update_members(call: AdminCall) -> Response:
     """Adding creates the group. Removing without members deletes it."""
-    identities, fields = call.identities, Fields(call.document(), ("group", "members", "isRemove"))
+    identities, fields = call.identities, call.plain_fields("group", "members", "isRemove")
     name, members = fields.get("group", ""), fields.names("members")
     if not fields.get("isRemove", False):
         call.actions = ("AddUserToGroup",)

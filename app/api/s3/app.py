@@ -7,10 +7,11 @@ All errors become XML responses here.
 """
 
 from binascii import b2a_base64
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from time import perf_counter
 from typing import Final, Protocol
+from urllib.parse import unquote_plus
 
 from app.api import wsgi
 from app.api.iam.app import QueryApplication, QueryOutcome
@@ -44,6 +45,7 @@ from app.api.s3.restore import RestoreHandlers
 from app.api.s3.website import CorsHandler
 from app.api.wsgi import Environ, Request, Response, StartResponse
 from app.core import limits
+from app.core.audit_fields import RECORDED, folded
 from app.core.auth.sigv4 import SignedRequest
 from app.core.errors import Conflict, Full, S3Error, StoreError, Unavailable, s3_error_of
 from app.core.model import BodyPiece, FileSpan
@@ -118,6 +120,7 @@ SNAPSHOT_OPERATIONS: Final = frozenset(
     }
 )
 """The only operations whose handlers get a request with the alias of a snapshot in its URL."""
+_AUDITED_QUERY: Final = ("id", "partNumber", "tagKeys", "uploadId", "versionId")
 _UNKNOWN: Final = Operation("Unknown", "", b"", {})
 
 
@@ -136,6 +139,8 @@ class _RequestState:
     error: S3Error | None = None
     stages: RequestTrace = field(default_factory=RequestTrace)
     charge: RateCharge | None = None
+    headers: Mapping[str, str] | None = None  # as the handler got them
+    response: Response | None = None
 
     def set_query_outcome(self, outcome: QueryOutcome) -> None:
         """Operation, caller and error of a request to the query API."""
@@ -144,6 +149,21 @@ class _RequestState:
 
     def details(self) -> AccessLogDetails:
         return AccessLogDetails.of(self.request, self.operation, self.identity, self.host_id)
+
+    def note_change(self) -> None:
+        """See RequestRecord."""
+        if self.headers is None:
+            return
+        trace = self.stages
+        headers, own = (trace.parameters, {}) if trace.posted else (self.headers, trace.parameters)
+        given = {
+            name: unquote_plus(value) if name.endswith("-source") else value
+            for name, value in headers.items()
+            if name.startswith("x-amz-") and folded(name) in RECORDED
+        }
+        query = {name: value for name, value in self.operation.parameters.items() if name in _AUDITED_QUERY}
+        trace.parameters = {**given, **query, **own}
+        trace.result = dict(self.response.headers) if self.response else {}
 
 
 class S3Application:
@@ -247,7 +267,8 @@ class S3Application:
         call = self._request_context(state, effective, secure)
         if operation.name == operations.LISTEN and operation.name not in self._handler_table.handlers:
             Extensions.OFF.require("Watching for events", "NotImplemented")
-        response = self._handler_table.handlers[operation.name](
+        state.headers = effective.headers
+        state.response = response = self._handler_table.handlers[operation.name](
             S3Request(effective, operation, call, state.identity, self._access)
         )
         if state.stages.charged:
@@ -334,6 +355,9 @@ class S3Application:
         received = request.body.received
         if state.charge is not None:
             state.charge.set_bytes(received + bytes_out)
+        if state.stages.posted is not None:
+            caller, key = state.stages.posted
+            state.identity, state.operation = state.identity._replace(caller=caller), state.operation._replace(key=key)
         self._observe(
             RequestRecord(
                 request_id=state.request_id,
@@ -354,6 +378,7 @@ class S3Application:
                 key=state.operation.key,
                 marks=state.stages,
                 of_console=request.of_console,
+                note_change=state.note_change,
             )
         )
 

@@ -4,6 +4,7 @@ A handler parses the request's headers and body, calls one use case (app/service
 """
 
 import re
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from app.api.s3.request import (
@@ -490,7 +491,9 @@ class DeleteHandlers:
                 rejections.append(error)
             else:
                 rejections.append(None)
-        results = iter(self._deleting.delete_many(request.call, deletes))
+        outcomes = self._deleting.delete_many(request.call, deletes)
+        request.call.stages.parameters = {"objects": _audited_deletions(document.entries, rejections, iter(outcomes))}
+        results = iter(outcomes)
         writer = Writer("DeleteResult")
         for entry, rejection in zip(document.entries, rejections, strict=True):
             if rejection is not None:
@@ -498,6 +501,20 @@ class DeleteHandlers:
             else:
                 _write_deleted(writer, next(results), document.quiet)
         return xml_response(writer)
+
+
+def _audited_deletions(
+    entries: Sequence[DeleteEntry], rejections: Sequence[S3Error | None], results: Iterator[DeleteResult]
+) -> Iterator[dict[str, str]]:
+    """Each key with its outcome. As a generator, it does no work unless the request is audited."""
+    for entry, rejection in zip(entries, rejections, strict=True):
+        if rejection is not None:
+            yield {"key": entry.key[: limits.KEY_BYTES_MAX].decode(errors="replace"), "outcome": rejection.code}
+            continue
+        result = next(results)
+        outcome = result.error.code if result.error else "delete-marker" if result.marker else "deleted"
+        version = {"version_id": entry.version} if entry.version else {}
+        yield {"key": result.target.key.decode(errors="replace"), **version, "outcome": outcome}
 
 
 def _is_governance_bypassed(request: S3Request) -> bool:

@@ -62,6 +62,7 @@ class PostHandlers:
         if call.minio and "x-minio-fanout-list" in fields:
             raise S3Error("NotImplemented", "Fan-out uploads are not supported. Upload or copy each object.")
         key = request.stored_key(request.operation.bucket, key)
+        call.stages.posted, call.stages.parameters = (call.caller, key), headers
         target = ObjectRef(request.operation.bucket, key, None, request.expected_owner)
         upload = UploadBody(form.file, checksums.parse_checksum_headers(headers))
         stored = self._objects.put(call, target, parse_write_options(headers, call.now_ms), upload)

@@ -9,6 +9,7 @@ import gevent
 
 from app.api.wsgi import UNKNOWN_LENGTH, Headers, Request, Response, read_piece, read_whole
 from app.core import checksums, limits
+from app.core.callbacks import do_nothing
 from app.core.errors import S3Error
 from app.core.limits import BUFFERED_BODY_BYTES_MAX
 from app.core.model import Checksum, Upload, Version, VersionRef
@@ -107,6 +108,8 @@ class S3Request(NamedTuple):
         document = bytes(buffer[:size])
         checksums.verify_body(upload.integrity, document, upload.trailers())
         take_turn(len(document) // _ENTRY_BYTES)
+        if checksum_is_of_body:  # the other kind is a list of parts
+            self.call.stages.parameters = {"document": document}
         return document
 
 
@@ -177,11 +180,12 @@ _SECRET: Final = re.compile(
 class RequestRecord(NamedTuple):
     """A finished request, for the log, metrics, traces and the audit log.
 
-    It has no headers and no query, hence no secrets. `key` and `caller` must not be written to the server's log.
+    `key`, `caller` and the parameters and result in `marks` must not be written to the server's log.
 
     `seconds`: from the arrival of the request's head to the last piece of the response. `code`, `reason`: of an error,
     else "". `access_key_id`: "" if authentication failed. `stages`: seconds by stage. `details`: builds what access
     logs need; called only for buckets that have one. `marks`: the authorization's decision, for traces.
+    `note_change`: adds the headers and the query to `marks`; called only for audited changes.
     """
 
     request_id: str
@@ -202,6 +206,7 @@ class RequestRecord(NamedTuple):
     key: bytes
     marks: RequestTrace
     of_console: bool = False
+    note_change: Callable[[], None] = do_nothing
 
 
 Observe = Callable[[RequestRecord], None]

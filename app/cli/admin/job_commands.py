@@ -128,6 +128,7 @@ def _format_job(job: Job) -> list[str]:
     lines += [f"{each['outcome']}: {printable(each['key'])}: {printable(each['reason'])}" for each in job["problems"]]
     lines += [f"and {more} more skipped or failed"] if (more := _problem_count(job) - len(job["problems"])) > 0 else []
     lines += format_harm(job.get("harm", ()))  # absent up to 0.3.0
+    lines += [f"prefix: {printable(prefix)}" for prefix in job.get("prefixes", ()) if prefix]
     if job["counts"].get("kept"):
         lines.append("newer keys are kept; --delete-newer deletes them")
     if job["undo_snapshot"]:

@@ -66,14 +66,23 @@ def _requests(response: Row) -> list[str]:
 
 
 def _audit(response: Row) -> list[str]:
-    names = ("time", "action", "status", "code", "resource", "arn", "remote")
-    rows = [{name: printable(str(line.get(name, ""))) for name in names} for line in response["lines"]]
+    names = ("time", "action", "status", "code", "resource", "arn", "remote", "person")
+    rows = [
+        {name: printable(str(line.get(name, ""))) for name in names} | {"parameters": _parameters(line)}
+        for line in response["lines"]
+    ]
     partly = (
         ["This node records only changes. Set audit_file to record all administrative requests."]
         if response["kept"] == "changes"
         else []
     )
     return [*format_table(rows), *_next_page(response), *partly]
+
+
+def _parameters(line: Row) -> str:
+    """Their beginning; --json prints all."""
+    text = " ".join(f"{name}={value}" for name, value in line.get("parameters", {}).items() if value)
+    return printable(text if len(text) <= 120 else f"{text[:117]}...")
 
 
 def _work(response: Row) -> list[str]:

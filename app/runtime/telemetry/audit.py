@@ -97,6 +97,7 @@ def dropped_line_maker(now_ms: Callable[[], int], node: str, worker: int) -> Cal
 
 _CHARS_MAX: Final = AUDIT_LINE_BYTES_MAX // 16
 """Length of each text in a line that would be too long. JSON escapes take up to 12 bytes for a character."""
+_PIECE_BYTES_MAX: Final = 13 * _CHARS_MAX  # an escaped object key or piece of text, with its name
 
 
 class AuditEntry(NamedTuple):
@@ -122,12 +123,58 @@ class AuditEntry(NamedTuple):
     role: str = ""
     node: str = ""
     worker: int = 0
+    person: str = ""
+    person_provider: str = ""
+    person_subject: str = ""
+    result: Mapping[str, Any] = {}
+    parameters: Mapping[str, Any] = {}
 
 
-def audit_line(entry: AuditEntry) -> bytes:
-    """JSON in ASCII with a newline, at most AUDIT_LINE_BYTES_MAX bytes: texts of a longer line lose their ends."""
-    line = _render_entry(entry, TRACE_TEXT_CHARS_MAX)
-    return line if len(line) <= AUDIT_LINE_BYTES_MAX else _render_entry(entry, _CHARS_MAX // 12)
+def audit_lines(entry: AuditEntry, lines_max: int) -> list[bytes]:
+    """JSON in ASCII with a newline, at most AUDIT_LINE_BYTES_MAX bytes each: texts of a longer line lose their ends.
+
+    Parameters that do not fit follow in lines of the event "continued". If they need more than `lines_max` lines, the
+    last has the field `truncated`.
+    """
+    head = _values(entry, TRACE_TEXT_CHARS_MAX)
+    if len(line := _encode_line(head)) <= AUDIT_LINE_BYTES_MAX:
+        return [line]
+    head["parameters"] = {}
+    short = _values(entry._replace(parameters={}, result={}), _CHARS_MAX // 12)
+    lines = [head if _room(head) >= 0 else short]
+    following = {**(head if _room(head) >= _PIECE_BYTES_MAX else short), "event": "continued"}
+    room = _room(lines[0])
+    for name, piece in _pieces(entry.parameters):
+        size = len(_encode_line({name: piece}))
+        if size > room and len(lines) < lines_max:
+            lines.append({**following, "parameters": {}, "part": len(lines) + 1})
+            room = _room(lines[-1])
+        if size > room:
+            lines[-1]["truncated"] = True
+            break
+        held = lines[-1]["parameters"]
+        held[name] = held[name] + piece if name in held else piece
+        room -= size
+    return [_encode_line(values) for values in lines]
+
+
+def _room(values: Mapping[str, Any]) -> int:
+    return AUDIT_LINE_BYTES_MAX - len(_encode_line({**values, "truncated": True}))
+
+
+def _pieces(parameters: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
+    """Divides lists and texts; a large object becomes JSON text. Short parameters come first, so that a long one
+    cannot displace them."""
+    texts = {name: json.dumps(value) for name, value in parameters.items()}
+    for name in sorted(texts, key=lambda each: len(texts[each])):
+        value = parameters[name]
+        if len(texts[name]) <= _CHARS_MAX:
+            yield name, value
+        elif isinstance(value, list):
+            yield from ((name, [item]) for item in value)
+        else:
+            text = value if isinstance(value, str) else texts[name]
+            yield from ((name, text[at : at + _CHARS_MAX]) for at in range(0, len(text), _CHARS_MAX))
 
 
 def dropped_line(at_ms: int, sink: str, count: int, node: str, worker: int) -> bytes:
@@ -136,10 +183,10 @@ def dropped_line(at_ms: int, sink: str, count: int, node: str, worker: int) -> b
     return _encode_line(values)
 
 
-def _render_entry(entry: AuditEntry, chars_max: int) -> bytes:
+def _values(entry: AuditEntry, chars_max: int) -> dict[str, Any]:
     values = {name: value[:chars_max] if isinstance(value, str) else value for name, value in entry._asdict().items()}
     del values["at_ms"]
-    return _encode_line({"time": _rfc3339(entry.at_ms), **values})
+    return {"time": _rfc3339(entry.at_ms), **values}
 
 
 def _encode_line(values: Mapping[str, object]) -> bytes:
@@ -218,7 +265,8 @@ class AuditFile:
 class AuditFilter(NamedTuple):
     """Which lines are wanted; "" and 0 stand for any. Upper and lower case are alike.
 
-    `caller`: a part of the ARN, the account id, the access key or the address. `action`, `resource`: a part of it.
+    `caller`: a part of the ARN, the account id, the access key, the address or the person. `action`: a part of it.
+    `resource`: a part of it, of the parameters or of the result.
     `status`: "403", "4xx", or "error" for 400 and above. `changes`: only actions that change something. `since_ms`,
     `before_ms`: a range of time.
     """
@@ -245,8 +293,8 @@ class AuditFilter(NamedTuple):
             is_status(str(line.get("status", "")), self.status)
             and not (self.changes and _READING.match(str(line.get("action", ""))))
             and _is_part(self.action, line, "action")
-            and _is_part(self.resource, line, "resource")
-            and _is_part(self.caller, line, "arn", "account_id", "access_key_id", "remote")
+            and _is_part(self.resource, line, "resource", "parameters", "result")
+            and _is_part(self.caller, line, "arn", "account_id", "access_key_id", "remote", "person", "person_subject")
         )
 
 

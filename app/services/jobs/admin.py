@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from app.core import limits
 from app.core.cluster import ClusterState
-from app.core.errors import CommandRefused, Missing, S3Error
+from app.core.errors import CommandRefused, Corrupt, Missing, S3Error
 from app.core.model import Bucket, Versioning, iso_basic, iso_time
 from app.core.s3.buckets import check_bucket_name
 from app.core.s3.headers import check_tags
@@ -96,7 +96,7 @@ class Jobs:
         )
         self._queue.add(job, status)
         self._deps.wake()
-        return status
+        return replace(status, request=request)
 
     def backup_contents(self, call: RequestContext, query: Mapping[str, Any]) -> dict[str, Any]:
         """A page of what can be restored from a backup. `query`: the fields of ContentsQuery."""
@@ -201,6 +201,12 @@ class Jobs:
             self._deps.pause(min(pause_s, wait_s))
             wait_s, pause_s = wait_s - pause_s, min(1.5 * pause_s, pause_s_max)
             status = self._queue.status(job_id)
+        return self._with_request(status)
+
+    def _with_request(self, status: JobStatus) -> JobStatus:
+        """A job whose definition cannot be read still has a status, which names that error."""
+        with suppress(Missing, Corrupt):
+            return replace(status, request=self._queue.definition(status.job_id).request)
         return status
 
     def page(self, call: RequestContext, after: str, *, finished: bool = True) -> tuple[list[JobStatus], str]:
@@ -225,8 +231,8 @@ class Jobs:
             return job._replace(status=replace(status, state=CANCELLED, finished_ms=now_ms))
 
         with suppress(Missing):
-            return self._queue.amend(job_id, cancel)
-        return self._queue.status(job_id)
+            return self._with_request(self._queue.amend(job_id, cancel))
+        return self._with_request(self._queue.status(job_id))
 
     def _find(self, call: RequestContext, job_id: str, action: str) -> JobStatus:
         with suppress(Missing):

@@ -148,6 +148,7 @@ class JobStatus:
     `problems`: the first keys that were skipped or failed. `changes`: the first changes of a dry run. `error`: why the
     job failed, or why it is waiting. `holder`, `claim`: the node that has the lease, and the number of that lease.
     `interrupted`: an attempt may have left unfinished uploads. `harm`: done or refused so far.
+    `request`: from the definition, for the report of a single job; not stored.
     """
 
     job_id: str
@@ -175,6 +176,7 @@ class JobStatus:
     claim: int = 0
     interrupted: bool = False
     harm: tuple[Harm, ...] = ()
+    request: JobRequest | None = field(default=None, compare=False)
 
     @property
     def is_verifying(self) -> bool:
@@ -222,7 +224,7 @@ def decode_definition(document: bytes) -> JobDefinition:
 
 def encode_status(status: JobStatus) -> bytes:
     """The stored document."""
-    values = {name: getattr(status, name) for name in JobStatus.__slots__}
+    values = {name: getattr(status, name) for name in JobStatus.__slots__ if name != "request"}
     values["position"] = [status.position.key.hex(), status.position.seq]
     if harms := values.pop("harm"):  # release 0.3.0 can read a status without it
         values["harm"] = [each.to_json() for each in harms]

@@ -51,6 +51,7 @@ from app.services.jobs.records import (
     SUCCEEDED,
     VERIFIED,
     JobCounts,
+    JobDefinition,
     JobFailed,
     JobStatus,
     KeyReport,
@@ -78,7 +79,7 @@ class RunnerSettings(NamedTuple):
     """The options of the job runner.
 
     `holder`: this node's name in leases. `pause(seconds)`: sleeps. `failed`: reports an unexpected exception.
-    `minio`: the setting minio_compatibility.
+    `minio`: the setting minio_compatibility. `finished`: called after the end of a job has been stored.
     """
 
     holder: str
@@ -86,6 +87,7 @@ class RunnerSettings(NamedTuple):
     failed: Callable[[BaseException], object]
     counts: JobCounts
     minio: bool = False
+    finished: Callable[[JobDefinition, JobStatus], object] = lambda _job, _status: None
 
 
 _Results = list[tuple[str, KeyOutcome]]  # by key
@@ -158,6 +160,7 @@ class _Attempt:
         self._begun_ms = self._renewed_ms = self._now_ms()
         self._caller: tuple[ClusterState, Caller] | None = None
         self._error: Exception | None = None  # ends the current page
+        self._finished: Callable[[JobStatus], object] = lambda _: None  # until the definition has been read
         self._status = self._amend(self._claim)
 
     def _claim(self, job: QueuedJob) -> QueuedJob:
@@ -188,6 +191,7 @@ class _Attempt:
     def run(self) -> None:
         try:
             self._job = self._runner.queue.definition(self._job_id)
+            self._finished = lambda status: self._runner.settings.finished(self._job, status)
             self._facts = request_facts(self._job.submitter)
             self._work()
         except _LeaseLost:
@@ -255,6 +259,7 @@ class _Attempt:
 
     def _finish(self, state: str, error: str = "") -> None:
         self._save(replace(self._status, state=state, error=error, holder="", finished_ms=self._now_ms()))
+        self._finished(self._status)
         self._runner.counts.finished += 1
         self._runner.counts.unsuccessful += state in (FAILED, INCOMPLETE)
 

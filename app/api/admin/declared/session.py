@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from pydantic import ValidationError
 
-from app.api.admin.app import require_permissions
+from app.api.admin.app import note_parameters, note_result, require_permissions
 from app.api.admin.declared.values import InvalidDeclaration, table_of
 from app.api.admin.endpoints import SYSTEM_SCOPE, AdminRequest, Endpoint
 from app.core.cluster import Account, ClusterState
@@ -110,9 +110,12 @@ class ApplySession:
         endpoint = self.target.endpoints[operation]
         shape = _shape(endpoint, body)
         resource = endpoint.arn(self._account_id(endpoint), parameters, shape)
-        with self._recorded(endpoint.action, resource, is_change=endpoint.method != "GET"):
+        with self._recorded(endpoint.action, resource, is_change=endpoint.method != "GET") as trace:
+            request = AdminRequest(self.call, self.account.name, parameters, {}, shape)
+            note_parameters(trace, endpoint, request)
             call = self.require(operation, shape, **parameters)
-            response = endpoint.handler(AdminRequest(call, self.account.name, parameters, {}, shape))
+            response = endpoint.handler(request._replace(call=call))
+            note_result(trace, endpoint, response)
         if endpoint.method != "GET":
             self._calls.append(lambda session: session.admin(operation, body, **parameters))
         return None if response is None or isinstance(response, tuple) else response.model_dump(mode="json")
@@ -143,7 +146,8 @@ class ApplySession:
         self, operation: str, bucket: str, body: bytes = b"", headers: Mapping[str, str] | None = None
     ) -> None:
         """Run an S3 operation that changes a bucket. Raises S3Error."""
-        with self._recorded(operation, f"arn:aws:s3:::{bucket}", is_change=True):
+        with self._recorded(operation, f"arn:aws:s3:::{bucket}", is_change=True) as trace:
+            trace.parameters = {**(headers or {}), "document": body}
             self._s3(operation, bucket, body, headers or {})
         self._calls.append(lambda session: session.write_s3(operation, bucket, body, headers))
 
@@ -157,16 +161,17 @@ class ApplySession:
         return "" if endpoint.scope == SYSTEM_SCOPE else self.call.caller.account_id
 
     @contextmanager
-    def _recorded(self, action: str, resource: str, *, is_change: bool) -> Iterator[None]:
+    def _recorded(self, action: str, resource: str, *, is_change: bool) -> Iterator[RequestTrace]:
+        call = self.call._replace(stages=RequestTrace())
         try:
-            yield
+            yield call.stages
         except Exception as error:
             if is_change:
                 status, code = getattr(error, "status", 500), getattr(error, "code", type(error).__name__)
-                self._record(self.call, action, resource, status, code)
+                self._record(call, action, resource, status, code)
             raise
         if is_change:
-            self._record(self.call, action, resource, 200, "")
+            self._record(call, action, resource, 200, "")
 
 
 def _shape(endpoint: Endpoint, body: Mapping[str, Any] | None) -> Any:

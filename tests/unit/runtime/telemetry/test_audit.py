@@ -16,7 +16,7 @@ from app.runtime.telemetry.audit import (
     AuditFile,
     AuditFilter,
     AuditQueue,
-    audit_line,
+    audit_lines,
     dropped_line,
     dropped_line_maker,
     is_change,
@@ -26,6 +26,11 @@ from tests.support.server import ROOT
 
 NOW_MS = 1_700_000_000_123
 ENTRY = AuditEntry("admin", NOW_MS, "ID", "admin:X", "arn:aws:zapfs:::x", "arn", "1" * 12, "AK", "127.0.0.1", 200, "")
+
+
+def audit_line(entry):
+    [line] = audit_lines(entry, 2)
+    return line
 
 
 def queue(deliver):
@@ -62,6 +67,21 @@ def test_any_record_is_one_bounded_line(character):
     assert len(line) <= AUDIT_LINE_BYTES_MAX
     assert line.count(b"\n") == 1
     assert json.loads(line)["resource"].startswith(character)
+
+
+@pytest.mark.parametrize("character", ["x", "\x01", "\U0001f600"])
+def test_long_parameters_continue_in_bounded_lines(character):
+    key = character * (1024 // len(character.encode()))
+    parameters = {"keys": [key] * 50, "document": key * 20, "bucket": "b"}
+    entry = ENTRY._replace(resource=key, parameters=parameters)
+    whole, cut = audit_lines(entry, 256), audit_lines(entry, 2)
+    assert max(map(len, whole + cut)) <= AUDIT_LINE_BYTES_MAX
+    parts = [json.loads(line)["parameters"] for line in whole]
+    assert [each for part in parts for each in part.get("keys", ())] == parameters["keys"]
+    assert "".join(part.get("document", "") for part in parts) == parameters["document"]
+    first, last = map(json.loads, cut)
+    assert (first["resource"], first["parameters"]["bucket"]) == (key, "b")
+    assert (last["event"], last["request_id"], last["part"], last["truncated"]) == ("continued", "ID", 2, True)
 
 
 def test_full_queue_drops_new_records_and_reports_count_later():

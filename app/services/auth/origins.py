@@ -1,0 +1,26 @@
+"""Finds the person behind a credential, for the audit log."""
+
+from app.core.cluster import ClusterState, sessions
+from app.core.cluster.state import parent_user
+from app.services.context import Caller
+
+NOBODY = ("", "", "")
+
+
+def origin_of(caller: Caller, state: ClusterState) -> tuple[str, str, str]:
+    """Provider, subject and name. For a user of ZapFS: "iam:" and the account's id, the unique id, and the name."""
+    identity, session = caller.identity, caller.session
+    if not caller.account_id or identity.kind == "service":
+        return NOBODY
+    first = identity if session is None or identity.kind == "user" else (*session.chain, session.acts)[0]
+    provider = f"iam:{first.account_id}"
+    if first.kind not in (sessions.USER, sessions.ROOT):
+        return NOBODY
+    if first.kind == sessions.USER:
+        account = state.accounts.get(state.by_account_id.get(first.account_id, ""))
+        user = account.users.get(first.name) if account else None
+        if account is None or user is None or user.unique_id != first.unique_id or not user.service.parent:
+            return provider, first.unique_id, first.name
+        if parent := parent_user(account, user):
+            return provider, parent.unique_id, parent.name
+    return provider, first.account_id, "root"
