@@ -195,6 +195,10 @@ class RequestContext(NamedTuple):
     facts: RequestFacts = NO_FACTS
     minio: bool = False
 
+    def with_headers(self, headers: Mapping[str, str]) -> "RequestContext":
+        """The call as policy conditions would see it with these headers instead of its own."""
+        return self._replace(facts=self.facts._replace(headers=headers))
+
 
 # Commands that change the control state.
 

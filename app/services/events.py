@@ -154,15 +154,15 @@ class DeliverySettings(NamedTuple):
     """The options of event delivery.
 
     `targets`: by ARN. `region`: the server's. `keep_ms`: how long delivery of a record is attempted before it is
-    dropped. `minio`: messages have MinIO's form. `denial(arn, bucket, owner)`: why the records of a bucket must not
-    be sent now, or "".
+    dropped. `minio`: messages have MinIO's form. `denial(arn, bucket, owner, was_denied)`: why the records of a
+    bucket must not be sent now, or "".
     """
 
     targets: Mapping[str, EventTarget]
     region: str
     keep_ms: int
     minio: bool = False
-    denial: Callable[[str, str, str], str] = lambda _arn, _bucket, _owner: ""
+    denial: Callable[[str, str, str, bool], str] = lambda *_: ""
 
     def message(self, event: QueuedEvent) -> bytes:
         """The message that targets receive."""
@@ -249,9 +249,9 @@ class EventDelivery:
                 self._drop("a queued event cannot be parsed")
                 dropped.append(task.task_id)
                 continue
-            if not (reason := denial(delivery.arn, *delivery.bucket_and_owner)):
+            if not (reason := denial(delivery.arn, *delivery.bucket_and_owner, delivery.was_denied)):
                 tasks_by_target.setdefault(delivery.arn, []).append((task, delivery))
-            elif later := self._retry_task(task, delivery, reason):
+            elif later := self._retry_task(task, delivery.as_denied(), reason):
                 denied.append(later)
             else:
                 dropped.append(task.task_id)

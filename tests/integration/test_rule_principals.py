@@ -3,7 +3,9 @@
 import json
 
 import pytest
+import requests
 
+from tests.support.backups import server_at, zapfs
 from tests.support.iam_users import iam_client, user_with_policy
 from tests.support.replication_rules import rules
 from tests.support.server import Server
@@ -125,3 +127,42 @@ def test_inventory_waits_for_a_grant_at_its_destination(server):
     rule.assert_stops("inventory daily of counted")
     rule.set_policy(rule.target, Effect="Allow", Principal={"Service": "s3.amazonaws.com"})
     wait_until(lambda: len(rule.copies()) == 2)
+
+
+def test_conditions_see_the_grants_of_a_replica(server):
+    rule = Rule(server, "granted")
+    for bucket in (rule.name, rule.target):
+        rule.s3.delete_public_access_block(Bucket=bucket)
+        controls = {"Rules": [{"ObjectOwnership": "ObjectWriter"}]}
+        rule.s3.put_bucket_ownership_controls(Bucket=bucket, OwnershipControls=controls)
+    rule.set_policy(rule.target, Condition={"StringEquals": {"s3:x-amz-acl": "public-read"}})
+    rule.s3.put_object(Bucket=rule.name, Key="public", ACL="public-read")
+    wait_until(lambda: rule.status("public") != "PENDING")
+    assert rule.copies() == []
+
+
+def test_form_cannot_satisfy_a_policy_with_a_precondition_that_it_ignores(server):
+    rule = Rule(server, "posted")
+    rule.put("once")
+    rule.set_policy(rule.name, Action="s3:PutObject", Condition={"Null": {"s3:if-none-match": "true"}})
+    form, headers = rule.user.generate_presigned_post(rule.name, "once"), {"If-None-Match": "*"}
+    response = requests.post(form["url"], form["fields"], files={"file": b"x"}, headers=headers, timeout=30)
+    assert response.status_code == 403
+
+
+@pytest.mark.system
+def test_rule_keeps_its_principal_in_a_restored_backup(tmp_path):
+    with server_at(tmp_path, "old") as old:
+        rule = Rule(old, "restored")
+        zapfs(old, "backup", "create", tmp_path / "backup")
+    new = server_at(tmp_path, "new")
+    zapfs(new, "backup", "restore", tmp_path / "backup", "--master-key-file", old.data_dir / "secrets/master.key")
+    with new:
+        zapfs(new, "backup", "promote")
+        rule.server, rule.s3 = new, new.client()
+        rule.put("allowed")
+        wait_until(rule.copies)
+        iam_client(new).delete_user_policy(UserName=rule.name, PolicyName="p")
+        rule.put("denied")
+        wait_until(lambda: f"stopped: {rule.arn}" in new.log_path.read_text())
+        assert rule.copies() == ["allowed"]

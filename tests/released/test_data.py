@@ -150,6 +150,21 @@ def test_replication_rule_and_replica_are_kept(server, stored):
         assert response["ReplicationStatus"] == status
 
 
+def test_replication_rule_without_a_principal_works_until_its_account_is_denied(tmp_path):
+    stored = Stored(next(each for each in RELEASES if each.name == "2162e517"), "data")
+    source, target = (stored.expected()["replication"][name] for name in ("source", "destination"))
+    with serving(stored, tmp_path) as (server, _):
+        client = server.client()
+        denial = {"Effect": "Deny", "Principal": "*", "Action": "s3:*", "Resource": f"arn:aws:s3:::{target}/denied"}
+        client.put_bucket_policy(Bucket=target, Policy=json.dumps({"Statement": [denial]}))
+
+        def outcome(key):
+            client.put_object(Bucket=source, Key=key)
+            return eventually(lambda: {client.head_object(Bucket=source, Key=key)["ReplicationStatus"]} - {"PENDING"})
+
+        assert (outcome("denied"), outcome("allowed")) == ({"FAILED"}, {"COMPLETED"})
+
+
 def test_users_and_their_keys_are_kept(endpoints, stored):
     listed = json.loads(endpoints.manager.admin("user", "list", "--json"))
     known = {user["username"]: user for user in listed["users"]}

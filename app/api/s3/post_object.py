@@ -120,8 +120,9 @@ def _headers(fields: Mapping[str, str]) -> dict[str, str]:
 
 
 def _headers_for_policies(headers: Mapping[str, str]) -> dict[str, str]:
-    """The request's own headers that bucket policies may look at: those that do not say what to store."""
-    return {name: value for name, value in headers.items() if not name.startswith("x-amz-")}
+    """The request's own headers that bucket policies may look at: those that do not say what to store, and are
+    not preconditions, which a form ignores."""
+    return {name: value for name, value in headers.items() if not name.startswith(("x-amz-", "if-"))}
 
 
 def _response(request: S3Request, fields: Mapping[str, str], stored: PutResult) -> Response:

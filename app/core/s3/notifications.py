@@ -233,6 +233,9 @@ class EventOrigin(NamedTuple):
     with_metadata: bool = False
 
 
+_DENIED: Final = "zapfsDenied"  # inside the record, because 0.3.0 drops a task with an unknown field
+
+
 class QueuedEvent(NamedTuple):
     """The body of a queued task: one event record for one target. `first_ms`: when it was queued."""
 
@@ -258,9 +261,18 @@ class QueuedEvent(NamedTuple):
         bucket = self.record.get("s3", {}).get("bucket", {})
         return bucket.get("name", ""), bucket.get("ownerIdentity", {}).get("principalId", "")
 
+    @property
+    def was_denied(self) -> bool:
+        """Whether a delivery was ever refused for lack of a permission."""
+        return _DENIED in self.record
+
+    def as_denied(self) -> "QueuedEvent":
+        return self._replace(record={**self.record, _DENIED: True})
+
     def record_in(self, region: str) -> dict[str, Any]:
         """The record as it is sent. `region`: the server's, for buckets without one."""
-        return {**self.record, "awsRegion": self.record["awsRegion"] or region}
+        record = {name: value for name, value in self.record.items() if name != _DENIED}
+        return {**record, "awsRegion": record["awsRegion"] or region}
 
     def message(self, region: str) -> bytes:
         """S3's event message."""
@@ -270,6 +282,14 @@ class QueuedEvent(NamedTuple):
 @lru_cache(limits.DOCUMENTS_PARSED_MAX)
 def _stored_rules(document: bytes) -> tuple[NotificationRule, ...]:
     return tuple(notification_rules(NOTIFICATION_GRAMMAR.parse_stored(document)))
+
+
+def notification_targets(bucket: Bucket) -> set[str]:
+    """The ARNs in the bucket's rules. An unreadable configuration has none."""
+    try:
+        return {rule.arn for rule in _stored_rules(bucket.configs[NOTIFICATION_CONFIG])}
+    except (KeyError, Corrupt):
+        return set()
 
 
 def matching_rules(bucket: Bucket, event: str, key: bytes) -> list[NotificationRule]:

@@ -20,14 +20,48 @@ _ATTRIBUTE_HEADERS: Final = (
     TAGGING_HEADER,
 )
 
+_ACL: Final = "x-amz-acl"
+_CLASS: Final = "x-amz-storage-class"
+_SSE: Final = "x-amz-server-side-encryption"
+_KMS_KEY: Final = f"{_SSE}-aws-kms-key-id"
+_PUBLIC_ACLS: Final = {
+    (acl.ALL_USERS, acl.WRITE): "public-read-write",
+    (acl.ALL_USERS, acl.READ): "public-read",
+    (acl.AUTHENTICATED_USERS, acl.READ): "authenticated-read",
+}
 
-def rename_headers(sent: Mapping[str, str], version: Version, bucket: Bucket) -> dict[str, str]:
-    """The headers of a rename, with the attributes that the object keeps in place of those that the client sent."""
+
+def kept_headers(sent: Mapping[str, str], version: Version, bucket: Bucket) -> dict[str, str]:
+    """The headers of a rename or an append, with the attributes that the object keeps in place of those that the
+    client sent. A header that truthfully names a default stays, because a policy may require it."""
     attributes = replace(version.attributes, lock=NO_LOCK)
     headers = {name: value for name, value in sent.items() if not name.startswith(_ATTRIBUTE_HEADERS)}
     if _REDIRECT in attributes.headers:
         headers[_REDIRECT] = attributes.headers[_REDIRECT]
-    return headers | write_headers(attributes, grants_of(version, bucket))
+    grants = grants_of(version, bucket)
+    is_owned = version.owner == bucket.owner or acl.ownership_of(bucket) == acl.BUCKET_OWNER_ENFORCED
+    is_true = {
+        (_CLASS, STANDARD): attributes.storage_class == STANDARD,
+        (_ACL, "private"): not grants,
+        (_ACL, "bucket-owner-full-control"): (is_owned and not grants)
+        or set(grants) == set(acl.canned_grants("bucket-owner-full-control", version.owner, bucket.owner)),
+    }
+    headers |= {name: value for name, value in sent.items() if is_true.get((name, value))}
+    return headers | write_headers(attributes, grants)
+
+
+def part_headers(sent: Mapping[str, str], attributes: Attributes) -> dict[str, str]:
+    """The headers of a part or a completion, with the tags, storage class and encryption of its upload.
+
+    The KMS key stays as sent: a policy may name it by an alias, and the upload has only its ARN.
+    """
+    headers = {name: value for name, value in sent.items() if not name.startswith((_SSE, _CLASS, TAGGING_HEADER))}
+    if sent.get(_CLASS) == STANDARD:
+        headers[_CLASS] = STANDARD
+    headers |= write_headers(replace(attributes, lock=NO_LOCK))
+    if headers.pop(_KMS_KEY, None) and _KMS_KEY in sent:
+        headers[_KMS_KEY] = sent[_KMS_KEY]
+    return headers
 
 
 def write_headers(attributes: Attributes, grants: tuple[acl.Grant, ...] = ()) -> dict[str, str]:
@@ -44,6 +78,8 @@ def write_headers(attributes: Attributes, grants: tuple[acl.Grant, ...] = ()) ->
         headers[object_lock.RETAIN_UNTIL_HEADER] = iso_time(attributes.lock.until_ms)
     if attributes.lock.legal_hold:
         headers[object_lock.LEGAL_HOLD_HEADER] = "ON"
+    if canned := next((name for grant, name in _PUBLIC_ACLS.items() if acl.Grant(*grant) in grants), ""):
+        headers[_ACL] = canned
     for grant in map(requested_grant, grants):
         name = "x-amz-grant-" + grant.permission.lower().replace("_", "-")
         headers[name] = ", ".join(filter(None, (headers.get(name), f'{grant.kind}="{grant.value}"')))

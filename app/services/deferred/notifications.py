@@ -12,6 +12,7 @@ from app.core.s3.notifications import (
     NOTIFICATION_GRAMMAR,
     is_event_bridge,
     notification_rules,
+    notification_targets,
 )
 from app.ports.metadata import MetadataStore
 from app.services.auth.authentication import AccountDirectory
@@ -28,8 +29,12 @@ class NotificationAccess(NamedTuple):
     restrictions: Restrictions
     now_ms: Callable[[], int]
 
-    def denial(self, arn: str, name: str, owner: str) -> str:
-        """Why events of the bucket with this name and owner must wait, or "". Raises StoreError."""
+    def denial(self, arn: str, name: str, owner: str, was_denied: bool = False) -> str:
+        """Why events of the bucket with this name and owner must wait, or "". Raises StoreError.
+
+        The last events of a removed rule or a deleted bucket are still delivered, unless they were denied before.
+        """
+        named, without_rule = arn, "The rule was removed while it was stopped." if was_denied else ""
         if arn == EVENT_BRIDGE_TARGET:
             arn = next(filter(is_event_bridge, self.arns), arn)
         if not self.restrictions.allows_target(self.directory.state(), arn, owner):
@@ -37,9 +42,9 @@ class NotificationAccess(NamedTuple):
         try:
             bucket = self.store.bucket_get(name)
         except Missing:
-            return ""  # the last events of a deleted bucket are still delivered
-        if bucket.owner != owner:
-            return ""
+            return without_rule
+        if bucket.owner != owner or (was_denied and named not in notification_targets(bucket)):
+            return without_rule
         try:
             principal = RulePrincipals(self.directory).of_config(bucket, NOTIFICATION_CONFIG, self.now_ms())
             if not principal.controls(bucket):

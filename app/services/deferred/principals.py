@@ -99,7 +99,7 @@ class RulePrincipal(NamedTuple):
 
     def with_headers(self, headers: Mapping[str, str]) -> "RulePrincipal":
         """With the headers of the equivalent S3 request, for policy conditions."""
-        return self._replace(call=self.call._replace(facts=self.call.facts._replace(headers=headers)))
+        return self._replace(call=self.call.with_headers(headers))
 
     def controls(self, bucket: Bucket) -> bool:
         """Whether this is a root user who can remove any denial on the bucket."""

@@ -111,7 +111,7 @@ class Duplicator:
 
     def _version(self, call: RequestContext, source: Version, wanted: Duplicate, ref_id: RefId, mask: bytes) -> Version:
         bucket, attributes, version_id = wanted.bucket, wanted.attributes, self._writer.sources.new_id()
-        encryption = self._new_objects.sealing.for_shared_frames(source, bucket.bucket_id, wanted.key, mask)
+        encryption = self._new_objects.sealing.for_shared_frames(source, bucket, wanted.key, mask)
         return source._replace(
             bucket_id=bucket.bucket_id,
             key=wanted.key,

@@ -53,7 +53,7 @@ class Plan(NamedTuple):
 
 def with_headers(call: RequestContext, headers: Mapping[str, str]) -> RequestContext:
     """The call with the headers that the equivalent S3 request has, because policy conditions refer to them."""
-    return call._replace(facts=call.facts._replace(headers=headers)) if headers else call
+    return call.with_headers(headers) if headers else call
 
 
 def refuse_removal(_: Version | None) -> NoReturn:

@@ -9,7 +9,7 @@ from app.core.model import Bucket, Version
 from app.core.s3.buckets import REPLICATION
 from app.core.s3.encryption import KMS_SCHEMES
 from app.core.s3.replication import Destination, ReplicationRule, active_rules
-from app.core.s3.write_headers import write_headers
+from app.core.s3.write_headers import grants_of, write_headers
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import RemoteStore
 from app.services.auth.authentication import AccountDirectory
@@ -46,7 +46,8 @@ class ReplicationAccess:
             principal = self._principals.of_config(source, REPLICATION.name, self._now_ms())
             _require_source(principal, source, to, version.key, version)
             if not to.remote:
-                target, writer = self._store.bucket_get(to.bucket), principal.with_headers(_headers(version, rule))
+                target = self._store.bucket_get(to.bucket)
+                writer = principal.with_headers(_headers(version, rule, target))
                 for action in _write_actions(version):
                     writer.require([RequestedAction(target, action, version.key)])
         except Missing:
@@ -92,7 +93,7 @@ def _write_actions(version: Version) -> tuple[str, ...]:
     return ("s3:ReplicateObject", "s3:ReplicateTags") if sets_tags else ("s3:ReplicateObject",)
 
 
-def _headers(version: Version, rule: ReplicationRule | None) -> dict[str, str]:
+def _headers(version: Version, rule: ReplicationRule | None, target: Bucket) -> dict[str, str]:
     """Describe the replica, whose storage class and KMS key the rule chooses."""
     attributes, encryption = version.attributes, version.attributes.encryption
     if rule is not None:
@@ -100,4 +101,4 @@ def _headers(version: Version, rule: ReplicationRule | None) -> dict[str, str]:
             encryption = encryption._replace(key_id=rule.kms_key)
         storage_class = rule.storage_class or attributes.storage_class
         attributes = replace(attributes, encryption=encryption, storage_class=storage_class)
-    return write_headers(attributes)
+    return write_headers(attributes, grants_of(version, target))

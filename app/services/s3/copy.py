@@ -5,7 +5,7 @@ are read only to compute a missing digest, to decrypt or encrypt them, to store 
 profile, or to verify them before they replace another object.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
@@ -32,16 +32,16 @@ from app.core.model import (
 from app.core.s3.acl import BUCKET_OWNER_ENFORCED, ownership_of
 from app.core.s3.encryption import ENCRYPTION_CONFIG as ENCRYPTION
 from app.core.s3.encryption import SSE_S3
-from app.core.s3.headers import NO_WRITE_OPTIONS, RENAME_CLIENT_HEADER, WriteOptions
+from app.core.s3.headers import NO_WRITE_OPTIONS, RENAME_CLIENT_HEADER, WriteOptions, write_tagging_header
 from app.core.s3.headers import TAGGING_HEADER as TAGGING
 from app.core.s3.inheritance import APPEND, COPY, RENAME, inherit
 from app.core.s3.object_lock import lock_of_new_version
 from app.core.s3.versions import least_seq, written_version_id
-from app.core.s3.write_headers import rename_headers
+from app.core.s3.write_headers import kept_headers
 from app.core.snapshot_rules import ALIAS_SUFFIX
 from app.ports.metadata import Append, MetadataStore, VersionCheck
 from app.services.auth.authorization import Authorization, Authorizer
-from app.services.context import ObjectRef, RequestContext, UploadBody
+from app.services.context import ALLOWED_AS_OWNER, ObjectRef, RequestContext, RequestTrace, UploadBody
 from app.services.events import write_tasks
 from app.services.s3.objects import (
     NewObjectBuilder,
@@ -155,15 +155,16 @@ class ObjectCopier:
         Raises NoSuchKey, InvalidRequest (a copy onto itself without a change, of a delete marker, or of more than 5
         GiB), AccessDenied, QuotaExceeded, SlowDown and what the preconditions raise.
         """
-        target, call = request.target, _without_ignored_tags(call, request)
-        authorization = self._guard.authorize(call, target.bucket, "s3:PutObject", target.key, target.expected_owner)
+        target, call = request.target, _with_source_tags(call, request, {})
+        authorization = self._authorize_target(call, request)
         bucket = authorization.bucket
         if authorization.judge is not None:
             self._objects.precheck(authorization, target.key, None)
         tried: list[Version] = []
         for _ in range(COPY_ATTEMPTS_MAX):
             read = self.read_source(call, request.source, request.selection)
-            copy = self._plan_copy(call, bucket, request, read.version)
+            tagged = _with_source_tags(call, request, read.version.attributes.tags)
+            copy = self._plan_copy(tagged, bucket, request, read.version)
             _refuse_no_change(request, bucket, read.version, copy)
             self._new_objects.quotas.check(call, bucket, read.version.size, 1)
             try:
@@ -177,6 +178,23 @@ class ObjectCopier:
                 continue  # the source was replaced and released meanwhile
             return CopyResult(stored.version, stored.response_version_id, read.response_version_id)
         raise exhausted_attempts_error(tried, "copied")
+
+    def _authorize_target(self, call: RequestContext, request: CopyRequest) -> Authorization:
+        """A policy may require tags that the copy inherits, so a denial is final only if it also applies with them."""
+        target = request.target
+        write = target.bucket, "s3:PutObject", target.key, target.expected_owner
+        try:
+            return self._guard.authorize(call, *write)
+        except S3Error as denied:
+            if denied.code != "AccessDenied" or request.replaces_tags:
+                raise
+            reading = call._replace(stages=RequestTrace())
+            try:
+                source = self.read_source(reading, request.source, request.selection).version
+                self._require_tags(reading, request.source, source)
+            except S3Error:
+                raise denied from None
+        return self._guard.authorize(_with_source_tags(call, request, source.attributes.tags), *write)
 
     def read_source(self, call: RequestContext, source: ObjectRef, selection: ReadSelection) -> ObjectRead:
         """The source's version and selected range, if the caller may read it. The version id "null" is in the
@@ -201,6 +219,8 @@ class ObjectCopier:
         attributes = _attributes(request, source.attributes)
         if attributes.tags and not request.replaces_tags:
             self._require_tags(call, request.source, source)
+        if not request.replaces_tags:
+            self._guard.require_permission(call, bucket, "s3:PutObject", request.target.key)
         new_object = self._new_objects.build(
             call, bucket, request.target.key, request.wanted._replace(attributes=attributes)
         )
@@ -287,13 +307,13 @@ class ObjectCopier:
         return SpanBody(self._reader.read_encrypted(version, None, start, length, data_key), length)
 
 
-def _without_ignored_tags(call: RequestContext, request: CopyRequest) -> RequestContext:
-    """The call without the tagging header, unless it replaces the tags: policy conditions must not match tags that
-    the copy does not get."""
-    if request.replaces_tags or TAGGING not in call.facts.headers:
+def _with_source_tags(call: RequestContext, request: CopyRequest, tags: Mapping[str, str]) -> RequestContext:
+    """The call with the source's tags in its tagging header, unless it replaces them: policy conditions must see the
+    tags that the copy gets."""
+    if request.replaces_tags:
         return call
     headers = {name: value for name, value in call.facts.headers.items() if name != TAGGING}
-    return call._replace(facts=call.facts._replace(headers=headers))
+    return call.with_headers(headers | ({TAGGING: write_tagging_header(tags)} if tags else {}))
 
 
 def _attributes(request: CopyRequest, source: Attributes) -> Attributes:
@@ -405,7 +425,7 @@ class ObjectRenamer:
         self, call: RequestContext, bucket: Bucket, target: ObjectRef, version: Version
     ) -> Authorization:
         """Authorize the PUT that would give the new key the attributes of `version`."""
-        call = call._replace(facts=call.facts._replace(headers=rename_headers(call.facts.headers, version, bucket)))
+        call = call.with_headers(kept_headers(call.facts.headers, version, bucket))
         authorization = self._guard.authorize(call, target.bucket, "s3:PutObject", target.key, target.expected_owner)
         if version.attributes.tags:
             self._guard.require_permission(call, authorization.bucket, "s3:PutObjectTagging", target.key)
@@ -423,7 +443,7 @@ class ObjectRenamer:
     ) -> PutResult:
         if authorization.judge is not None or request.check is not None:
             self._objects.precheck(authorization, request.target.key, request.check)
-        sealed = self._sealing.for_renamed_object(source, request.target.key)
+        sealed = self._sealing.for_renamed_object(source, authorization.bucket, request.target.key)
         with self._content(call, source, sealed, authorization.bucket, request.target.key) as pending:
             new = Attributes(
                 lock=lock_of_new_version(authorization.bucket, NO_LOCK, call.now_ms),
@@ -556,13 +576,18 @@ class ObjectAppender:
         TooManyParts, EntityTooLarge and what a put raises.
         """
         authorization = self._guard.authorize(call, target.bucket, "s3:PutObject", target.key, target.expected_owner)
-        bucket = authorization.bucket
+        bucket, has_policies = authorization.bucket, call.stages.decision is not ALLOWED_AS_OWNER
         if bucket.versioning is not Versioning.OFF:
             raise S3Error("InvalidRequest", _NO_VERSIONING)
         new_object = self._new_objects.build(call, bucket, target.key, options)
         required_owner = "" if ownership_of(bucket) == BUCKET_OWNER_ENFORCED else new_object.owner
         rules = _AppendRules(call, offset, check, required_owner)
         current = self._objects.precheck(authorization, target.key, rules.check_allowed)
+        if has_policies:
+            rules = rules._replace(tags=(current or new_object).attributes.tags)
+        if has_policies and current is not None:
+            kept = call.with_headers(kept_headers(call.facts.headers, current, bucket))
+            self._guard.require_permission(kept, bucket, "s3:PutObject", target.key)
         upload_body.refuse_too_large(offset)
         if new_object.sealed is not None:
             raise S3Error("InvalidRequest", _ENCRYPTED)
@@ -609,13 +634,15 @@ class _AppendRules(NamedTuple):
     """Whether a body may be appended to an object, and the version that results.
 
     `owner`: canonical id of the only owner whose objects may be appended to, "" where the bucket owner owns every
-    object. Otherwise bytes added to another account's object would appear to be that account's.
+    object. Otherwise bytes added to another account's object would appear to be that account's. `tags`: those with
+    which the append was authorized, None if no policy applies.
     """
 
     call: RequestContext
     offset: int
     check: VersionCheck | None
     owner: str
+    tags: Mapping[str, str] | None = None
 
     def check_allowed(self, current: Version | None) -> None:
         """Raises S3Error unless `current`, the version that the transaction finds, may be appended to."""
@@ -628,6 +655,8 @@ class _AppendRules(NamedTuple):
             raise S3Error("InvalidWriteOffset", fields={"ObjectSize": str(size), "WriteOffset": str(self.offset)})
         if current is None:
             return
+        if self.tags is not None and self.tags != current.attributes.tags:
+            raise S3Error("OperationAborted", "The object's tags changed during the append. Send it again.")
         removal_check(self.call)(current)
         if current.attributes.tier is not None:
             raise S3Error("InvalidObjectState", "Objects that are stored in a tier cannot be appended to.")

@@ -6,7 +6,7 @@ https://docs.aws.amazon.com/AmazonS3/latest/API/API_CompleteMultipartUpload.html
 """
 
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -19,6 +19,7 @@ from app.core.s3.headers import WriteOptions
 from app.core.s3.inheritance import COMPLETE
 from app.core.s3.multipart import AssembledObject, DeclaredObject, RequestedPart, assemble, part_checksum_algorithm
 from app.core.s3.versions import least_seq, written_version_id
+from app.core.s3.write_headers import part_headers
 from app.core.s3.xml import parse_complete_document
 from app.ports.metadata import Completion, MetadataStore, PartCommit, VersionCheck
 from app.runtime.tasks import take_turn
@@ -102,20 +103,24 @@ class MultipartUploads:
 
     def find(self, call: RequestContext, target: UploadTarget, action: str = "s3:PutObject") -> Upload:
         """The upload, if the caller may perform `action` on its object. Raises NoSuchUpload, AccessDenied."""
-        return self._find_in_bucket(self._authorized_bucket(call, target, action), target)
-
-    def _authorized_bucket(self, call: RequestContext, target: UploadTarget, action: str) -> Bucket:
-        object_ref = target.object
-        return self._guard.authorize(call, object_ref.bucket, action, object_ref.key, object_ref.expected_owner).bucket
-
-    def _find_in_bucket(self, bucket: Bucket, target: UploadTarget) -> Upload:
-        try:
-            upload = self._store.upload_get(_upload_id(target))
-        except Missing:
-            raise _no_such_upload(target) from None
-        if (upload.bucket_id, upload.key) != (bucket.bucket_id, target.object.key):
+        _, upload = self._authorize(call, target, action)
+        if upload is None:
             raise _no_such_upload(target)
         return upload
+
+    def _authorize(self, call: RequestContext, target: UploadTarget, action: str) -> tuple[Bucket, Upload | None]:
+        """The bucket, and the upload if it exists there. Conditions on a write see the upload's attributes."""
+        name, key, _, owner = target.object
+        upload = None
+        with suppress(Missing, S3Error):  # a missing upload is reported only to authorized callers
+            upload = self._store.upload_get(_upload_id(target))
+        if upload is not None and upload.key == key:
+            is_write = action == "s3:PutObject"
+            described = call.with_headers(part_headers(call.facts.headers, upload.attributes)) if is_write else call
+            bucket = self._guard.authorize(described, name, action, key, owner).bucket
+            if bucket.bucket_id == upload.bucket_id:
+                return bucket, upload
+        return self._guard.authorize(call, name, action, key, owner).bucket, None
 
     def upload_part(
         self, call: RequestContext, target: UploadTarget, number: int, upload_body: UploadBody
@@ -125,8 +130,9 @@ class MultipartUploads:
         Raises EntityTooLarge, NoSuchUpload, QuotaExceeded, and what reading the body and checking its digests raise.
         """
         upload_body.refuse_too_large()
-        bucket = self._authorized_bucket(call, target, "s3:PutObject")
-        upload = self._find_in_bucket(bucket, target)
+        bucket, upload = self._authorize(call, target, "s3:PutObject")
+        if upload is None:
+            raise _no_such_upload(target)
         self._new_objects.quotas.check(call, bucket, upload_body.body.length or 0, 1)
         algorithm = part_checksum_algorithm(upload, upload_body.integrity.algorithm)
         object_algorithm = upload.checksum_algorithm or checksums.DEFAULT_ALGORITHM
@@ -196,12 +202,8 @@ class MultipartUploads:
         InvalidPart, InvalidPartOrder, EntityTooSmall, BadDigest and what `check` raises; with a `check`, also
         ConditionalRequestConflict when the key was written or deleted since the upload began.
         """
-        bucket = self._authorized_bucket(call, target, "s3:PutObject")
-        try:
-            upload = self._find_in_bucket(bucket, target)
-        except S3Error as error:
-            if error.code != "NoSuchUpload":
-                raise
+        bucket, upload = self._authorize(call, target, "s3:PutObject")
+        if upload is None:
             return self._find_completed(bucket, target, requested)
         self._new_objects.sealing.check_completion(call, upload)
         for _ in range(COMPLETE_ATTEMPTS_MAX):

@@ -184,24 +184,26 @@ class ObjectEncryption:
         if encryption is not None and encryption.scheme != SSE_C:
             self._data_key(encryption, version.bucket_id, version.key, None)
 
-    def for_renamed_object(self, version: Version, key: bytes) -> OpenedEncryption | None:
+    def for_renamed_object(self, version: Version, bucket: Bucket, key: bytes) -> OpenedEncryption | None:
         """The same encryption for another key of the bucket, with a new data key; None for plaintext. Raises
-        InvalidRequest for SSE-C, because a rename carries no customer key; KMS.*."""
+        InvalidRequest for SSE-C, because a rename carries no customer key; AccessDenied, KMS.*."""
         encryption = version.attributes.encryption
         if encryption is None:
             return None
         if encryption.scheme == SSE_C:
             raise S3Error("InvalidRequest", "Objects encrypted with customer-provided keys cannot be renamed.")
         is_sse_s3 = encryption.scheme == SSE_S3
-        wrapping = self._keyring.server_key() if is_sse_s3 else self._keyring.kms_key(encryption.key_id)
+        wrapping = (
+            self._keyring.server_key() if is_sse_s3 else self._keyring.kms_key_for(encryption.key_id, bucket.owner)
+        )
         return self._seal(
             wrapping, KeyBinding(encryption.scheme, version.bucket_id, key, encryption.context), encryption
         )
 
-    def for_shared_frames(self, source: Version, bucket_id: BucketId, key: bytes, ref_mask: bytes) -> Encryption | None:
+    def for_shared_frames(self, source: Version, bucket: Bucket, key: bytes, ref_mask: bytes) -> Encryption | None:
         """The encryption of a version of `key` that has the stored bytes of `source`, None for plaintext. The id of
-        each of its contents is that of the source's XOR `ref_mask`. Raises KMS.*, Corrupt."""
-        encryption = source.attributes.encryption
+        each of its contents is that of the source's XOR `ref_mask`. Raises AccessDenied, KMS.*, Corrupt."""
+        encryption, bucket_id = source.attributes.encryption, bucket.bucket_id
         if encryption is None:
             return None
         origin = encryption.origin or SealOrigin(source.bucket_id, bytes(len(ref_mask)))
@@ -212,7 +214,9 @@ class ObjectEncryption:
             return encryption._replace(origin=origin._replace(key=origin.key or source.key))
         data_key = self._data_key(encryption, source.bucket_id, source.key, None)
         is_sse_s3 = encryption.scheme == SSE_S3
-        wrapping = self._keyring.server_key() if is_sse_s3 else self._keyring.kms_key(encryption.key_id)
+        wrapping = (
+            self._keyring.server_key() if is_sse_s3 else self._keyring.kms_key_for(encryption.key_id, bucket.owner)
+        )
         binding = KeyBinding(encryption.scheme, bucket_id, key, encryption.context)
         wrapped = wrap_data_key(wrapping.material, wrapping.version, binding, self._random(SEAL_ID_BYTES), data_key)
         return encryption._replace(wrapped=wrapped, origin=origin)

@@ -93,6 +93,22 @@ def test_events_wait_with_a_condition_while_their_principal_is_disabled(env, zap
         delivery.run("one")
         stopped.run()
         assert (len(sent), [each.code for each in stopped.conditions]) == expected
+    assert b"Denied" not in sent[0]
+
+
+def test_removing_a_stopped_rule_does_not_release_its_events(env, zapfs):
+    env.change(canonical_id=OWNER.canonical_id)
+    zapfs.store.bucket_create(bucket := saved_by(env, env.call("AKIAMIA")))
+    access = NotificationAccess(zapfs.store, AccountDirectory(env), [ARN], UNRESTRICTED, zapfs.sources.now_ms)
+    settings, sent, dropped = DeliverySettings({ARN: EventTarget("")}, "r", 60_000, denial=access.denial), [], []
+    delivery = EventDelivery(zapfs.store, zapfs.sources, settings, lambda _, body: sent.append(body), dropped.append)
+    env.set_user("mia", disabled=True)
+    zapfs.put(b"k", b"data")
+    delivery.run("one")
+    zapfs.store.bucket_amend(bucket.bucket_id, lambda old: replace(old, configs={}))
+    zapfs.now_ms += 60_000
+    delivery.run("one")
+    assert (sent, len(dropped)) == ([], 1)
 
 
 def test_restricted_target_receives_only_events_of_its_accounts(zapfs):
