@@ -154,7 +154,7 @@ class AuditLog:
         changes = [self._changes] if self._changes is not None and is_change(entry, of_console=of_console) else []
         if not self._queues and not changes:
             return
-        provider, subject, name = origin_of(caller, self._state())
+        provider, subject, name = trace.person or origin_of(caller, self._state())
         entry = entry._replace(
             role=self._role,
             node=self._node,

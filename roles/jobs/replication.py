@@ -13,12 +13,14 @@ from app.core import limits
 from app.core.cluster.remotes import Remote
 from app.core.cluster.sessions import CONSOLE, REPLICATOR, ROOT, Party
 from app.core.errors import Unavailable
+from app.core.policy.claims import PERSON_KEY
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node import credentials
 from app.operations.remotes import CLOCKS, remote_clients
 from app.ports.cluster import Cluster
 from app.ports.remotes import Remotes, RemoteStore
 from app.services.auth.authentication import AccountDirectory
+from app.services.auth.origins import origin_of
 from app.services.context import Caller
 from app.services.deferred.stopped import StopReasons
 from app.services.iam.sts import SessionGrant, SessionIssuer
@@ -45,16 +47,16 @@ class OwnStore:
         self._clients = S3Clients(KeptConnections(), settings.region, signs_bodies=False)
         self._issuer = SessionIssuer(cluster, SessionTokens(sealer).seal, CLOCK_AND_IDS, credentials.generator())
         self._region = settings.region
-        self._kept: dict[str | None, tuple[RemoteClient, int]] = {}  # by ARN, with the time of the renewal
+        self._kept: dict[tuple[str, ...], tuple[RemoteClient, int]] = {}  # by ARN and person, with the renewal time
 
     def get(self, principal: Caller | None = None) -> RemoteStore:
         """A client with credentials for half an hour at least. Its requests are logged under `principal`, for which
         they must have been authorized; without one, they are those of the operator's root user. Raises Unavailable."""
-        arn = None if principal is None else principal.identity.arn
-        kept = self._kept.pop(arn, None)
+        who = () if principal is None else (principal.identity.arn, *origin_of(principal, self._cluster.state()))
+        kept = self._kept.pop(who, None)
         if kept is None or now_ms() > kept[1]:
             kept = self._connect(principal), now_ms() + limits.SESSION_ROOT_SECONDS_MAX * 500
-        self._kept[arn] = kept
+        self._kept[who] = kept
         if len(self._kept) > _CLIENTS_MAX:
             del self._kept[next(iter(self._kept))]
         return kept[0]
@@ -69,7 +71,8 @@ class OwnStore:
             raise Unavailable("the control state does not have the account yet")
         kind, name = (CONSOLE, "") if principal is None else (REPLICATOR, principal.identity.arn)
         acts = Party(ROOT, account.account_id, account.created_ms)
-        grant = SessionGrant(kind, acts, (), name, limits.SESSION_ROOT_SECONDS_MAX)
+        keys: dict[str, tuple[str, ...]] = {} if principal is None else {PERSON_KEY: origin_of(principal, state)}
+        grant = SessionGrant(kind, acts, (), name, limits.SESSION_ROOT_SECONDS_MAX, keys)
         session = self._issuer.issue(account, grant, "", ())
         address, access_key = self._nodes.s3(), session.session.access_key
         connect = partial(self._clients.client, address, access_key, session.session.secret, session.token)

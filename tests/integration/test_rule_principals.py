@@ -94,6 +94,7 @@ def test_multipart_replica_is_audited_under_its_principal_after_key_rotation(ser
     wait_until(records)
     assert rule.copies() == ["parts"]
     assert all(rule.arn in line and ":root" not in line for line in records())
+    assert json.loads(records()[0])["person"] == rule.name
 
 
 def test_replicas_wait_for_room_in_the_quota(server):

@@ -1,7 +1,10 @@
 """IAM users on a real server."""
 
 import json
+import re
 from typing import Any
+
+import requests
 
 from tests.support.server import DEVELOPMENT, Server, sdk_client
 from tests.support.wire.signer import Credentials
@@ -20,3 +23,10 @@ def user_with_policy(server: Server, name: str, *allowed: dict) -> Credentials:
     iam.put_user_policy(UserName=name, PolicyName="p", PolicyDocument=json.dumps(policy))
     key = iam.create_access_key(UserName=name)["AccessKey"]
     return Credentials(key["AccessKeyId"], key["SecretAccessKey"])
+
+
+def web_sign_in(server: Server, token: str) -> tuple[str, ...]:
+    """The access key, secret and session token of an external user; empty if the sign-in fails."""
+    form = {"Action": "AssumeRoleWithWebIdentity", "Version": "2011-06-15", "WebIdentityToken": token}
+    response = requests.post(server.endpoint, form, timeout=30)
+    return tuple(re.findall("<(?:AccessKeyId|SecretAccessKey|SessionToken)>([^<]+)", response.text))

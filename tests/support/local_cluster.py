@@ -2,7 +2,6 @@
 
 import json
 import subprocess
-import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -57,16 +56,6 @@ def running(
     finally:
         process.kill()
         process.wait(10)
-
-
-def with_settings(manager: dict, gateway: dict) -> list[str]:
-    """A `zapfs` command for `running` whose nodes get these settings."""
-    code = (
-        "import runpy; from app.cli.serve import local_cluster as cluster; "
-        f"cluster.settings_of_environment = lambda _: {{cluster.MANAGER: {manager!r}, cluster.GATEWAY: {gateway!r}}}; "
-        "runpy.run_module('app.cli', run_name='__main__')"
-    )
-    return [sys.executable, "-c", code]
 
 
 def client(root: Path, keys: Credentials | None = None) -> RawClient:

@@ -113,6 +113,7 @@ class InProcessAdmin:
             headers = sigv4.sign(signer, method, target, headers, self.server.now_ms / 1000, sha256(body).hexdigest())
         request = Request(method, target, headers, BufferedBody(memoryview(body)), "", False)
         context = RequestContext(ANONYMOUS_CALLER, "request", self.server.now_ms, RequestTrace())
+        self.trace = context.stages
         response = self._api.answer(request, context, self.outcomes.append)
         content = b"".join(response.pieces)
         if ("Content-Type", "application/octet-stream") in response.headers:

@@ -7,8 +7,11 @@ import pytest
 import requests
 
 from tests.support import local_cluster
+from tests.support.access_paths import Paths
 from tests.support.admin_api import ask
 from tests.support.console_user import Person
+from tests.support.iam_users import web_sign_in
+from tests.support.oidc_issuer import Issuer
 from tests.support.server import Server, sdk_client
 from tests.support.shell import Shell
 from tests.support.waiting import wait_until
@@ -25,9 +28,7 @@ def started(kind, root):
         with Server(root / "data", workers=1, dev=True, environment=settings) as server:
             yield server, server
         return
-    file = {"audit_file": str(root / "audit")}
-    zapfs = local_cluster.with_settings(file, file | {"audit_s3": True})
-    with local_cluster.running(root / "data", zapfs=zapfs):
+    with local_cluster.running(root / "data", environment=settings):
         kept = json.loads((root / "data/cluster.json").read_text())
         ports = {
             f"{name}_port": kept["ports"][f"gateway-1.{bind}_bind"] for name, bind in (("s3", "s3"), ("admin", "ops"))
@@ -140,3 +141,22 @@ def test_failed_sign_in_names_only_an_existing_key(site):
         requests.post(f"{site.console.console}/console/sign-in", form, timeout=30)
     assert site.line("admin:SignIn", "SignatureDoesNotMatch")["parameters"] == {"access_key": site.key.access_key}
     assert "-secret" not in site.path.read_text()
+
+
+@pytest.mark.parametrize("site", ["server"], indirect=True)
+def test_sign_ins_and_keys_of_an_external_person(site):
+    with Issuer() as issuer:
+        provider = issuer.url.partition("//")[2]
+        site.iam.create_open_id_connect_provider(Url=issuer.url, ClientIDList=["app"])
+        group = {"name": "staff", "external": [f"{provider}:groups=staff"]}
+        ask(site.server, "POST", "/v1/iam/groups", json.dumps(group).encode())
+        site.iam.attach_group_policy(GroupName="staff", PolicyArn=POLICY)
+        assert web_sign_in(site.server, issuer.token(sub="stranger", groups=[])) == ()
+        session = web_sign_in(site.server, token := issuer.token(sub="member", groups=["staff"]))
+    key = Paths(site.server, None, "", session).admin("iam/own-keys", {"name": "rclone", "days": 1})
+    client("s3", site.server, key["access_key"], key["secret_key"]).delete_object(Bucket="team", Key="by-key")
+    refused, admitted = (site.line("sts:AssumeRoleWithWebIdentity", text) for text in ("stranger", session[0]))
+    assert (refused["status"], refused["person_subject"]) == (403, "stranger")
+    for line in (admitted, site.line("DeleteObject", "by-key")):
+        assert (line["person_provider"], line["person_subject"]) == (provider, "member")
+    assert [secret for secret in (token, *session[1:], key["secret_key"]) if secret in site.path.read_text()] == []

@@ -14,6 +14,8 @@ from app.api.iam.app import SUPPORTED_ACTIONS
 from app.api.minio.admin import ROUTES
 from app.core.audit_fields import HIDDEN, RECORDED, WITHHELD, audited_parameters, audited_result, folded
 from app.runtime.telemetry.audit import AuditEntry, is_change
+from app.services.auth.origins import origin_of
+from tests.support.minio_admin import in_process_admin
 from tests.support.server import ROOT
 from tests.unit.api.admin.test_openapi_document import endpoints
 
@@ -109,3 +111,13 @@ def test_unknown_text_is_withheld():
 def test_urls_lose_their_credentials(url):
     shown = audited_parameters({"url": url})["url"]
     assert ("host" in shown, "SECRET" in shown) == (True, False)
+
+
+def test_sealed_bodies_are_recorded_and_a_service_account_leads_to_its_parent(tmp_path):
+    with in_process_admin(tmp_path) as admin:
+        admin.add_user("ann")
+        admin.add_service_account("robot", "ann")
+        parameters = audited_parameters(admin.trace.parameters)
+        assert parameters == {"targetUser": "ann", "accessKey": "robot", "secretKey": HIDDEN}
+        assert audited_result(admin.trace.result).keys() == {"accessKey", "expiration"}
+        assert origin_of(admin.context_of("robot").caller, admin.cluster.state()).name == "ann"
