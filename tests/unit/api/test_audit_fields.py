@@ -21,6 +21,7 @@ from tests.unit.api.admin.test_openapi_document import endpoints
 
 QUERIES = {
     "DryRunLifecycle",
+    "GetOwnAccess",
     "GetStopCheck",
     "ListBackupContents",
     "PreviewBucketAccess",
