@@ -9,7 +9,9 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
 
+from tests.support.console_user import Person
 from tests.support.server import Server, sdk_client
+from tests.support.wire import signer
 
 DATA = b"data"
 TAGS = "class=secret"
@@ -39,6 +41,10 @@ class Paths:
     def s3(self):
         keys = dict(zip(("aws_access_key_id", "aws_secret_access_key", "aws_session_token"), self.keys, strict=False))
         return sdk_client("s3", endpoint_url=self.server.endpoint, region_name="us-east-1", **keys)
+
+    @property
+    def paths(self):
+        return [name for name in PATHS if len(self.keys) == 2 or not name.startswith("console")]
 
     def attempt(self, name: str, key: str) -> bool:
         try:
@@ -215,6 +221,25 @@ class Paths:
     def folder_sizes(self, key):
         return self.admin(f"buckets/{self.bucket}/folder-sizes?prefix={key}")["folders"]
 
+    # --- the console, at which only long-term keys sign in
+
+    @cached_property
+    def person(self):
+        return Person(self.server, signer.Credentials(*self.keys))
+
+    @like(READ)
+    def console_download(self, key):
+        return self.person.get(f"buckets/{self.bucket}/content?key={key}").content == DATA
+
+    @like(LIST)
+    def console_list(self, key):
+        return key in self.person.get(f"buckets/{self.bucket}?begins={key[:-1]}").text
+
+    @like(DELETE)
+    def console_delete(self, key):
+        self.person.fill(f"{self.bucket}/delete/start", prefix="", key=key)
+        return not self.exists(key)
+
     # --- jobs
 
     @like(LIST, DELETE)
@@ -243,7 +268,7 @@ class Paths:
         self._job("move", keys=[key], target_bucket=f"{self.bucket}-plain")
         return self.exists(key, f"{self.bucket}-plain")
 
-    @like(READ, TAG)
+    @like(TAG)
     def job_tag(self, key):
         self._job("tag", keys=[key], tags={"new": "tag"})
         return len(self.root.get_object_tagging(**self.at(key))["TagSet"]) == 2
