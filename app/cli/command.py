@@ -89,7 +89,8 @@ def _run_command(given: argparse.Namespace) -> int:
         return local_cluster.run(given)
     try:
         minio = minio_form.translate(given, os.environ) if given.command == SERVER else minio_form.MinioForm()
-        environment = _environment("database" if vars(given).get("from_sqlite") else given.command, given.config)
+        needs_keys = vars(given).get("from_sqlite") or vars(given).get("delete_minio_files")
+        environment = _environment("database" if needs_keys else given.command, given.config)
         settings = resolve_settings(_flags(given), environment, given.config, minio.settings)
     except SettingsError as error:
         for mistake in error.mistakes:
@@ -115,6 +116,10 @@ def _maintain(given: argparse.Namespace, settings: Settings) -> int:
 
     if given.command == "fsck":
         return maintenance.fsck(settings, resume=given.resume)
+    if given.delete_minio_files:
+        from app.cli import minio_files
+
+        return minio_files.delete(settings, force=given.force)
     if given.from_sqlite:
         from app.cli.backup import database
 
@@ -305,6 +310,10 @@ def _add_all_commands(commands: "argparse._SubParsersAction[_Parser]") -> None:
     migrate.add_argument(
         "--from-sqlite", action="store_true", help="move the database of a stopped server or gateway to metadata_url"
     )
+    migrate.add_argument(
+        "--delete-minio-files", action="store_true", help="verify a finished takeover, and delete MinIO's files"
+    )
+    migrate.add_argument("--force", action="store_true", help="delete MinIO's files even if something was left behind")
     _add_settings(migrate, ["data_dir"])
     fsck = commands.add_parser("fsck", help="read all objects and report missing, damaged and orphaned data")
     fsck.add_argument(

@@ -476,6 +476,14 @@ class Settings(SignInSettings):
         "Behave as MinIO does where it differs from AWS, and serve its health checks and admin API under /minio/ on "
         "the S3 port. New buckets then accept public policies.",
     )
+    minio_takeover: bool = _setting(
+        (BUCKETS, (SERVER,)),
+        form.flag,
+        False,
+        _BOOLEAN,
+        "If the volume has the data of a MinIO server with one drive, serve and copy its buckets and users. MinIO's "
+        "files are not changed. See docs/takeover.md.",
+    )
     block_public_access: bool = _setting(
         (BUCKETS, _S3),
         form.flag,

@@ -1,6 +1,6 @@
 """Builds the background worker and the admin operations of bucket migration."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
@@ -8,8 +8,10 @@ import gevent
 
 from app.api.admin.migrations import migration_endpoints
 from app.api.admin.remote_buckets import remote_bucket_endpoints
+from app.config.settings import Settings
 from app.core.s3.migration import Obstacle
 from app.operations.clock import CLOCK_AND_IDS
+from app.ports.cluster import Cluster
 from app.runtime.telemetry.metrics import Labels, Readings
 from app.services.auth.authentication import AccountDirectory
 from app.services.auth.principals import PrincipalTranslator
@@ -19,7 +21,7 @@ from app.services.bucket_migration.verify import BucketComparer
 from app.services.bucket_migration.worker import MigrationJob
 from app.services.s3.buckets import BucketDefaults
 from roles.jobs.extensions import minio_extensions
-from roles.jobs.read_through import CopierDeps, build_copier
+from roles.jobs.read_through import CopierDeps, build_copier, migration_sources
 from roles.jobs.transfers import BackgroundDeps
 from roles.node.components import Component
 from roles.node.process import WorkerProcess
@@ -38,25 +40,32 @@ def start(running: WorkerProcess, deps: BackgroundDeps, holder: str, arns: Seque
     def failed(_level: str, _event: str, task: str, bucket: str, reason: str) -> None:
         report(f"{task}, bucket {bucket}: {reason}" if bucket else f"{task}: {reason}")
 
-    job = MigrationJob(deps.store, copier, deps.remotes, CLOCK_AND_IDS, holder, failed)
+    remotes = migration_sources(running, lambda: deps.remotes)
+    job = MigrationJob(deps.store, copier, remotes, CLOCK_AND_IDS, holder, failed)
     running.run_job("migrations", _TURN_SECONDS, job.turn)
     running.at_end(job.stop)
+    adopter = build_adopter(settings, cluster, deps.profiles.knows, arns)
+    comparer = BucketComparer(deps.store, copier, partial(gevent.sleep, 0))
+    parts = MigrationParts(deps.store, cluster.state, remotes, adopter, comparer, CLOCK_AND_IDS, holder)
+    migrations = Migrations(parts)
+    endpoints = [*migration_endpoints(migrations), *remote_bucket_endpoints(deps.remotes)]
+    return Component("migrations", endpoints, partial(_gauges, migrations))
+
+
+def build_adopter(
+    settings: Settings, cluster: Cluster, has_profile: Callable[[str], bool], arns: Sequence[str]
+) -> BucketAdopter:
+    """Translates the settings of source buckets. `has_profile`: whether the control state has a storage class."""
     defaults = BucketDefaults(settings.object_ownership, settings.block_public_access, settings.encrypt_by_default)
     classes = {*settings.storage_classes, "STANDARD"}
     rules = AdoptionRules(
         defaults,
         PrincipalTranslator(cluster),
-        lambda name: name in classes or deps.profiles.knows(name),
+        lambda name: name in classes or has_profile(name),
         arns,
         minio_extensions(settings, cluster),
     )
-    comparer = BucketComparer(deps.store, copier, partial(gevent.sleep, 0))
-    parts = MigrationParts(
-        deps.store, cluster.state, deps.remotes, BucketAdopter(rules), comparer, CLOCK_AND_IDS, holder
-    )
-    migrations = Migrations(parts)
-    endpoints = [*migration_endpoints(migrations), *remote_bucket_endpoints(deps.remotes)]
-    return Component("migrations", endpoints, partial(_gauges, migrations))
+    return BucketAdopter(rules)
 
 
 def _gauges(migrations: Migrations) -> Readings:

@@ -1,14 +1,16 @@
 """Builds the read-through with which S3 workers serve buckets during a bucket migration, and copy their versions."""
 
 from collections.abc import Callable
-from functools import partial
+from functools import cache, partial
 from typing import NamedTuple, cast
 
 from app.core import limits
+from app.core.cluster.remotes import Remote
 from app.core.s3.headers import STANDARD
+from app.core.s3.migration import VOLUME_REMOTE
 from app.operations.clock import CLOCK_AND_IDS
 from app.ports.metadata import MetadataStore
-from app.ports.remotes import Remotes
+from app.ports.remotes import Remotes, RemoteStore
 from app.ports.storage import ChunkStore
 from app.runtime.buffers import BufferPool
 from app.services.auth.acls import AclResolver
@@ -36,6 +38,34 @@ class CopierDeps(NamedTuple):
     profiles: ProfileSelector
 
 
+class MigrationSources:
+    """app.ports.remotes.Remotes, with the MinIO volume around the data directory as a further one."""
+
+    def __init__(self, remotes: Callable[[], Remotes], volume: Callable[[], RemoteStore]) -> None:
+        self._remotes = remotes
+        self._volume = cache(volume)
+
+    def get(self, name: str) -> RemoteStore:
+        """See Remotes."""
+        return self._volume() if name == VOLUME_REMOTE else self._remotes().get(name)
+
+    def of(self, remote: Remote) -> RemoteStore:
+        """See Remotes."""
+        return self._remotes().of(remote)
+
+
+def migration_sources(running: WorkerProcess, remotes: Callable[[], Remotes]) -> MigrationSources:
+    """Loads nothing before the first use."""
+
+    def volume() -> RemoteStore:
+        from app.adapters.minio_volume import drive, index, source  # most servers do not need them
+
+        directory = running.config.settings.data_dir  # may be a link to a descriptor, so `parent` is wrong
+        return source.VolumeSource(drive.Drive(directory / ".."), directory / index.INDEX_FILE, running.offload.call)
+
+    return MigrationSources(remotes, volume)
+
+
 def build_copier(running: WorkerProcess, deps: CopierDeps) -> VersionCopier:
     """Copies versions in the name of the server: no policy, quota or lock of a client stops it."""
     settings, store = running.config.settings, deps.store
@@ -55,5 +85,6 @@ def reading_through(
     running: WorkerProcess, deps: CopierDeps, remotes: Callable[[], Remotes], catch_up: Callable[[], object]
 ) -> MetadataStore:
     """The store of an S3 worker, which also has what moving buckets still have elsewhere."""
-    through = ReadThrough(deps.store, partial(build_copier, running, deps), remotes, catch_up)
+    sources = migration_sources(running, remotes)
+    through = ReadThrough(deps.store, partial(build_copier, running, deps), lambda: sources, catch_up)
     return cast("MetadataStore", ReadThroughStore(deps.store, through))

@@ -94,6 +94,10 @@ def add_users(minio: MinioServer) -> None:
         more = ("--policy", "policy.json") * (name == "narrowed")
         parent = ROOT_KEYS.access_key if name == "of-root" else "member"
         minio.mc("admin", "user", "svcacct", "add", ALIAS, parent, *keys, *more)
+    for secret in ("an-interim-secret", USERS["narrowed"].secret_key):
+        minio.mc(
+            "admin", "user", "svcacct", "edit", ALIAS, "narrowed", "--secret-key", secret, "--policy", "policy.json"
+        )
     minio.mc("admin", "user", "svcacct", "disable", ALIAS, "switched-off")
 
 

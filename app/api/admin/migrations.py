@@ -71,13 +71,15 @@ class MovingBucketShape(Shape):
 
 class MigrationShape(Shape):
     """A bucket migration. `state`: starting, running, paused, finishing, finished, cancelling or cancelled. The
-    `remarks` of each bucket list settings that were not migrated."""
+    `remarks` of each bucket list settings that were not migrated. Its own `remarks` are about the users and
+    server settings of a MinIO volume."""
 
     name: str
     remote: str
     state: str
     created: str
     buckets: list[MovingBucketShape]
+    remarks: list[str] = Field(default_factory=list)
 
 
 class MigrationsShape(Shape):
@@ -202,6 +204,7 @@ def _shape(view: MigrationView) -> MigrationShape:
         state=migration.state,
         created=iso_time_or_empty(migration.created_ms),
         buckets=buckets,
+        remarks=list(migration.remarks.get("", ())),
     )
 
 

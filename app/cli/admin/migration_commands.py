@@ -33,7 +33,7 @@ def format_migration(report: Mapping[str, Any]) -> list[str]:
         more = bucket["failed"] - len(bucket["failures"])
         lines += [f"{name}: {more} more keys were not copied or differ"] if more > 0 else []
         lines += [f"note: {name}: {remark}" for remark in bucket["remarks"]]
-    return lines
+    return lines + [f"note: {remark}" for remark in report.get("remarks", ())]
 
 
 def _format_failure(failure: Mapping[str, str]) -> str:

@@ -29,6 +29,7 @@ from app.cli.serve.probes import Probe, warn_about_certificates
 from app.cli.serve.starting import responding_to_probes
 from app.config.settings import DEV_SECRET_KEY, Settings
 from app.config.values import Bind
+from app.config.volume import HIDDEN, MINIO_SYSTEM
 from app.core.errors import StoreError, Unavailable
 from app.core.health.database_space import ballast_size
 from app.core.limits import READY_SECONDS_MAX
@@ -70,6 +71,7 @@ class PreparedServer:
     ports: tuple[int, int]
     master_keys: tuple[bytes, ...] = field(repr=False)
     root: RootCredentials
+    why_stop: Callable[[], str] = lambda: ""
 
 
 def run(settings: Settings) -> int:
@@ -89,8 +91,9 @@ def _serve(settings: Settings) -> int:
         return _serve_with_sql_server(settings, sockets)
     data_dir.require_unmoved_database(settings.data_dir)
     while True:
-        with _long_start(settings, sockets):
+        with _long_start(settings, sockets), _minio_volume(settings) as take_over:
             start, prepared = _choose_and_prepare(settings, failed, sockets)
+            prepared = take_over(prepared)
         code, watch = _serve_from(start, prepared, sockets)
         if not watch.restarts:
             return code
@@ -109,13 +112,31 @@ def _long_start(settings: Settings, sockets: "Sockets") -> Iterator[None]:
         yield
 
 
+@contextmanager
+def _minio_volume(settings: Settings) -> Iterator[Callable[[PreparedServer], PreparedServer]]:
+    """Checks MinIO's files, if the volume has any. Yields the function that begins or resumes their takeover."""
+    if settings.data_dir.name != HIDDEN or not os.path.lexists(settings.data_dir.parent / MINIO_SYSTEM):
+        yield lambda prepared: prepared
+        return
+    from app.cli.serve.takeover import Takeover  # most servers do not need it
+
+    def take_over(prepared: PreparedServer) -> PreparedServer:
+        takeover.prepare(prepared.settings, prepared.master_keys, prepared.root.access_key)
+        return replace(prepared, why_stop=takeover.why_stop)
+
+    takeover = Takeover(settings)
+    with takeover.starting():
+        yield take_over
+
+
 def _serve_with_sql_server(settings: Settings, sockets: "Sockets") -> int:
     """The database is not in the data directory, and has no standbys there."""
     root = settings.data_dir
-    with _long_start(settings, sockets):
+    with _long_start(settings, sockets), _minio_volume(settings) as take_over:
         data_dir.check_creation("data_dir", root, initialize=settings.initialize)
         lock = data_dir.claim(root, os.urandom(16).hex(), _now_ms())
         prepared = _prepare_start(settings, Start(Survey((root,), None, {}, {}), root, lock, None), sockets)
+        prepared = take_over(prepared)
     return _supervise(prepared, sockets, partial(data_dir.why_lost, root, lock))[0]
 
 
@@ -155,7 +176,9 @@ def _supervise(
         Probe(local_address(prepared.s3), encrypted=tls.is_encrypted(settings, tls.S3)),
     ]
     ready_seconds = math.inf if settings.metadata_url else READY_SECONDS_MAX  # an operator may have to accept it
-    supervisor = cli_supervisor.Supervisor(_children(prepared), settings.shutdown_timeout_s, ready_seconds, why_lost)
+    supervisor = cli_supervisor.Supervisor(
+        _children(prepared), settings.shutdown_timeout_s, ready_seconds, lambda: why_lost() or prepared.why_stop()
+    )
     supervisor.at_stop = sockets.close
     if scrub is not None:
         supervisor.before_drain = scrub.stop

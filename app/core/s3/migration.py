@@ -262,7 +262,7 @@ class SourceMarker(NamedTuple):
 class Migration:
     """A job. `owner`: canonical id of the account that gets the buckets. `state`: starting, running, paused, finishing,
     finished, cancelling or cancelled. `since_ms`: of this state. `forced`: it finishes even if versions cannot be
-    copied. `remarks`: what did not come along, by bucket."""
+    copied. `remarks`: what did not come along, by bucket; the rest is under ""."""
 
     name: str
     remote: str
@@ -297,6 +297,12 @@ class Migration:
 
 MIGRATION_NOTES: Final = "migration/"
 """The name prefix of the notes with Migrations; the rest is the migration's name."""
+TAKEOVER: Final = "minio"
+"""The name of the migration that takes over a MinIO volume."""
+VOLUME_REMOTE: Final = "(volume)"
+"""Its source. No other remote can have this name."""
+TAKEOVER_NOTE: Final = "takeover-fingerprint"
+"""Identifies the contents of the volume when its takeover began."""
 
 
 def progress_note(migration: str, bucket: str) -> str:

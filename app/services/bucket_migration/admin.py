@@ -19,6 +19,7 @@ from app.core.model import Bucket, Versioning
 from app.core.s3.buckets import check_bucket_name
 from app.core.s3.migration import (
     MIGRATION_NOTES,
+    VOLUME_REMOTE,
     BucketProgress,
     Migration,
     MovingBucket,
@@ -58,17 +59,20 @@ _SOURCE_ERRORS: Final = (StoreError, RemoteRefusal, SourceFault, S3Error)
 
 
 class MigrationView(NamedTuple):
-    """A migration, and how far each of its buckets is. `quotas`: of a dry run, in bytes at the source."""
+    """A migration, and how far each of its buckets is. `quotas`: of a dry run, in bytes at the source.
+    `incomplete`: of a dry run, the buckets with settings that are left out."""
 
     migration: Migration
     progress: Mapping[str, BucketProgress]
     quotas: Mapping[str, int] = MappingProxyType({})
+    incomplete: Sequence[str] = ()
 
 
 class MigrationRequest(NamedTuple):
     """A migration to start. `account`: name of the owner of its buckets. `buckets`: () for all. `paused`: copy only
     what clients ask for, until it is resumed. `force`: start although settings that protect data cannot be read or
-    translated. `use_empty`: accept local buckets that exist but are empty."""
+    translated. `use_empty`: accept local buckets that exist but are empty. `finish`: nothing writes to the source, so
+    the first pass is the last. `remarks`: on things other than buckets."""
 
     name: str
     remote: str
@@ -77,16 +81,19 @@ class MigrationRequest(NamedTuple):
     paused: bool = False
     force: bool = False
     use_empty: bool = False
+    finish: bool = False
+    remarks: Sequence[str] = ()
 
 
 class MigrationParts(NamedTuple):
-    """What Migrations works with. `state()`: the control state. `holder`: name of this node."""
+    """What Migrations works with. `state()`: the control state. `holder`: name of this node. `comparer`: None in a
+    process that only starts migrations."""
 
     store: MetadataStore
     state: Callable[[], ClusterState]
     remotes: Remotes
     adopter: BucketAdopter
-    comparer: BucketComparer
+    comparer: BucketComparer | None
     sources: ClockAndIds
     holder: str
 
@@ -127,7 +134,7 @@ class Migrations:
     def start(self, wanted: MigrationRequest, *, dry_run: bool) -> MigrationView:
         """Create the buckets here, which respond at once, and begin to copy. `dry_run`: only say what cannot come
         along."""
-        name, remote_name, account, buckets, paused, force, use_empty = wanted
+        name, remote_name, account, buckets, paused, force, use_empty, finish, _ = wanted
         if not _NAME.fullmatch(name):
             raise CommandRefused("InvalidInput", "name must be 1..64 lower-case letters, digits or inner hyphens")
         state = self._parts.state()
@@ -145,10 +152,7 @@ class Migrations:
             raise CommandRefused("RemoteRefused", f"{remote_name} cannot be read: {error}") from error
         empty = self._require_free(name, adopted, state.accounts[account].canonical_id if use_empty else "")
         if not force:
-            _refuse_any(
-                [f"{each.name}: {blocker}" for each in adopted for blocker in each.blockers],
-                "Nothing was started. Fix the cause and try again, or use --force to migrate without these settings.",
-            )
+            _refuse_blockers(adopted, remote_name)
         if dry_run:
             self._parts.adopter.advise(adopted)
         now_ms = self._parts.sources.now_ms()
@@ -159,11 +163,10 @@ class Migrations:
             now_ms,
             tuple(each.name for each in adopted),
             since_ms=now_ms,
-            remarks={each.name: each.remarks for each in adopted if each.remarks},
+            remarks=_remarks(wanted, adopted),
         )
         if dry_run:
-            quotas = {each.name: each.quota_bytes for each in adopted}
-            return MigrationView(migration, {each.name: BucketProgress() for each in adopted}, quotas)
+            return _preview(migration, adopted)
         for bucket in migration.buckets:  # what an earlier migration of this name left
             self._store.note_put(progress_note(name, bucket), None)
         self._store.note_put(_REPORTS + name, None)
@@ -171,7 +174,7 @@ class Migrations:
         self._write(migration)
         for each in adopted:
             self._create(migration, each, empty.get(each.name))
-        return self._write(replace(migration, state="paused" if paused else "running"))
+        return self._write(replace(migration, state="paused" if paused else "finishing" if finish else "running"))
 
     def _adopt(self, remote: RemoteStore, name: str) -> AdoptedBucket:
         adopted = self._parts.adopter.adopt(remote, name)
@@ -261,7 +264,8 @@ class Migrations:
 
     def resume(self, name: str) -> MigrationView:
         """Continue after `pause`, or after `finish`, and copy at once."""
-        view = self._switch(name, ("paused", "finishing", "running"), "running")
+        state = "finishing" if self._read(name).remote == VOLUME_REMOTE else "running"  # a volume does not change
+        view = self._switch(name, ("paused", "finishing", "running"), state)
         for bucket, progress in view.progress.items():
             if progress.next_ms:
                 progress.next_ms = 0
@@ -424,11 +428,12 @@ class Migrations:
         found.different_settings, found.unchecked = len(settings.different), len(settings.unchecked)
         found.differences += [*settings.different, *settings.unchecked]
         found.notes += [remark for remark in adopted.remarks if remark not in settings.unchecked]
-        found.notes += [_HIDDEN_KEYS] if adopted.is_minio else []
+        found.notes += [_HIDDEN_KEYS] if adopted.is_minio and migration.remote != VOLUME_REMOTE else []
         versioned = (
             moving.lists_versions if "versioning" in adopted.unread else adopted.versioning is not Versioning.OFF
         )
         source = SourceBucket(remote, moving.source, versioned=versioned)
+        assert self._parts.comparer is not None
         self._parts.comparer.compare(
             replace(bucket, object_lock=adopted.object_lock or bucket.object_lock), moving, source, found
         )
@@ -464,6 +469,26 @@ def _bucket_refused(remote: RemoteStore, name: str, refusal: RemoteRefusal) -> C
     return CommandRefused(
         "RemoteRefused", f"The bucket {name} cannot be listed with the remote's access key: {refusal}"
     )
+
+
+def _preview(migration: Migration, adopted: Sequence[AdoptedBucket]) -> MigrationView:
+    return MigrationView(
+        migration,
+        {each.name: BucketProgress() for each in adopted},
+        {each.name: each.quota_bytes for each in adopted},
+        [each.name for each in adopted if each.incomplete or each.unread],
+    )
+
+
+def _remarks(wanted: MigrationRequest, adopted: Sequence[AdoptedBucket]) -> dict[str, Sequence[str]]:
+    remarks = {"": wanted.remarks, **{each.name: each.remarks for each in adopted}}
+    return {name: lines for name, lines in remarks.items() if lines}
+
+
+def _refuse_blockers(adopted: Sequence[AdoptedBucket], remote: str) -> None:
+    advice = " Fix the cause and try again, or use --force to migrate without these settings."
+    blockers = [f"{each.name}: {blocker}" for each in adopted for blocker in each.blockers]
+    _refuse_any(blockers, f"Nothing was started.{'' if remote == VOLUME_REMOTE else advice}")
 
 
 def _refuse_any(reasons: Sequence[str], advice: str) -> None:

@@ -170,11 +170,22 @@ class VersionCopier:
         self._store.delete_version(bucket.bucket_id, key, copy, check)
 
     def _copy_whole(self, bucket: Bucket, source: SourceBucket, version: SourceVersion, origin: VersionOrigin) -> None:
-        with closing(source.open(version)) as body:
-            found = source.describe(version, body.answer, locks=bucket.object_lock)
-            declared = _declared(version, found)
-            target, options = ObjectRef(bucket.name, version.key), self._options(bucket, found, origin)
-            self._writers.objects.put(self._call(), target, options, UploadBody(body, declared))
+        def put(*, check_md5: bool) -> None:
+            with closing(source.open(version)) as body:
+                found = source.describe(version, body.answer, locks=bucket.object_lock)
+                declared = _declared(version, found)
+                if declared.content_md5 is None:
+                    source.verify_blocks(version)
+                declared = declared if check_md5 else replace(declared, content_md5=None)
+                target, options = ObjectRef(bucket.name, version.key), self._options(bucket, found, origin)
+                self._writers.objects.put(self._call(), target, options, UploadBody(body, declared))
+
+        try:
+            put(check_md5=True)
+        except S3Error as error:
+            if error.code != "BadDigest" or not source.verify_blocks(version):
+                raise
+            put(check_md5=False)  # the data is intact, and its ETag only looks like an MD5
 
     def _copy_parts(self, bucket: Bucket, source: SourceBucket, version: SourceVersion, origin: VersionOrigin) -> None:
         """Copy a version part by part. The data that an interrupted copy has received is kept, and is not requested
@@ -199,6 +210,8 @@ class VersionCopier:
             parts = self._parts(upload)[: len(sizes)]
             if [part.size for part in parts] != sizes:
                 raise Conflict("the parts were changed")
+            if completed_etag(parts) != version.etag and self._has_intact_blocks(source, version, upload):
+                is_exact = False  # its ETag is not made of MD5s
             checksum = self._verified_checksum(upload, version, found, parts, is_exact)
             attributes = replace(upload.attributes, tags=found.tags, lock=options.lock)  # may have changed meanwhile
             self._complete(bucket, replace(upload, attributes=attributes), parts, origin._replace(checksum=checksum))
@@ -207,6 +220,21 @@ class VersionCopier:
             raise
         except (Missing, Conflict) as error:
             raise PlaceTaken("another process is copying the same version") from error
+
+    def _has_intact_blocks(self, source: SourceBucket, version: SourceVersion, upload: Upload) -> bool:
+        """Whether the received parts are the verified data of a volume. They may be from before a repair."""
+        try:
+            if not source.verify_blocks(version):
+                return False
+            start = 0
+            for part in self._parts(upload):
+                if source.md5_of(version, start, part.size) != part.etag:
+                    raise SourceChanged("it was changed at the source")
+                start += part.size
+        except SourceFault:
+            self._abort(upload)
+            raise
+        return True
 
     def _verified_checksum(
         self, upload: Upload, version: SourceVersion, found: SourceObject, parts: Sequence[Part], is_exact: bool

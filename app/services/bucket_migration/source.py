@@ -2,7 +2,8 @@
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
+from hashlib import md5
 from io import BytesIO
 from typing import Any, Final, NamedTuple
 from uuid import UUID
@@ -10,7 +11,15 @@ from uuid import UUID
 from app.core.errors import S3Error, Unavailable
 from app.core.limits import LIST_KEYS_MAX, MIB, PART_NUMBER_MAX
 from app.core.model import NO_LOCK, NULL_VERSION, ObjectLock, Version, parse_http_date
-from app.core.s3.migration import MovingBucket, SourceMarker, SourcePage, SourceVersion, lock_of, read_listing
+from app.core.s3.migration import (
+    VOLUME_REMOTE,
+    MovingBucket,
+    SourceMarker,
+    SourcePage,
+    SourceVersion,
+    lock_of,
+    read_listing,
+)
 from app.core.s3.object_lock import LEGAL_HOLD_HEADER, MODE_HEADER, RETAIN_UNTIL_HEADER
 from app.ports.remotes import NO_HEADERS, RemoteRefusal, RemoteStore
 
@@ -87,6 +96,7 @@ class SourceBucket:
     def __init__(self, remote: RemoteStore, name: str, *, versioned: bool) -> None:
         self.remote = remote
         self.name = name
+        self.is_volume = remote.remote.name == VOLUME_REMOTE
         self.versioned = versioned
         self.has_subresources: bool | None = None  # see _has_subresources
         self._listing_headers = NO_HEADERS
@@ -120,6 +130,8 @@ class SourceBucket:
             wanted["StartAfter"] = after.key
         operation = "list_object_versions" if self.versioned else "list_objects_v2"
         response = self._call(operation, wanted, self._listing_headers)
+        if self.is_volume:
+            return SourcePage(*response["Page"])
         if self.versioned and not self._listing_headers and b"<ListBucketResult" in response["Document"][:256]:
             self._listing_headers = _GCS_AS_S3  # Google Cloud Storage has a format of its own by default
             response = self._call(operation, wanted, self._listing_headers)
@@ -311,6 +323,21 @@ class SourceBucket:
                 return None
             raise _fault_of("head_object", refusal) from refusal
 
+    def verify_blocks(self, version: SourceVersion) -> bool:
+        """For data that its ETag does not confirm: True if the block hashes of a volume do, False for a source without
+        them. Raises SourceFault for a damaged block."""
+        if self.is_volume:
+            self._ask("verify_blocks", version)
+        return self.is_volume
+
+    def md5_of(self, version: SourceVersion, start: int, length: int) -> str:
+        """Of a range of an object's data."""
+        digest, buffer = md5(usedforsecurity=False), memoryview(bytearray(_READ_BYTES))
+        with closing(self.open(version, start, length)) as body:
+            while size := body.receive(buffer):
+                digest.update(buffer[:size])
+        return digest.hexdigest()
+
     def open(self, version: SourceVersion, start: int = 0, length: int | None = None) -> "SourceBody":
         """Bytes [start, start + length) of an object; None for all of them. The caller closes it."""
         return SourceBody(self, version, start, version.size - start if length is None else length)
@@ -364,6 +391,8 @@ class SourceBucket:
 def _fault_of(operation: str, refusal: RemoteRefusal) -> SourceFault:
     if refusal.status == 412 or (refusal.is_missing and refusal.code != "NoSuchBucket"):
         return SourceChanged("it was changed or deleted at the source")
+    if refusal.code == "UnreadableFile":
+        return SourceFault(f"MinIO's file cannot be read: {str(refusal).partition(': ')[2]}")
     if refusal.code == "InvalidObjectState":
         return SourceArchived("it is archived at the source; restore it there with RestoreObject")
     needed = _PERMISSIONS.get(operation) if refusal.status == 403 else None

@@ -14,6 +14,7 @@ from app.core.errors import Conflict, Missing, StoreError, describe_error
 from app.core.model import NULL_VERSION_REF, Bucket, Version, Versioning
 from app.core.s3.migration import (
     MIGRATION_NOTES,
+    VOLUME_REMOTE,
     BucketProgress,
     Migration,
     MovingBucket,
@@ -212,6 +213,8 @@ class MigrationJob:
         if migration.state == "finishing" and unfinished and not is_forced:
             advice = f"run `zapfs admin migrate verify {migration.name}`; `finish --force` accepts the differences"
             progress.problem = f"{Obstacle.DIFFERENCES.value}: {unfinished}; {advice}"
+            for key, _, reason in progress.failures[:_EXAMPLES_MAX] if migration.remote == VOLUME_REMOTE else ():
+                self._log(migration.name, name, SourceFault(f"{key}: {reason}"))  # no operator has started it, or waits
         elif migration.state in _ENDS:
             save()
             self._close(*found)

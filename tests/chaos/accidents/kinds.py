@@ -26,7 +26,7 @@ _DATA_DIRECTORY = {
     "raft vote": r"raft/(vote|incarnation)",
     "progress": r"scrub|moved|suspects(/.+)?|redundancy\.json",
     "statistics": r"crashes\.log|key-use\.json|traces/\d+|history/(activity-\d+|buckets/[\w-]+|changes\.log)",
-    "runtime file": r"(run|backup-cache|overflow)/.+|recovery-receipt\.json",
+    "runtime file": r"(run|backup-cache|overflow)/.+|recovery-receipt\.json|minio-index\.db",
 }
 _DEVICE = {
     "segment": r"segments/[0-9a-f]{16}\.seg",

@@ -1,0 +1,83 @@
+"""`zapfs migrate --delete-minio-files`: frees the space of a volume that was taken over, after verifying the copy."""
+
+import multiprocessing
+import sys
+from contextlib import closing
+
+from app.adapters.minio_volume.drive import Drive
+from app.adapters.minio_volume.index import INDEX_FILE
+from app.adapters.minio_volume.metadata import Unreadable
+from app.adapters.minio_volume.removal import BEING_DELETED, remove_minio_files
+from app.adapters.minio_volume.survey import VolumeSurvey
+from app.cli import maintenance
+from app.cli.output import print_error, print_line
+from app.config.settings import Settings
+from app.config.volume import HIDDEN
+from app.core.errors import StoreError
+from app.core.s3.migration import TAKEOVER, TAKEOVER_NOTE
+from app.operations.node import server_places
+from app.operations.node.data_dir import MARKER, CannotStart, inspect_data_dir
+from app.operations.storage import stores
+from app.ports.metadata import MetadataStore
+from app.runtime.process import act_as_owner
+from roles.jobs.takeover import LEFT_BEHIND, begun_takeover, remark_lines
+
+
+def delete(settings: Settings, *, force: bool) -> int:
+    """Returns the exit code. `force`: also if something was not taken over."""
+    drive = Drive(settings.data_dir.parent)
+    try:
+        if settings.data_dir.name != HIDDEN or not (drive.system.exists() or (drive.root / BEING_DELETED).exists()):
+            raise CannotStart(f"there are no files of MinIO beside {settings.data_dir}; name the volume in --data-dir")
+        if drive.system.exists():
+            _verify(settings, drive, force=force)
+    except (CannotStart, StoreError, OSError) as error:
+        print_error(f"nothing was deleted: {error}")
+        return 1
+    try:
+        kept = remove_minio_files(drive)
+        (settings.data_dir / INDEX_FILE).unlink(missing_ok=True)
+    except (OSError, Unreadable) as error:
+        print_error(f"not all files were deleted: {error}. Fix the cause, and repeat this command")
+        return 1
+    print_line(
+        f"MinIO's files in {drive.root} were deleted" + (f"; other files remain in {', '.join(kept)}" if kept else "")
+    )
+    return 0
+
+
+def _verify(settings: Settings, drive: Drive, *, force: bool) -> None:
+    activity = drive.activity()
+    # The check acts as the owner of the data directory, who may not be allowed to delete MinIO's files.
+    check = multiprocessing.get_context("fork").Process(target=lambda: sys.exit(_check_copy(settings, drive, force)))
+    check.start()
+    check.join()
+    if check.exitcode:
+        raise CannotStart("the copy could not be verified")
+    if drive.server_pid() or drive.activity() != activity:
+        raise CannotStart(f"MinIO is using {drive.root}")
+
+
+def _check_copy(settings: Settings, drive: Drive, force: bool) -> int:
+    try:
+        survey, in_use = VolumeSurvey(drive).run(), server_places.with_database(settings)
+        act_as_owner(in_use.data_dir / MARKER)
+        with inspect_data_dir(in_use.data_dir), closing(stores.open_metadata(in_use)) as store:
+            _require_complete(store, survey, force=force)
+    except (CannotStart, StoreError, OSError) as error:
+        print_error(str(error))
+        return 1
+    return maintenance.fsck(settings)
+
+
+def _require_complete(store: MetadataStore, survey: VolumeSurvey, *, force: bool) -> None:
+    takeover = begun_takeover(store)
+    if takeover is None or takeover.state != "finished":
+        raise CannotStart(f"the takeover has not finished; see `zapfs admin migrate status {TAKEOVER}`")
+    if survey.problems.lines() or store.note_get(TAKEOVER_NOTE) != survey.fingerprint:
+        raise CannotStart("\n  ".join(["MinIO's data has changed since the takeover began", *survey.problems.lines()]))
+    lines = remark_lines(takeover) + ([f"{LEFT_BEHIND}it was finished with --force"] if takeover.forced else [])
+    for line in lines:
+        print_error(f"takeover: {line}")
+    if not force and any(line.startswith(LEFT_BEHIND) for line in lines):
+        raise CannotStart("the takeover is incomplete; pass --force to delete MinIO's files nevertheless")

@@ -1,0 +1,51 @@
+"""Takes over volumes that a real MinIO has written."""
+
+from tests.support.migrating import Operator
+from tests.support.minio_server import ALIAS, RELEASES, MinioServer
+from tests.support.minio_volume import NO_KMS, files_of
+from tests.support.takeover import check_takeover, delete_minio_files, flip_bit, refusal, server_on
+
+
+def test_takeover_survives_a_kill_reports_damage_and_can_be_rolled_back(tmp_path):
+    check_takeover(tmp_path, RELEASES[-1])
+
+
+def test_unreadable_objects_and_a_lack_of_space_are_named_and_nothing_is_written(tmp_path):
+    volume = tmp_path / "drive"
+    with MinioServer(tmp_path, MINIO_COMPRESSION_ENABLE="on") as minio:
+        s3 = minio.client()
+        s3.create_bucket(Bucket="bucket")
+        s3.put_object(Bucket="bucket", Key="secret", Body=b"x", ServerSideEncryption="AES256")
+        for key in ("packed.txt", "short.zip", "rotten.zip"):
+            s3.put_object(Bucket="bucket", Key=key, Body=bytes(300_000))
+    next(volume.glob("bucket/short.zip/*/part.1")).write_bytes(b"x")
+    flip_bit(volume / "bucket/rotten.zip/xl.meta", 60)
+    before = files_of(volume)
+    assert "ZAPFS_MINIO_TAKEOVER=true" in refusal(server_on(volume, ZAPFS_MINIO_TAKEOVER="false"))
+    output = refusal(server_on(volume, ZAPFS_DISK_RESERVE_BYTES="1TiB"))
+    for line in (
+        "bucket/secret: it is encrypted",
+        "bucket/packed.txt: it is compressed",
+        "bucket/short.zip: part 1 has the wrong size",
+        "bucket/rotten.zip: its metadata does not match its checksum",
+        "config.json: it is encrypted",
+        "not enough space",
+        "zapfs admin migrate run",
+    ):
+        assert line in output
+    assert (files_of(volume), (volume / ".zapfs").exists()) == (before, False)
+
+
+def test_writes_after_a_rollback_are_neither_ignored_nor_deleted(tmp_path):
+    with MinioServer(tmp_path, **NO_KMS) as minio:
+        minio.mc("admin", "config", "set", ALIAS, "site", "region=us-east-1")
+    with server_on(tmp_path / "drive") as server:
+        assert "MinIO's setting site is not taken over" in server.admin("migrate", "status", "minio")
+    with minio:
+        minio.client().create_bucket(Bucket="later")
+        minio.client().put_object(Bucket="later", Key="key", Body=b"only in MinIO")
+    assert "has changed since the takeover began" in refusal(server)
+    assert "has changed since the takeover began" in delete_minio_files(server, "--force")[1]
+    (tmp_path / "drive/.zapfs").rename(tmp_path / "first")
+    with server:
+        assert Operator(server).read("later", "key") == b"only in MinIO"
