@@ -102,7 +102,7 @@ brokers: $(TEST) ## test events with RabbitMQ and Kafka, and keys with Vault (do
 	@$(BIN)/python deploy/needs.py brokers
 	$(BIN)/python -m pytest -n 0 tests/brokers
 
-sources: $(TEST) ## test bucket migration from Garage and SeaweedFS (downloads them)
+sources: $(TEST) ## test bucket migration from Garage and SeaweedFS, and takeovers of four MinIO releases (downloads them)
 	$(BIN)/python -m pytest -n 0 tests/sources
 
 providers: needs $(TEST) ## test single sign-on with Keycloak (downloads it)

@@ -42,7 +42,9 @@ def start(running: WorkerProcess, deps: BackgroundDeps, holder: str, arns: Seque
 
     remotes = migration_sources(running, lambda: deps.remotes)
     job = MigrationJob(deps.store, copier, remotes, CLOCK_AND_IDS, holder, failed)
-    running.run_job("migrations", _TURN_SECONDS, job.turn)
+    job.request_turn = running.run_job("migrations", _TURN_SECONDS, job.turn).run_now
+    if settings.minio_takeover:
+        job.request_turn()
     running.at_end(job.stop)
     adopter = build_adopter(settings, cluster, deps.profiles.knows, arns)
     comparer = BucketComparer(deps.store, copier, partial(gevent.sleep, 0))

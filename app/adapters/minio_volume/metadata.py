@@ -4,7 +4,6 @@ from base64 import b64encode
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final, NamedTuple, TypeVar
-from uuid import UUID
 
 import msgpack
 from xxhash import xxh64_intdigest
@@ -142,6 +141,12 @@ def _number(value: object, least: int = 0, most: int = 2**63 - 1) -> int:
     return value
 
 
+def _uuid(value: object) -> str:
+    text = _typed(value, bytes).hex()
+    _number(len(text), 32, 32)
+    return f"{text[:8]}-{text[8:12]}-{text[12:16]}-{text[16:20]}-{text[20:]}"
+
+
 def _version(record: Any, inline: Mapping[bytes, bytes]) -> StoredVersion | None:
     """None for a record that only reminds MinIO to delete data in a tier."""
     if record[b"Type"] not in (1, 2):
@@ -151,10 +156,10 @@ def _version(record: Any, inline: Mapping[bytes, bytes]) -> StoredVersion | None
     system = {name.lower().removeprefix(_INTERNAL): value for name, value in (fields.get(b"MetaSys") or {}).items()}
     if is_marker and b"free-version" in system:
         return None
-    for prefix, reason in _UNSUPPORTED.items():
-        if any(value and name.startswith(prefix) for name, value in system.items()):
-            raise Unreadable(reason)
-    version = "null" if fields[b"ID"] == bytes(16) else str(UUID(bytes=_typed(fields[b"ID"], bytes)))
+    for name, value in system.items():
+        if value and name.startswith(tuple(_UNSUPPORTED)):
+            raise Unreadable(next(reason for prefix, reason in _UNSUPPORTED.items() if name.startswith(prefix)))
+    version = "null" if fields[b"ID"] == bytes(16) else _uuid(fields[b"ID"])
     modified_ms = _number(fields[b"MTime"]) // 1_000_000
     if is_marker:
         return StoredVersion(version, modified_ms, {}, marker=True)
@@ -172,7 +177,7 @@ def _version(record: Any, inline: Mapping[bytes, bytes]) -> StoredVersion | None
         size=_number(fields[b"Size"]),
         parts=parts,
         block_bytes=_number(fields[b"EcBSize"], 1024, _BLOCK_BYTES_MAX),
-        folder=str(UUID(bytes=_typed(fields[b"DDir"], bytes))),
+        folder=_uuid(fields[b"DDir"]),
         inline=_typed(inline.get(version.encode()) or b"", bytes) if system.get(b"inline-data") else None,
     )
     if found.size != sum(size for _, size in parts):

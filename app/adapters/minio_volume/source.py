@@ -5,13 +5,15 @@ import re
 import sqlite3
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from email.utils import formatdate
-from functools import cached_property, lru_cache
+from functools import cached_property, lru_cache, partial
 from io import BytesIO
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import parse_qsl
+
+from gevent.lock import BoundedSemaphore
 
 from app.adapters.minio_volume.drive import METADATA, Drive, read_blocks, read_versions
 from app.adapters.minio_volume.index import VolumeIndex
@@ -34,9 +36,11 @@ BUCKET_DOCUMENTS: Final = {
 }
 QUOTA: Final = "QuotaConfigJSON"
 _COPIES_AT_ONCE: Final = 64  # which share a commit
+_LARGE_AT_ONCE: Final = 6  # objects of several blocks, which need buffers and make a hard disk seek
 _CACHE_BYTES_MAX: Final = 1 * MIB  # of xl.meta files, besides the last one
 _DAMAGE_MAX: Final = 10_000  # versions that are remembered as damaged
 _BOOKKEEPING: Final = re.compile(rb"<ExpiryUpdatedAt>[^<]*</ExpiryUpdatedAt>")
+_http_date: Final = lru_cache(1024)(partial(formatdate, usegmt=True))
 _STATUS: Final = re.compile(r"<Status>([^<]*)</Status>")
 
 
@@ -63,6 +67,7 @@ class VolumeSource:
         self._settings = lru_cache(16)(drive.bucket_settings)
         self._cache: OrderedDict[tuple[str, int, int], dict[str, StoredVersion]] = OrderedDict()
         self._cache_bytes = 0
+        self._large = BoundedSemaphore(_LARGE_AT_ONCE)
         self._damage: dict[tuple[str, str], tuple[int, str]] = {}
 
     @cached_property
@@ -105,6 +110,8 @@ class VolumeSource:
         first, _, last = given.get("Range", f"0-{version.size - 1}").removeprefix("bytes=").partition("-")
         blocks = read_blocks(path, version, int(first))
         body = _Body(lambda: next(blocks, b"") if version.inline is not None else self._offload(next, blocks, b""))
+        if version.size > version.block_bytes:
+            body.held.enter_context(self._large)
         return _head(version) | {"ContentLength": int(last) + 1 - int(first), "Body": body}
 
     def _find(self, given: Mapping[str, Any]) -> tuple[str, StoredVersion]:
@@ -142,6 +149,7 @@ class VolumeSource:
 
 class _Body:
     def __init__(self, next_block: Callable[[], bytes]) -> None:
+        self.held = ExitStack()
         self._next_block = next_block
         self._rest = b""
 
@@ -152,7 +160,7 @@ class _Body:
         return block[:size]
 
     def close(self) -> None:
-        self._rest = b""
+        self.held.close()
 
 
 def _changed_ns(path: str, version: StoredVersion) -> int:
@@ -185,7 +193,7 @@ def _head(version: StoredVersion, part: int = 0) -> dict[str, Any]:
     headers = {
         **version.headers,
         "x-amz-version-id": version.version,
-        "last-modified": formatdate(version.modified_ms // 1000, usegmt=True),
+        "last-modified": _http_date(version.modified_ms // 1000),
         "x-amz-tagging-count": str(len(_tags(version))),
     }
     size = version.parts[part - 1][1] if part else version.size

@@ -294,6 +294,7 @@ class _MinioReader:
                 export.policies[-1].text if boundary else "",
                 json.dumps(own, separators=(",", ":")) if boundary else "",
                 int(ends.timestamp()) * 1000 if ends else 0,
+                name=_text(entry, "name"),
             )
 
     def _why_left_out(self, users: Collection[str], name: str, entry: Mapping[str, Any]) -> str:

@@ -129,7 +129,7 @@ class _Comparison:
             for copies in unlisted_copies(self._store, self._place, pause, ordered=ordered):
                 self._count_gone(copies)
                 self._continue(lambda: None)
-        if source.versioned and not self._found.missing:
+        if source.versioned and not self._found.missing and not source.is_volume:  # which has only one listing
             self._find_unlisted_objects(pause)
 
     def _continue(self, pause: Callable[[], object]) -> None:
@@ -187,7 +187,9 @@ class _Comparison:
         faults, amended = _listing_faults(version, copy, above), []
         if not faults and not version.marker:
             bucket, _, source = self._place
-            theirs = source.describe(version, source.head(version), locks=bucket.object_lock, thorough=True)
+            theirs = source.describe(
+                version, source.head(version), locks=bucket.object_lock, thorough=not source.is_volume
+            )
             wanted = self._copier.attributes(theirs)
             changed = changed_attributes(wanted, copy.attributes)
             amended = [name for name in changed if self._copier.has_note(amendment_note(copy, name))]

@@ -10,6 +10,7 @@ import gevent
 from gevent.pool import Pool
 
 from app.core import limits
+from app.core.callbacks import do_nothing
 from app.core.errors import Conflict, Missing, StoreError, describe_error
 from app.core.model import NULL_VERSION_REF, Bucket, Version, Versioning
 from app.core.s3.migration import (
@@ -78,6 +79,8 @@ class MigrationJob:
         self._sources = sources
         self._holder = holder
         self._report = report
+        self.request_turn: Callable[[], object] = do_nothing
+        """Called when a bucket is done, so that the next one need not wait."""
         self._work: dict[tuple[str, str], tuple[Pool, gevent.Greenlet]] = {}
         self._next_ms: dict[_PassKey, int] = {}
         self._begun_ms: dict[_PassKey, int] = {}
@@ -154,6 +157,8 @@ class MigrationJob:
                     progress.begun_ms = migration.since_ms
                 self._try_pass(migration, pass_key, progress, requests)
             self._next_ms[pass_key] = _NEVER if progress.closed else progress.next_ms
+            if progress.closed:
+                self.request_turn()
         except MigrationStopped:
             return
         except Exception as error:  # noqa: BLE001 -- the progress cannot be read or saved

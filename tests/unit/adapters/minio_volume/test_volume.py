@@ -1,0 +1,166 @@
+"""Reading MinIO's files: cases that a real MinIO does not write on request, and fuzzing."""
+
+import json
+import operator
+import struct
+import tracemalloc
+from contextlib import closing, suppress
+from hashlib import md5
+from random import Random
+from uuid import UUID
+
+import msgpack
+import pytest
+from xxhash import xxh64_intdigest
+
+from app.adapters.minio_volume.configuration import Configuration
+from app.adapters.minio_volume.drive import _BLOCK_KEY, Drive, read_blocks
+from app.adapters.minio_volume.highway_hash import highway_hash
+from app.adapters.minio_volume.index import IndexWriter
+from app.adapters.minio_volume.metadata import Unreadable, parse_bucket, parse_object
+from app.adapters.minio_volume.removal import BEING_DELETED, remove_minio_files
+from app.adapters.minio_volume.source import VolumeSource
+from app.adapters.minio_volume.survey import VolumeSurvey
+from app.core.errors import RemoteUnavailable
+from app.services.bucket_migration.source import SourceBucket
+from tests.support.migrated_bucket import NAME, Move
+
+DATA = Random(0).randbytes(2500)
+BLOCKS = b"".join(highway_hash(_BLOCK_KEY, DATA[at : at + 1024]) + DATA[at : at + 1024] for at in (0, 1024, 2048))
+ODD_VALUES = (None, True, -1, 0, 2**64 - 1, 1.5, "", b"\xff" * 16, "../..", [], [[]], [-1], {}, {"a": 1}, {1: 2})
+
+
+def record(etag=None, **changes):
+    fields = {"ID": bytes(16), "DDir": bytes(16), "EcM": 1, "EcN": 0, "EcBSize": 1024, "CSumAlgo": 1, "MTime": 10**18}
+    fields |= {"PartNums": [1], "PartSizes": [len(DATA)], "Size": len(DATA)}
+    fields["MetaSys"] = {"x-minio-internal-inline-data": b"true", "x-minio-internal-crc": b""}
+    return {"Type": 1, "V2Obj": fields | {"MetaUsr": {"etag": etag or md5(DATA).hexdigest()}} | changes}
+
+
+def sealed(*records, blocks=BLOCKS):
+    """An xl.meta with a valid checksum."""
+    packed = (each if isinstance(each, bytes) else msgpack.packb(each) for each in records)
+    body = b"".join(map(msgpack.packb, (3, 3, len(records), *(part for each in packed for part in (b"", each)))))
+    return b"XL2 \1\0\3\0" + b"".join(map(msgpack.packb, (body, xxh64_intdigest(body) % 2**32, 1, {"null": blocks})))
+
+
+def write_volume(root, objects, layout="xl-single"):
+    for name in ("config", "buckets"):
+        (root / ".minio.sys" / name).mkdir(parents=True)
+    (root / ".minio.sys/format.json").write_text(json.dumps({"format": layout}))
+    for key, content in objects.items():
+        (root / NAME / key).mkdir(parents=True, exist_ok=True)
+        (root / NAME / key / "xl.meta").write_bytes(content)
+    return Drive(root)
+
+
+def take_over(zapfs, root, objects):
+    drive = write_volume(root, objects)
+    with closing(IndexWriter(root / "index")) as index:
+        survey = VolumeSurvey(drive, "", index.add).run()
+        index.complete("", survey.buckets)
+    assert survey.problems.lines() == []
+    source = VolumeSource(drive, root / "index", operator.call)
+    return Move(zapfs, {"old": source}, started=True)
+
+
+def mutated(content, random):
+    at = random.randrange(min(len(content), 400))
+    return content[:at] + random.randbytes(random.randrange(3)) + content[at + random.choice((0, 1, 1, 2, 9999)) :]
+
+
+def reshaped(value, random):
+    if not isinstance(value, dict) or not value or random.random() < 0.1:
+        return random.choice((*ODD_VALUES, random.randbytes(6)))
+    name = random.choice(list(value))
+    return {**value, name: reshaped(value[name], random)}
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_fuzzed_metadata_is_parsed_or_reported_as_unreadable(seed):
+    random, accepted = Random(seed), 0
+    bucket = {"LockEnabled": False, "PolicyConfigJSON": b"{}"}
+    account = {"credentials": {"secretKey": "s", "sessionToken": "e30.e30.AAAA", "parentUser": "p"}}
+    for _ in range(2500):
+        changed = (mutated(msgpack.packb(record()), random), reshaped(record(), random))
+        for content in (mutated(sealed(record()), random), *map(sealed, changed)):
+            with suppress(Unreadable):
+                for version in parse_object(content).values():
+                    accepted += 1
+                    assert version.marker or str(UUID(version.folder)) == version.folder
+                    assert version.inline is None or len(b"".join(read_blocks("", version))) == version.size
+        for content in (mutated(msgpack.packb(bucket), random), msgpack.packb(reshaped(bucket, random))):
+            with suppress(Unreadable):
+                assert all(isinstance(each, bytes) for each in parse_bucket(b"\1\0\1\0" + content).values())
+        with suppress(Unreadable):
+            name = random.choice(("config.json", "iam/service-accounts/a/identity.json", "iam/policies/p/policy.json"))
+            Configuration("").add(name, json.dumps(reshaped(account, random), default=str).encode())
+    assert 500 < accepted < 5000
+
+
+@pytest.mark.parametrize("piece", [b"\xdd\xff\xff\xff\xff", b"\xc6\xff\xff\xff\xff", b"\x91", b"\xdc\x00\xff\x90"])
+def test_huge_lengths_and_deep_nesting_allocate_little(piece):
+    tracemalloc.start()
+    try:
+        for content in (sealed(piece * 50_000), b"XL2 \1\0\3\0" + piece * 50_000):
+            with pytest.raises(Unreadable):
+                parse_object(content)
+        assert tracemalloc.get_traced_memory()[1] < 8 << 20
+    finally:
+        tracemalloc.stop()
+
+
+def test_hash_matches_the_example_of_digest_highwayhash_on_cpan():
+    lanes = struct.unpack("<4Q", highway_hash(struct.pack("<4Q", 1, 2, 3, 4), b"hello"))
+    assert lanes == (8099666330974151427, 17027479935588128037, 4015249936799013189, 10027181291351549853)
+
+
+@pytest.mark.parametrize("etag", [None, "0" * 32, "0" * 32 + "-1", "0" * 32 + "-3", "opaque"])
+def test_block_hashes_decide_when_the_etag_does_not_confirm_the_data(zapfs, tmp_path, etag):
+    objects = {"bad": sealed(record(etag), blocks=BLOCKS[:-1] + b"?"), "good": sealed(record(etag))}
+    move = take_over(zapfs, tmp_path / "volume", objects)
+    assert move.turns().failures == [("bad", "", "MinIO's file cannot be read: block 3 of part 1 is damaged")]
+    assert (move.get("good"), move.stack("bad")) == (DATA, [])
+
+
+def test_objects_are_served_overwritten_and_deleted_before_their_copy(zapfs, tmp_path):
+    move = take_over(zapfs, tmp_path / "volume", dict.fromkeys(("a", "a/b", "a-b", "lost", "z"), sealed(record())))
+    move.put("a", b"new")
+    move.delete("z")
+    (tmp_path / "volume" / NAME / "lost/xl.meta").unlink()
+    with pytest.raises(RemoteUnavailable, match="No such file"):
+        move.get("lost")
+    assert SourceBucket(move.there["old"], NAME, versioned=False).current(b"a/../z") is None
+    for _ in range(2):
+        assert (move.listed(), move.get("a"), move.get("a/b")) == (["a", "a-b", "a/b", "lost"], b"new", DATA)
+        assert move.turns().failed == 1
+
+
+@pytest.mark.parametrize(
+    ("layout", "version", "problem"),
+    [
+        ("xl", record(), "several drives"),
+        ("fs", record(), "plain files"),
+        ("xl-single", record(MetaSys={"x-minio-internal-transition-status": b"complete"}), "key: its data is in a"),
+        ("xl-single", record(MetaSys={}), "part.1"),
+        ("xl-single", record(MetaUsr={"x-amz-object-lock-mode": "OTHER"}), "malformed"),
+        ("xl-single", {"Type": 3}, "old or unknown format"),
+        ("xl-single", {"Type": 2, "DelObj": {"ID": bytes(16), "MTime": 1}}, "versioning setting is missing"),
+    ],
+)
+def test_survey_names_the_cause_of_a_refusal(tmp_path, layout, version, problem):
+    (line,) = VolumeSurvey(write_volume(tmp_path, {"key": sealed(version)}, layout)).run().problems.lines()
+    assert problem in line
+
+
+def test_stored_restriction_of_root_is_refused():
+    with pytest.raises(Unreadable, match="api root_access"):
+        Configuration("").add("config.json", b'{"api": {"_": [{"key": "root_access", "value": "off"}]}}')
+
+
+def test_interrupted_removal_continues_and_keeps_other_files(tmp_path):
+    drive = write_volume(tmp_path, dict.fromkeys(("a", "a/b", "c"), sealed(record())))
+    (tmp_path / NAME / "a/part.txt").touch()
+    drive.system.rename(tmp_path / BEING_DELETED)
+    assert remove_minio_files(drive) == [NAME]
+    assert sorted(path.name for path in tmp_path.rglob("*")) == ["a", "part.txt", NAME]
