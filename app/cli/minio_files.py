@@ -4,7 +4,7 @@ import multiprocessing
 import sys
 from contextlib import closing
 
-from app.adapters.minio_volume.drive import Drive
+from app.adapters.minio_volume.drive import MinioDrive
 from app.adapters.minio_volume.index import INDEX_FILE
 from app.adapters.minio_volume.metadata import Unreadable
 from app.adapters.minio_volume.removal import BEING_DELETED, remove_minio_files
@@ -25,7 +25,7 @@ from roles.jobs.takeover import LEFT_BEHIND, begun_takeover, remark_lines
 
 def delete(settings: Settings, *, force: bool) -> int:
     """Returns the exit code. `force`: also if something was not taken over."""
-    drive = Drive(settings.data_dir.parent)
+    drive = MinioDrive(settings.data_dir.parent)
     try:
         if settings.data_dir.name != HIDDEN or not (drive.system.exists() or (drive.root / BEING_DELETED).exists()):
             raise CannotStart(f"there are no files of MinIO beside {settings.data_dir}; name the volume in --data-dir")
@@ -46,7 +46,7 @@ def delete(settings: Settings, *, force: bool) -> int:
     return 0
 
 
-def _verify(settings: Settings, drive: Drive, *, force: bool) -> None:
+def _verify(settings: Settings, drive: MinioDrive, *, force: bool) -> None:
     activity = drive.activity()
     # The check acts as the owner of the data directory, who may not be allowed to delete MinIO's files.
     check = multiprocessing.get_context("fork").Process(target=lambda: sys.exit(_check_copy(settings, drive, force)))
@@ -58,7 +58,7 @@ def _verify(settings: Settings, drive: Drive, *, force: bool) -> None:
         raise CannotStart(f"MinIO is using {drive.root}")
 
 
-def _check_copy(settings: Settings, drive: Drive, force: bool) -> int:
+def _check_copy(settings: Settings, drive: MinioDrive, force: bool) -> int:
     try:
         survey, in_use = VolumeSurvey(drive).run(), server_places.with_database(settings)
         act_as_owner(in_use.data_dir / MARKER)

@@ -61,7 +61,9 @@ def migration_sources(running: WorkerProcess, remotes: Callable[[], Remotes]) ->
         from app.adapters.minio_volume import drive, index, source  # most servers do not need them
 
         directory = running.config.settings.data_dir  # "." in a child process, which has no `parent`
-        return source.VolumeSource(drive.Drive(directory / ".."), directory / index.INDEX_FILE, running.offload.call)
+        return source.VolumeSource(
+            drive.MinioDrive(directory / ".."), directory / index.INDEX_FILE, running.offload.call
+        )
 
     return MigrationSources(remotes, volume)
 

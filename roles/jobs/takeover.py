@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from app.adapters.cluster.local import StateFileWriter
 from app.adapters.kms.local import Sealer
-from app.adapters.minio_volume.drive import Drive
+from app.adapters.minio_volume.drive import MinioDrive
 from app.adapters.minio_volume.source import VolumeSource
 from app.adapters.minio_volume.survey import VolumeSurvey
 from app.config.settings import Settings
@@ -51,7 +51,7 @@ def begin(settings: Settings, deps: TakeoverDeps, survey: VolumeSurvey, index: P
     store, cluster, sealer, root_user = deps
     root = root_account(cluster.state())
     assert root is not None
-    source = VolumeSource(Drive(settings.data_dir.parent), index, operator.call)
+    source = VolumeSource(MinioDrive(settings.data_dir.parent), index, operator.call)
     remotes = MigrationSources(lambda: remote_clients(cluster, sealer), lambda: source)
     adopter = build_adopter(settings, cluster, lambda _: False, [*event_targets(settings)])
     migrations = Migrations(MigrationParts(store, cluster.state, remotes, adopter, None, CLOCK_AND_IDS, ""))

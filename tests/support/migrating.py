@@ -21,7 +21,8 @@ class Operator:
         self.s3 = server.client()
         self._endpoint = f"http://127.0.0.1:{server.admin_port}"
         keys = AdminCredentials(server.credentials.access_key, server.credentials.secret_key)
-        self.request = AdminClient(self._endpoint, keys, "us-east-1").request
+        self.client = AdminClient(self._endpoint, keys, "us-east-1")
+        self.request = self.client.request
 
     def cli(self, *words: str) -> "subprocess.CompletedProcess[str]":
         """Run `zapfs admin ...`, whatever its exit status."""

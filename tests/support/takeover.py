@@ -74,8 +74,10 @@ def check_takeover(directory: Path, release: str) -> None:
         minio_volume.upload_parts(old, "worn", "damaged", {1: data})
         old.create_multipart_upload(Bucket="worn", Key="incomplete")
         listed = {name: listed_versions(old, name) for name in _BUCKETS}
-        expected = _contents(minio, listed)
+        original = _contents(minio, listed)
         assert "is running on" in refusal(server)
+    # Older releases store this checksum of the object `parts`, but do not return it.
+    expected = original | {"plain 9": original["plain 9"] | {"ChecksumCRC32": "GcgBrw==-2"}}
     (part,) = volume.glob("worn/damaged/*/part.1")
     for file in (part, volume / "worn/replaced/xl.meta", volume / "worn/removed/xl.meta"):
         flip_bit(file, -1)
@@ -95,6 +97,8 @@ def check_takeover(directory: Path, release: str) -> None:
         ]
         wait_until(lambda: _status(operator)["buckets"][-1]["failures"] == damage, describe=lambda: _status(operator))
         assert server.raw().call("GET", "/worn/damaged").status == 503
+        assert b'zapfs_migration_failed_keys{migration="minio"}' in operator.client.request_bytes("GET", "/metrics")
+        wait_until(lambda: "is damaged" in server.log_tail())
         assert operator.keys("worn") == ["a", "a/hidden", "damaged", "replaced"]
         assert "has not finished" in delete_minio_files(server, "--force")[1]
         assert files_of(volume) == before
@@ -107,7 +111,7 @@ def check_takeover(directory: Path, release: str) -> None:
         with minio:  # the rollback
             wait_until(lambda: not server.alive())
             assert "MinIO is using" in server.log_tail()
-            assert _contents(minio, listed) == expected
+            assert _contents(minio, listed) == original
 
         server.environment = {"ZAPFS_MINIO_COMPATIBILITY": "true"}
         operator = Operator(server.start())

@@ -55,7 +55,9 @@ _IN_USE: Final = (
 
 
 class Configuration:
-    """`root_secret`: some releases sign service accounts with it. `omissions`: what cannot be taken over."""
+    """Collects the documents of one drive.
+
+    `root_secret`: some releases sign service accounts with it. `omissions`: what cannot be taken over."""
 
     def __init__(self, root_secret: str) -> None:
         self.omissions: list[str] = []

@@ -30,7 +30,7 @@ _PI: Final = b"14159265358979323846264338327950288419716939937510582097494459230
 _BLOCK_KEY: Final = highway_hash(bytes(32), _PI)
 
 
-class Drive:
+class MinioDrive:
     """Raises Unreadable and OSError."""
 
     def __init__(self, root: Path) -> None:

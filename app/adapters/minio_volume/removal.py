@@ -7,7 +7,7 @@ import shutil
 from pathlib import Path
 from typing import Final
 
-from app.adapters.minio_volume.drive import METADATA, Drive, is_data_file, walk
+from app.adapters.minio_volume.drive import METADATA, MinioDrive, is_data_file, walk
 from app.core.callbacks import do_nothing
 from app.runtime.durable_files import sync_directory, sync_file_system
 
@@ -16,7 +16,7 @@ BEING_DELETED: Final = ".minio.sys.deleting"
 _VERSION_FOLDER: Final = re.compile(r"[0-9a-f-]{36}")
 
 
-def remove_minio_files(drive: Drive) -> list[str]:
+def remove_minio_files(drive: MinioDrive) -> list[str]:
     """Returns the directories that remain because they have other files. Raises OSError, Unreadable."""
     if drive.system.exists():
         drive.system.rename(drive.root / BEING_DELETED)

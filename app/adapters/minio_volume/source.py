@@ -15,7 +15,7 @@ from urllib.parse import parse_qsl
 
 from gevent.lock import BoundedSemaphore
 
-from app.adapters.minio_volume.drive import METADATA, Drive, read_blocks, read_versions
+from app.adapters.minio_volume.drive import METADATA, MinioDrive, read_blocks, read_versions
 from app.adapters.minio_volume.index import VolumeIndex
 from app.adapters.minio_volume.metadata import StoredVersion, Unreadable
 from app.core.cluster.remotes import Remote
@@ -59,7 +59,7 @@ class VolumeSource:
     """app.ports.remotes.RemoteStore, for reads only. A listing has its SourcePage in `Page`, and the operation
     `verify_blocks` compares a version with its block hashes. `offload(function, *arguments)`: calls in a thread."""
 
-    def __init__(self, drive: Drive, index: Path, offload: Callable[..., Any]) -> None:
+    def __init__(self, drive: MinioDrive, index: Path, offload: Callable[..., Any]) -> None:
         self.remote = Remote(VOLUME_REMOTE, str(drive.root), "", "", b"", 0, requests=_COPIES_AT_ONCE)
         self._drive = drive
         self._index_path = index
@@ -187,7 +187,7 @@ def _tags(version: StoredVersion) -> list[tuple[str, str]]:
 
 
 def _head(version: StoredVersion, part: int = 0) -> dict[str, Any]:
-    """`part` counts from 1 without gaps, whichever numbers the upload has used."""
+    """The response to HeadObject. `part` counts from 1 without gaps, whichever numbers the upload has used."""
     if part > len(version.parts):
         raise RemoteRefusal("InvalidPartNumber", 416, "")
     headers = {

@@ -10,7 +10,7 @@ from typing import Final
 from app.adapters.minio_volume.configuration import Configuration
 from app.adapters.minio_volume.drive import (
     SYSTEM,
-    Drive,
+    MinioDrive,
     is_data_file,
     key_of,
     read_document,
@@ -50,9 +50,11 @@ class Findings:
 
 
 class VolumeSurvey:
-    """`problems` prevent a takeover, and `omissions` are left behind by it. `size`: of all versions, in bytes."""
+    """One pass over a drive, and its results.
 
-    def __init__(self, drive: Drive, root_secret: str = "", on_object: OnObject = do_nothing) -> None:
+    `problems` prevent a takeover, and `omissions` are left behind by it. `size`: of all versions, in bytes."""
+
+    def __init__(self, drive: MinioDrive, root_secret: str = "", on_object: OnObject = do_nothing) -> None:
         self._drive = drive
         self._on_object = on_object
         self._sum = 0

@@ -50,14 +50,11 @@ def import_endpoints(identities: Callable[[], "IdentityImport"], remotes: Remote
     def run_remote(request: AdminRequest) -> ImportedShape:
         from app.services.iam.identity_import import fetch_minio_export  # most servers do not need it
 
-        identities().require_operator(request.call.caller.account_id)  # SYSTEM_SCOPE has no account for `permissions`
+        identities().require_operator(request.call.caller.account_id)  # SYSTEM_SCOPE has no account for _permissions
         body = request.body
         content, key = fetch_minio_export(remotes, body.remote)
         report = identities().run(request.account, content, dry_run=body.dry_run, root_user=body.root_user or key)
         return ImportedShape(**report._asdict())
-
-    def permissions(account_id: str, _: Mapping[str, str], __: Any) -> list[ExtraPermission]:
-        return [ExtraPermission(f"arn:aws:iam::{account_id}:*", action) for action in _NEEDED]
 
     summary = (
         "Create the users, groups, roles, policies and keys in the body, which is an export from MinIO, SeaweedFS or "
@@ -75,7 +72,7 @@ def import_endpoints(identities: Callable[[], "IdentityImport"], remotes: Remote
                 "dry_run": "true: only report what would be created.",
                 "root_user": "The name of MinIO's root user, whose service accounts become administrators.",
             },
-            extra_permissions=permissions,
+            extra_permissions=_permissions,
             body_bytes_max=IDENTITY_EXPORT_BYTES_MAX,
         ),
         Endpoint(
@@ -86,6 +83,10 @@ def import_endpoints(identities: Callable[[], "IdentityImport"], remotes: Remote
             run_remote,
             body=RemoteImportShape,
             response=ImportedShape,
-            extra_permissions=permissions,
+            extra_permissions=_permissions,
         ),
     ]
+
+
+def _permissions(account_id: str, _: Mapping[str, str], __: Any) -> list[ExtraPermission]:
+    return [ExtraPermission(f"arn:aws:iam::{account_id}:*", action) for action in _NEEDED]

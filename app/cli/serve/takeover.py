@@ -10,7 +10,7 @@ from typing import Final
 
 from app.adapters.cluster.local import StateFileWriter
 from app.adapters.kms.local import Sealer
-from app.adapters.minio_volume.drive import Drive
+from app.adapters.minio_volume.drive import MinioDrive
 from app.adapters.minio_volume.index import INDEX_FILE, IndexWriter, VolumeIndex
 from app.adapters.minio_volume.metadata import StoredVersion
 from app.adapters.minio_volume.survey import VolumeSurvey
@@ -37,7 +37,7 @@ class Takeover:
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self._volume = settings.data_dir.parent
-        self._drive = Drive(self._volume)
+        self._drive = MinioDrive(self._volume)
         self._index = settings.data_dir / INDEX_FILE
         self._draft = self._volume / f".zapfs-{INDEX_FILE}"
         self._activity = ""

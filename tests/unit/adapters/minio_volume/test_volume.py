@@ -14,7 +14,7 @@ import pytest
 from xxhash import xxh64_intdigest
 
 from app.adapters.minio_volume.configuration import Configuration
-from app.adapters.minio_volume.drive import _BLOCK_KEY, Drive, read_blocks
+from app.adapters.minio_volume.drive import _BLOCK_KEY, MinioDrive, read_blocks
 from app.adapters.minio_volume.highway_hash import highway_hash
 from app.adapters.minio_volume.index import IndexWriter
 from app.adapters.minio_volume.metadata import Unreadable, parse_bucket, parse_object
@@ -51,7 +51,7 @@ def write_volume(root, objects, layout="xl-single"):
     for key, content in objects.items():
         (root / NAME / key).mkdir(parents=True, exist_ok=True)
         (root / NAME / key / "xl.meta").write_bytes(content)
-    return Drive(root)
+    return MinioDrive(root)
 
 
 def take_over(zapfs, root, objects):

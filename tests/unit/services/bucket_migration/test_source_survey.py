@@ -25,7 +25,7 @@ def test_buckets_that_cannot_be_listed_completely_get_an_estimate_or_a_minimum()
         more = f"<IsTruncated>true</IsTruncated><NextContinuationToken>{key}</NextContinuationToken>"
         return {"Document": f"<ListBucketResult>{more}<Contents>{entry}</Contents></ListBucketResult>".encode()}
 
-    remote = SimpleNamespace(call=call, remote=SimpleNamespace(requests=2, url="http://source.invalid"))
+    remote = SimpleNamespace(call=call, remote=SimpleNamespace(name="old", requests=2, url="http://source.invalid"))
     assert survey({"old": remote}, "old")[0] == [
         SurveyedBucket("broken", 0, 0, "unknown"),
         SurveyedBucket("large", 10, 30, "minimum"),
