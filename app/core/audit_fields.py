@@ -51,7 +51,7 @@ WITHHELD: Final = _names(
     "state"  # a declaration can contain keys; each of its changes has a record of its own
 )
 _URLS: Final = _names("url destination issuer")
-_URL_SECRETS: Final = re.compile(r"(?<=//).*(?=@)|^[^/]*(?=@)|(?<=[?#]).+", re.DOTALL)
+_URL: Final = re.compile(r"(\w*:?//|)([^?#]*)(.*)", re.DOTALL)
 _RESULTS: Final = _names(
     "access_key AccessKeyId arn counts delete-marker Expiration expires id job_id key_id name state undo_snapshot "
     "version version_id"
@@ -70,8 +70,16 @@ def _audited(name: str, value: Any) -> Any:
     if isinstance(value, bytes):
         return value.decode(errors="replace")
     if name in _URLS and isinstance(value, str):
-        return _URL_SECRETS.sub(HIDDEN, value)
+        return _without_credentials(value)
     return list(value) if isinstance(value, Iterator | tuple) else value
+
+
+def _without_credentials(url: str) -> str:
+    scheme, place, query = _URL.findall(url)[0]
+    if "@" in query:  # of a password with "?" or of a token with "@", so either side can be secret
+        return f"{scheme}{HIDDEN}"
+    user, _, host = place.rpartition("@")
+    return f"{scheme}{user and HIDDEN + '@'}{host}{query and '?' + HIDDEN}"
 
 
 def audited_result(response: Mapping[str, Any]) -> dict[str, Any]:

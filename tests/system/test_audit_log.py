@@ -43,7 +43,7 @@ def client(service, server, access_key, secret_key, token=None):
 
 
 class Site:
-    """`server` and `s3` act as the administrator ann."""
+    """An installation whose `server` and `s3` act as the administrator ann."""
 
     def __init__(self, console, server):
         self.console = console
@@ -75,7 +75,7 @@ def site(request, tmp_path_factory):
         yield Site(*nodes)
 
 
-def test_who_deleted_which_folder(site, tmp_path):
+def test_folder_deletions_name_their_person_and_prefix(site, tmp_path):
     for folder in ("console", "job", "cli"):
         site.s3.put_object(Bucket="team", Key=f"by-{folder}/a", Body=b"")
     person = Person(site.console, site.key)

@@ -576,18 +576,14 @@ class ObjectAppender:
         TooManyParts, EntityTooLarge and what a put raises.
         """
         authorization = self._guard.authorize(call, target.bucket, "s3:PutObject", target.key, target.expected_owner)
-        bucket, has_policies = authorization.bucket, call.stages.decision is not ALLOWED_AS_OWNER
+        bucket = authorization.bucket
         if bucket.versioning is not Versioning.OFF:
             raise S3Error("InvalidRequest", _NO_VERSIONING)
         new_object = self._new_objects.build(call, bucket, target.key, options)
         required_owner = "" if ownership_of(bucket) == BUCKET_OWNER_ENFORCED else new_object.owner
         rules = _AppendRules(call, offset, check, required_owner)
         current = self._objects.precheck(authorization, target.key, rules.check_allowed)
-        if has_policies:
-            rules = rules._replace(tags=(current or new_object).attributes.tags)
-        if has_policies and current is not None:
-            kept = call.with_headers(kept_headers(call.facts.headers, current, bucket))
-            self._guard.require_permission(kept, bucket, "s3:PutObject", target.key)
+        rules = rules._replace(tags=self._authorize_kept(call, bucket, current))
         upload_body.refuse_too_large(offset)
         if new_object.sealed is not None:
             raise S3Error("InvalidRequest", _ENCRYPTED)
@@ -613,8 +609,17 @@ class ObjectAppender:
                 attributes=new_object.attributes,
                 checksum=checksum,
             )
-            grow = partial(rules.appended_version, added=first)
-            return self._commit(call, bucket, pending, part, grow, target.key)
+            return self._commit(call, bucket, pending, part, partial(rules.appended_version, added=first), target.key)
+
+    def _authorize_kept(
+        self, call: RequestContext, bucket: Bucket, current: Version | None
+    ) -> Mapping[str, str] | None:
+        """Authorize the write with the attributes of the existing object. Returns `_AppendRules.tags`."""
+        if current is None:
+            return None
+        kept = call.with_headers(kept_headers(call.facts.headers, current, bucket))
+        self._guard.require_permission(kept, bucket, "s3:PutObject", current.key)
+        return None if call.stages.decision is ALLOWED_AS_OWNER else current.attributes.tags
 
     def _commit(
         self, call: RequestContext, bucket: Bucket, pending: PendingContent, part: Part, grow: GrowVersion, key: bytes
@@ -635,7 +640,7 @@ class _AppendRules(NamedTuple):
 
     `owner`: canonical id of the only owner whose objects may be appended to, "" where the bucket owner owns every
     object. Otherwise bytes added to another account's object would appear to be that account's. `tags`: those with
-    which the append was authorized, None if no policy applies.
+    which the append was authorized, None for a new object or if no policy applies.
     """
 
     call: RequestContext

@@ -15,9 +15,9 @@ from app.api.minio.admin import ROUTES
 from app.core.audit_fields import HIDDEN, RECORDED, WITHHELD, audited_parameters, audited_result, folded
 from app.runtime.telemetry.audit import AuditEntry, is_change
 from app.services.auth.origins import origin_of
+from tests.support.admin_endpoints import endpoints
 from tests.support.minio_admin import in_process_admin
 from tests.support.server import ROOT
-from tests.unit.api.admin.test_openapi_document import endpoints
 
 QUERIES = {
     "DryRunLifecycle",
@@ -122,3 +122,8 @@ def test_sealed_bodies_are_recorded_and_a_service_account_leads_to_its_parent(tm
         assert parameters == {"targetUser": "ann", "accessKey": "robot", "secretKey": HIDDEN}
         assert audited_result(admin.trace.result).keys() == {"accessKey", "expiration"}
         assert origin_of(admin.context_of("robot").caller, admin.cluster.state()).name == "ann"
+
+
+@pytest.mark.parametrize("url", ["https://u:SECRET?x@host", "https://host?t=x@SECRET"])
+def test_ambiguous_url_is_withheld(url):
+    assert audited_parameters({"url": url}) == {"url": f"https://{HIDDEN}"}

@@ -1,33 +1,13 @@
 """The OpenAPI document of every endpoint there is, whichever role shows it: a client can be made of it."""
 
-import importlib
 import inspect
-import pkgutil
-import re
 from collections import Counter
 from collections.abc import Iterator
-from unittest.mock import MagicMock
 
 from pydantic import BaseModel
 
-from app.api import admin
 from app.api.admin.endpoints import openapi_document, with_openapi_endpoint
-
-MODULES = [importlib.import_module(one.name) for one in pkgutil.iter_modules(admin.__path__, admin.__name__ + ".")]
-
-
-def endpoints() -> list:
-    """Those of all modules. Nothing is called, so they need no real dependencies."""
-    makers = [
-        function
-        for module in MODULES
-        for name, function in vars(module).items()
-        if re.fullmatch("[a-z].*_endpoints", name)
-        and not module.__name__.endswith(".endpoints")
-        and inspect.isfunction(function)
-        and function.__module__ == module.__name__
-    ]
-    return [one for make in makers for one in make(*(MagicMock() for _ in inspect.signature(make).parameters))]
+from tests.support.admin_endpoints import MODULES, endpoints
 
 
 def references(value: object) -> Iterator[str]:
