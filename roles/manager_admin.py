@@ -18,6 +18,7 @@ from app.api.admin.app import AdminApi, admin_application
 from app.api.admin.cluster import cluster_endpoints, manager_endpoints
 from app.api.admin.health import health_endpoints, stop_check_endpoints
 from app.api.admin.iam import account_endpoints, identity_endpoints
+from app.api.admin.user_search import user_search_endpoints
 from app.config.settings import Settings
 from app.config.values import Bind
 from app.core import limits
@@ -110,6 +111,7 @@ def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer) -
             *account_endpoints(accounts, iam),
             *identity_endpoints(iam, accounts),
             *permissions.permission_endpoints(iam),
+            *user_search_endpoints(iam),
             *system.kms_endpoints(kms_keys, key_scans.through_gateways(nodes_of_cluster(cluster), sealer)),
             *endpoints_of(components),
             *admin_api.principal_simulation_endpoints(cluster),

@@ -13,6 +13,7 @@ from app.api.admin.app import AdminApi, admin_application
 from app.api.admin.endpoints import Endpoint
 from app.api.admin.health import health_endpoints
 from app.api.admin.iam import account_endpoints, identity_endpoints
+from app.api.admin.user_search import user_search_endpoints
 from app.core.cluster.key_deletion import key_deletion_conditions
 from app.core.health import codes
 from app.core.health.conditions import Condition
@@ -130,6 +131,7 @@ def _identity_endpoints(
         *account_endpoints(accounts, iam),
         *identity_endpoints(iam, accounts),
         *permissions.permission_endpoints(iam),
+        *user_search_endpoints(iam),
         *system.kms_endpoints(kms_keys, partial(scan_key_harm, store, CLOCK_AND_IDS.now_ms)),
     ]
 

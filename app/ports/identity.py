@@ -74,12 +74,14 @@ class UserDirectory(Protocol):
 
 class SignInAttempt(NamedTuple):
     """A sign-in under way at an OIDC provider. `state`, `nonce`, `verifier`: unpredictable texts that only this browser
-    and this server know. `redirect_uri`: where the provider sends the browser back to."""
+    and this server know. `redirect_uri`: where the provider sends the browser back to. `fresh`: the provider
+    must ask for credentials, although it has a session."""
 
     state: str
     nonce: str
     verifier: str
     redirect_uri: str
+    fresh: bool = False
 
 
 class ProvenIdentity(NamedTuple):

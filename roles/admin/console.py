@@ -1,6 +1,6 @@
 """Builds the web console into the admin application of a process."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from secrets import token_urlsafe
 from time import monotonic
@@ -21,6 +21,7 @@ from app.api.admin.console.site import Authenticators, add_console
 from app.api.admin.endpoints import SYSTEM_SCOPE, Endpoint
 from app.config.settings import DEV_ACCESS_KEY, DEV_SECRET_KEY
 from app.config.values import Bind
+from app.core.errors import CommandRefused, S3Error
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node import credentials
 from app.ports.cluster import Cluster
@@ -34,6 +35,7 @@ from roles.node.inherited_config import InheritedConfig
 from roles.node.process import WorkerProcess
 
 _OF_GATEWAYS: Final = {
+    "ListJobs": "/jobs",
     "GetJob": "/jobs/{job}",
     "CancelJob": "/jobs/{job}",
     **dict.fromkeys(
@@ -65,6 +67,7 @@ def add(flask: Flask, running: WorkerProcess, deps: ConsoleDeps) -> None:
     clients = S3Clients(
         http, settings.region, lambda: g.console.viewer_headers() if has_request_context() and "console" in g else {}
     )
+    sts = _token_service(deps, tokens)
 
     def secret_of(access_key: str) -> str | None:
         found = store.lookup(access_key)
@@ -89,13 +92,15 @@ def add(flask: Flask, running: WorkerProcess, deps: ConsoleDeps) -> None:
         cluster=bool(settings.node_id),
         s3_url_guessed=not settings.public_s3_url,
         base=urlsplit(settings.public_console_url).path,
+        link_key=partial(_link_key, deps, sts),
+        issuer=settings.oidc_issuer,
     )
     options = SignInOptions(
         example=(DEV_ACCESS_KEY, DEV_SECRET_KEY) if settings.dev else ("", ""),
         provider=settings.oidc_button if settings.oidc_issuer else "",
         roles=settings.oidc_roles,
     )
-    sign_in = SignIn(_begin_session(deps, tokens), http, deps.nodes, viewers, options)
+    sign_in = SignIn(partial(_begin_session, deps, sts), http, deps.nodes, viewers, options)
     box = deps.sealer.box("console cookie")
     cookies = CookieSeal(box.seal, box.open, tokens.open)
     add_console(
@@ -155,13 +160,27 @@ def _may(deps: ConsoleDeps) -> MayCall:
     return may
 
 
-def _begin_session(deps: ConsoleDeps, tokens: SessionTokens) -> Callable[[str, str], str]:
-    generator = credentials.generator()
-    issuer = SessionIssuer(deps.cluster, tokens.seal, CLOCK_AND_IDS, generator)
-    service = SecurityTokenService(deps.cluster, issuer)
+def _token_service(deps: ConsoleDeps, tokens: SessionTokens) -> SecurityTokenService:
+    issuer = SessionIssuer(deps.cluster, tokens.seal, CLOCK_AND_IDS, credentials.generator())
+    return SecurityTokenService(deps.cluster, issuer)
 
-    def begin(access_key: str, secret: str) -> str:
-        caller = deps.authenticator.caller_with_secret(access_key, secret)
-        return service.console_session(RequestContext(caller, "", now_ms(), RequestTrace())).token
 
-    return begin
+def _begin_session(deps: ConsoleDeps, sts: SecurityTokenService, access_key: str, secret: str) -> str:
+    caller = deps.authenticator.caller_with_secret(access_key, secret)
+    return sts.console_session(RequestContext(caller, "", now_ms(), RequestTrace())).token
+
+
+def _link_key(
+    deps: ConsoleDeps, sts: SecurityTokenService, call: RequestContext, bucket: str, key: str, seconds: int
+) -> tuple[str, str, str]:
+    """The credentials outlast the sign-in, so their creation is audited."""
+    record = partial(deps.authenticator.record, call, "CreateShareLink", f"arn:aws:s3:::{bucket}/{key}")
+    call.stages.parameters = {"seconds": seconds}
+    try:
+        issued = sts.link_session(call, bucket, key, seconds)
+    except (S3Error, CommandRefused) as error:
+        record(error.status, error.code)
+        raise
+    call.stages.result = {"access_key": issued.session.access_key}
+    record(201, "")
+    return issued.session.access_key, issued.session.secret, issued.token

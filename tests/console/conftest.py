@@ -1,40 +1,17 @@
 """One server and one browser for all tests of a worker process; each test has a window of its own."""
 
-import os
-import shutil
 from collections.abc import Callable, Iterator
-from functools import wraps
 from typing import Any
 
 import pytest
 from axe_playwright_python.sync_playwright import Axe
-from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
+from playwright.sync_api import Browser, Page
 
 from tests.console.browsing import ROLES, sign_in
+from tests.console.chromium import actions_wait_for_scripts, browser  # noqa: F401 -- fixtures
 from tests.console.http_client import FORM, Client
 from tests.support.oidc_issuer import Issuer
 from tests.support.server import Server
-
-expect.set_options(timeout=20_000)
-
-ACTIONS = ("click", "fill", "press", "check", "uncheck", "select_option", "set_input_files", "hover", "focus")
-
-
-@pytest.fixture(autouse=True)
-def actions_wait_for_scripts(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Playwright acts on an element as soon as it is parsed. A user sees it only after the page's scripts have run."""
-
-    def patient(action: Callable[..., Any]) -> Callable[..., Any]:
-        @wraps(action)
-        def act(locator: Locator, *args: Any, **options: Any) -> Any:
-            locator.wait_for(state="attached", timeout=options.get("timeout"))
-            locator.page.wait_for_load_state("domcontentloaded")
-            return action(locator, *args, **options)
-
-        return act
-
-    for name in ACTIONS:
-        monkeypatch.setattr(Locator, name, patient(getattr(Locator, name)))
 
 
 @pytest.fixture(scope="package")
@@ -58,28 +35,8 @@ def server(tmp_path_factory: pytest.TempPathFactory, issuer: Issuer) -> Iterator
         server.stop()
 
 
-@pytest.fixture(scope="package")
-def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
-    """Closed after this folder's tests: while Playwright runs, `asyncio.run` fails in this process."""
-    # The same engine as the full browser, which spends as much time on its own windows as on the pages.
-    program = shutil.which("chromium-headless-shell")
-    assert program, "Chromium is needed: apt-get install chromium-headless-shell"
-    options = ["--disable-gpu"]
-    if os.geteuid() == 0:
-        options.append("--no-sandbox")
-        # As root, Chromium raises its own priority, and starves the servers of other tests.
-        launcher = tmp_path_factory.mktemp("browser") / "chromium"
-        launcher.write_text(f'#!/bin/sh\nexec setpriv --inh-caps -sys_nice --bounding-set -sys_nice "{program}" "$@"\n')
-        launcher.chmod(0o755)
-        program = str(launcher)
-    with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=program, args=options)
-        yield browser
-        browser.close()
-
-
 @pytest.fixture
-def page(browser: Browser, server: Server) -> Iterator[Page]:
+def page(browser: Browser, server: Server) -> Iterator[Page]:  # noqa: F811
     """A window without a session. Errors of scripts, and what the Content-Security-Policy refuses, fail the
     test."""
     context = browser.new_context(base_url=server.console, accept_downloads=True)

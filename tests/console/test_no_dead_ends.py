@@ -74,7 +74,7 @@ def test_no_link_or_button_is_refused(server, name):
     assert expected in reached
 
 
-def test_application_user_starts_in_its_folder_and_restores_what_it_deleted(server, page, accessible):
+def test_application_user_starts_in_its_folder_and_undoes_a_deletion(server, page, accessible):
     fill_bucket(server, "team", versioned=False)
     admin = Person(server)
     form = {"csrf": admin.csrf, "name": "team", "bucket": "team", "folder": "/home", "level": "restore"}

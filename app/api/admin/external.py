@@ -49,7 +49,7 @@ class OwnKeysShape(Shape):
     access_keys: list[OwnKeyShape]
 
 
-def _own_key_shape(user: User, now_ms: int) -> OwnKeyShape:
+def own_key_shape(user: User, now_ms: int) -> OwnKeyShape:
     key, terms = user.keys[0], user.service
     return OwnKeyShape(
         access_key=key.access_key,
@@ -65,12 +65,12 @@ def own_key_endpoints(keys_of: Callable[[RequestContext], "OwnKeys"]) -> list[En
 
     def listed(request: AdminRequest) -> OwnKeysShape:
         call = request.call
-        return OwnKeysShape(access_keys=[_own_key_shape(key, call.now_ms) for key in keys_of(call).all()])
+        return OwnKeysShape(access_keys=[own_key_shape(key, call.now_ms) for key in keys_of(call).all()])
 
     def create(request: AdminRequest) -> CreatedOwnKeyShape:
         keys = keys_of(request.call)
         created = keys.create(request.body.name, request.body.days)
-        shape = _own_key_shape(keys.find(created.access_key), request.call.now_ms)
+        shape = own_key_shape(keys.find(created.access_key), request.call.now_ms)
         return CreatedOwnKeyShape(**shape.model_dump(), secret_key=created.secret_key)
 
     def delete(request: AdminRequest) -> None:

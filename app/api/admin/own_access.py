@@ -13,7 +13,7 @@ _CHECKS_MAX: Final = 500  # actions times paths; each evaluates the policies
 
 
 class AccessQuestionShape(Shape):
-    """`actions`: such as s3:GetObject. `paths`: BUCKET/KEY for an object, or BUCKET/FOLDER/ for any in a folder."""
+    """Actions to check, such as s3:GetObject. `paths`: BUCKET/KEY, or BUCKET/FOLDER/ for any object in a folder."""
 
     actions: list[Annotated[str, Field(max_length=64)]] = Field(min_length=1)
     paths: list[Annotated[str, Field(max_length=2 * KEY_BYTES_MAX)]]

@@ -13,6 +13,8 @@ from werkzeug.wrappers import Response
 from app.api.admin.console.rights import Rights
 from app.api.admin.console.texts import say
 from app.core.auth import sigv4
+from app.core.cluster.people import person_of
+from app.core.cluster.sessions import LDAP, WEB_IDENTITY
 from app.core.limits import KIB, PRESIGN_SECONDS_MAX
 from app.ports.nodes import ConsoleNodes, HttpResponse, NodeAddress, NodeHttp, Readable
 from app.services.auth.viewers import HEADER, Viewer, ViewerSeal
@@ -49,7 +51,8 @@ class ConsoleParts:
     secret, token)`: a boto3 client. `secret_of(access_key)`: None for a key that does not exist or is disabled.
     `s3_url(host)`: where people reach S3, if they reached the console at this host name. `cluster`: the node belongs to
     a cluster of several machines. `s3_url_guessed`: public_s3_url is not set. `base`: the path of public_console_url,
-    before /console.
+    before /console. `link_key(call, bucket, key, seconds)`: the access key, secret and token for a share link of an
+    external user. `issuer`: oidc_issuer.
     """
 
     admin: Wsgi
@@ -65,6 +68,8 @@ class ConsoleParts:
     cluster: bool = False
     s3_url_guessed: bool = False
     base: str = ""
+    link_key: Callable[[RequestContext, str, str, int], tuple[str, str, str]] | None = None
+    issuer: str = ""
 
 
 class SessionKey(NamedTuple):
@@ -89,12 +94,13 @@ class ConsoleContext:
     caller: Caller
     viewer: Viewer
     host: str
+    call: RequestContext = field(init=False, repr=False)
     rights: Rights = field(init=False)
 
     def __post_init__(self) -> None:
         facts = RequestFacts({}, {}, self.viewer.address, self.viewer.secure, "REST-HEADER", "AWS4-HMAC-SHA256")
-        call = RequestContext(self.caller, "", self.parts.now_ms(), RequestTrace(), facts)
-        self.rights = Rights(call, self._own_access)
+        self.call = RequestContext(self.caller, "", self.parts.now_ms(), RequestTrace(), facts)
+        self.rights = Rights(self.call, self._own_access)
 
     def _own_access(self, actions: list[str], paths: Sequence[str]) -> list[list[str]]:
         if not self.caller.root:
@@ -109,7 +115,15 @@ class ConsoleContext:
     def name(self) -> str:
         """The display name of the signed-in user: the user's name, or the account's."""
         identity = self.caller.identity
-        return identity.name or (identity.arn.partition("/")[2] if identity.role_arn else self.caller.display_name)
+        if person := person_of(identity):
+            return person.name
+        return identity.name or (identity.arn.rpartition("/")[2] if identity.role_arn else self.caller.display_name)
+
+    @property
+    def is_external(self) -> bool:
+        """Whether the person signed in through OIDC or LDAP as a user, not with a role or a key."""
+        session = self.caller.session
+        return session is not None and session.kind in (LDAP, WEB_IDENTITY) and not self.caller.identity.role_arn
 
     @property
     def operator(self) -> bool:
@@ -253,22 +267,25 @@ class ConsoleContext:
             raise s3_error(response.status, content, response.headers.get("x-amz-request-id", ""))
         return response
 
-    def presigned(self, method: str, target: str, seconds: int) -> str:
-        """A URL that anybody can use for `seconds`, as whom this person signed in. It ends earlier when the key of the
-        sign-in ends, or for a session of a role when that does (`link_seconds_max`)."""
+    def share_link(self, bucket: str, name: str, target: str, seconds: int) -> str:
+        """A URL with which anybody can read an object for `seconds`, as long as this person may. It ends earlier with
+        the key of the sign-in, or with the session of a role (`link_seconds_max`)."""
         base = self.parts.s3_url(self.host)
         headers = {"host": urlsplit(base).netloc}
-        key, secret, token = self._link_key()
+        if self.is_external and self.parts.link_key is not None:
+            key, secret, token = self.parts.link_key(self.call, bucket, name, seconds)
+        else:
+            key, secret, token = self._link_key()
         credentials = sigv4.Credentials(key, secret, self.parts.region)
         if token:
             target += f"{'&' if '?' in target else '?'}X-Amz-Security-Token={quote(token, safe='')}"
-        return base + sigv4.presign(credentials, method, target, headers, self.parts.now_ms() / 1000, seconds)
+        return base + sigv4.presign(credentials, "GET", target, headers, self.parts.now_ms() / 1000, seconds)
 
     @property
     def link_seconds_max(self) -> int:
-        """How long a link of `presigned` can be valid."""
+        """How long a link of `share_link` can be valid."""
         session = self.caller.session
-        if session is None or not self._link_key()[2]:
+        if session is None or self.is_external or not self._link_key()[2]:
             return PRESIGN_SECONDS_MAX
         return max(1, (session.expires_ms - self.parts.now_ms()) // 1000)
 

@@ -57,7 +57,8 @@ def time(moment: float | str | datetime | None) -> Markup:
 
 def sentence(text: str) -> Markup:
     """A remark of the API with a capital letter and a full stop, and with its `commands` as code."""
-    pieces = f"{text[:1].upper()}{text[1:].removesuffix('.')}.".split("`")
+    is_word = text.partition(" ")[0].rstrip(":").isalpha()  # not a setting or a URL
+    pieces = f"{text[:1].upper() if is_word else text[:1]}{text[1:].removesuffix('.')}.".split("`")
     return Markup().join(Markup("<code>{}</code>").format(each) if at % 2 else each for at, each in enumerate(pieces))
 
 

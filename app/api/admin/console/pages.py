@@ -13,7 +13,7 @@ from app.api.admin.console.context import ConsoleContext
 from app.api.admin.console.objects import changes, contents, details, searches, uploads
 from app.api.admin.console.objects import index as objects
 from app.api.admin.console.operations import keys, migration_plan, migrations, remotes, replication, tiers
-from app.api.admin.console.people import access, accounts, bucket_access, holders, managed_policies, own_keys
+from app.api.admin.console.people import access, accounts, bucket_access, holders, managed_policies, own_keys, providers
 from app.api.admin.console.people import index as people
 from app.api.admin.console.snapshots import contents as snapshot_contents
 from app.api.admin.console.snapshots import index as snapshots
@@ -119,6 +119,8 @@ PAGES: Final[Sequence[Page]] = (
     Page("GET", "/people", people.show_start),
     Page("GET", "/people/keys", own_keys.show_keys),
     Page("POST", "/people/keys", own_keys.change_keys),
+    Page("GET", "/people/providers", providers.show_providers),
+    Page("POST", "/people/providers", providers.change_providers),
     Page("GET", "/people/program", bucket_access.show_program),
     Page("POST", "/people/program", bucket_access.create_program),
     Page("GET", "/people/accounts", accounts.show_accounts),

@@ -15,18 +15,23 @@ from app.api.admin.console.context import ApiError
 from app.api.admin.console.sign_in import SignIn
 from app.api.admin.console.texts import say
 from app.core.errors import Corrupt
-from app.ports.identity import IdentityRefused, SignInAttempt, SignInProvider
+from app.ports.identity import IdentityRefused, ProvenIdentity, SignInAttempt, SignInProvider
 from app.services.auth.viewers import Viewer
+from app.services.iam.external_users import is_role_arn
 
 COOKIE: Final = "zapfs-sign-in"
 SECONDS_MAX: Final = 600
 CALLBACK: Final = "/console/sign-in/callback"
-_NOT_IN_NAMES: Final = re.compile(r"[^\w+=,.@-]", re.ASCII)
-_NOT_TRUSTED: Final = "AccessDenied"
+SIGNED_OUT_COOKIE: Final = "zapfs-signed-out"
+"""Set by Sign out, so that the provider asks for credentials at the next sign-in."""
+SIGNED_OUT_SECONDS: Final = 365 * 86_400
+TEST: Final = "test"
+"""In place of a role: show the outcome on the Providers page, and keep the current session."""
 
 
 class _Begun(NamedTuple):
-    """What the cookie holds. `following`: the page to show afterwards. `role`: the one chosen, "" for none."""
+    """What the cookie holds. `following`: the page to show afterwards. `role`: the ARN of the chosen role
+    or account, "" for none."""
 
     attempt: SignInAttempt
     following: str
@@ -49,12 +54,12 @@ class ProviderSignIn(NamedTuple):
     now_ms: Callable[[], int]
     origin: str = ""
 
-    def begin(self, origin: str, following: str, role: str) -> tuple[str, str]:
+    def begin(self, origin: str, following: str, role: str, *, fresh: bool) -> tuple[str, str]:
         """The provider's page for a new sign-in, and the value of the cookie. Raises ApiError."""
-        if role and role not in self.sign_in.options().roles:
+        if role != TEST and is_role_arn(role) and role not in self.sign_in.options().roles:
             raise ApiError(400, "InvalidRequest", say("site.provider.no_such_role"))
         redirect_uri = f"{self.origin or origin}{CALLBACK}"
-        attempt = SignInAttempt(self.random(), self.random(), self.random(), redirect_uri)
+        attempt = SignInAttempt(self.random(), self.random(), self.random(), redirect_uri, fresh)
         begun = _Begun(attempt, following, role, self.now_ms() + SECONDS_MAX * 1000)
         try:
             address = self.provider.address(attempt)
@@ -62,9 +67,8 @@ class ProviderSignIn(NamedTuple):
             raise ApiError(502, refused.code, refused.message) from None
         return address, urlsafe_b64encode(self.seal(json.dumps(begun).encode())).decode("ascii")
 
-    def finish(self, cookie: str, query: Mapping[str, str], viewer: Viewer) -> tuple[str, str]:
-        """The token of the new session, and the page to show. `query`: with which the browser came back. Raises
-        ApiError."""
+    def finish(self, cookie: str, query: Mapping[str, str]) -> tuple[ProvenIdentity, str, str]:
+        """Who signed in, the chosen role, and the page to show. `query`: of the callback. Raises ApiError."""
         begun = self._read(cookie)
         if begun is None or not compare_digest(query.get("state", "").encode(), begun.attempt.state.encode()):
             raise ApiError(400, "InvalidRequest", say("site.provider.too_late"))
@@ -78,18 +82,16 @@ class ProviderSignIn(NamedTuple):
             identity = self.provider.identity(begun.attempt, query["code"])
         except IdentityRefused as refused:
             raise ApiError(502, refused.code, refused.message) from None
-        name = _NOT_IN_NAMES.sub("-", identity.name)[:64].ljust(2, "-")
-        return self._assume(begun.role, identity.token, name, viewer), begun.following
+        return identity, begun.role, begun.following
 
-    def _assume(self, role: str, token: str, name: str, viewer: Viewer) -> str:
-        """A session of the role, or of the first that trusts the person."""
-        for role_arn in [role] if role else self.sign_in.options().roles:
-            try:
-                return self.sign_in.begin_with_token(token, role_arn, name, viewer)
-            except ApiError as refused:
-                if refused.code != _NOT_TRUSTED:
-                    raise
-        raise ApiError(403, _NOT_TRUSTED, say("site.provider.not_trusted", name=name))
+    def session(self, identity: ProvenIdentity, role: str, viewer: Viewer) -> str:
+        """The token of a new session. Raises ApiError."""
+        try:
+            return self.sign_in.begin_with_token(identity, role, viewer)
+        except ApiError as refused:
+            if "sts:AssumeRoleWithWebIdentity" not in refused.message:
+                raise
+        raise ApiError(403, "AccessDenied", say("site.provider.not_trusted", name=identity.name))
 
     def _read(self, cookie: str) -> _Begun | None:
         """What `begin` wrote, None for anything else or after its time."""

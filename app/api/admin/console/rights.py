@@ -1,6 +1,6 @@
 """What the signed-in user may do in S3 and IAM. Pages ask before they show a link or a button."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 
 from app.core.errors import S3Error
@@ -90,9 +90,14 @@ class Rights:
         return bool(self.among("ListBucket", [path[: path.rfind("/") + 1] for path in below]))
 
     def may_scan(self, scan: str, bucket: str, folder: str) -> bool:
-        """`scan`: "search" or "folder-sizes"."""
-        decision = self._decide(_SCANS[scan], f"arn:aws:zapfs:::buckets/{bucket}/{scan}")
-        return decision.effect is not Effect.EXPLICIT_DENY and self.at(bucket, folder)["ListBucket"]
+        """Whether the user may run "search" or "folder-sizes" in a folder."""
+        is_denied = self.is_denied(_SCANS[scan], f"arn:aws:zapfs:::buckets/{bucket}/{scan}")
+        return not is_denied and self.at(bucket, folder)["ListBucket"]
+
+    def is_denied(self, action: str, resource: str, keys: Mapping[str, tuple[str, ...]] | None = None) -> bool:
+        """For actions that need no Allow: whether a policy denies one. `keys`: its condition keys."""
+        request = AuthorizationRequest(action, resource, self._call.caller.account_id, keys or {})
+        return evaluate(self._call, request).effect is Effect.EXPLICIT_DENY
 
     def may_copy(self, bucket: str, key: str) -> bool:
         """Whether the user may read here, and write here or in a place that their policies name."""

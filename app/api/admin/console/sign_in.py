@@ -1,15 +1,19 @@
 """Starts a session from an access key, LDAP credentials or an OIDC token."""
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import NamedTuple
 from urllib.parse import urlencode
 
 from defusedxml import ElementTree
 
 from app.api.admin.console.context import ApiError, s3_error
+from app.core.cluster.people import Person
 from app.core.limits import KIB
+from app.ports.identity import ProvenIdentity
 from app.ports.nodes import ConsoleNodes, NodeHttp
 from app.services.auth.viewers import HEADER, Viewer, ViewerSeal
+from app.services.iam.external_users import local_name
 
 _STS: str = "{https://sts.amazonaws.com/doc/2011-06-15/}"
 
@@ -23,6 +27,12 @@ class SignInOptions(NamedTuple):
     example: tuple[str, str] = ("", "")
     provider: str = ""
     roles: tuple[str, ...] = ()
+
+
+def chosen_arn(choice: str) -> str:
+    """The RoleArn for an account's name or ID, or for a role's ARN; "" without a choice."""
+    choice = choice.strip()
+    return choice if not choice or choice.startswith("arn:") else f"arn:aws:iam::{choice}:root"
 
 
 class SignIn:
@@ -58,22 +68,35 @@ class SignIn:
                 Action="AssumeRoleWithLDAPIdentity",
                 LDAPUsername=form.get("username", ""),
                 LDAPPassword=form.get("password", ""),
+                RoleArn=chosen_arn(form.get("as", "")),
             )
         return self._begin_with_key(form.get("access_key", "").strip(), form.get("secret_key", "").strip())
 
-    def begin_with_token(self, token: str, role_arn: str, name: str, viewer: Viewer) -> str:
-        """The token of a new session of a role, for an id token of an OIDC provider. Raises ApiError."""
-        return self._ask_sts(
-            viewer,
-            Action="AssumeRoleWithWebIdentity",
-            RoleArn=role_arn,
-            RoleSessionName=name,
-            WebIdentityToken=token,
-        )
+    def begin_with_token(self, identity: ProvenIdentity, arn: str, viewer: Viewer) -> str:
+        """The token of a new session for an ID token: as `arn`, or else as the person's user or the first role that
+        trusts the person. Raises ApiError."""
+        ask = partial(self._ask_sts, viewer, Action="AssumeRoleWithWebIdentity", WebIdentityToken=identity.token)
+        roles = (arn,) if arn else self._options.roles
+        try:
+            return ask(RoleArn=arn, FallbackRoleArns="" if arn else " ".join(roles))
+        except ApiError as refused:
+            if refused.code not in ("ValidationError", "MissingParameter") or not roles:
+                raise
+        # A gateway of 0.3.0 needs one role and a session name.
+        name = local_name(Person("", identity.name, identity.name))
+        for role in roles[:-1]:
+            try:
+                return ask(RoleArn=role, RoleSessionName=name)
+            except ApiError as refused:
+                if refused.code != "AccessDenied":
+                    raise
+        return ask(RoleArn=roles[-1], RoleSessionName=name)
 
     def _ask_sts(self, viewer: Viewer, **parameters: str) -> str:
         """The session token that an unsigned action of STS returns."""
-        body = urlencode({"Version": "2011-06-15", **parameters}).encode()
+        body = urlencode(
+            {"Version": "2011-06-15", **{name: text for name, text in parameters.items() if text}}
+        ).encode()
         headers = {
             "content-type": "application/x-www-form-urlencoded",
             "content-length": str(len(body)),

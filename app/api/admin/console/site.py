@@ -26,9 +26,10 @@ from app.api.admin.console import formats, pages, provider_sign_in
 from app.api.admin.console.context import ApiError, ConsoleContext, ConsoleParts, SessionKey, done_text
 from app.api.admin.console.health import Banner
 from app.api.admin.console.pages import Page
-from app.api.admin.console.provider_sign_in import ProviderSignIn
+from app.api.admin.console.people import providers
+from app.api.admin.console.provider_sign_in import SIGNED_OUT_COOKIE, SIGNED_OUT_SECONDS, ProviderSignIn
 from app.api.admin.console.sessions import COOKIE_CHARS_MAX, NAME, CookieSeal
-from app.api.admin.console.sign_in import SignIn
+from app.api.admin.console.sign_in import SignIn, chosen_arn
 from app.api.admin.console.snapshots.contents import READING_PAGES, show_alias
 from app.api.admin.console.sub_path import serve_below
 from app.api.admin.console.texts import LANGUAGE, say, texts_below
@@ -162,8 +163,10 @@ class _Site:
     def to_provider(self, provider: ProviderSignIn) -> Any:
         """Send the browser to the OIDC provider."""
         origin, following = request.host_url.rstrip("/"), _local_path(request.args.get("next", ""))
+        is_test = "test" in request.args
+        role = provider_sign_in.TEST if is_test else chosen_arn(request.args.get("role", ""))
         try:
-            address, value = provider.begin(origin, following, request.args.get("role", ""))
+            address, value = provider.begin(origin, following, role, fresh=is_test or bool(_cookie(SIGNED_OUT_COOKIE)))
         except ApiError as error:
             return self._sign_in_page(error.message)
         response = redirect(address, 303)
@@ -174,11 +177,15 @@ class _Site:
         """Begin a session for a person whom the provider sent back."""
         viewer = Viewer(request.remote_addr or "", request.is_secure)
         try:
-            token, following = provider.finish(_cookie(provider_sign_in.COOKIE), request.args, viewer)
+            identity, role, following = provider.finish(_cookie(provider_sign_in.COOKIE), request.args)
+            if role == provider_sign_in.TEST:
+                response = self.show(Page("GET", "", providers.show_token_test), token=identity.token)
+            else:
+                response = self._begin(provider.session(identity, role, viewer), following)
+                _set_cookie(response, SIGNED_OUT_COOKIE, "", 0)
         except ApiError as error:
             response = self._sign_in_page(error.message)
-        else:
-            response = self._begin(token, following)
+            _set_cookie(response, SIGNED_OUT_COOKIE, "1", SIGNED_OUT_SECONDS)  # the person may have another identity
         _set_cookie(response, provider_sign_in.COOKIE, "", 0)
         return response
 
@@ -195,6 +202,8 @@ class _Site:
         """End the session in this browser."""
         response = redirect(f"{PREFIX}/sign-in", 303)
         _set_cookie(response, NAME, "", 0)
+        if self._auth.provider is not None:
+            _set_cookie(response, SIGNED_OUT_COOKIE, "1", SIGNED_OUT_SECONDS)
         return response
 
     def _to_sign_in(self, reason: str = "") -> Any:
@@ -211,6 +220,7 @@ class _Site:
                 ended="ended" in request.args,
                 next=_local_path(request.values.get("next", "")),
                 options=self._auth.sign_in.options(),
+                choice=request.values.get("as", "").strip()[:200],
                 access_key=request.form.get("access_key", ""),
             ),
             mimetype="text/html",

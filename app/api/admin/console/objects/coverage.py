@@ -13,7 +13,7 @@ _NAMES_MAX: Final = 5  # each costs a request for each snapshot
 
 
 class Coverage(NamedTuple):
-    """`snapshot`: the newest that has selected objects. Without one, `is_certain` tells whether all were checked."""
+    """The newest snapshot that has selected objects. Without one, `is_certain` tells whether all were checked."""
 
     snapshot: Mapping[str, Any] | None = None
     is_certain: bool = False

@@ -99,8 +99,8 @@ def _page(console: ConsoleContext, thing: Thing, **more: Any) -> Any:
         "tags": tags,
         "refused": "",
         "typed": {},
-        "link_choices": [seconds for seconds in _LINK_SECONDS if seconds <= console.link_seconds_max]
-        or [console.link_seconds_max],
+        "link_choices": [seconds for seconds in _LINK_SECONDS if seconds <= console.link_seconds_max],
+        "ends_with_session": console.link_seconds_max < _LINK_SECONDS[-1],
         "link": "",
         "changed": parsedate_to_datetime(headers["last-modified"]) if headers else None,
         "lock": {
@@ -271,7 +271,7 @@ def share(console: ConsoleContext, bucket: str) -> Any:
     """Show a link that anybody can use for the time chosen."""
     thing = _named(bucket)
     seconds = min(max(1, request.form.get("seconds", 0, int)), console.link_seconds_max)
-    link = console.presigned("GET", thing.target, seconds)
+    link = console.share_link(bucket, thing.key, thing.target, seconds)
     return _page(console, thing, link=link, link_ends=datetime.now(UTC) + timedelta(seconds=seconds))
 
 

@@ -18,7 +18,7 @@ _QUOTA: Final = "quota: not migrated; run"
 
 
 class DryRun(NamedTuple):
-    """`remarks`, `quotas`: by bucket. `notes`: on the whole source. `users`: the report of their import, if chosen."""
+    """The preview. `remarks`, `quotas`: by bucket. `notes`: on the whole source. `users`: None unless chosen."""
 
     remarks: dict[str, list[str]]
     quotas: dict[str, int]

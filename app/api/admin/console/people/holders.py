@@ -27,6 +27,8 @@ _CHANGES: Final[Mapping[str, Callable[[str], _Change]]] = {
     "drop_boundary": lambda _: ("DELETE", ["boundary"], None),
     "disable": lambda _: ("PATCH", [], {"disabled": True}),
     "enable": lambda _: ("PATCH", [], {"disabled": False}),
+    "map": lambda value: ("PATCH", [], {"add_external": [_member_rule(value)]}),
+    "unmap": lambda _: ("PATCH", [], {"remove_external": [request.form["which"]]}),
     "disable_key": lambda key: ("PATCH", ["access-keys", key], {"active": False}),
     "enable_key": lambda key: ("PATCH", ["access-keys", key], {"active": True}),
     "drop_key": lambda key: ("DELETE", ["access-keys", key], None),
@@ -40,7 +42,8 @@ def show_holder(console: ConsoleContext, kind: str, name: str, error: str = "") 
     check_kind(kind)
     entity = people.ask("GET", iam(kind, name))
     edits.remember({"boundary": entity.get("boundary")})  # every other form of the page adds or removes one item
-    used = people.last_used() if entity.get("access_keys") else {}
+    keys = [key["access_key"] for key in entity.get("access_keys", [])]
+    used = people.last_used() if keys else {}
     return people.page(
         "holder.html",
         entity=entity,
@@ -54,8 +57,37 @@ def show_holder(console: ConsoleContext, kind: str, name: str, error: str = "") 
         buckets=bucket_names(people),
         trust=json.dumps(entity.get("trust"), indent=2, ensure_ascii=False),
         used=used,
-        ends=_what_ends(console, [key["access_key"] for key in entity.get("access_keys", [])], used),
+        ends=say("people.ends.external") if entity.get("external") else _what_ends(console, keys, used),
+        own_keys=_own_keys(people, entity),
+        claims=_member_claims(people) if kind == "groups" else [],
     )
+
+
+def _own_keys(people: People, entity: Mapping[str, Any]) -> list[dict[str, str]] | None:
+    """The keys of an external user, each with its service account as `user`. None for other entities, or if unknown."""
+    if not ("username" in entity and entity["external"] and people.console.may("ListUsers")):
+        return None
+    found = people.search(name=entity["username"])["users"]
+    return [key | {"user": name} for user in found for name, key in user["own_keys"].items()]
+
+
+def _member_claims(people: People) -> list[tuple[str, str]]:
+    """(the start of a rule, its label) for the usual kinds of external members."""
+    claims = [
+        (f"{name}:groups=", say("people.external.oidc_group", name=name)) for name in people.names("oidc-providers")
+    ]
+    if people.console.parts.nodes.directory():
+        claims += [
+            ("ldap:groups=", say("people.external.ldap_group")),
+            ("ldap:user=", say("people.external.ldap_user")),
+        ]
+    return [*claims, ("", say("people.external.any_claim"))]
+
+
+def _member_rule(value: str) -> str:
+    """The value for the chosen claim, unless it is a whole rule that was copied from a person's claims."""
+    claim = request.form.get("claim", "")
+    return value if value.startswith(("ldap:", f"{claim.rpartition(':')[0]}:")) else claim + value
 
 
 def _what_ends(console: ConsoleContext, keys: Sequence[str], used: Mapping[str, str]) -> str:
@@ -77,7 +109,7 @@ def _policies(people: People, kind: str, entity: Mapping[str, Any]) -> Iterator[
     for arn in entity["attached_policies"]:
         yield {"name": arn.rpartition("/")[2], "arn": arn, "group": ""}
     if kind == "users" and people.console.may("GetGroup"):
-        for group in entity["groups"]:
+        for group in (entity["external"] or entity)["groups"]:
             for policy in _policies(people, "groups", people.ask("GET", iam("groups", group))):
                 yield policy | {"group": group}
 
@@ -97,6 +129,8 @@ def change_holder(console: ConsoleContext, kind: str, name: str) -> Any:
             group, user = (which, name) if kind == "users" else (name, which)
             method = "PUT" if action == "join" else "DELETE"
             people.ask(method, iam("groups", group, "members", user))
+        elif action == "drop_own_key":
+            _delete(people, "users", which)
         elif action == "give_access":
             _give_access(people, path)
         elif action in _CHANGES:
@@ -129,6 +163,8 @@ def _delete(people: People, kind: str, name: str) -> None:
     ]
     for below in held:
         people.ask("DELETE", path + steps(*below))
+    if kind == "groups" and entity["external"]:
+        people.ask("PATCH", path, {"external": []})
     for group, user in groups + members:
         people.ask("DELETE", iam("groups", group, "members", user))
     people.ask("DELETE", path)

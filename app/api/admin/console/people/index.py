@@ -22,7 +22,10 @@ _LISTED: Final = {
     "oidc-providers": ("ListOidcProviders", "oidc_providers"),
 }
 """Collection -> the action that lists it, and its field in the response."""
-_TABS: Final = {name: f"List{name.title()}" for name in ("users", "groups", "roles", "policies", "accounts")}
+_TABS: Final = {
+    **{name: f"List{name.title()}" for name in ("users", "groups", "roles", "policies", "accounts")},
+    "providers": "ListOidcProviders",
+}
 _CHECKS: Final = ("SimulatePrincipalPolicy", "GetRequest")
 
 
@@ -53,6 +56,10 @@ class People(NamedTuple):
         if not self.console.may(action):
             return []
         return [name_of(each) for each in self.ask("GET", f"/v1/iam/{collection}?limit={SUGGESTED_MAX}")[field]]
+
+    def search(self, **query: str) -> Any:
+        """A page of users: see SearchUsers."""
+        return self.ask("GET", f"/v1/iam/user-search?{urlencode(query, quote_via=quote)}")
 
     def last_used(self) -> dict[str, str]:
         """Access key -> when it was last used, for those whose use is known."""
@@ -97,7 +104,7 @@ def is_visible(console: ConsoleContext) -> bool:
 
 def has_own_keys(console: ConsoleContext) -> bool:
     """Whether the user may see their own access keys."""
-    return console.rights.on_self("ListAccessKeys")
+    return console.may("ListOwnKeys") if console.is_external else console.rights.on_self("ListAccessKeys")
 
 
 def people_of(console: ConsoleContext) -> People:
@@ -118,7 +125,10 @@ def show_list(console: ConsoleContext, kind: str, error: str = "") -> Any:
     """Users, groups or roles; with `q` those whose name contains it. `error`: why a new one was refused."""
     people, wanted = people_of(console), request.args.get("q", "").strip()
     check_kind(kind)
-    if wanted:
+    if kind == "users":
+        found = people.search(q=wanted, group=request.args.get("group", ""), after=request.args.get("after", ""))
+        entries, following = found["users"], found["next"]
+    elif wanted:
         all_of_them = people.ask_all(f"/v1/iam/{kind}?limit=1000")[kind]
         entries = [each for each in all_of_them if wanted.lower() in name_of(each).lower()][:SUGGESTED_MAX]
         following = ""

@@ -1,5 +1,6 @@
-"""The "My access keys" page. It uses the IAM API, which serves the users and root users of all accounts."""
+"""The "My access keys" page. External users have expiring keys of the admin API; all others use the IAM API."""
 
+from functools import partial
 from typing import Any, Final
 from urllib.parse import urlencode, urlsplit
 
@@ -7,12 +8,13 @@ from defusedxml import ElementTree
 from flask import request
 
 from app.api.admin.console.context import ApiError, ConsoleContext, s3_error
-from app.api.admin.console.people.index import People, has_own_keys
+from app.api.admin.console.people.index import People, has_own_keys, iam
 from app.core.auth import sigv4
-from app.core.limits import MIB
+from app.core.limits import MIB, OWN_KEY_DAYS, OWN_KEY_DAYS_MAX
 
 _VERSION: Final = "2010-05-08"
 _IAM: Final = f"{{https://iam.amazonaws.com/doc/{_VERSION}/}}"
+_LIFETIMES: Final = (1, 7, OWN_KEY_DAYS, OWN_KEY_DAYS_MAX)  # days
 _CHANGES: Final = {
     "disable_key": ("UpdateAccessKey", {"Status": "Inactive"}),
     "enable_key": ("UpdateAccessKey", {"Status": "Active"}),
@@ -23,6 +25,8 @@ _CHANGES: Final = {
 
 def show_keys(console: ConsoleContext, error: str = "") -> Any:
     """The person's access keys. `error`: why a change was refused."""
+    if console.is_external and has_own_keys(console):
+        return _show_expiring_keys(console, error)
     keys, reason = [], ""
     if console.caller.identity.kind == "role":
         reason = "role"
@@ -38,14 +42,33 @@ def show_keys(console: ConsoleContext, error: str = "") -> Any:
     return people.page("own_keys.html", keys=keys, used=people.last_used(), reason=reason, error=error, used_now=acts)
 
 
+def _show_expiring_keys(console: ConsoleContext, error: str) -> Any:
+    """Offers only the lifetimes that the user's policies permit."""
+    is_denied = partial(console.rights.is_denied, "admin:CreateOwnKey", "arn:aws:zapfs:::iam/own-keys")
+    lifetimes = [days for days in _LIFETIMES if not is_denied({"zapfs:keydays": (str(days),)})]
+    keys = console.admin("GET", iam("own-keys"))["access_keys"]
+    return People(console, "").page(
+        "expiring_keys.html", keys=keys, lifetimes=lifetimes, usual=OWN_KEY_DAYS, error=error
+    )
+
+
+def _create_key(console: ConsoleContext) -> Any:
+    if not console.is_external:
+        return _key(_ask(console, "CreateAccessKey").find(f".//{_IAM}AccessKey"))
+    wanted = {"name": request.form.get("name", "").strip(), "days": request.form.get("days", OWN_KEY_DAYS, int)}
+    return console.admin("POST", iam("own-keys"), wanted)
+
+
 def change_keys(console: ConsoleContext) -> Any:
     """Do what a button of the page says (`do`), with the access key `which`."""
     action, which = request.form.get("do", ""), request.form.get("which", "")
     try:
         if action == "new_key":
-            made = _ask(console, "CreateAccessKey").find(f".//{_IAM}AccessKey")
-            return People(console, "").page("key.html", key=_key(made), holder=console.name, kind="own")
-        if action in _CHANGES:
+            holder = console.caller.identity.name or console.name
+            return People(console, "").page("key.html", key=_create_key(console), holder=holder, kind="own")
+        if console.is_external and action == "drop_key":
+            console.admin("DELETE", iam("own-keys", which))
+        elif action in _CHANGES:
             name, parameters = _CHANGES[action]
             _ask(console, name, AccessKeyId=which, **parameters)
     except ApiError as refused:
