@@ -9,6 +9,7 @@ from hashlib import sha256
 from typing import Final, NamedTuple
 
 from app.api.iam import entities, policies
+from app.api.iam.absent import ABSENT_ACTIONS
 from app.api.iam.request import (
     IamAction,
     IamRequest,
@@ -142,6 +143,7 @@ def _error_response(call: RequestContext, namespace: str, code: str, status: int
 
 _VERSION: Final = "2010-05-08"
 SUPPORTED_ACTIONS: Final[Mapping[str, IamAction]] = {
+    **ABSENT_ACTIONS,
     **entities.ACCOUNT_ACTIONS,
     **entities.GROUP_ACTIONS,
     **policies.ATTACHED_POLICY_ACTIONS,
@@ -156,7 +158,7 @@ _UNSUPPORTED_NAMES: Final = (
     "CreateServiceLinkedRole CreateServiceSpecificCredential CreateVirtualMFADevice "
     "CreateWorkloadIdentityProvider CreateWorkloadIdentityProviderOutboundSigner "
     "CreateWorkloadIdentityTemplate DeactivateMFADevice DeleteAccountAlias DeleteAccountPasswordPolicy "
-    "DeleteInstanceProfile DeleteLoginProfile DeleteSAMLProvider DeleteSSHPublicKey DeleteServerCertificate "
+    "DeleteInstanceProfile DeleteSAMLProvider DeleteSSHPublicKey DeleteServerCertificate "
     "DeleteServiceLinkedRole DeleteServiceSpecificCredential DeleteSigningCertificate DeleteVirtualMFADevice "
     "DeleteWorkloadIdentityProvider DeleteWorkloadIdentityProviderOutboundSigner "
     "DeleteWorkloadIdentityProviderResourcePolicy DeleteWorkloadIdentityTemplate "
@@ -168,16 +170,16 @@ _UNSUPPORTED_NAMES: Final = (
     "EnableWorkloadIdentityProviderOutboundSigner GenerateCredentialReport GenerateOrganizationsAccessReport "
     "GenerateServiceLastAccessedDetails GetAccountPasswordPolicy GetAccountProperties "
     "GetContextKeysForCustomPolicy GetContextKeysForPrincipalPolicy GetCredentialReport GetDelegationRequest "
-    "GetHumanReadableSummary GetInstanceProfile GetLoginProfile GetMFADevice GetOrganizationsAccessReport "
+    "GetHumanReadableSummary GetInstanceProfile GetMFADevice GetOrganizationsAccessReport "
     "GetOutboundWebIdentityFederationInfo GetRoleTemplateVersion GetSAMLProvider GetSSHPublicKey "
     "GetServerCertificate GetServiceLastAccessedDetails GetServiceLastAccessedDetailsWithEntities "
     "GetServiceLinkedRoleDeletionStatus GetWorkloadIdentityProvider GetWorkloadIdentityProviderDeletionStatus "
     "GetWorkloadIdentityProviderResourcePolicy GetWorkloadIdentityTemplate "
     "GetWorkloadIdentityTemplateAttestationPolicy ListDelegationRequests ListInstanceProfileTags "
-    "ListInstanceProfiles ListMFADeviceTags ListMFADevices ListOrganizationsFeatures "
-    "ListPoliciesGrantingServiceAccess ListSAMLProviderTags ListSAMLProviders ListSSHPublicKeys "
-    "ListServerCertificateTags ListServerCertificates ListServiceSpecificCredentials ListSigningCertificates "
-    "ListVirtualMFADevices ListWorkloadIdentityProviderOutboundSigners ListWorkloadIdentityProviderTags "
+    "ListMFADeviceTags ListOrganizationsFeatures "
+    "ListPoliciesGrantingServiceAccess ListSAMLProviderTags "
+    "ListServerCertificateTags "
+    "ListWorkloadIdentityProviderOutboundSigners ListWorkloadIdentityProviderTags "
     "ListWorkloadIdentityProviders ListWorkloadIdentityTemplateTags ListWorkloadIdentityTemplates "
     "PutAccountProperties PutWorkloadIdentityProviderResourcePolicy "
     "PutWorkloadIdentityTemplateAttestationPolicy RejectDelegationRequest RemoveRoleFromInstanceProfile "

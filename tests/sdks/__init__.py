@@ -1,0 +1,1 @@
+"""Real programs of other ecosystems: MinIO's SDKs and OpenTofu. Run them with `make sdks`."""
