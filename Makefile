@@ -31,7 +31,7 @@ SHELL := /bin/bash
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL: # system packages are installed before Python packages
-.PHONY: help install run cluster wheelhouse needs test test-system repeat lint bench scale chaos operators rollout brokers sources providers kubernetes mysql vitess s3-tests clean
+.PHONY: help install run cluster wheelhouse needs test test-system repeat lint bench scale chaos operators rollout brokers sources providers sdks kubernetes mysql vitess s3-tests clean
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -108,6 +108,9 @@ sources: $(TEST) ## test bucket migration from Garage and SeaweedFS, and takeove
 providers: needs $(TEST) ## test single sign-on with Keycloak (downloads it)
 	@$(BIN)/python deploy/needs.py providers
 	$(BIN)/python -m pytest -n 0 tests/providers
+
+sdks: $(TEST) ## test MinIO's SDKs and OpenTofu (downloads them); needs Node.js 20, Go 1.25, a JDK and Maven
+	$(BIN)/python -m pytest -n 0 tests/sdks tests/system/test_minio_requests.py
 
 kubernetes: $(TEST) ## test the Helm chart on a Kubernetes control plane (downloads it)
 	$(BIN)/python -m pytest -n 0 tests/kubernetes

@@ -13,7 +13,7 @@ from app.api.iam.app import QueryApplication
 from app.api.iam.request import IamUseCases
 from app.api.iam.sts import StsActions
 from app.api.s3.app import Middleware, MinioApis, S3Application, S3UseCases, operation_handlers
-from app.api.s3.request import Handler, HandlerTable, RequestRecord
+from app.api.s3.request import HandlerTable, RequestRecord
 from app.api.s3.website import CorsHandler, WebsiteServer
 from app.config.settings import Settings
 from app.core import limits
@@ -202,14 +202,15 @@ def _handler_table(
         regions=settings.regions,
     )
     logs = background.start_access_logs(running, store, objects, directory)
-    return HandlerTable(_handlers(running, deps, use_cases), use_cases.crossing.response_headers), logs
+    return _handlers(running, deps, use_cases), logs
 
 
-def _handlers(running: WorkerProcess, deps: S3Deps, use_cases: S3UseCases) -> dict[str, Handler]:
-    handlers = operation_handlers(use_cases)
+def _handlers(running: WorkerProcess, deps: S3Deps, use_cases: S3UseCases) -> HandlerTable:
+    handlers, cors_headers = operation_handlers(use_cases), use_cases.crossing.response_headers
     if not running.config.settings.minio_compatibility:
-        return handlers
+        return HandlerTable(handlers, cors_headers)
     from app.api.s3.minio_dialect import MinioDialect  # most servers do not need them
+    from app.api.s3.minio_requests import MINIO_RULES
     from app.api.s3.watching import WatchDeps, WatchHandlers
 
     def is_stopping() -> bool:
@@ -219,7 +220,8 @@ def _handlers(running: WorkerProcess, deps: S3Deps, use_cases: S3UseCases) -> di
     watching = WatchDeps(
         store, use_cases.guard, CLOCK_AND_IDS, use_cases.acting.extensions, cluster.follow, is_stopping
     )
-    return MinioDialect(store).around(handlers | {LISTEN: WatchHandlers(watching).listen})
+    handlers = MinioDialect(store).around(handlers | {LISTEN: WatchHandlers(watching).listen})
+    return HandlerTable(handlers, cors_headers, MINIO_RULES)
 
 
 def _profiles(cluster: CommandSocketClient, *, waits: bool = True) -> ProfileSelector:

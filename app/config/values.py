@@ -179,7 +179,7 @@ def bucket_names(value: object) -> tuple[str, ...]:
         from app.core.s3.buckets import check_bucket_name  # loads the XML grammars, which most commands do not need
 
         try:
-            check_bucket_name(name)
+            check_bucket_name(name, reserved_on_aws=True)
         except S3Error:
             raise ValueError(
                 f"contains {name[:64]!r}, which is not a bucket name: use 3 to 63 lower-case letters, digits, dots and "

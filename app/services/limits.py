@@ -337,7 +337,7 @@ class LimitSettings:
         if limits == NO_LIMITS:
             raise CommandRefused("InvalidInput", "At least one limit must be greater than 0.")
         if scope.kind == SCOPE_BUCKET:
-            check_bucket_name(scope.name)
+            check_bucket_name(scope.name, reserved_on_aws=True)
         self._commands.submit(lambda command_id: SetLimits(command_id, scope, limits))
 
     def delete(self, scope: Scope) -> None:

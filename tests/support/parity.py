@@ -115,3 +115,20 @@ def running_pair(directory: Path, of_minio: Mapping[str, str] = {}, **environmen
             Side("ZapFS", server.s3_port, directory / "zapfs-client"),
             server,
         )
+
+
+REFUSED_CALLS = {
+    *("make bucket again", "missing key", "stat in a missing bucket", "if-none-match any", "remove bucket tags"),
+    *("remove lifecycle", "remove policy", "remove a retained version", "remove a bucket with objects"),
+}
+DOCUMENTED_DIFFERENCES = {"remove a retained version": "error AccessDenied"}
+"""ZapFS's outcomes that docs/minio.md lists."""
+
+
+def assert_same_outcomes(of_minio: Mapping[str, str], of_zapfs: Mapping[str, str]) -> None:
+    """Compare the calls of an SDK by name. A call that fails at both servers by mistake would prove nothing."""
+    assert "remove bucket" in of_minio
+    unplanned = {name: text for name, text in of_minio.items() if text.startswith("error") != (name in REFUSED_CALLS)}
+    expected = {**of_minio, **DOCUMENTED_DIFFERENCES}
+    different = {name: (text, of_zapfs.get(name)) for name, text in expected.items() if text != of_zapfs.get(name)}
+    assert not unplanned | different, "\n".join(map(str, (unplanned | different).items()))

@@ -243,6 +243,8 @@ class S3Application:
             self._check_rates(state, "")
             return query.answer(request, self._request_context(state, request, secure), state.set_query_outcome)
         parse_error: S3Error | None = None
+        rules = self._handler_table.rules
+        request = state.request = rules.received(request)
         effective = request  # with the headers that a presigned URL has in its query
         try:
             if "?" in request.target:
@@ -256,7 +258,9 @@ class S3Application:
             parse_error = error  # raised only after authentication
         operation = state.operation
         if operation.name not in PREFLIGHTS:
-            state.identity = self._access.authenticate(self._signed_request(request), state.now_ms)
+            state.identity = self._access.authenticate(
+                rules.signed(self._signed_request(request), request), state.now_ms
+            )
         if operation.bucket.endswith(ALIAS_SUFFIX):
             self._admit_to_snapshot(state)
         else:
@@ -269,7 +273,7 @@ class S3Application:
             Extensions.OFF.require("Watching for events", "NotImplemented")
         state.headers = effective.headers
         state.response = response = self._handler_table.handlers[operation.name](
-            S3Request(effective, operation, call, state.identity, self._access)
+            S3Request(effective, operation, call, state.identity, self._access, None, rules)
         )
         if state.stages.charged:
             response.headers.append(_CHARGED)
@@ -340,7 +344,7 @@ class S3Application:
             headers.append(("Retry-After", RETRY_AFTER_SECONDS))
         headers.append(("Content-Type", "application/xml"))
         if state.request.method == "HEAD":
-            return Response(error.status, headers)
+            return Response(error.status, headers + self._handler_table.rules.error_headers(error))
         if self._middleware.minio is None and error.status != 500 and self._is_minio_path(state.request):
             error.message = f"{error.message.rstrip('.')}. {minio_paths.SETTING_HINT}"
         resource = state.request.target.partition("?")[0]

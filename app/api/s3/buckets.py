@@ -30,7 +30,6 @@ from app.core.s3.buckets import (
     ConfigKind,
     NamedConfigKind,
     canonical_region,
-    check_bucket_name,
     check_location,
     parse_create_bucket,
 )
@@ -102,7 +101,7 @@ class BucketHandlers:
         https://docs.aws.amazon.com/AmazonS3/latest/API/API_CreateBucket.html
         """
         name = request.operation.bucket
-        check_bucket_name(name)
+        request.rules.check_bucket_name(name)
         self._buckets.authorize_create(request.call, name)
         headers = request.headers
         ownership = headers.get("x-amz-object-ownership", "") and check_ownership(headers["x-amz-object-ownership"])

@@ -9,6 +9,7 @@ from functools import partial
 from hashlib import sha256
 from typing import Final
 
+from app.api.s3.minio_requests import SUCCESS_STATUSES, in_aws_form
 from app.api.s3.request import Handler, S3Request
 from app.api.wsgi import Response
 from app.core.errors import Missing, S3Error
@@ -50,6 +51,7 @@ class MinioDialect:
     def _around(self, handler: Handler) -> Handler:
         def handle(request: S3Request) -> Response:
             _refuse_unsupported(request)
+            request = in_aws_form(request)
             operation = request.operation
             resolve: Callable[[str, bytes], bytes] | None = None
             # The console and other ZapFS servers name stored keys exactly.
@@ -60,7 +62,10 @@ class MinioDialect:
             elif request.http.of_console and operation.name in _CREATING:
                 self._refuse_new_slash(operation.bucket, operation.key)
             call = request.call._replace(minio=True)
-            return handler(request._replace(operation=operation, call=call, resolve_key=resolve))
+            response = handler(request._replace(operation=operation, call=call, resolve_key=resolve))
+            if operation.name in SUCCESS_STATUSES:
+                response.status = SUCCESS_STATUSES[operation.name]
+            return response
 
         return handle
 

@@ -21,7 +21,7 @@ from app.api.s3.request import (
 from app.api.wsgi import Headers, Response
 from app.core import checksums, limits
 from app.core.model import Checksum, Part, iso_time
-from app.core.s3.conditions import INITIATED_TIME_HEADER, check_initiated_time, parse_copy_range, write_check
+from app.core.s3.conditions import INITIATED_TIME_HEADER, check_initiated_time, parse_copy_range
 from app.core.s3.encryption import encryption_headers
 from app.core.s3.headers import parse_write_options
 from app.core.s3.multipart import DeclaredObject, parse_part_number, upload_id_text
@@ -82,7 +82,7 @@ class MultipartHandlers:
         headers = request.headers
         kind, size = headers.get("x-amz-checksum-type", "").upper(), headers.get("x-amz-mp-object-size", "")
         declared = DeclaredObject(checksums.parse_completion_checksum(headers), kind, size)
-        check = write_check(headers)
+        check = request.rules.write_check(headers)
         target = request.target()
         self._guard.authorize(request.call, target.bucket, "s3:PutObject", target.key, target.expected_owner)
         requested = self._multipart.parse_requested_parts(
@@ -95,7 +95,13 @@ class MultipartHandlers:
         writer.text("Location", _object_url(request))
         _write_bucket_and_key(writer, request)
         writer.text("ETag", f'"{version.etag}"')
-        write_checksum(writer, version.checksum)
+        if (
+            request.rules.reports_default_checksum
+            or kind
+            or declared.checksum
+            or any(part.checksums for part in requested)
+        ):
+            write_checksum(writer, version.checksum)
         response_headers = version_expiration_headers(self._guard, request, version)
         response_headers += encryption_headers(version.attributes.encryption)
         return xml_response(writer, version_header(version_id) + response_headers)

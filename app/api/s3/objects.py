@@ -40,7 +40,6 @@ from app.core.s3.conditions import (
     range_applies,
     read_conditions,
     rename_check,
-    write_check,
 )
 from app.core.s3.encryption import encryption_headers, refuse_sse_header_on_read
 from app.core.s3.headers import WriteOptions, parse_write_options
@@ -79,7 +78,7 @@ class ObjectHandlers:
     def put_object(self, request: S3Request) -> Response:
         """https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutObject.html"""
         headers = request.headers
-        options, check = parse_write_options(headers, request.call.now_ms), write_check(headers)
+        options, check = parse_write_options(headers, request.call.now_ms), request.rules.write_check(headers)
         upload = request.upload_body(self._guard)
         if "x-amz-write-offset-bytes" in headers:
             return self._append(request, options, upload, check)
@@ -149,7 +148,7 @@ class ObjectHandlers:
             replaces_metadata=_is_replace_directive(request, "x-amz-metadata-directive"),
             replaces_tags=_is_replace_directive(request, "x-amz-tagging-directive"),
             names_class="x-amz-storage-class" in headers,
-            check=write_check(headers),
+            check=request.rules.write_check(headers),
             algorithm=checksums.parse_copy_algorithm(headers),
         )
         version, version_id, source_version_id = self._copying.copy(request.call, copy)
@@ -256,7 +255,9 @@ class _ConditionalRange:
 
 def _refuse_unsigned_overrides(request: S3Request) -> None:
     """Anonymous requests must not choose the content type that a browser sees. Raises InvalidRequest."""
-    if request.identity.auth_type or not any(name.startswith("response-") for name in request.parameters):
+    if request.identity.auth_type or not any(
+        request.rules.needs_signature(*each) for each in request.parameters.items()
+    ):
         return
     raise S3Error("InvalidRequest", "The parameters response-* are for signed requests only.")
 

@@ -84,7 +84,7 @@ def _authenticate_form(request: S3Request, form: PostedForm, fields: Mapping[str
     if signature is None:
         return request.call
     identity = request.access.authenticate_form(signature)
-    policy = post_object.parse_form_policy(signature.policy)
+    policy = post_object.parse_form_policy(request.rules.form_policy(signature.policy))
     covered = {**fields, "bucket": request.operation.bucket}
     post_object.check_form_policy(policy, covered, request.call.now_ms / 1000)
     _check_size(policy.size, form.file)

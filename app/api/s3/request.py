@@ -7,6 +7,7 @@ from urllib.parse import unquote_to_bytes
 
 import gevent
 
+from app.api.s3.dialect import AWS_RULES, RequestRules
 from app.api.wsgi import UNKNOWN_LENGTH, Headers, Request, Response, read_piece, read_whole
 from app.core import checksums, limits
 from app.core.callbacks import do_nothing
@@ -42,6 +43,7 @@ class S3Request(NamedTuple):
     identity: VerifiedCaller
     access: Authenticator
     resolve_key: Callable[[str, bytes], bytes] | None = None
+    rules: RequestRules = AWS_RULES
 
     def stored_key(self, bucket: str, key: bytes) -> bytes:
         """The key that one in a header or a body refers to. They differ only with `minio_compatibility`."""
@@ -110,7 +112,7 @@ class S3Request(NamedTuple):
         take_turn(len(document) // _ENTRY_BYTES)
         if checksum_is_of_body:  # the other kind is a list of parts
             self.call.stages.parameters = {"document": document}
-        return document
+        return self.rules.document(self.operation.name, document)
 
 
 def _too_long(bytes_max: int) -> S3Error:
@@ -132,6 +134,7 @@ class HandlerTable(NamedTuple):
 
     handlers: Mapping[str, Handler]
     cors_headers: CorsHeadersOf | None = None
+    rules: RequestRules = AWS_RULES
 
 
 class AccessLogDetails(NamedTuple):

@@ -548,7 +548,9 @@ class LocalCluster:
             self._wait_until(lambda: _listens(port), "mariadb is not ready", pause)
         gateway = self.plan.of_kind(GATEWAY)[0]
         self._wait_until(
-            partial(run_migration, gateway, plan.logs, self._zapfs), "the schema migration has not finished", pause
+            partial(run_migration, gateway, plan.logs, self._zapfs),
+            f"the schema migration fails; the cause is in {plan.logs / 'migrate.log'}",
+            pause,
         )
 
     def _wait_synced(self, pause: Callable[[], None]) -> None:

@@ -27,6 +27,7 @@ from app.core.s3.xml import (
     text_leaf,
     word_leaf,
 )
+from app.core.snapshot_rules import ALIAS_SUFFIX
 
 # Names and regions.
 
@@ -43,12 +44,14 @@ _PREFIXES: Final = ("xn--", "sthree-", "amzn-s3-demo-")
 _SUFFIXES: Final = ("-s3alias", "--ol-s3", ".mrap", "--x-s3", "--table-s3")
 
 
-def check_bucket_name(name: str) -> None:
-    """Raises InvalidBucketName unless a new bucket may have this name."""
+def check_bucket_name(name: str, *, reserved_on_aws: bool = False) -> None:
+    """Raises InvalidBucketName unless a new bucket may have this name.
+
+    `reserved_on_aws`: accept the names that only AWS reserves, as MinIO does.
+    """
     fits = limits.BUCKET_NAME_BYTES_MIN <= len(name) <= limits.BUCKET_NAME_BYTES_MAX
-    if not fits or not _NAME.fullmatch(name) or _ADDRESS.fullmatch(name) or name.startswith(_PREFIXES):
-        raise S3Error("InvalidBucketName", fields={"BucketName": name})
-    if name.endswith(_SUFFIXES):
+    is_reserved = not reserved_on_aws and (name.startswith(_PREFIXES) or name.endswith(_SUFFIXES))
+    if not fits or not _NAME.fullmatch(name) or _ADDRESS.fullmatch(name) or is_reserved or name.endswith(ALIAS_SUFFIX):
         raise S3Error("InvalidBucketName", fields={"BucketName": name})
 
 

@@ -142,6 +142,22 @@ def write_check(headers: Mapping[str, str]) -> VersionCheck | None:
     return None
 
 
+def any_etag_check(headers: Mapping[str, str]) -> VersionCheck | None:
+    """As `write_check`, for any combination of If-Match and If-None-Match with ETags or `*` (RFC 9110, 13.2.2)."""
+    _refuse_conditions(headers, _READ_NAMES[2:])
+    match, none_match = headers.get("if-match"), headers.get("if-none-match")
+    if match is None and none_match is None:
+        return None
+
+    def check(current: Version | None) -> None:
+        if match is not None:
+            _must_match(match)(current)
+        if none_match is not None and current is not None and etag_listed(none_match, current.etag):
+            _must_be_absent(current)
+
+    return check
+
+
 def _refuse_conditions(headers: Mapping[str, str], names: Sequence[str]) -> None:
     found = [name.title() for name in names if name in headers]
     if found:

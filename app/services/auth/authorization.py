@@ -498,6 +498,8 @@ class Authorizer:
         decision = call.stages.decision = self._evaluator.evaluate(call, requested)
         if decision.effect is Effect.EXPLICIT_DENY:
             raise self._access_denied(call, requested, decision)
+        if call.minio and decision.allowed:
+            return  # MinIO reports a missing key to every caller who could read it
         listing = self._evaluator.evaluate(call, RequestedAction(bucket, "s3:ListBucket", key, listed=True))
         if not listing.allowed:
             raise self._access_denied(call, requested, listing if decision.allowed else decision)

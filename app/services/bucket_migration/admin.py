@@ -214,7 +214,7 @@ class Migrations:
         taken, empty = [], {}
         for each in adopted:
             try:
-                check_bucket_name(each.name)
+                check_bucket_name(each.name, reserved_on_aws=True)
                 moving = moving_bucket(local := self._store.bucket_get(each.name))
             except S3Error as error:
                 raise CommandRefused("InvalidInput", f"{each.name} is not a valid local bucket name.") from error

@@ -289,13 +289,14 @@ class SecurityTokenService:
 
     def own_session(self, call: RequestContext, options: SessionOptions) -> IssuedCredentials:
         """MinIO's AssumeRole: credentials with the caller's own permissions, narrowed by the session policies. Only
-        an explicit deny of sts:AssumeRole prevents it. A longer duration than a session may have is shortened."""
+        an explicit deny of sts:AssumeRole prevents it. A longer duration than a session may have is shortened. Tags
+        are ignored, because no trust policy could restrict them."""
         principal, account = self._long_term(call, "sts:AssumeRole"), self._account(call)
         request = AuthorizationRequest("sts:AssumeRole", "*", account.account_id)
         if evaluate(call, request).effect is Effect.EXPLICIT_DENY:
             require_allowed(call, request)
-        if options.tags or options.source_identity:
-            raise CommandRefused("ValidationError", "Session tags and a source identity require a role.")
+        if options.source_identity:
+            raise CommandRefused("ValidationError", "A source identity requires a role.")
         requested = options.seconds and min(options.seconds, limits.SESSION_SECONDS_MAX)
         seconds = seconds_of(requested, limits.ROLE_SESSION_SECONDS, limits.SESSION_SECONDS_MAX)
         # No policy restricts a root user, so its narrowed session is that of a federated user.

@@ -73,7 +73,7 @@ def prepare_restore(
         harms = bucket_harm(saved, access.live_bucket(saved.name), target)
         harm.require_consent(harm.summarize((each._replace(total=0, complete=False) for each in harms), request.allow))
     if existing is None:
-        check_bucket_name(target.name)
+        check_bucket_name(target.name, reserved_on_aws=target.name == saved.name)
         buckets.authorize_create(call, target.name)
         _create(call, services, target, dry_run=request.dry_run)
     request = replace(request, backup=backup.manifest.name)

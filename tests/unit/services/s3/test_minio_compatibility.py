@@ -198,7 +198,7 @@ def test_console_replaces_but_does_not_create_a_key_with_a_leading_slash(server)
     handler = MinioDialect(server.store).around({"PutObject": lambda request: request.operation.key})["PutObject"]
 
     def put(key):
-        http = SimpleNamespace(method="PUT", headers={}, of_console=True)
+        http = SimpleNamespace(method="PUT", headers={"content-length": "0"}, of_console=True)
         return handler(S3Request(http, Operation("PutObject", "bucket", key, {}), server.call(), None, None))
 
     assert (put(b"/stored"), put(b"new"), refused(put, b"/new")) == (b"/stored", b"new", "InvalidArgument")

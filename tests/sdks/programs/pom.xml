@@ -1,0 +1,9 @@
+<project>
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>zapfs</groupId>
+  <artifactId>sdk-calls</artifactId>
+  <version>1</version>
+  <dependencies>
+    <dependency><groupId>io.minio</groupId><artifactId>minio</artifactId><version>8.5.17</version></dependency>
+  </dependencies>
+</project>
