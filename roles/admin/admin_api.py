@@ -33,7 +33,7 @@ from app.ports.remotes import Remotes
 from app.runtime.telemetry import traces
 from app.runtime.telemetry.key_use import read_key_use
 from app.services.auth.access_preview import AccessPreviewer
-from app.services.auth.authentication import AccountDirectory, BearerTokens, CredentialStore, SessionTokenReader
+from app.services.auth.authentication import AccountDirectory, BearerTokens, CredentialStore
 from app.services.auth.authorization import Authorizer
 from app.services.auth.own_access import OwnAccess
 from app.services.auth.simulator import PolicySimulator, RequestTraces
@@ -47,6 +47,7 @@ from app.services.remotes import RemoteSettings
 from app.services.tiering.admin import try_changed_remote
 from roles.admin import key_use
 from roles.admin.auditing import audit_log
+from roles.admin.sessions import session_reader
 from roles.control import control_plane
 from roles.node.components import Component
 from roles.node.process import WorkerProcess
@@ -68,7 +69,7 @@ def build_authenticator(running: WorkerProcess, cluster: Cluster, sealer: Sealer
 
     return AdminAuthenticator(
         cluster,
-        CredentialStore(cluster, sealer.unseal, SessionTokenReader(SessionTokens(sealer).open, CLOCK_AND_IDS.now_ms)),
+        CredentialStore(cluster, sealer.unseal, session_reader(cluster, SessionTokens(sealer))),
         CLOCK_AND_IDS,
         scraping=MetricsAccess(settings.metrics_token, settings.dev),
         record_call=record_call,

@@ -26,9 +26,10 @@ from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node import credentials
 from app.ports.cluster import Cluster
 from app.ports.nodes import ConsoleNodes
-from app.services.auth.authentication import CredentialStore, SessionTokenReader
+from app.services.auth.authentication import CredentialStore
 from app.services.context import Caller, RequestContext, RequestTrace
 from app.services.iam.sts import SecurityTokenService, SessionIssuer
+from roles.admin.sessions import session_reader
 from roles.control.sealing import viewer_seal
 from roles.node import tls
 from roles.node.inherited_config import InheritedConfig
@@ -62,7 +63,7 @@ class ConsoleDeps(NamedTuple):
 def add(flask: Flask, running: WorkerProcess, deps: ConsoleDeps) -> None:
     """Add the console. Its pages call the other endpoints of `flask`."""
     settings, tokens = running.config.settings, SessionTokens(deps.sealer)
-    store = CredentialStore(deps.cluster, deps.sealer.unseal, SessionTokenReader(tokens.open, now_ms))
+    store = CredentialStore(deps.cluster, deps.sealer.unseal, session_reader(deps.cluster, tokens))
     http, viewers = KeptConnections(), viewer_seal(deps.sealer)
     clients = S3Clients(
         http, settings.region, lambda: g.console.viewer_headers() if has_request_context() and "console" in g else {}

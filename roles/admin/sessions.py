@@ -1,0 +1,21 @@
+"""Opens session tokens in the processes that serve the admin API and the console."""
+
+import gevent
+
+from app.adapters.kms.local import SessionTokens
+from app.core.limits import COMMAND_SEEN_POLL_SECONDS, COMMAND_SEEN_SECONDS_MAX
+from app.operations.clock import now_ms
+from app.ports.cluster import Cluster
+from app.services.auth.authentication import SessionTokenReader
+
+
+def session_reader(cluster: Cluster, tokens: SessionTokens) -> SessionTokenReader:
+    """A first sign-in creates its user through another process, so this one may have to wait for that change."""
+
+    def catch_up(version: int) -> None:
+        for _ in range(int(COMMAND_SEEN_SECONDS_MAX / COMMAND_SEEN_POLL_SECONDS)):
+            if cluster.state().version >= version:
+                return
+            gevent.sleep(COMMAND_SEEN_POLL_SECONDS)
+
+    return SessionTokenReader(tokens.open, now_ms, catch_up)
