@@ -65,7 +65,8 @@ class ProviderSignIn(NamedTuple):
             address = self.provider.address(attempt)
         except IdentityRefused as refused:
             raise ApiError(502, refused.code, refused.message) from None
-        return address, urlsafe_b64encode(self.seal(json.dumps(begun).encode())).decode("ascii")
+        kept = [attempt[:4], *begun[1:]]  # without `fresh`: the callback can reach a manager of 0.3.0
+        return address, urlsafe_b64encode(self.seal(json.dumps(kept).encode())).decode("ascii")
 
     def finish(self, cookie: str, query: Mapping[str, str]) -> tuple[ProvenIdentity, str, str]:
         """Who signed in, the chosen role, and the page to show. `query`: of the callback. Raises ApiError."""
