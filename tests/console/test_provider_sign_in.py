@@ -175,20 +175,26 @@ def test_a_person_chooses_an_account(page: Page, server: Server, issuer: Issuer)
 def grant_home_folders(server: Server, issuer: Issuer) -> None:
     home = "${jwt:preferred_username}/*"
     statements = [
-        {"Action": "s3:ListBucket", "Resource": "arn:aws:s3:::homes", "Condition": {"StringLike": {"s3:prefix": home}}},
-        {"Action": "s3:*Object", "Resource": f"arn:aws:s3:::homes/{home}"},
+        {
+            "Action": "s3:ListBucket",
+            "Resource": "arn:aws:s3:::personal",
+            "Condition": {"StringLike": {"s3:prefix": home}},
+        },
+        {"Action": "s3:*Object", "Resource": f"arn:aws:s3:::personal/{home}"},
     ]
     policy = {"Version": "2012-10-17", "Statement": [{"Effect": "Allow", **each} for each in statements]}
-    iam_client(server).create_group(GroupName="homes")
-    iam_client(server).put_group_policy(GroupName="homes", PolicyName="home", PolicyDocument=json.dumps(policy))
-    server.client().create_bucket(Bucket="homes")
-    server.client().put_object(Bucket="homes", Key="иван/a", Body=b"a")
+    iam_client(server).create_group(GroupName="personal")
+    iam_client(server).put_group_policy(GroupName="personal", PolicyName="home", PolicyDocument=json.dumps(policy))
+    server.client().create_bucket(Bucket="personal")
+    server.client().put_object(Bucket="personal", Key="иван/a", Body=b"a")
     admin = Person(server)
-    admin.post("people/groups/homes", data={"csrf": admin.csrf, "do": "map", "which": f"{issuer.name}:groups=homes"})
+    admin.post(
+        "people/groups/personal", data={"csrf": admin.csrf, "do": "map", "which": f"{issuer.name}:groups=personal"}
+    )
 
 
 def test_external_user_is_set_up_tested_and_removed(root: Page, browser, server: Server, issuer: Issuer, accessible):
-    issuer.person = {"sub": "3", "preferred_username": "иван", "email": "ivan@example.com", "groups": ["homes"]}
+    issuer.person = {"sub": "3", "preferred_username": "иван", "email": "ivan@example.com", "groups": ["personal"]}
     root.goto("/console/people/providers")
     root.get_by_text("Add OIDC provider").click()
     root.get_by_label("Client IDs").fill("app")
@@ -208,19 +214,19 @@ def test_external_user_is_set_up_tested_and_removed(root: Page, browser, server:
         expect(page.get_by_role("heading", level=1)).to_have_text("иван")  # his home folder
         s3 = create_key(page)
         accessible(page)
-    wait_until(lambda: allowed(s3.get_object, Bucket="homes", Key="иван/a"))
+    wait_until(lambda: allowed(s3.get_object, Bucket="personal", Key="иван/a"))
     root.goto("/console/people/users?q=ivan@")
     root.get_by_role("link", name="иван").click()
     root.get_by_role("row", name="rclone on my laptop").get_by_role("button", name="Delete").click()
     root.get_by_role("dialog").get_by_role("button", name="Delete").click()
     expect(root.get_by_text("No access keys.")).to_be_visible()
-    wait_until(lambda: not allowed(s3.get_object, Bucket="homes", Key="иван/a"))
+    wait_until(lambda: not allowed(s3.get_object, Bucket="personal", Key="иван/a"))
     accessible(root)
 
     ivan = Person(server)
     ivan.get("sign-in/provider")
     reached, failures = crawl(ivan)  # it also creates a key
-    assert (failures, "buckets/homes/object/share" in reached) == ([], True)
+    assert (failures, "buckets/personal/object/share" in reached) == ([], True)
     press(root, "Delete", confirm=True)
     expect(root.get_by_text("Deleted successfully.")).to_be_visible()
     assert "Your session has ended" in ivan.get("buckets").text
