@@ -2,10 +2,12 @@
 
 from collections.abc import Iterator
 
+from app.core.cluster.people import member_rule
 from app.core.cluster.state import (
     AccessKey,
     Account,
     ClusterState,
+    find_user,
     is_user_enabled,
     principal_of_role,
     principal_of_user,
@@ -40,6 +42,9 @@ def identity_harm(newer: ClusterState, restored: ClusterState) -> Iterator[Harm]
         for name in _less_restricted(newer.accounts.get(account.name), account):
             text = "users, roles and identity providers that return, or whose policies may allow more"
             yield Harm(UNRESTRICTED, text, examples=(f"{account.name}/{name}",))
+        for name in _readmitted(newer.accounts.get(account.name, account), account):
+            text = "disabled external users and removed group mappings that have access again"
+            yield Harm(UNRESTRICTED, text, examples=(f"{account.name}/{name}",))
     for key_id, key in restored.kms_keys.items():
         if key.enabled and not newer.kms_keys.get(key_id, key).enabled:
             yield Harm(UNRESTRICTED, "disabled or deleted KMS keys that decrypt again", examples=(key_id,))
@@ -66,8 +71,23 @@ def _less_restricted(newer: Account | None, restored: Account) -> Iterator[str]:
             yield name
 
 
+def _readmitted(newer: Account, restored: Account) -> Iterator[str]:
+    """A person needs no stored key, and not even a user, to sign in."""
+    for name, user in newer.users.items():
+        if user.external.provider:
+            then = find_user(restored, user.external.person.key)
+            is_barred = then is not None and then.disabled
+            is_unsuspended = user.external.removed and then is not None and not then.external.removed
+            if not is_barred and (user.disabled or is_unsuspended):
+                yield name
+    for name, group in restored.groups.items():
+        kept = newer.groups[name].external if name in newer.groups else ()
+        if set(map(member_rule, group.external)) - set(map(member_rule, kept)):
+            yield name
+
+
 def _may_allow_more(newer: Principal, restored: Principal) -> bool:
     """Policies are compared by their texts, so a rewritten policy counts as a wider one."""
     now, then = ({policy.text for policy in each.identity} for each in (newer, restored))
-    bounds = [(each.boundary, each.session, each.tags) for each in (newer, restored)]
+    bounds = [(each.boundary, each.session, each.tags, each.keys) for each in (newer, restored)]
     return bool(then - now) or any('"Deny"' in text for text in now - then) or bounds[0] != bounds[1]

@@ -14,6 +14,7 @@ from app.core.cluster import Holder, Who, apply
 from app.core.cluster.people import person_of
 from app.core.cluster.state import ServiceTerms
 from app.services.auth.authorization import AuthorizationRequest, evaluate
+from app.services.cluster.restore_harm import identity_harm
 from app.services.context import ANONYMOUS_CALLER
 from app.services.deferred.submitters import owner_of
 from app.services.iam.iam import Accounts, EntityFields, Iam
@@ -252,6 +253,28 @@ def test_renamed_user_is_found_after_a_restart(company):
 def test_rejected_token_is_explained(company, claims, cause):
     test, token = SignInTest(company, None, (), lambda: company.issuers, ""), company.issuer.token(**claims)
     assert cause in test.of_token(company.call("AKIAROOT"), company.now.accounts["team"], token).problem
+
+
+def unrestricted_by_restoring(company, older):
+    return [name for harm in identity_harm(company.now, older) if not harm.allowed for name in harm.examples]
+
+
+def test_restore_needs_consent_to_admit_a_disabled_person(company):
+    before_first_sign_in = company.now
+    company.sign_in()
+    enabled = company.now
+    assert unrestricted_by_restoring(company, before_first_sign_in) == []
+    company.iam.set_disabled(Holder("team", "ann"), True)
+    assert unrestricted_by_restoring(company, enabled) == ["team/ann"]
+    assert unrestricted_by_restoring(company, before_first_sign_in) == ["team/ann"]
+
+
+def test_restore_needs_consent_to_bring_back_a_mapping_or_older_claims(company):
+    company.sign_in()
+    older = company.now
+    company.iam.change_external_members(Who("team", "group", "sales"), [], [f"{company.issuer.name}:groups=sales"])
+    company.sign_in(groups=["design", "contractors"])
+    assert unrestricted_by_restoring(company, older) == ["team/ann", "team/sales"]
 
 
 def lines_executed(work):
