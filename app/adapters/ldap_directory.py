@@ -27,6 +27,8 @@ _PLACEHOLDER: Final = re.compile(r"\{user\}|\{dn\}")
 _NAME_TEST: Final = re.compile(r"\(([\w.-]+)=([^()*]*)\{user\}([^()*]*)\)")
 """A comparison with the login name in a filter: the attribute, and the text before and after the name."""
 _ATTRIBUTES: Final = ("entryUUID", "objectGUID", "userAccountControl", "pwdAccountLockedTime", "nsAccountLock")
+_GROUP_CLASSES: Final = ("group", "posixGroup", "groupOfNames", "groupOfUniqueNames", "groupOfMembers")
+_GROUP_FILTERS: Final = ("(member=*)", *(f"(objectClass={name})" for name in _GROUP_CLASSES))
 _SIZE_LIMIT_EXCEEDED: Final = 4
 _BUSY_RESULTS: Final = (51, 52, 80)  # busy, unavailable, other
 
@@ -115,6 +117,10 @@ class _Search:
         present = "".join(f"({attribute}=*)" for attribute, _, _ in self._name_tests)
         return bool(self._users(f"(|{present})" if present else self._settings.user_filter.replace(_USER, "*")))
 
+    def _shows_no_groups(self) -> bool:
+        base = self._settings.group_base
+        return bool(base) and not any(self._search(base, each, 1, [ldap3.NO_ATTRIBUTES]) for each in _GROUP_FILTERS)
+
     def named(self, username: str) -> list[_Entry]:
         """Up to two entries that have a login name."""
         return self._users(self._settings.user_filter.replace(_USER, escape_filter_chars(username)))
@@ -132,7 +138,8 @@ class _Search:
                     "ldap_group_base, narrow ldap_group_filter, or raise the directory's limits"
                 )
         dns = tuple(group.dn for group in groups)
-        return DirectoryUser(entry.dn, dns, username.lower(), entry.entry_id, entry.is_disabled)
+        are_hidden = not dns and self._shows_no_groups()
+        return DirectoryUser(entry.dn, dns, username.lower(), entry.entry_id, entry.is_disabled, are_hidden)
 
     def _login_name(self, entry: _Entry, typed_name: str) -> str:
         """The same name for all spellings and aliases: that in the first attribute which the user filter compares. It
@@ -177,7 +184,7 @@ class LdapDirectory:
 
     def authenticate(self, username: str, password: str) -> DirectoryUser | None:
         """See UserDirectory."""
-        if not username or not password:
+        if not username or not password or "\0" in password:  # a directory may cut a password short at NUL
             return None
         with self.searching() as search:
             entries = search.named(username)
@@ -214,7 +221,7 @@ class LdapDirectory:
         connection = ldap3.Connection(
             ldap3.Server(parts.hostname or "", port, secure, tls=tls, get_info=ldap3.NONE, connect_timeout=seconds),
             dn or None,
-            password or None,
+            password.encode(errors="surrogatepass") or None,  # ldap3 would normalize or reject a str (SASLprep)
             authentication=ldap3.SIMPLE if dn else ldap3.ANONYMOUS,
             auto_referrals=False,
             receive_timeout=seconds,

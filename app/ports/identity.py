@@ -45,6 +45,7 @@ class DirectoryUser(NamedTuple):
     username: str
     entry_id: str
     is_disabled: bool = False
+    are_groups_hidden: bool = False  # the directory shows no group at all, as while it is being loaded
 
 
 class IncompleteEntry(Unavailable):

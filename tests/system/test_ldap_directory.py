@@ -162,3 +162,27 @@ def test_unchanged_entry_causes_no_write_and_starttls_uses_the_private_ca(office
     office.sign_in("ann", url=f"ldap://127.0.0.1:{office.slapd.port}")
     assert office.check() == ""
     assert office.now is state
+
+
+@pytest.mark.parametrize("name", ["m\u00b2", "\u05d3\u05df"])
+def test_password_reaches_the_directory_as_typed(office, name):
+    office.slapd.add_person("eve", "staff", userPassword=password_of(name))
+    assert office.can_read(office.sign_in(name, typed="eve"))
+    assert [office.directory().authenticate("eve", wrong) for wrong in ("\a", "\0", "\u00ad")] == [None] * 3
+
+
+def test_directory_without_any_group_changes_no_membership(office):
+    issued, state = office.sign_in("carl"), office.now
+    with office.slapd.managing() as manager:
+        manager.delete(group_dn("staff"))
+        manager.delete(group_dn("contractors"))
+    assert "no group at all" in office.check()
+    with pytest.raises(Unavailable, match="no group at all"):
+        office.sign_in("carl")
+    test = SignInTest(office, office.directory(), (), None, "")
+    assert "no group at all" in test.of_ldap_user(office.call("AKIAROOT"), state.accounts["team"], "carl").problem
+    assert office.now is state
+    with office.slapd.managing() as manager:
+        manager.add(group_dn("staff"), "posixGroup", {"gidNumber": 1})  # it has no members
+    assert office.check() == ""
+    assert refused(office.by, issued) == "InvalidToken"

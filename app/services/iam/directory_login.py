@@ -10,7 +10,7 @@ from app.core.cluster.state import find_user
 from app.core.errors import CommandRefused, S3Error
 from app.core.policy.claims import LDAP_PROVIDER, normal_ldap_value
 from app.core.policy.document import Principal
-from app.ports.identity import DirectoryUser, UserDirectory
+from app.ports.identity import DirectoryUser, IncompleteEntry, UserDirectory
 from app.services.auth.authentication import LoginThrottle
 from app.services.context import RequestContext
 from app.services.iam.external_users import ExternalUsers, is_role_arn, local_name, refuse_disabled, user_grant
@@ -38,10 +38,17 @@ class DirectoryRole(NamedTuple):
 
 
 def directory_identity(entry: DirectoryUser, account: Account, asked_ms: int) -> ExternalIdentity:
-    """The directory's statement. It is newer than that in `account`, whatever the clocks of the nodes show."""
+    """The directory's statement. It is newer than that in `account`, whatever the clocks of the nodes show.
+
+    Raises IncompleteEntry if the person's groups have vanished with all others, because a policy may deny one of them.
+    """
     person = Person(LDAP_PROVIDER, entry.entry_id, entry.username)
     claims = {"user": (entry.dn,), "username": (entry.username,), "groups": tuple(sorted(entry.groups))}
     known = find_user(account, person.key)
+    if entry.are_groups_hidden and known and known.external.claims.get("groups"):
+        raise IncompleteEntry(
+            "the directory shows no group at all; check ldap_group_base and the rights of ldap_bind_dn"
+        )
     stated_ms = max(asked_ms, known.external.stated_ms + 1) if known else asked_ms
     return ExternalIdentity(*person, {name: values for name, values in claims.items() if values}, stated_ms=stated_ms)
 

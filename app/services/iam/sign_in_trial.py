@@ -46,13 +46,13 @@ class SignInTest(NamedTuple):
         try:
             with self.directory.searching() as search:
                 entry = search.find(username)
+            identity = directory_identity(entry, account, call.now_ms) if entry else NOT_EXTERNAL
         except Unavailable as error:
             return SignInOutcome(str(error))
         if entry is None:
             return SignInOutcome(
                 "No entry below ldap_user_base matches ldap_user_filter and is visible to ldap_bind_dn."
             )
-        identity = directory_identity(entry, account, call.now_ms)
         if entry.is_disabled:
             return SignInOutcome("The entry is disabled in the directory.", identity)
         principal = Principal("web-identity", "", "", name=LDAP_PROVIDER, keys=identity.condition_keys(""))
