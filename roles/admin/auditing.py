@@ -1,7 +1,7 @@
 """Builds the audit log of a process: its file and webhook, and an entry for each request."""
 
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -9,10 +9,12 @@ from typing import TYPE_CHECKING, Final
 from app.adapters.events.webhook import WebhookClient
 from app.api.s3.request import RequestRecord
 from app.core.audit_fields import audited_parameters, audited_result
+from app.core.cluster.people import Person
 from app.core.errors import Unavailable
 from app.core.limits import AUDIT_FLUSH_SECONDS, AUDIT_RECORD_LINES_MAX, AUDIT_RETRY_SECONDS, CHANGES_RECORD_LINES_MAX
+from app.core.policy.claims import LDAP_PROVIDER
 from app.core.typed_text import parse_secret
-from app.operations.clock import now_ms
+from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node.data_dir import DataDir
 from app.ports.cluster import Cluster
 from app.runtime.telemetry.audit import (
@@ -123,6 +125,14 @@ class AuditLog:
             status.error,
         )
         self._put(entry, find_caller(by, self._state()) or ANONYMOUS_CALLER, trace)
+
+    def record_directory_change(self, user_arn: str, parameters: Mapping[str, object]) -> None:
+        """Record what the periodic LDAP check changed. No request caused it, so the directory stands for the person."""
+        trace = RequestTrace()
+        trace.person, trace.parameters = Person(LDAP_PROVIDER, "", "LDAP directory"), parameters
+        change_id = CLOCK_AND_IDS.new_id().hex()
+        entry = AuditEntry("admin", now_ms(), change_id, "admin:UpdateExternalUser", user_arn, "", "", "", "", 200, "")
+        self._put(entry, ANONYMOUS_CALLER, trace)
 
     def record_request(self, record: RequestRecord) -> None:
         """Record a finished request of the S3 port: IAM and STS requests and the console's changes always, other S3

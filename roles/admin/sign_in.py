@@ -11,6 +11,7 @@ from app.operations.node.credentials import command_submitter
 from app.ports.cluster import Cluster
 from app.services.iam.directory_check import DirectoryCheck
 from app.services.iam.external_users import ExternalUsers
+from roles.admin.auditing import audit_log
 from roles.control.identity_providers import build_directory, build_issuers, directory_roles
 from roles.node.components import Component
 from roles.node.process import WorkerProcess
@@ -22,12 +23,15 @@ if TYPE_CHECKING:
 def start(running: WorkerProcess, cluster: Cluster) -> Component:
     """For the agent of a server or gateway. Every gateway checks, so that a removal depends on no single node."""
     settings = running.config.settings
-    directory = build_directory(settings)
+    directory, audit = build_directory(settings), audit_log(running, cluster)
 
     def report(account: Account, user: User, identity: ExternalIdentity) -> None:
         old, new = (set(each.claims.get("groups", ())) for each in (user.external, identity))
         change = "was removed" if identity.removed else f"joined {sorted(new - old)} and left {sorted(old - new)}"
         running.log.write("info", "LDAP user changed", reason=f"{entity_arn(account.account_id, user)} {change}")
+        status = "suspended" if identity.removed else "active"
+        parameters = {"status": status, "joined": sorted(new - old), "left": sorted(old - new)}
+        audit.record_directory_change(entity_arn(account.account_id, user), parameters)
 
     def build_test() -> "SignInTest":
         from app.services.iam.sign_in_trial import SignInTest  # most servers do not need it

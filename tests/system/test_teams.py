@@ -6,7 +6,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from tests.support.server import sdk_client
-from tests.support.slapd import SERVICE_PASSWORD, Slapd, password_of
+from tests.support.slapd import SERVICE_PASSWORD, Slapd, group_dn, password_of
 from tests.support.teams import BLOCKS, settings_of, site
 from tests.support.waiting import wait_until
 
@@ -39,6 +39,16 @@ def can_list(client, bucket):
     return True
 
 
+def assert_sign_ins_and_the_check_are_audited(store, subject):
+    change = wait_until(lambda: [line for line in store.audit() if line["action"] == "admin:UpdateExternalUser"])[0]
+    assert change["resource"].endswith(":user/external/ann")
+    assert change["parameters"] == {"status": "active", "joined": [], "left": [group_dn("sales")]}
+    sign_ins = [line for line in store.audit() if line["action"] == "sts:AssumeRoleWithLDAPIdentity"]
+    found = {(line["status"], line["person"], line["person_provider"], line["person_subject"]) for line in sign_ins}
+    assert found == {(403, "ann", "ldap", ""), (200, "ann", "ldap", subject)}
+    assert "a wrong password" not in json.dumps(sign_ins)
+
+
 def test_member_of_two_groups_works_until_removed_and_is_named_in_the_audit_log(store, slapd):
     store.on_gateway.run(BLOCKS["teams"])
     assert "group map" in store.on_gateway.run(BLOCKS["ldap-test"], fails=True)
@@ -64,6 +74,7 @@ def test_member_of_two_groups_works_until_removed_and_is_named_in_the_audit_log(
     client = sdk_client("s3", endpoint_url=store.endpoint, region_name="us-east-1", **keys)
     slapd.leave("ann", "sales")
     wait_until(lambda: not can_list(client, "sales"))
+    assert_sign_ins_and_the_check_are_audited(store, deletion["person_subject"])
     slapd.stop()
     wait_until(lambda: "directory_unchecked" in store.operator.run("zapfs admin check --json || true"))
     assert can_list(client, "design")
