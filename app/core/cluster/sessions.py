@@ -18,13 +18,13 @@ from app.core.cluster.state import (
     Role,
     User,
     entity_arn,
-    expiry_policies,
     find_user,
     is_person_disabled,
     is_user_enabled,
     policy_text,
     principal_of_role,
     principal_of_user,
+    service_denials,
 )
 from app.core.model import iso_time
 from app.core.policy.document import AttachedPolicy, Principal
@@ -141,11 +141,12 @@ def resolve_session(state: ClusterState, session: Session) -> Standing | None:
         return None
     account, entity = acts
     principal = _session_principal(account, entity, session)
-    for user in _users(state, session.chain):
-        principal = replace(principal, identity=(*expiry_policies(user), *principal.identity))
     for origin in filter(None, (_resolve_party(state, party) for party in session.chain)):
-        if isinstance(origin.entity, User):  # a role does not shed the claims of an external user
-            principal = replace(principal, keys=principal_of_user(origin.account, origin.entity).keys)
+        if isinstance(origin.entity, User):  # a role does not shed a person's claims or a service account's terms
+            identity = (*service_denials(origin.account, origin.entity), *principal.identity)
+            principal = replace(
+                principal, identity=identity, keys=principal_of_user(origin.account, origin.entity).keys
+            )
     session_policies = (
         *(AttachedPolicy("session", "inline", text) for text in session.policies),
         *(

@@ -719,15 +719,21 @@ def _principal_of_service_account(account: Account, user: User) -> Principal:
         parent = replace(user, service=NO_SERVICE_TERMS, attached=attached)
     principal = principal_of_user(account, parent)
     own = (AttachedPolicy(SERVICE_ACCOUNT_POLICY, user.name, terms.policy),) if terms.policy else ()
-    denials = expiry_policies(user)
-    if terms.policy:  # another key of the parent, or of one of its service accounts, would escape the policy
+    return replace(principal, identity=(*service_denials(account, user), *principal.identity), session=own)
+
+
+def service_denials(account: Account, user: User) -> tuple[AttachedPolicy, ...]:
+    """The policies that keep a service account, and the roles that it assumes, from escaping its terms."""
+    denials = _expiry_policies(user)
+    if user.service.policy:  # another key of the parent, or of one of its service accounts, would escape the policy
+        parent = entity_arn(account.account_id, parent_user(account, user) or user)
         siblings = f"arn:aws:iam::{account.account_id}:user{SERVICE_ACCOUNT_PATH}*"
-        wider = [principal.arn, siblings, f"arn:aws:zapfs:::accounts/{account.name}/*"]
+        wider = [parent, siblings, f"arn:aws:zapfs:::accounts/{account.name}/*"]
         denials += (AttachedPolicy("inline", f"{user.name}/keys", _denying_all(Action=_KEY_CREATION, Resource=wider)),)
-    return replace(principal, identity=(*denials, *principal.identity), session=own)
+    return denials
 
 
-def expiry_policies(user: User) -> tuple[AttachedPolicy, ...]:
+def _expiry_policies(user: User) -> tuple[AttachedPolicy, ...]:
     """For an expiring service account and its sessions: they end with it, and create no key that would outlast it."""
     if not user.service.expires_ms:
         return ()

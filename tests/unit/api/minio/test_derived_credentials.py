@@ -50,3 +50,12 @@ def test_role_session_ends_with_the_service_account_that_started_it():
     env.now_ms = ends_ms
     assert not evaluate(env.by(earlier), AuthorizationRequest("iam:ListUsers", "*")).allowed
     assert refused(env.sessions.session_token, env.call("AKIAMIA"), None) == "AccessDenied"
+
+
+def test_role_does_not_let_a_service_account_with_a_policy_create_a_key_of_its_parent():
+    env = Identities()
+    env.set_role(inline={"all": allow()})
+    env.set_user("mia", service=ServiceTerms(TEAM, policy=allow("sts:AssumeRole")))
+    call, parent = env.by(assumed(env)), env.call("AKIAMIA").caller.identity.arn
+    assert evaluate(call, AuthorizationRequest("iam:GetUser", parent)).allowed
+    assert not evaluate(call, AuthorizationRequest("iam:CreateAccessKey", parent)).allowed
