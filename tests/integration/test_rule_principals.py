@@ -5,6 +5,7 @@ import json
 import pytest
 import requests
 
+from tests.support.admin_api import ask
 from tests.support.backups import server_at, zapfs
 from tests.support.iam_users import iam_client, user_with_policy
 from tests.support.replication_rules import rules
@@ -115,8 +116,7 @@ def is_over_quota(rule):
     return False
 
 
-def test_inventory_waits_for_a_grant_at_its_destination(server):
-    rule = Rule(server, "counted")
+def save_inventory(rule, client):
     configuration = {
         "Id": "daily",
         "IsEnabled": True,
@@ -124,18 +124,67 @@ def test_inventory_waits_for_a_grant_at_its_destination(server):
         "Schedule": {"Frequency": "Daily"},
         "Destination": {"S3BucketDestination": {"Bucket": f"arn:aws:s3:::{rule.target}", "Format": "CSV"}},
     }
-    rule.user.put_bucket_inventory_configuration(Bucket=rule.name, Id="daily", InventoryConfiguration=configuration)
+    client.put_bucket_inventory_configuration(Bucket=rule.name, Id="daily", InventoryConfiguration=configuration)
+
+
+def test_inventory_waits_while_its_service_is_denied(server):
+    rule = Rule(server, "barred")
+    rule.set_policy(rule.target, Principal={"Service": "s3.amazonaws.com"})
+    save_inventory(rule, rule.s3)
+    rule.assert_stops("inventory daily of barred")
+    strangers = {"StringNotEquals": {"aws:PrincipalAccount": rule.arn.split(":")[4]}}
+    rule.set_policy(rule.target, Principal="*", Condition=strangers)
+    wait_until(lambda: len(rule.copies()) == 2)
+
+
+def test_inventory_waits_for_a_grant_at_its_destination(server):
+    rule = Rule(server, "counted")
+    save_inventory(rule, rule.user)
     rule.assert_stops("inventory daily of counted")
     rule.set_policy(rule.target, Effect="Allow", Principal={"Service": "s3.amazonaws.com"})
     wait_until(lambda: len(rule.copies()) == 2)
 
 
-def test_conditions_see_the_grants_of_a_replica(server):
-    rule = Rule(server, "granted")
+@pytest.mark.parametrize(
+    ("name", "bucket", "required"),
+    [("sealed", "sealed-copy", "s3:x-amz-server-side-encryption"), ("tagged", "tagged", "s3:ExistingObjectTag/a")],
+)
+def test_required_attribute_fails_only_the_versions_without_it(server, name, bucket, required):
+    rule = Rule(server, name)
+    rule.set_policy(bucket, Condition={"Null": {required: "true"}})
+    routes = ask(server, "GET", "/v1/replication")[1]["routes"]
+    assert [each["error"] for each in routes if each["bucket"] == name] == [""]
+    rule.put("without")
+    rule.s3.put_object(Bucket=name, Key="with", ServerSideEncryption="AES256", Tagging="a=b")
+    wait_until(lambda: "PENDING" not in (rule.status("without"), rule.status("with")))
+    assert (rule.status("without"), rule.copies()) == ("FAILED", ["with"])
+
+
+def rule_with_acls(server, name):
+    rule = Rule(server, name)
     for bucket in (rule.name, rule.target):
         rule.s3.delete_public_access_block(Bucket=bucket)
         controls = {"Rules": [{"ObjectOwnership": "ObjectWriter"}]}
         rule.s3.put_bucket_ownership_controls(Bucket=bucket, OwnershipControls=controls)
+    return rule
+
+
+@pytest.mark.parametrize(("name", "is_blocked"), [("blocked", True), ("open", False)])
+def test_replica_is_public_only_where_public_acls_are_allowed(server, name, is_blocked):
+    rule = rule_with_acls(server, name)
+    rule.s3.put_public_access_block(Bucket=rule.target, PublicAccessBlockConfiguration={"BlockPublicAcls": is_blocked})
+    rule.s3.put_object(Bucket=name, Key="first", ACL="public-read")
+    rule.put("later")
+    wait_until(lambda: rule.status("first") == rule.status("later") == "COMPLETED")
+    rule.s3.put_object_acl(Bucket=name, Key="later", ACL="public-read")
+    rule.s3.put_object_tagging(Bucket=name, Key="later", Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
+    wait_until(lambda: rule.s3.get_object_tagging(Bucket=rule.target, Key="later")["TagSet"])
+    reads = [requests.get(f"{server.endpoint}/{rule.target}/{key}", timeout=30) for key in ("first", "later")]
+    assert {each.status_code for each in reads} == {403 if is_blocked else 200}
+
+
+def test_conditions_see_the_grants_of_a_replica(server):
+    rule = rule_with_acls(server, "granted")
     rule.set_policy(rule.target, Condition={"StringEquals": {"s3:x-amz-acl": "public-read"}})
     rule.s3.put_object(Bucket=rule.name, Key="public", ACL="public-read")
     wait_until(lambda: rule.status("public") != "PENDING")

@@ -333,6 +333,11 @@ class PolicyRequest:
     canonical_id: str = ""
 
 
+class DependsOnObject(Exception):
+    """A statement tests an attribute, and the question is whether any object could be allowed. An Allow then applies,
+    and a Deny does not."""
+
+
 class ResourcePattern:
     """A pattern in Resource or NotResource. `text`: as written."""
 
@@ -412,6 +417,8 @@ class Statement:
                 return PrincipalMatch.NOT
         except UnknownClaim:
             return PrincipalMatch.NOT if self.allows else match
+        except DependsOnObject:
+            return match if self.allows else PrincipalMatch.NOT
         return match
 
     def _has_action(self, action: str) -> bool:

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, Protocol
 from app.core.errors import S3Error
 from app.core.model import iso_time
 from app.core.policy.claims import LDAP_PROVIDER, OMITTED_KEY, PERSON_KEY, PROVIDER_KEY, UnknownClaim
-from app.core.policy.document import ANONYMOUS_USER_ID, Principal
+from app.core.policy.document import ANONYMOUS_USER_ID, DependsOnObject, Principal
 from app.core.s3.headers import TAGGING_HEADER, parse_tagging_header
 from app.core.s3.object_lock import RETAIN_UNTIL_HEADER
 
@@ -282,3 +282,27 @@ def _single_value(value: str | None) -> Values:
 def _tag_ignoring_case(tags: Mapping[str, str], name: str) -> str | None:
     wanted = name.lower()
     return next((value for key, value in tags.items() if key.lower() == wanted), None)
+
+
+_OBJECT_KEYS: Final = (
+    "aws:requesttag/",
+    "aws:tagkeys",
+    "s3:existingobjecttag/",
+    "s3:object-lock-",
+    "s3:requestobjecttag",
+    "s3:x-amz-acl",
+    "s3:x-amz-grant-",
+    "s3:x-amz-server-side-encryption",
+    "s3:x-amz-storage-class",
+)
+
+
+class AnyObjectContext(S3Context):
+    """Leaves the attributes of the object open. It must not be used to authorize an access."""
+
+    __slots__ = ()
+
+    def get(self, key: str, /) -> Values:
+        if key.startswith(_OBJECT_KEYS):
+            raise DependsOnObject
+        return super().get(key)

@@ -93,6 +93,11 @@ def is_granted(grants: Iterable[Grant], permission: str, caller: AclCaller) -> b
     return False
 
 
+def without_public_grants(text: str, owner: str) -> str:
+    """A stored ACL as BlockPublicAcls would accept it."""
+    return encode((grant for grant in decode(text, owner) if grant.grantee not in PUBLIC), owner)
+
+
 def is_public_acl(grants: Iterable[Grant]) -> bool:
     """Whether everybody, or everybody with an account, has any permission.
 

@@ -24,7 +24,7 @@ from app.core.model import Bucket, BucketId, Version, VersionRef
 from app.core.policy.document import BUCKET_POLICY, IDENTITY_POLICY, Policy, PolicyRequest, parse_policy
 from app.core.policy.evaluation import Decision, Effect, decide, is_public_policy
 from app.core.policy.example_keys import example_keys
-from app.core.policy.s3_context import ResourceFacts, S3Context
+from app.core.policy.s3_context import AnyObjectContext, ResourceFacts, S3Context
 from app.core.s3 import acl
 from app.core.s3.acl import (
     BUCKET_OWNER_ENFORCED,
@@ -69,7 +69,8 @@ def ignores_acl(call: RequestContext, bucket: Bucket) -> bool:
 class RequestedAction(NamedTuple):
     """An action and its resource. `version`: the existing object; `owner`: the owner of an object to be written.
 
-    `listed`: `key` is the prefix of a listing of the bucket, not an object.
+    `listed`: `key` is the prefix of a listing of the bucket, not an object. `any_object`: asks whether an object with
+    suitable attributes could be allowed, which authorizes nothing.
     """
 
     bucket: Bucket
@@ -78,6 +79,7 @@ class RequestedAction(NamedTuple):
     version: Version | None = None
     owner: str = ""
     listed: bool = False
+    any_object: bool = False
 
     @property
     def arn(self) -> str:
@@ -147,7 +149,8 @@ class AccessEvaluator:
         resource = ResourceFacts(
             self._directory.account_id(requested.bucket.owner), tags, _bucket_tags(requested.bucket), action_keys
         )
-        return S3Context(facts, call.caller.identity, call.now_ms, resource)
+        context = AnyObjectContext if requested.any_object else S3Context
+        return context(facts, call.caller.identity, call.now_ms, resource)
 
     def check_requester_pays(self, call: RequestContext, bucket: Bucket) -> None:
         """On a requester-pays bucket, callers other than its owner must sign and send x-amz-request-payer. Raises

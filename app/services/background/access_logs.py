@@ -5,7 +5,8 @@ ACCESS_LOG_BYTES_MAX are dropped and counted.
 https://docs.aws.amazon.com/AmazonS3/latest/userguide/ServerLogs.html
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from app.core import limits
@@ -174,28 +175,40 @@ def may_deliver(directory: AccountDirectory, source: Bucket, target: Bucket, key
     region, the ACL or the policy of `target` allows it, and the policy does not deny it."""
     if source.owner != target.owner or canonical_region(source.region) != canonical_region(target.region):
         return False
-    effect = service_effect(directory, _DELIVERY, source, target, key, now_ms)
+    effect = ServiceWrite(_DELIVERY, source, target, key, now_ms).effect(directory)
     if effect is not Effect.IMPLICIT_DENY:
         return effect is Effect.ALLOW
     granted = acl.decode(acl_text_of(target), target.owner)
     return any(grant.grantee == acl.LOG_DELIVERY and grant.permission in _WRITES for grant in granted)
 
 
-def service_effect(
-    directory: AccountDirectory, service: Principal, source: Bucket, target: Bucket, key: str, now_ms: int
-) -> Effect:
-    """What the policy of `target` says about a service that writes `key` on behalf of `source`."""
-    if "policy" not in target.configs:
-        return Effect.IMPLICIT_DENY
-    try:
-        policy = parse_policy(target.configs["policy"].decode("utf-8", "surrogateescape"), BUCKET_POLICY)
-    except S3Error:
-        return Effect.EXPLICIT_DENY
-    account = directory.account_id(source.owner)
-    more = {"aws:sourcearn": (f"arn:aws:s3:::{source.name}",), "aws:sourceaccount": (account,)}
-    context = S3Context(RequestFacts(secure=True), service, now_ms, ResourceFacts(account, more=more))
-    request = PolicyRequest(service, "s3:PutObject", f"arn:aws:s3:::{target.name}/{key}", account, context)
-    return decide(request, policy).effect
+class ServiceWrite(NamedTuple):
+    """A service writes `key` into `target` on behalf of `source`."""
+
+    service: Principal
+    source: Bucket
+    target: Bucket
+    key: str
+    now_ms: int
+    headers: Mapping[str, str] = {}
+
+    def effect(self, directory: AccountDirectory, *, by_name: bool = False) -> Effect:
+        """What the policy of the target says. `by_name`: only in statements that list their principals."""
+        if "policy" not in self.target.configs:
+            return Effect.IMPLICIT_DENY
+        try:
+            policy = parse_policy(self.target.configs["policy"].decode("utf-8", "surrogateescape"), BUCKET_POLICY)
+        except S3Error:
+            return Effect.EXPLICIT_DENY
+        if by_name:
+            naming = (each for each in policy.statements if each.audience and not each.audience.everybody)
+            policy = replace(policy, statements=tuple(each for each in naming if not each.negation.principal))
+        account = directory.account_id(self.source.owner)
+        more = {"aws:sourcearn": (f"arn:aws:s3:::{self.source.name}",), "aws:sourceaccount": (account,)}
+        facts = RequestFacts(headers=self.headers, secure=True)
+        context = S3Context(facts, self.service, self.now_ms, ResourceFacts(account, more=more))
+        arn = f"arn:aws:s3:::{self.target.name}/{self.key}"
+        return decide(PolicyRequest(self.service, "s3:PutObject", arn, account, context), policy).effect
 
 
 def log_stop_reasons(

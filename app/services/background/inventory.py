@@ -24,10 +24,10 @@ from app.core.s3.inventory import InventoryConfig, InventoryFile
 from app.core.s3.lifecycle import DAY_MS, LifecycleClock
 from app.ports.metadata import MetadataStore
 from app.services.auth.authorization import RequestedAction
-from app.services.background.access_logs import BytesBody, same_bucket, service_effect
+from app.services.background.access_logs import BytesBody, ServiceWrite, same_bucket
 from app.services.backoff import Backoff
 from app.services.context import Caller, ClockAndIds, ObjectRef, RequestContext, RequestTrace, UploadBody
-from app.services.deferred.principals import RulePrincipal, RulePrincipals
+from app.services.deferred.principals import RuleDenied, RulePrincipal, RulePrincipals
 from app.services.leases import Lease
 from app.services.lookups import IdleGate, configured_buckets
 from app.services.s3.objects import Objects
@@ -176,10 +176,14 @@ class InventoryWriter:
         return destination
 
     def _authorize_write(self, bucket: Bucket, target: _Destination, key: str) -> None:
-        """As on S3, the destination's policy may grant the write to the service instead of the principal."""
-        effect = service_effect(self._directory, S3_SERVICE, bucket, target.bucket, key, self._sources.now_ms())
+        """As on S3, the destination's policy may grant the write to the service instead of the principal, or deny it
+        to the service. A Deny of everybody is judged for the principal, whom its conditions may exempt."""
+        headers = target.principal.call.facts.headers
+        service = ServiceWrite(S3_SERVICE, bucket, target.bucket, key, self._sources.now_ms(), headers)
+        if service.effect(self._directory, by_name=True) is Effect.EXPLICIT_DENY:
+            raise RuleDenied(f"The policy of {target.bucket.name} denies s3:PutObject to {S3_SERVICE.name}.")
         write = RequestedAction(target.bucket, "s3:PutObject", key.encode())
-        target.principal.require([write], is_granted=effect is Effect.ALLOW)
+        target.principal.require([write], is_granted=service.effect(self._directory) is Effect.ALLOW)
 
     def _rows(self, bucket: Bucket, config: InventoryConfig, run: _Run) -> tuple[list[bytes], tuple[bytes, int] | None]:
         """The rows of the next file, and the (key, seq) after which the following one begins; None at the end."""

@@ -59,7 +59,7 @@ class ReplicationAccess:
         return principal.call.caller
 
     def stop_reason(self, source: Bucket, to: Destination) -> str:
-        """Why none of the rules for a destination is authorized, or ""."""
+        """Why none of the rules for a destination is authorized for any version, or ""."""
         reason = ""
         for key in sorted({rule.prefix + b"*" for rule in active_rules(source) if rule.destination == to}):
             try:
@@ -68,7 +68,7 @@ class ReplicationAccess:
                 if not to.remote:
                     with suppress(Missing):
                         target = self._store.bucket_get(to.bucket)
-                        principal.require([RequestedAction(target, "s3:ReplicateObject", key)])
+                        principal.require([RequestedAction(target, "s3:ReplicateObject", key, any_object=True)])
             except RuleDenied as denied:
                 reason = f"Replication is stopped: {denied.message} Restore the access, or save the rules again."
             else:
@@ -82,7 +82,7 @@ def _require_source(
     if to.remote and not principal.is_implied and not evaluate(principal.call, remote_use(to.remote)).allowed:
         raise RuleDenied(f"{principal.call.caller.identity.arn} lacks admin:UseRemote for {to.remote}.")
     if not principal.controls(source):
-        reads = [RequestedAction(source, action, key, version) for action in READ_ACTIONS]
+        reads = [RequestedAction(source, action, key, version, any_object=version is None) for action in READ_ACTIONS]
         principal.require(reads, is_granted=bool(to.remote))
 
 

@@ -12,7 +12,7 @@ from app.core.cluster.state import REMOTES
 from app.core.errors import Missing, PlaceTaken, S3Error
 from app.core.model import Attributes, Bucket, Version, Versioning
 from app.core.policy.document import S3_SERVICE
-from app.core.s3.acl import BUCKET_OWNER_ENFORCED, ownership_of
+from app.core.s3.acl import BUCKET_OWNER_ENFORCED, ownership_of, public_access_block_of, without_public_grants
 from app.core.s3.headers import WriteOptions
 from app.core.s3.object_lock import lock_of_new_version
 from app.core.s3.replication import ReplicaFacts, merged
@@ -113,10 +113,10 @@ class Replicas:
         durable on return. Raises NoSuchVersion."""
         self._authorize(call, target, "s3:ReplicateTags")
         bucket = self._authorize(call, target, "s3:ReplicateObject")
-        owner, _ = self._owner_and_acl(bucket, facts)
+        owner, acl = self._owner_and_acl(bucket, facts)
         if facts.attributes.lock.mode or facts.attributes.lock.legal_hold:
             _require_lock(bucket)
-        theirs = replace(facts.attributes, tags=tags)
+        theirs = replace(facts.attributes, tags=tags, acl=acl)
 
         def amend(version: Version) -> Attributes:
             if version.seq != facts.place.seq:
@@ -144,6 +144,8 @@ class Replicas:
         owner = facts.origin.owner
         if ownership_of(bucket) == BUCKET_OWNER_ENFORCED or not owner or not self._directory.account_id(owner):
             return "", ""
+        if public_access_block_of(bucket).acls:  # a refusal would leave the data without a replica
+            return owner, without_public_grants(facts.attributes.acl, owner)
         return owner, facts.attributes.acl
 
 
