@@ -1,7 +1,9 @@
 """Every way to read or write an object. Each tells by its effect whether the caller was allowed."""
 
 import json
+import re
 from functools import cached_property
+from html import unescape
 
 import requests
 from botocore.auth import S3SigV4Auth, SigV4Auth
@@ -36,6 +38,7 @@ class Paths:
     def __init__(self, server: Server, root, bucket: str, keys: tuple[str, ...]) -> None:
         self.server, self.root, self.bucket, self.keys = server, root, bucket, keys
         self.backup = str(server.data_dir.parent / "backup")
+        self._first_link = ""
 
     @cached_property
     def s3(self):
@@ -230,6 +233,20 @@ class Paths:
     @like(READ)
     def console_download(self, key):
         return self.person.get(f"buckets/{self.bucket}/content?key={key}").content == DATA
+
+    def share(self, key):
+        """The links on the page that shares an object."""
+        page = self.person.fill(f"{self.bucket}/object/share", key=key, seconds="3600")
+        return [unescape(link) for link in re.findall(r'data-copy="(http[^"]*Signature[^"]*)"', page.text)]
+
+    @like(READ)
+    def console_share(self, key):
+        return any(requests.get(link, timeout=60).content == DATA for link in self.share(key))
+
+    @like(READ)
+    def console_earlier_link(self, key):
+        self._first_link = self._first_link or self.share(key)[0]
+        return requests.get(self._first_link, timeout=60).content == DATA
 
     @like(LIST)
     def console_list(self, key):

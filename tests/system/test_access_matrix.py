@@ -222,6 +222,26 @@ def test_every_path_agrees_with_plain_requests(matrix, name):
     assert {path: after[path] for path in expected if after[path] != expected[path]} == {}
 
 
+def test_running_job_deletes_nothing_after_plain_deletions_are_denied(server, control):
+    iam, name, count = iam_client(server), "user-running", 60
+    case = Case(server, control.root, name, new_caller(server, iam, name))
+    case.root.create_bucket(Bucket=name)
+    for number in range(count):
+        case.store(f"old/{number}")
+
+    def remaining():
+        return case.root.list_objects_v2(Bucket=name)["KeyCount"]
+
+    job = case.admin("jobs", {"operation": "delete", "bucket": name, "prefixes": ["old/"], "rate": 1})
+    wait_until(lambda: remaining() < count)
+    set_policy(iam, name, CASES["user-delete"])
+    assert not case.attempt("delete", "other")
+    kept = remaining()
+    wait_until(lambda: case.admin(f"jobs/{job['id']}")["counts"].get("failed", 0) >= 2)
+    case.admin(f"jobs/{job['id']}/cancel", {})
+    assert remaining() >= kept - 1 > 0  # one deletion may have been authorized already
+
+
 def test_access_log_agrees_with_a_plain_write_to_its_target(control):
     target = {"TargetBucket": "control-plain", "TargetPrefix": "logs/"}
     writes = {"Action": "s3:PutObject", "Resource": "arn:aws:s3:::control-plain/*"}
