@@ -268,9 +268,8 @@ class RequestObserver:
             self._traces.add(record, now_ms)
         self._note_key(record.caller.long_term_key, now_ms)
         self._audit(record)
-        logged = self._logs.logged_bucket(record.bucket, record.marks.bucket) if record.bucket else None
-        if logged is not None:
-            self._logs.add(logged, background.access_log_entry(logged, record))
+        if record.bucket:
+            background.log_access(self._logs, record)
 
 
 # --- temporary credentials (STS)

@@ -5,7 +5,7 @@ Time and randomness come from ClockAndIds and CredentialGenerator, which roles/ 
 """
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from time import perf_counter
 from typing import Any, Final, NamedTuple
@@ -130,6 +130,7 @@ class RequestTrace:
 
     `parameters`, `result`: of a change, with its secrets; app/core/audit_fields.py selects what is logged.
     `posted`: the signer and the key of an HTML form, which are known only after its body has been read.
+    For access logs: `copy_source`; `deleted`, the key, version id and error of each entry of a bulk deletion.
     """
 
     __slots__ = (
@@ -137,7 +138,9 @@ class RequestTrace:
         "bucket",
         "charged",
         "chunks",
+        "copy_source",
         "decision",
+        "deleted",
         "parameters",
         "person",
         "posted",
@@ -155,6 +158,8 @@ class RequestTrace:
         self.resource = ""
         self.parameters = self.result = _NO_VALUES
         self.posted: tuple[Caller, bytes] | None = None
+        self.copy_source: tuple[Bucket, ObjectRef] | None = None
+        self.deleted: Iterable[tuple[bytes, str, S3Error | None]] = ()
         self.chunks = 0
         self.person: Person | None = None
         self.bucket: Bucket | None = None

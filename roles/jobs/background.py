@@ -20,6 +20,7 @@ from app.core.model import Bucket
 from app.core.s3.access_log import AccessLogEntry
 from app.core.s3.headers import STANDARD
 from app.core.s3.lifecycle import DAY_MS, LifecycleClock
+from app.core.s3.versions import version_ref_text
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.ports.cluster import Cluster
 from app.ports.metadata import MetadataStore
@@ -288,7 +289,25 @@ def start_access_logs(
     return logs
 
 
-def access_log_entry(bucket: Bucket, record: RequestRecord) -> AccessLogEntry:
+def log_access(logs: AccessLogWriter, record: RequestRecord) -> None:
+    """Add the lines of a finished request: its own, one for each key of a bulk deletion, and one in the log of a copy's
+    source."""
+    trace = record.marks
+    if (bucket := logs.logged_bucket(record.bucket, trace.bucket)) is not None:
+        logs.add(bucket, entry := _access_log_entry(bucket, record))
+        for key, version_id, error in trace.deleted:
+            line = entry._replace(operation="DeleteObjectsEntry", key=key, version_id=version_id, bytes_sent=0)
+            logs.add(bucket, line._replace(status=error.status if error else 204, error=error.code if error else ""))
+    if trace.copy_source is None:
+        return
+    bucket, source = trace.copy_source
+    if logs.logged_bucket(bucket.name, bucket) is not None:
+        version_id = "" if source.version is None else version_ref_text(source.version)
+        line = _access_log_entry(bucket, record)._replace(key=source.key, version_id=version_id, bytes_sent=0)
+        logs.add(bucket, line._replace(operation=f"{record.operation}Source"))
+
+
+def _access_log_entry(bucket: Bucket, record: RequestRecord) -> AccessLogEntry:
     """The access log line of a finished request."""
     details = record.details()
     return AccessLogEntry(

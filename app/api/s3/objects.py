@@ -494,6 +494,11 @@ class DeleteHandlers:
                 rejections.append(None)
         outcomes = self._deleting.delete_many(request.call, deletes)
         request.call.stages.parameters = {"objects": _audited_deletions(document.entries, rejections, iter(outcomes))}
+        errors = (outcome.error for outcome in outcomes)
+        request.call.stages.deleted = (
+            (entry.key[: limits.KEY_BYTES_MAX], entry.version or "", rejection or next(errors))
+            for entry, rejection in zip(document.entries, rejections, strict=True)
+        )
         results = iter(outcomes)
         writer = Writer("DeleteResult")
         for entry, rejection in zip(document.entries, rejections, strict=True):

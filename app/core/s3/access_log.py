@@ -103,8 +103,10 @@ _NAMES: Final[Mapping[str, str]] = {
     "AbortMultipartUpload": "REST.DELETE.UPLOAD",
     "CompleteMultipartUpload": "REST.POST.UPLOAD",
     "CopyObject": "REST.COPY.OBJECT",
+    "CopyObjectSource": "REST.COPY.OBJECT_GET",
     "CreateMultipartUpload": "REST.POST.UPLOADS",
     "DeleteObjects": "REST.POST.MULTI_OBJECT_DELETE",
+    "DeleteObjectsEntry": "BATCH.DELETE.OBJECT",
     "ListBuckets": "REST.GET.SERVICE",
     "ListMultipartUploads": "REST.GET.UPLOADS",
     "ListObjectVersions": "REST.GET.BUCKETVERSIONS",
@@ -115,6 +117,7 @@ _NAMES: Final[Mapping[str, str]] = {
     "RenameObject": "REST.PUT.RENAMEOBJECT",
     "UploadPart": "REST.PUT.PART",
     "UploadPartCopy": "REST.COPY.PART",
+    "UploadPartCopySource": "REST.COPY.PART_GET",
 }
 """Operations whose name in the log does not follow from method and resource."""
 _WORDS: Final = re.compile(r"[A-Z][a-z0-9]*|ACL|CORS")
@@ -167,7 +170,7 @@ def format_line(entry: AccessLogEntry) -> bytes:
         "",
         f'"{_quotable(entry.referer or "-")}"',
         f'"{_quotable(entry.user_agent or "-")}"',
-        entry.version_id,
+        quote(entry.version_id, errors="replace"),
         entry.host_id,
         {"AWS4-HMAC-SHA256": "SigV4", "AWS": "SigV2"}.get(entry.signature_version, ""),
         "",

@@ -207,6 +207,10 @@ class ObjectCopier:
                 raise
             text = "The source of a copy request may not specifically refer to a delete marker by version id."
             raise S3Error("InvalidRequest", text) from None
+        finally:
+            seen = call.stages.bucket  # still the target if the source's bucket does not exist
+            if seen is not None and (seen.name == source.bucket or call.stages.snapshot is not None):
+                call.stages.copy_source = seen, source
         if read.length > limits.PUT_BYTES_MAX:
             text = "The specified copy source is larger than the maximum allowable size for a copy source: "
             raise S3Error("InvalidRequest", f"{text}{limits.PUT_BYTES_MAX}. Copy it in ranges with UploadPartCopy.")
