@@ -13,7 +13,7 @@ from gevent.event import Event
 
 from app.core.errors import Overloaded, Unavailable
 from app.core.limits import COMMIT_QUEUE_MAX
-from app.runtime.greenlets import run_beside
+from app.runtime.greenlets import run_beside, wait_uninterrupted
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -68,16 +68,10 @@ class BatchQueue(Generic[T, R]):
         greenlet's buffer.
         """
         queued = self._enqueue(items)
-        thrown: BaseException | None = None
+        wait_uninterrupted(*[waiting.done for waiting in reversed(queued)])
         for waiting in reversed(queued):
-            while not waiting.done.is_set():
-                try:
-                    waiting.done.wait()
-                except BaseException as error:  # noqa: BLE001 - raised below, when the buffer is no longer in use
-                    thrown = error
-            thrown = thrown or waiting.error
-        if thrown is not None:
-            raise thrown
+            if waiting.error is not None:
+                raise waiting.error
         return [waiting.outcome for waiting in queued]
 
     def close(self) -> None:

@@ -10,7 +10,7 @@ from typing import Any, Final, ParamSpec, TypeVar
 
 import gevent
 from gevent import monkey
-from gevent.event import AsyncResult
+from gevent.event import AsyncResult, Event
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -35,6 +35,19 @@ def run_beside(function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> "
     else:
         gevent.spawn(_serve, idle, call)
     return response
+
+
+def wait_uninterrupted(*events: Event) -> None:
+    """Wait for all events. An exception that is thrown into the greenlet meanwhile is raised only afterwards."""
+    thrown: BaseException | None = None
+    for event in events:
+        while not event.is_set():
+            try:
+                event.wait()
+            except BaseException as error:  # noqa: BLE001 - raised below
+                thrown = error
+    if thrown is not None:
+        raise thrown
 
 
 def _serve(idle: deque[Any], call: list[Any]) -> None:

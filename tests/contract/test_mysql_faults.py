@@ -11,6 +11,7 @@ import gevent.server
 import gevent.socket as green
 import pymysql
 import pytest
+from gevent.util import wrap_errors
 from pymysql.cursors import Cursor
 from pymysql.err import raise_mysql_exception
 
@@ -19,7 +20,7 @@ from app.adapters.metadata.mysql import MysqlStore, parse_mysql_url
 from app.adapters.metadata.mysql_errors import UnsupportedServer
 from app.adapters.metadata.mysql_results import Outcome, run_statements
 from app.core import model
-from app.core.errors import Missing, Unavailable
+from app.core.errors import Missing, OutcomeUnknown, Unavailable
 from migrations import run
 from migrations.run import MigrationError
 from tests.support import sql_server
@@ -132,6 +133,38 @@ def test_connection_loss_during_commit_is_reported_and_not_retried(store: MysqlS
     through.close()
 
 
+@pytest.mark.parametrize(
+    ("word", "heard", "outcome", "stored"),
+    [
+        (b"COMMIT", True, OutcomeUnknown, 8),
+        (b"COMMIT", False, OutcomeUnknown, 0),
+        (b"key_lock", True, model.Version, 8),
+    ],
+)
+def test_a_batch_is_repeated_only_if_it_was_certainly_rolled_back(store, line, word, heard, outcome, stored) -> None:
+    through = MysqlStore(line.url, 2)
+    line.cut_at(word, heard=heard)
+    commit = wrap_errors(OutcomeUnknown, through.commit)
+    jobs = [gevent.spawn(commit, inline(b"%d" % number)) for number in range(8)]
+    assert [type(job.get()) for job in jobs] == [outcome] * 8
+    assert [version.seq for version in store.versions_walk(None, 99)] == [1] * stored
+    through.close()
+
+
+@pytest.mark.parametrize(("word", "outcome"), [("key_lock", model.Version), (";COMMIT", OutcomeUnknown)])
+def test_killing_the_request_that_runs_a_batch_repeats_no_committed_write(store, monkeypatch, word, outcome) -> None:
+    def run(connection, text, statements):
+        outcomes = run_statements(connection, text, statements)
+        if word in text and gevent.getcurrent() is first:
+            raise gevent.GreenletExit
+        return outcomes
+
+    monkeypatch.setattr(mysql, "run_statements", run)
+    first, second = (gevent.spawn(wrap_errors(OutcomeUnknown, store.commit), inline(key)) for key in (b"a", b"b"))
+    assert type(second.get()) is outcome
+    assert store.current(BUCKET, b"b").seq == 1
+
+
 class Refusals:
     """The trips to the server, and an error number for the next one with a word: the server does not hear of it."""
 
@@ -192,7 +225,7 @@ def test_a_transaction_that_lost_its_certification_is_done_again(store: MysqlSto
 
 
 def test_connections_the_server_ended_are_replaced_before_they_are_used(store: MysqlStore) -> None:
-    gevent.joinall([gevent.spawn(store.commit, inline(b"%d" % number)) for number in range(20)], raise_error=True)
+    gevent.joinall([gevent.spawn(store.bucket_usage, BUCKET) for _ in range(20)], raise_error=True)
     observer = sql_server.shared().connect()
     cursor = observer.cursor()
     cursor.execute("SELECT id FROM information_schema.processlist WHERE id <> connection_id() AND db = 'zapfs'")
@@ -236,7 +269,7 @@ def test_waiting_for_connection_times_out_with_error(store: MysqlStore, monkeypa
     cursor.execute("START TRANSACTION")
     cursor.execute("SELECT 1 FROM bucket WHERE name = 'bucket' FOR UPDATE")
     waiting = gevent.spawn(small.commit, inline(b"k"))
-    gevent.sleep(0)
+    gevent.idle()
     with pytest.raises(Unavailable, match="no database connection"):
         small.current(BUCKET, b"k")
     cursor.execute("ROLLBACK")

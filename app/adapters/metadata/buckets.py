@@ -196,7 +196,7 @@ def delete_config(db: SqlSession, bucket_id: BucketId, kind: str, name: str) -> 
 # Usage: the objects and bytes of each bucket, counted in the transactions that change versions and parts.
 
 
-_COUNT = (
+ADD_USAGE = (
     "INSERT INTO bucket_usage (bucket_id, slot, objects, bytes, part_bytes) VALUES (?, ?, ?, ?, ?) "
     "ON CONFLICT (bucket_id, slot) DO UPDATE SET objects = objects + excluded.objects, bytes = bytes + excluded.bytes, "
     "part_bytes = part_bytes + excluded.part_bytes"
@@ -217,13 +217,13 @@ _PARTS_OF_ONE = "SELECT coalesce(sum(size), 0) FROM part WHERE upload_id = ?"
 def add_usage(db: SqlSession, bucket_id: BucketId, objects: int, size: int) -> None:
     """Add to a bucket's objects and bytes. Both may be negative."""
     if objects or size:
-        db.execute(_COUNT, (bucket_id, db.usage_slot, objects, size, 0))
+        db.execute(ADD_USAGE, (bucket_id, db.usage_slot, objects, size, 0))
 
 
 def add_part_usage(db: SqlSession, bucket_id: BucketId, size: int) -> None:
     """Add to the bytes of a bucket's parts in uploads. May be negative."""
     if size:
-        db.execute(_COUNT, (bucket_id, db.usage_slot, 0, 0, size))
+        db.execute(ADD_USAGE, (bucket_id, db.usage_slot, 0, 0, size))
 
 
 def add_snapshot_usage(db: SqlSession, bucket_id: BucketId, size: int) -> None:

@@ -88,6 +88,10 @@ class SqlSession(Protocol):
         """
 
 
+class SeveralChanges(int):
+    """The result of an operation that applied the changes of several requests: their number."""
+
+
 class Database(Protocol):
     """Runs operations: functions that take a session and neither begin nor commit a transaction."""
 

@@ -1,7 +1,7 @@
 """MySQL and MariaDB: transactions, retries, and the store.
 
-- Each change is a transaction of its own connection, retried while that is safe. If the connection is lost during
-  COMMIT, the outcome is unknown and nothing is retried.
+- A transaction has a connection to itself, and is retried while that is safe. If the connection is lost during COMMIT,
+  the outcome is unknown and nothing is retried. Concurrent object writes share transactions (mysql_group_commit.py).
 - Statements whose results are not read yet wait, and are sent with the next ones in one round trip.
 - Only the primary is used: reads of a replica may be old. mysql_writer.py finds it among several servers.
 
@@ -11,8 +11,9 @@ Manual: docs/internals/metadata.md, sections "One set of statements" and "MySQL 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from time import monotonic
-from typing import Any, Concatenate, Final, ParamSpec, TypeVar
+from typing import Any, Concatenate, Final, ParamSpec, TypeVar, cast
 from zlib import crc32
 
 import gevent
@@ -20,6 +21,7 @@ import pymysql
 from gevent.event import Event
 from pymysql.cursors import Cursor
 
+from app.adapters.metadata import references
 from app.adapters.metadata.database import SqlSession, Values
 from app.adapters.metadata.mysql_address import MysqlAddress as MysqlAddress
 from app.adapters.metadata.mysql_address import parse_mysql_url as parse_mysql_url
@@ -33,6 +35,8 @@ from app.adapters.metadata.mysql_errors import (
     is_retryable,
     store_error,
 )
+from app.adapters.metadata.mysql_group_commit import FOOTPRINTS, BatchFormer, Footprint
+from app.adapters.metadata.mysql_merging import execute_merged
 from app.adapters.metadata.mysql_pool import ConnectionPool
 from app.adapters.metadata.mysql_results import run_statements
 from app.adapters.metadata.mysql_writer import FENCE, WriterLocator
@@ -53,7 +57,7 @@ from app.core.limits import (
     SQL_TRIES_MAX,
     SQL_USAGE_SLOTS,
 )
-from app.core.model import Bucket, BucketId
+from app.core.model import BlobId, Bucket, BucketId, ChunkId
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -136,8 +140,7 @@ class Pipeline:
 
         A key without versions has no row of its own to lock. Keys that share a slot only wait for each other.
         """
-        for slot in sorted({crc32(key, crc32(bucket_id)) % SQL_KEY_SLOTS for key in keys}):
-            self.execute(_LOCK_SLOT, (slot,))
+        execute_merged(self, _LOCK_SLOT, sorted({(crc32(key, crc32(bucket_id)) % SQL_KEY_SLOTS,) for key in keys}))
 
     def begin(self) -> None:
         """Begin a transaction."""
@@ -355,6 +358,18 @@ class MysqlStore(SqlStore):
         else:
             pool.give(pool.take(), sound=True)
         super().__init__(database, FreshBucketResolver())
+        self._writes = BatchFormer()
+        self._lookups = BatchFormer()
+
+    def _write_object(self, operation: Callable[..., T], *args: object) -> T:
+        footprint = FOOTPRINTS[operation](*args)
+        return cast(T, self._writes.submit(self._database.change, lambda db: operation(db, *args), footprint))
+
+    def chunks_live(self, chunk_ids: Sequence[ChunkId]) -> dict[ChunkId, BlobId]:
+        """See MetadataStore. Concurrent calls share a query."""
+        query = partial(references.live_blobs, chunk_ids=chunk_ids)
+        footprint = Footprint(b"") if len(chunk_ids) == 1 else None
+        return dict(self._lookups.submit(self._database.read, query, footprint))
 
     def lease_take(self, name: str, holder: str, now_ms: int, ttl_ms: int) -> bool:
         """See MetadataStore. The database's clock counts, so that a host whose clock is ahead takes no lease that

@@ -1,7 +1,7 @@
 """Translates SQLite's statements for MySQL and MariaDB, with values as literals."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
@@ -30,6 +30,14 @@ class StatementTemplate(NamedTuple):
 
     pieces: tuple[str, ...]
     values: tuple[str, ...]
+
+
+class Repeated(NamedTuple):
+    """A value that stands for the `fragment` of a statement, once for each of `values`."""
+
+    fragment: str
+    separator: str
+    values: Sequence[Values]
 
 
 def render_statement(statement: str, values: Values) -> str:
@@ -75,6 +83,8 @@ def literal(value: Any) -> str:
         return str(int(value))
     if value is None:
         return "NULL"
+    if isinstance(value, Repeated):
+        return value.separator.join([render_statement(value.fragment, each) for each in value.values])
     raise TypeError(f"no column has values of type {type(value).__name__}")
 
 

@@ -276,7 +276,7 @@ _OFF = Versioning.OFF.value
 _ENABLED = Versioning.ENABLED.value
 
 _MARKS = ", ?" * (VALUE_COLUMNS.count(",") + 1)
-_STACK_QUERY = (
+STACK_QUERY = (
     f"SELECT b.versioning, b.epoch, b.newest_snapshot, h.born, h.seq, {_HEAD_VALUES} FROM bucket b "
     f"LEFT JOIN obj_head h ON h.bucket_id = b.bucket_id AND h.key = ? WHERE b.bucket_id = ?{FOR_SHARE}"
 )
@@ -346,7 +346,7 @@ def read_stack(db: SqlSession, bucket_id: BucketId, key: bytes) -> VersionStack:
 
 def stack_query(db: SqlSession, bucket_id: BucketId, key: bytes) -> Result:
     """The query of `read_stack`. Issued for several keys before the first result is read, it takes one round trip."""
-    return db.execute(_STACK_QUERY, (key, bucket_id))
+    return db.execute(STACK_QUERY, (key, bucket_id))
 
 
 def stack_from_result(bucket_id: BucketId, key: bytes, result: Result) -> VersionStack:

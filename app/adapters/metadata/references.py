@@ -33,8 +33,9 @@ _INTENT_HELD: Final = f"SELECT 1 FROM intent WHERE ref_id = ? AND state = ?{FOR_
 _CHUNK_HELD: Final = f"SELECT 1 FROM chunk WHERE chunk_id = ?{FOR_UPDATE}"
 _LIVE: Final = "SELECT blob_id FROM chunk WHERE chunk_id = ? AND state = ?"
 _LIVE_HELD: Final = _LIVE + FOR_UPDATE
-_ORPHAN_HELD: Final = f"SELECT 1 FROM blob_gc WHERE blob_id = ?{FOR_UPDATE}"
-_PUBLISH: Final = (  # the column in the condition is assigned last: see `translate_statement` in mysql.py
+# With only key columns, MariaDB may scan the index for a batch, and wait for unrelated rows.
+_ORPHAN_HELD: Final = f"SELECT chunk_id FROM blob_gc WHERE blob_id = ?{FOR_UPDATE}"
+PUBLISH: Final = (  # the column in the condition is assigned last: see `translate_statement` in mysql.py
     "INSERT INTO chunk (chunk_id, state, blob_id, length) VALUES (?, ?, ?, ?) ON CONFLICT (chunk_id) DO UPDATE SET "
     "blob_id = excluded.blob_id, length = excluded.length, state = excluded.state "
     f"WHERE chunk.state = '{STATE_WANTED}'"
@@ -165,8 +166,8 @@ def content_release(db: SqlSession, ref_id: RefId) -> None:
     db.execute("DELETE FROM content WHERE ref_id = ? AND page = 0 AND inline IS NOT NULL", (ref_id,))
     db.execute(
         "INSERT INTO release_outbox (kind, ref_id, shard) "
-        "SELECT ?, ref_id, 0 FROM content WHERE ref_id = ? AND page = 0 ON CONFLICT DO NOTHING",
-        (RELEASED_CONTENT, ref_id),
+        f"SELECT '{RELEASED_CONTENT}', ref_id, 0 FROM content WHERE ref_id = ? AND page = 0 ON CONFLICT DO NOTHING",
+        (ref_id,),
     )
 
 
@@ -251,7 +252,7 @@ def _commit_unpinned(
 
 def _publish(db: SqlSession, chunk_id: ChunkId, blob_id: BlobId, length: int) -> tuple[Result, Result]:
     """Make a chunk live in `blob_id`, unless it is live already. The results are for `_published_blob`."""
-    published = db.execute(_PUBLISH, (chunk_id, STATE_LIVE, blob_id, length))
+    published = db.execute(PUBLISH, (chunk_id, STATE_LIVE, blob_id, length))
     return published, db.execute(_ORPHAN_HELD, (blob_id,))
 
 

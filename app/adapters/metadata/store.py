@@ -6,6 +6,7 @@ mysql.py. The port, app/ports/metadata.py, says what each operation promises. Ma
 
 import os
 from collections.abc import Callable, Mapping, Sequence
+from typing import TypeVar
 
 from app.adapters.metadata import (
     background,
@@ -72,6 +73,8 @@ from app.ports.metadata import (
     VersionCheck,
 )
 from app.ports.snapshots import PastCursor
+
+T = TypeVar("T")
 
 
 class SqlStore:
@@ -188,8 +191,12 @@ class SqlStore:
     def content_page(self, ref_id: RefId, page: int) -> ContentPage:
         return self._database.read(objects.content_page, ref_id, page)
 
+    def _write_object(self, operation: Callable[..., T], *args: object) -> T:
+        """Run a change of a single key or part. MysqlStore groups these; SQLite groups all changes."""
+        return self._database.change(operation, *args)
+
     def commit(self, commit: Commit) -> Version:
-        return self._database.change(objects.commit, commit)
+        return self._write_object(objects.commit, commit)
 
     def append(self, appending: Append) -> Version:
         return self._database.change(objects.append, appending)
@@ -228,7 +235,7 @@ class SqlStore:
         announce: Announce | None = None,
     ) -> Deletion:
         marker = marker._replace(bucket_id=bucket_id, key=key)
-        return self._database.change(objects.delete_current, DeleteCurrent(marker, check, replaced_check, announce))
+        return self._write_object(objects.delete_current, DeleteCurrent(marker, check, replaced_check, announce))
 
     def place_marker(self, marker: Version, announce: Announce | None = None) -> Version:
         return self._database.change(objects.place_marker, marker, announce)
@@ -243,7 +250,7 @@ class SqlStore:
         noncurrent: bool = False,
     ) -> Version | None:
         delete = DeleteVersion(key, place, check, announce, noncurrent)
-        return self._database.change(objects.delete_version, bucket_id, delete)
+        return self._write_object(objects.delete_version, bucket_id, delete)
 
     def delete_many(
         self, bucket_id: BucketId, several: Sequence[DeleteCurrent | DeleteVersion | AbortUpload]
@@ -334,7 +341,7 @@ class SqlStore:
         return self._database.read(objects.scan_uploads, bucket_id, start, after_upload, stop, limit)
 
     def part_commit(self, commit: PartCommit) -> None:
-        self._database.change(objects.part_commit, commit)
+        self._write_object(objects.part_commit, commit)
 
     def parts_scan(self, upload_id: RefId, after_number: int, limit: int) -> list[Part]:
         return self._database.read(objects.parts_scan, upload_id, after_number, limit)

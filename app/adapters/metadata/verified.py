@@ -13,7 +13,7 @@ from typing import Any, Concatenate, Final, ParamSpec, TypeVar
 from weakref import WeakSet
 
 from app.adapters.metadata import background, holds, quarantine, references, totals
-from app.adapters.metadata.database import FOR_UPDATE, Database, SqlSession
+from app.adapters.metadata.database import FOR_UPDATE, Database, SeveralChanges, SqlSession
 from app.core import limits
 from app.core.cluster import ClusterState
 from app.core.cluster.database import (
@@ -213,13 +213,18 @@ class VerifiedDatabase:
             nonlocal checks
             checks = self._checks
             result = work(db)
-            db.execute(_ADVANCE, (next(self._slots) % limits.POSITION_SLOTS, 1))  # the last lock, so no deadlock
+            slot = next(self._slots) % limits.POSITION_SLOTS
+            db.execute(_ADVANCE, (slot, _changes(result)))  # the last lock, so no deadlock
             return result
 
         result = self._run(run, counted)
         if checks == self._checks:  # otherwise a check may have seen this commit already
-            self._seen = self._seen._replace(position=self._seen.position + 1)
+            self._seen = self._seen._replace(position=self._seen.position + _changes(result))
         return result
+
+
+def _changes(result: object) -> int:
+    return int(result) if isinstance(result, SeveralChanges) else 1
 
 
 class _OlderDatabase(WrongDatabase):

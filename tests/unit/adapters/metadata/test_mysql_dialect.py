@@ -43,7 +43,7 @@ def test_insert_of_existing_row_changes_nothing() -> None:
 
 
 def test_conditional_update_assigns_tested_column_last() -> None:
-    text = render_statement(references._PUBLISH, (b"c", "L", b"b", 3))
+    text = render_statement(references.PUBLISH, (b"c", "L", b"b", 3))
     assert text.endswith(
         "ON DUPLICATE KEY UPDATE blob_id = IF(chunk.state = 'W', VALUES(blob_id), blob_id), "
         "length = IF(chunk.state = 'W', VALUES(length), length), state = IF(chunk.state = 'W', VALUES(state), state)"
