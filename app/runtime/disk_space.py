@@ -59,6 +59,12 @@ def free_bytes(where: Path | int) -> int:
     return space.f_bavail * space.f_frsize
 
 
+def file_system_magic(fd: int) -> int:
+    """The type of a descriptor's file system as in statfs(2); 0 if it is unknown."""
+    fields = (ctypes.c_long * 32)()  # struct statfs, which begins with the type
+    return int(fields[0]) if _libc.fstatfs(fd, fields) == 0 else 0
+
+
 def disable_copy_on_write(path: Path) -> None:
     """On btrfs, let a file, or the future files of a directory, be overwritten without free space. A write through a
     mapping raises SIGBUS otherwise. btrfs keeps no checksums for such files.

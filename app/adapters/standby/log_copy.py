@@ -27,6 +27,7 @@ from app.adapters.standby.wal_index import Committed, WalIndex
 from app.core.errors import Corrupt, Unavailable
 from app.core.limits import COPY_SECONDS_MAX
 from app.core.lineage import Witness
+from app.runtime.prewritten import SyncHistory
 from app.runtime.side_thread import SideThread
 
 _WRITE_BYTES: Final = 8 << 20  # of one call
@@ -55,6 +56,7 @@ class LogCopy:
         self._witness = witness.open_witness(self._directory)
         self._copiers: dict[int, _Copier] = {}
         self._before = Committed()
+        self._history = SyncHistory()
         self.syncs = link.read().has_disks
         """Whether `ship` syncs SQLite's log, so that COMMIT need not."""
 
@@ -120,7 +122,10 @@ class LogCopy:
                 copier = self._copiers[standby.attempt]
                 calls.append((standby.attempt, copier.thread.begin(copier.copy, standby, head)))
         try:
-            os.fdatasync(self._log)
+            if calls:
+                self._history.extend_log(self._log, log_bytes(head.frames))
+            with self._history.timing():
+                os.fdatasync(self._log)
         except OSError as error:
             self._link.set_fault(DISK_FAILED, str(error))  # the next sync would succeed without writing anything
             raise
@@ -159,6 +164,7 @@ class _Copier:
         self._files: LogFiles | None = None
         self._log = -1
         self._number = -1
+        self._history = SyncHistory()
 
     def copy(self, standby: StandbyLink, head: SumsHead) -> StandbyLink:
         """Copy the recorded frames that the standby lacks; returns its state after them."""
@@ -170,7 +176,10 @@ class _Copier:
         if self._number != standby.log:
             self._close_log()
             self._log, self._number = self._files.open_current(), standby.log
-        self._write(log_bytes(standby.frames) if standby.frames else 0, log_bytes(head.frames))
+        with self._history.timing():
+            self._write(log_bytes(standby.frames) if standby.frames else 0, log_bytes(head.frames))
+        if self._history.extend_log(self._log, log_bytes(head.frames)):
+            os.fdatasync(self._log)
         return standby._replace(frames=head.frames, digest=head.digest)
 
     def close(self) -> None:

@@ -16,8 +16,9 @@ from app.adapters.storage.segments import (
     padding,
 )
 from app.core.errors import Conflict, Full, StoreError
-from app.core.limits import BATCH_BYTES_MAX, COMMIT_BATCH_MAX
+from app.core.limits import BATCH_BYTES_MAX, COMMIT_BATCH_MAX, PREWRITE_BATCH_BYTES_MAX
 from app.ports.storage import BlobName
+from app.runtime.prewritten import SyncHistory
 
 
 @dataclass(slots=True)
@@ -42,6 +43,7 @@ class SegmentWriter:
         self._index = index
         self._segment: OpenSegment | None = None
         self._rows: list[bytes] = []  # for its table of contents
+        self._syncs = SyncHistory(device.clock)
 
     def commit(self, writes: list[BlobWrite]) -> list[StoreError | None]:
         """Store a batch durably. One outcome per write, in order: None, or the error. Raises no StoreError."""
@@ -120,7 +122,12 @@ class SegmentWriter:
         start = segment.end
         try:
             segment.append(pieces, size)
-            segment.sync()
+            if size > PREWRITE_BATCH_BYTES_MAX:
+                self._syncs.reset()
+            elif self._syncs.favors_prewriting(segment.fd):
+                segment.prewrite()
+            with self._syncs.timing():
+                segment.sync()
         except OSError as error:
             self._segment = None
             segment.abandon(start)

@@ -11,6 +11,7 @@ Format: docs/internals/storage.md.
 import errno
 import fcntl
 import hashlib
+import mmap
 import os
 import struct
 import time
@@ -29,6 +30,7 @@ from app.core.limits import (
     DIRECT_BYTES_MIN,
     DISK_RESERVE_BYTES,
     INDEX_SMALL_BYTES,
+    PREWRITE_BYTES,
     RECORD_ALIGN_BYTES,
     RESCAN_FINDINGS_MAX,
     SEGMENT_BYTES_MAX,
@@ -301,6 +303,7 @@ class OpenSegment:
         self.end = PAGE
         self.batch = 0
         self._allocated = PAGE
+        self._prewritten = 0
         self._holes = 0
         self._direct: DirectFile | None = None
         temporary = device.path(self.head.segment_id, CREATING_SUFFIX)
@@ -367,6 +370,13 @@ class OpenSegment:
         self._direct.write_all(pieces, offset)
         self.end = offset + size
         return offset
+
+    def prewrite(self) -> None:
+        """Write zeros into the allocated space behind the end, unless some are left. Raises as `append`."""
+        if self._direct is not None and self._prewritten <= self.end < self._allocated:
+            self._prewritten = min(self.end + PREWRITE_BYTES, self._allocated)
+            zeros = mmap.mmap(-1, self._prewritten - self.end, mmap.MAP_PRIVATE)  # aligned for O_DIRECT
+            self._direct.write_all([memoryview(zeros)], self.end)
 
     def sync(self) -> None:
         """Make everything appended durable. Raises OSError; the segment must be abandoned then."""
