@@ -183,7 +183,8 @@ class Settings(SignInSettings):
         form.whole_number(1, limits.WORKERS_MAX),
         min(4, processors.usable()),
         "processes",
-        "Number of worker processes. One per CPU core is fastest.",
+        "Number of worker processes. More workers, up to one per CPU core, increase the rate of reads and large "
+        "uploads. They slow down small writes, because each worker syncs its own.",
         shown_default="one per CPU core, at most 4",
     )
     dev: bool = _setting(
