@@ -88,6 +88,12 @@ class ChunkReader(Protocol):
     ) -> None: ...
 
 
+def read_pieces(reader: ChunkReader, offset: int, length: int) -> Sequence[memoryview]:
+    """As `reader.read`, in consecutive pieces. A reader that would have to join them has a method of this name."""
+    read = getattr(reader, "read_pieces", None)
+    return [reader.read(offset, length)] if read is None else read(offset, length)
+
+
 class ChunkStore(Protocol):
     """Stores chunks as blobs. The module docstring has the rules of every method."""
 

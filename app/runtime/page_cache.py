@@ -10,6 +10,8 @@ import mmap
 import os
 from typing import Final
 
+from app.runtime.disk_space import file_system_magic
+
 FOLIO_BYTES_MAX: Final = mmap.PAGESIZE * mmap.PAGESIZE // 8
 """A huge page. A folio is aligned to its size, which is a power of two."""
 _EVICTED_BYTES_MAX: Final = 2 << 20  # a larger folio counts as in use; with 64 KiB pages, a huge page has 512 MiB
@@ -45,7 +47,7 @@ def _is_in_use(fd: int, offset: int) -> bool:
     size = mmap.PAGESIZE
     while _is_cached(fd, offset):
         if size > _EVICTED_BYTES_MAX:
-            return not _is_tmpfs(fd)
+            return file_system_magic(fd) != _TMPFS_MAGIC
         os.posix_fadvise(fd, offset - offset % size, size, os.POSIX_FADV_DONTNEED)
         size *= 2
     return False
@@ -68,10 +70,15 @@ def _is_cached(fd: int, offset: int) -> bool:
 def read_without_waiting(fd: int, offset: int, length: int) -> bytearray | None:
     """Bytes of a file if all of them are in the page cache. None also where RWF_NOWAIT is not supported."""
     data = bytearray(length)
+    return data if fill_without_waiting(fd, offset, data) else None
+
+
+def fill_without_waiting(fd: int, offset: int, buffer: bytearray | memoryview) -> bool:
+    """As `read_without_waiting`, into a buffer. False if it could not be filled."""
     try:
-        return data if os.preadv(fd, [data], offset, _NOWAIT) == length else None
+        return os.preadv(fd, [buffer], offset, _NOWAIT) == len(buffer)
     except (OSError, NotImplementedError):
-        return None
+        return False
 
 
 def is_evicted(fd: int, offset: int) -> bool:
@@ -81,8 +88,3 @@ def is_evicted(fd: int, offset: int) -> bool:
     except (OSError, NotImplementedError) as error:
         return isinstance(error, BlockingIOError)
     return False
-
-
-def _is_tmpfs(fd: int) -> bool:
-    fields = (ctypes.c_long * 32)()  # struct statfs, which begins with the type
-    return bool(_libc.fstatfs(fd, fields) == 0 and fields[0] == _TMPFS_MAGIC)

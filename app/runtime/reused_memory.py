@@ -5,6 +5,7 @@ page: some processors receive six times slower into memory that begins 16 bytes 
 greenlets of one thread; other threads may use what was taken.
 """
 
+from collections.abc import Callable
 from mmap import MAP_ANONYMOUS, MAP_PRIVATE, mmap
 from time import monotonic
 from typing import Final
@@ -16,6 +17,14 @@ from app.runtime.pages import prefer_huge_pages
 
 KEPT_SECONDS: Final = 1.0
 """After the last request, or up to twice as long. The next one often follows at once."""
+
+
+Allocate = Callable[[int], memoryview]
+
+
+def new_buffer(length: int) -> memoryview:
+    """Writable memory that is not reused."""
+    return memoryview(bytearray(length))
 
 
 class ReusedMemory:
@@ -63,7 +72,7 @@ class ReusedMemory:
         many of them.
         """
         if length < BLOCK_BYTES:
-            return memoryview(bytearray(length))
+            return new_buffer(length)
         capacity = _size_class(length)
         buffer = next((each for each in self._buffers if len(each) == capacity and _is_unused(each)), None)
         is_new = buffer is None
@@ -75,6 +84,14 @@ class ReusedMemory:
         if is_new or monotonic() - self._trimmed_s > KEPT_SECONDS:
             self._trim()
         return view
+
+    def lend(self, length: int) -> memoryview:
+        """As `take`, for a caller that does not report when its request begins and ends."""
+        self.begin()
+        try:
+            return self.take(length)
+        finally:
+            self.end()
 
     def _trim(self) -> None:
         """Drop the oldest unused buffers that exceed the limit."""

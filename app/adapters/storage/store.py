@@ -69,8 +69,8 @@ from app.ports.storage import (
     ScrubPage,
 )
 from app.runtime.batches import BatchLimits, BatchQueue
-from app.runtime.page_cache import is_evicted, read_without_waiting
-from app.runtime.reused_memory import ReusedMemory
+from app.runtime.page_cache import fill_without_waiting, is_evicted, read_without_waiting
+from app.runtime.reused_memory import ReusedMemory, new_buffer
 from app.runtime.tasks import ThreadPool
 
 T = TypeVar("T")
@@ -394,7 +394,7 @@ class BlobReaders:
         self._lookups = IndexLookups(index, offload, device.clock)
         self.offload = offload
         self.clock = device.clock
-        self._memory = ReusedMemory(RECEIVE_IDLE_BYTES_MAX)
+        self.take_memory = ReusedMemory(RECEIVE_IDLE_BYTES_MAX).lend
         self._files: OrderedDict[int, SegmentFile] = OrderedDict()
         self._blocks: OrderedDict[tuple[int, int], _KnownBlocks] = OrderedDict()
         self._closing = False
@@ -417,17 +417,14 @@ class BlobReaders:
 
     def read_cached(self, wanted: BlobRange) -> memoryview | None:
         """See DeviceStore. No lease is needed: if the record is deleted meanwhile, the checksums do not match."""
-        found = self._find_cached(wanted) if wanted.length <= SMALL_RANGE_BYTES_MAX else None
+        found = self._find_cached(wanted) if wanted.length <= FAST_INLINE_BYTES_MAX else None
         if found is None:
             return None
         file, place, blocks = found
         start, stop = covering_blocks(wanted.offset, wanted.length, wanted.size)
-        cached = read_without_waiting(file.fd, place.offset + PAGE + start, stop - start)
-        if cached is None:
-            return None
-        data, skipped = memoryview(cached), wanted.offset - start
-        is_intact = segments.damaged_block(blocks.table, start // BLOCK_BYTES, data) is None
-        return data[skipped : skipped + wanted.length] if is_intact else None
+        data = (new_buffer if wanted.length <= SMALL_RANGE_BYTES_MAX else self.take_memory)(stop - start)
+        is_intact = _read_if_cached(file.fd, place.offset + PAGE, start, blocks.table, data)
+        return data[wanted.offset - start :][: wanted.length] if is_intact else None
 
     def span_cached(self, wanted: BlobRange) -> "tuple[SegmentReader, FileSpan] | None":
         """See DeviceStore. Raises Unavailable."""
@@ -567,14 +564,6 @@ class BlobReaders:
             self._blocks.popitem(last=False)
         return blocks
 
-    def take_memory(self, length: int) -> memoryview:
-        """A buffer for a large read. It is used again once nothing refers to it."""
-        self._memory.begin()
-        try:
-            return self._memory.take(length)
-        finally:
-            self._memory.end()
-
     def fetch(self, fd: int, offset: int, length: int, required: int = 0) -> bytes | bytearray:
         """Read bytes of a file: at once from the page cache, otherwise in a native thread.
 
@@ -616,7 +605,8 @@ class SegmentReader:
             bad = segments.damaged_block(table, start // BLOCK_BYTES, data)
         else:
             data = self._readers.take_memory(stop - start)
-            bad = self._first_damaged(file.fd, start, stop, data)
+            is_intact = length <= FAST_INLINE_BYTES_MAX and _read_if_cached(file.fd, at, start, table, data)
+            bad = None if is_intact else self._first_damaged(file.fd, start, stop, data)
         if bad is not None:
             raise self._corrupt(bad)
         return data[offset - start : offset - start + length]
@@ -719,6 +709,17 @@ def _change_time_ns(fd: int) -> int:
 def _block_bits(offset: int, length: int) -> int:
     """A bit for each block that the range touches; `length` is not 0."""
     return (1 << (offset + length - 1) // BLOCK_BYTES + 1) - (1 << offset // BLOCK_BYTES)
+
+
+def _read_if_cached(fd: int, at: int, start: int, table: bytes, room: memoryview) -> bool:
+    """Fill `room` from byte `start` of the payload at `at`. False unless all of it is in the page cache and intact."""
+    for done in range(0, len(room), _VERIFIED_AT_ONCE):
+        data = room[done : done + _VERIFIED_AT_ONCE]
+        if not fill_without_waiting(fd, at + start + done, data):
+            return False
+        if segments.damaged_block(table, (start + done) // BLOCK_BYTES, data) is not None:
+            return False
+    return True
 
 
 def _first_damaged(fd: int, at: int, wanted: range, table: bytes, room: memoryview) -> int | None:

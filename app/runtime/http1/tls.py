@@ -7,8 +7,8 @@ import os
 import socket
 import ssl
 import time
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from typing import Any, Final, cast
 
 from gevent import monkey
@@ -203,7 +203,23 @@ class TlsConnection(ClientConnection):
             return
         if self._held:
             buffers, self._held = [*self._held, *buffers], []
-        super().send(buffers, more=more)
+        with self._full_segments(sum(map(len, buffers))):
+            super().send(buffers, more=more)
+
+    def _full_segments(self, length: int) -> AbstractContextManager[None]:
+        """OpenSSL writes each record separately, and with TCP_NODELAY each would pass the network stack alone."""
+        is_large = length > 2 * RECORD_BYTES_MAX and self.encrypted and self._tls.family != socket.AF_UNIX
+        return self._corked() if is_large else nullcontext()
+
+    @contextmanager
+    def _corked(self) -> Iterator[None]:
+        with suppress(OSError):  # the send reports a closed socket
+            self._tls.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
+        try:
+            yield
+        finally:
+            with suppress(OSError):
+                self._tls.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 0)
 
     def send_file(self, fd: int, offset: int, length: int) -> None:
         """Read bytes [offset, offset + length) of `fd` and send them. Raises as ClientConnection.send_file.
@@ -213,6 +229,10 @@ class TlsConnection(ClientConnection):
         if not self.encrypted:
             super().send_file(fd, offset, length)
             return
+        with self._full_segments(length):
+            self._encrypt_file(fd, offset, length)
+
+    def _encrypt_file(self, fd: int, offset: int, length: int) -> None:
         head, self._held = b"".join(self._held), []
         end = offset + length
         since_yield = 0

@@ -7,7 +7,7 @@ from typing import NamedTuple, Self
 from app.core.backup.manifests import KEY_BYTES
 from app.core.callbacks import do_nothing
 from app.core.checksums import DIGEST_BYTES, hasher
-from app.core.encryption import STORED_FRAME_BYTES, DataKey
+from app.core.encryption import DataKey
 from app.core.errors import Corrupt, DataUnavailable, Missing
 from app.core.model import Checksum, ChunkEntry, FileSpan, Version
 from app.core.s3.encryption import SSE_C
@@ -18,8 +18,9 @@ from app.ports.storage import ChunkStore
 from app.runtime.tasks import ThreadPool
 from app.services.backup.chunks import read_chunk
 from app.services.context import ClockAndIds
+from app.services.storage.decryption import FrameDecryptor
 from app.services.storage.encryption import ObjectEncryption
-from app.services.storage.reader import ChunkOpener, FrameDecryptor, ObjectReader, StoredContent
+from app.services.storage.reader import ChunkOpener, ObjectReader, StoredContent
 
 
 class LiveStores(NamedTuple):
@@ -90,20 +91,16 @@ class ContentCheck:
         is_usable = checksum is not None and checksum.kind == "FULL_OBJECT" and checksum.algorithm in DIGEST_BYTES
         self._expected = (checksum, hasher(checksum.algorithm)) if checksum and is_usable and is_readable else None
         self._left = content.stored_size
-        self._partial_frame = b""
 
     def update(self, piece: bytes | memoryview) -> None:
         """Raises Corrupt, at the latest for the last piece."""
         self._left -= len(piece)
-        if self._decryptor is not None:
-            sealed = self._partial_frame + piece
-            whole = len(sealed) - (len(sealed) % STORED_FRAME_BYTES if self._left else 0)
-            self._partial_frame = sealed[whole:]
-            piece = self._decryptor.open(memoryview(sealed)[:whole]) if whole else b""
-        if self._expected is not None:
+        for plain in [memoryview(piece)] if self._decryptor is None else self._decryptor.feed(piece):
+            if self._expected is not None:
+                self._expected[1].update(plain)
+        if self._expected is not None and not self._left:
             checksum, hashing = self._expected
-            hashing.update(memoryview(piece))
-            if not self._left and Checksum.of(checksum.algorithm, hashing.digest()) != checksum:
+            if Checksum.of(checksum.algorithm, hashing.digest()) != checksum:
                 raise Corrupt("the data does not match its checksum")
 
 

@@ -286,15 +286,19 @@ class ClusterChunkReader:
 
     def read(self, offset: int, length: int) -> memoryview:
         """See ChunkReader. May raise Missing at any range, see the class."""
+        return self._join(self.read_pieces(offset, length))
+
+    def read_pieces(self, offset: int, length: int) -> Sequence[memoryview]:
+        """As `read`, with one piece for each fragment."""
         self._check(offset, length)
         if not length:
-            return memoryview(b"")
+            return [memoryview(b"")]
         self._sources.hedges.earn()
         if self._compresses and not self._sources.stored_length:
             self._find_stored_length()
         if self._chunk is not None:
-            return memoryview(self._chunk)[offset : offset + length]
-        return self._join(self._read_stored(offset, length))
+            return [memoryview(self._chunk)[offset : offset + length]]
+        return self._read_stored(offset, length)
 
     def _join(self, pieces: Sequence[memoryview]) -> memoryview:
         (whole,) = pieces

@@ -7,6 +7,7 @@ one piece is sent, the next chunk is opened. See docs/internals/storage.md.
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing
+from functools import partial
 from itertools import chain, islice
 from types import TracebackType
 from typing import NamedTuple
@@ -16,7 +17,7 @@ from gevent.event import AsyncResult
 from app.core import limits
 from app.core.callbacks import do_nothing
 from app.core.content_checks import verify_chunk_list, verify_inline
-from app.core.encryption import STORED_FRAME_BYTES, DataKey, FrameCipher, frame_span, stored_size
+from app.core.encryption import DataKey, stored_size
 from app.core.errors import Corrupt, DataUnavailable, Missing, Overloaded, S3Error, StoreError, Unavailable
 from app.core.limits import SLICE_BYTES
 from app.core.model import (
@@ -37,49 +38,12 @@ from app.core.model import (
 from app.core.s3.versions import version_ref_of
 from app.ports.metadata import MetadataStore, VersionCheck
 from app.ports.remotes import Remotes
-from app.ports.storage import ChunkReader, ChunkStore
+from app.ports.storage import ChunkReader, ChunkStore, read_pieces
 from app.runtime.greenlets import run_beside
+from app.runtime.reused_memory import Allocate, ReusedMemory
 from app.services.context import ClockAndIds
+from app.services.storage.decryption import FrameDecryptor
 from app.services.storage.remote_ranges import SEALED_PIECE_BYTES, RemoteRange
-
-# Decryption of a range of one content, piece by piece, in order.
-
-
-class FrameDecryptor:
-    """Decrypts bytes [start, end), which must not be empty, of the content `ref_id` of `size` bytes.
-
-    `stored`: the range of stored bytes that holds the frames needed. Pieces are passed to `open` in order, each of
-    whole frames.
-    """
-
-    __slots__ = ("_buffer", "_data_key", "_frames", "_lead", "_left", "_next", "_ref_id", "_size", "stored")
-
-    def __init__(self, data_key: DataKey, ref_id: RefId, size: int, start: int, end: int) -> None:
-        span = frame_span(size, start, end)
-        self.stored = (span.start, span.end)
-        self._next = span.first
-        self._lead = span.lead
-        self._left = end - start
-        self._data_key = data_key
-        self._ref_id = ref_id
-        self._size = size
-        self._frames: FrameCipher | None = None
-        self._buffer = memoryview(b"")
-
-    def open(self, sealed: BodyPiece) -> memoryview:
-        """The plaintext of the next stored bytes, valid until the next call. Raises Corrupt."""
-        if isinstance(sealed, FileSpan):
-            raise TypeError("encrypted frames must be read as bytes, not as file spans")
-        if self._frames is None:
-            self._frames = self._data_key.frame_cipher(self._ref_id, self._size)
-        if len(self._buffer) < len(sealed):
-            self._buffer = memoryview(bytearray(len(sealed)))
-        count = self._frames.open(self._next, memoryview(sealed), self._buffer)
-        self._next += -(-len(sealed) // STORED_FRAME_BYTES)
-        plain = self._buffer[self._lead : count][: self._left]
-        self._lead = 0
-        self._left -= len(plain)
-        return plain
 
 
 class ChunkRange(NamedTuple):
@@ -207,6 +171,7 @@ class ObjectReader:
         self._remotes = remotes
         self._active: dict[int, int] = {}  # read -> its start in ms; in order of start
         self._reads = 0
+        self._plaintext_memory = ReusedMemory(limits.RECEIVE_IDLE_BYTES_MAX)
 
     def oldest_ms(self) -> int | None:
         """When the oldest read in progress in this process began; None when there is none."""
@@ -369,7 +334,7 @@ class ObjectReader:
                 first, last = (each.stored_start + offset for offset in decryptor.stored)
                 for stored in self._stored_ranges(version, first, last):
                     assert isinstance(stored, RemoteRange)
-                    yield stored._replace(open=decryptor.open)
+                    yield stored._replace(open=partial(decryptor.open, allocate=self._plaintext_memory.lend))
             if each.start + each.size >= end:
                 return
 
@@ -494,7 +459,7 @@ class ObjectReader:
                 next_opened = None
                 with opened.held:
                     upcoming = next(ranges, None)
-                    for piece in opened.pieces():
+                    for piece in opened.pieces(self._plaintext_memory.lend):
                         is_ending = opened.left <= SLICE_BYTES or isinstance(piece, FileSpan)
                         if next_opened is None and is_ending and isinstance(upcoming, ChunkRange):
                             next_opened = run_beside(self._open, upcoming, spans)
@@ -533,13 +498,14 @@ class _OpenedRange:
     """An open chunk and the range to read from it: as verified file spans if the store supports it, otherwise in
     pieces. `left`: bytes that follow the last piece."""
 
-    __slots__ = ("_first", "_range", "_reader", "_step", "held", "left")
+    __slots__ = ("_first", "_range", "_reader", "_rest", "_step", "held", "left")
 
     def __init__(self, reader: ChunkReader, chunk_range: ChunkRange, held: ExitStack) -> None:
         self._reader = reader
         self._range = chunk_range
         self._step = limits.SLICE_BYTES if chunk_range.decryptor is None else SEALED_PIECE_BYTES
         self._first: BodyPiece | None = None
+        self._rest: deque[memoryview] = deque()
         self.held = held
         self.left = chunk_range.length
 
@@ -548,11 +514,21 @@ class _OpenedRange:
         if spans and chunk_range.length > limits.BLOCK_BYTES:
             self._first = self._reader.span(chunk_range.start, chunk_range.length)
         if self._first is None:
-            self._first = self._reader.read(chunk_range.start, min(chunk_range.length, self._step))
+            self._first = self._read(chunk_range.start)
 
-    def pieces(self) -> Iterable[BodyPiece]:
+    def pieces(self, allocate: Allocate) -> Iterable[BodyPiece]:
         decryptor = self._range.decryptor
-        return self._stored() if decryptor is None else map(decryptor.open, self._stored())
+        if decryptor is None:
+            return self._stored()
+        return (plain for sealed in self._stored() for plain in decryptor.feed(sealed, allocate))
+
+    def _read(self, offset: int) -> memoryview:
+        """The next piece. Only the fragments of a small range are joined, which costs less than sending each."""
+        if not self._rest:
+            if self.left <= limits.SMALL_RANGE_BYTES_MAX:
+                return self._reader.read(offset, min(self.left, self._step))
+            self._rest += read_pieces(self._reader, offset, min(self.left, self._step))
+        return self._rest.popleft()
 
     def _stored(self) -> Iterator[BodyPiece]:
         if self._first is None:
@@ -565,7 +541,7 @@ class _OpenedRange:
                 return
             offset = self._range.start + self._range.length - self.left
             span = self._reader.span(offset, self.left) if isinstance(piece, FileSpan) else None
-            piece = span or self._reader.read(offset, min(self.left, self._step))
+            piece = span or self._read(offset)
 
 
 def _release(opened: "AsyncResult[_OpenedRange]") -> None:
@@ -628,6 +604,12 @@ class _FailoverReader:
             return self._reader.read(offset, length)
         except StoreError as error:
             return self._switch_to_replacement(error).read(offset, length)
+
+    def read_pieces(self, offset: int, length: int) -> Sequence[memoryview]:
+        try:
+            return read_pieces(self._reader, offset, length)
+        except StoreError as error:
+            return read_pieces(self._switch_to_replacement(error), offset, length)
 
     def span(self, offset: int, length: int) -> FileSpan | None:
         try:
