@@ -17,7 +17,7 @@ from multiprocessing.context import ForkContext, ForkProcess
 from multiprocessing.synchronize import Barrier
 
 from tests.bench.client import MIB, Body, Load, Run, Tally
-from tests.bench.machine import ResidentWatch, cpu_seconds
+from tests.bench.machine import ResidentWatch, cpu_seconds, stopped
 from tests.support.wire.signer import UNSIGNED, Signer
 
 READY_SECONDS_MAX = 60.0
@@ -84,13 +84,16 @@ class Score:
         return self.rate * size / MIB
 
 
-def measure(shot: Shot, server_pids: Sequence[int]) -> Score:
+def measure(shot: Shot, server_pids: Sequence[int], waiting: Sequence[int] = ()) -> Score:
     """Make a shot with as many processes as serve its connections. Raises RuntimeError when any response was wrong."""
-    return measure_together([shot], server_pids)[0]
+    return measure_together([shot], server_pids, waiting)[0]
 
 
-def measure_together(shots: Sequence[Shot], server_pids: Sequence[int]) -> list[Score]:
-    """Make several shots at one time; the server's CPU time in each score is that of all. Raises RuntimeError."""
+def measure_together(shots: Sequence[Shot], server_pids: Sequence[int], waiting: Sequence[int] = ()) -> list[Score]:
+    """Make several shots at one time; the server's CPU time in each score is that of all. Raises RuntimeError.
+
+    `waiting`: the processes of other servers, which are stopped meanwhile.
+    """
     context = multiprocessing.get_context("fork")
     counts = [processes_for(shot.connections) for shot in shots]
     barrier = context.Barrier(sum(counts) + 1)
@@ -101,7 +104,7 @@ def measure_together(shots: Sequence[Shot], server_pids: Sequence[int]) -> list[
     try:
         with contextlib.suppress(threading.BrokenBarrierError):  # the member that broke it says why
             barrier.wait(READY_SECONDS_MAX)
-        with ResidentWatch(server_pids) as watch:
+        with stopped(waiting), ResidentWatch(server_pids) as watch:
             before = cpu_seconds(server_pids)
             seconds = max(shot.seconds for shot in shots) + DONE_SECONDS_MAX
             outcomes = [[_outcome(receiver, seconds) for _, receiver in crew] for crew in crews]

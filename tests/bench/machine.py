@@ -6,9 +6,10 @@ Knows /proc. Must not know what is measured.
 import contextlib
 import os
 import platform
+import signal
 import threading
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -41,6 +42,22 @@ def descendants(pids: Iterable[int]) -> list[int]:
             with contextlib.suppress(OSError):
                 found += map(int, children.read_text().split())
     return found
+
+
+@contextlib.contextmanager
+def stopped(pids: Sequence[int]) -> Iterator[None]:
+    """Suspend processes, so that their idle work takes no CPU time from the server that is being measured."""
+
+    def send(number: signal.Signals) -> None:
+        for pid in pids:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, number)
+
+    send(signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        send(signal.SIGCONT)
 
 
 def resident_bytes(pid: int) -> int:

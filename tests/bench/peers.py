@@ -1,6 +1,6 @@
 """ZapFS beside other S3 stores of this machine, measured in turn.
 
-    python -m tests.bench.peers [--rounds 3] [--seconds 0.5] [--only "GET 4 KiB"] [--store Ceph] [--workers 2]
+    python -m tests.bench.peers [--rounds 3] [--seconds 2] [--only "GET 4 KiB"] [--store Ceph] [--workers 2]
 
 A store takes part when its program is on the PATH. The data of all is on one disk, below /var/tmp.
 """
@@ -99,7 +99,7 @@ def main() -> None:
     """Print the tables."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=0.5)
+    parser.add_argument("--seconds", type=float, default=2.0)
     parser.add_argument("--workers", type=int, default=2)
     parser.add_argument("--only", action="append", choices=[*STEPS], help="can be repeated")
     parser.add_argument("--store", action="append", choices=[kind.name for kind in KINDS], help="can be repeated")

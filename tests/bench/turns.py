@@ -38,11 +38,12 @@ class Serving(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """Medians over the rounds."""
+    """Medians over the rounds, and the rate of each round."""
 
     rate: float
     cpu_us: float
     p99_s: float
+    rates: tuple[float, ...] = ()
 
 
 class Side:
@@ -53,6 +54,8 @@ class Side:
         self._signer = server.raw().signer
         self._seconds = seconds
         self._puts = 0
+        self.waiting: Sequence[Serving] = ()
+        """The other servers, which are stopped during a measurement."""
         self._there: list[tuple[str, tuple[int, ...]]] = []
         """What puts of small objects left: prefixes, and how many names of each process."""
         self._fill()
@@ -111,7 +114,7 @@ class Side:
 
     def measured(self, shot: Shot) -> Score:
         """Make a shot. Raises RuntimeError for a wrong response."""
-        return measure(shot, self.server.pids())
+        return measure(shot, self.server.pids(), [pid for other in self.waiting for pid in other.pids()])
 
 
 STEPS: dict[str, Callable[[Side], Score]] = {
@@ -131,6 +134,8 @@ ALL_STEPS = STEPS | {"PUT 100 KiB": lambda one: one.put(MEDIUM), "GET 100 KiB": 
 
 def in_turn(sides: Sequence[Side], names: Sequence[str], rounds: int) -> Iterator[tuple[str, list[Found]]]:
     """Each step for every side, in another order each round."""
+    for side in sides:
+        side.waiting = [other.server for other in sides if other is not side]
     for name in names:
         yield name, take_turns([partial(ALL_STEPS[name], side) for side in sides], rounds)
 
@@ -151,4 +156,5 @@ def _median(scores: Sequence[Score]) -> Found:
         statistics.median(one.rate for one in scores),
         statistics.median(one.cpu_us for one in scores),
         statistics.median(one.p99_s for one in scores),
+        tuple(one.rate for one in scores),
     )

@@ -1,58 +1,59 @@
 """ZapFS and MinIO in turn, on one disk, on four disks and on six hosts: `python -m tests.bench.layouts`.
 
-Requires root, and MariaDB with Galera. Writes layouts.md and layouts.svg into build/.
+Requires root, FUSE, and MariaDB with Galera. Writes layouts.md and layouts.svg into build/.
 """
 
 import argparse
 import contextlib
 import itertools
-import os
 import shutil
-import time
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
 from tests.bench import sandbox
 from tests.bench.client import MIB
+from tests.bench.latency.disk import simulated_disk
 from tests.bench.layouts import report, servers
 from tests.bench.layouts.servers import DISKS, LAYOUTS, Deployment, Layout, Site
 from tests.bench.layouts.workload import ROWS, Row, Workload
-from tests.bench.machine import cpu_seconds, load_average, processor, proportional_bytes
+from tests.bench.machine import load_average, processor, proportional_bytes
 from tests.bench.turns import take_turns
 from tests.support.certificates import Authority
 from tests.support.server import ROOT
 
-IDLE_SECONDS = 2.0
-
 
 @contextlib.contextmanager
-def deployed(layout: Layout, root: Path, options: argparse.Namespace, *, tls: bool) -> Iterator[list[Deployment]]:
+def deployed(layout: Layout, root: Path, options: argparse.Namespace, *, tls: bool) -> Iterator[list[Workload]]:
     """ZapFS, then MinIO, on the same new disks."""
     with contextlib.ExitStack() as stack:
         root.mkdir()
         stack.callback(shutil.rmtree, root, ignore_errors=True)
-        disks = [root / f"disk-{number}" for number in range(layout.width)]
+        disks, simulated = [root / f"disk-{number}" for number in range(layout.width)], []
         for disk in disks:
-            if layout is DISKS:
+            if layout.flush_s:
+                simulated.append(stack.enter_context(simulated_disk(disk)))
+            elif layout.name == DISKS.name:
                 stack.enter_context(sandbox.loop_disk(disk))
             else:
                 disk.mkdir()
         site = Site(layout, root, disks, Authority(root) if tls else None, options.databases, options.minio_entries)
-        starts = [servers.zapfs] if options.alone else [servers.zapfs, servers.minio]
-        yield [stack.enter_context(start(site)) for start in starts]
+        other = partial(servers.baseline, commit=options.baseline) if options.baseline else servers.minio
+        starts = [servers.zapfs] if options.alone else [servers.zapfs, other]
+        sides = [Workload(stack.enter_context(start(site)), options.seconds) for start in starts]
+        for side in sides:
+            if side.server.name != "MinIO":  # which has no log
+                side.age()
+            side.waiting = [each.server for each in sides if each is not side and not options.keep_running]
+        for each in simulated:
+            each.delay(layout.flush_s)
+        yield sides
 
 
-def idle_cores(running: Sequence[Deployment]) -> list[float]:
-    """The CPU that each side uses without requests."""
-    before = [cpu_seconds(server.pids()) for server in running]
-    time.sleep(IDLE_SECONDS)
-    return [(cpu_seconds(server.pids()) - spent) / IDLE_SECONDS for server, spent in zip(running, before, strict=True)]
-
-
-def description(server: Deployment, idle: float) -> str:
+def description(server: Deployment) -> str:
     clients = f" Clients connect to {len(server.ports)} of its nodes." if server.site.layout.is_cluster else ""
-    return f"- {server.name}: {server.description}.{clients} Without requests it uses {idle:.0%} of a core."
+    return f"- {server.name}: {server.description}.{clients}"
 
 
 class Comparison:
@@ -61,19 +62,17 @@ class Comparison:
     def __init__(self, layout: Layout, options: argparse.Namespace, say: Callable[[str], None]) -> None:
         self._layout, self._options, self._say = layout, options, say
         self.results: list[report.Result] = []
-        self._adjustment = 1.0
         self._memory: dict[str, int] = {}
 
     def run(self, root: Path, rows: Sequence[Row]) -> None:
         """Rows with TLS get servers of their own."""
         self._say(f"\n## {self._layout.title.capitalize()}\n")
         for tls, group in itertools.groupby(rows, lambda row: row.tls):
-            with deployed(self._layout, root, self._options, tls=tls) as running:
+            with deployed(self._layout, root, self._options, tls=tls) as sides:
                 if not self.results:
-                    idle = idle_cores(running)
-                    self._adjustment = report.adjustment(idle[0], idle[-1], len(os.sched_getaffinity(0)))
-                    self._say("\n".join([*map(description, running, idle), "", report.HEAD]))
-                self._measure([Workload(server, self._options.seconds) for server in running], list(group))
+                    head = report.HEAD.replace("MinIO", self._options.baseline or "MinIO")
+                    self._say("\n".join([*(description(side.server) for side in sides), "", head]))
+                self._measure(sides, list(group))
         sizes = ", ".join(f"{name} {size / MIB:,.0f} MiB" for name, size in self._memory.items())
         self._say(f"\nLargest total PSS after a row: {sizes}.")
 
@@ -86,8 +85,8 @@ class Comparison:
                         side.reads(later.down)
                     side.lose_one()
             ours, *theirs = take_turns([partial(row.run, side) for side in sides], self._options.rounds)
-            goal = (row.goals or {}).get(self._layout.name)
-            self.results.append(report.Result(row.name, ours, theirs[0] if theirs else None, goal, self._adjustment))
+            goal = None if self._options.baseline else (row.goals or {}).get(self._layout.name)
+            self.results.append(report.Result(row.name, ours, theirs[0] if theirs else None, goal))
             self._say(report.table_line(self.results[-1]))
             for server in (side.server for side in sides):
                 self._memory[server.name] = max(self._memory.get(server.name, 0), proportional_bytes(server.pids()))
@@ -98,10 +97,13 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--layout", action="append", choices=[*LAYOUTS], help="can be repeated")
     parser.add_argument("--only", action="append", choices=[row.name for row in ROWS], help="can be repeated")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=0.5, help="of each round")
+    parser.add_argument("--seconds", type=float, default=2.0, help="of each round")
     parser.add_argument("--databases", type=int, default=3, choices=(3, 5), help="Galera members")
     parser.add_argument("--minio-entries", type=int, default=1, choices=range(1, 7), help="nodes that get requests")
     parser.add_argument("--alone", action="store_true", help="without MinIO, for profiling")
+    parser.add_argument("--baseline", metavar="COMMIT", help="compare with this commit of ZapFS instead of MinIO")
+    parser.add_argument("--workers", type=int, help="of ZapFS on one machine")
+    parser.add_argument("--keep-running", action="store_true", help="do not stop the side that waits for its turn")
     return parser.parse_args()
 
 
@@ -118,19 +120,23 @@ def main() -> None:
 
     say(f"{processor()}, load {load_average()}. Medians of {options.rounds} rounds of {options.seconds:g} s.")
     say("CPU is the time of all processes of a side per request, including the database and idle work.")
-    say("The adjusted ratio credits each side with the CPU time that the other uses while it waits for its turn.")
+    say(f"The side that waits for its turn {'keeps running' if options.keep_running else 'is stopped'}.")
     results = {}
     for layout in (LAYOUTS[name] for name in dict.fromkeys(options.layout or LAYOUTS)):
-        rows = [row for row in ROWS if row.name in (options.only or [row.name]) and (layout.parity or not row.down)]
+        rows = [row for row in ROWS if row.name in (options.only or [row.name]) and row.applies_to(layout)]
         if rows:
-            comparison = Comparison(layout, options, say)
+            comparison = Comparison(replace(layout, workers=options.workers or layout.workers), options, say)
             comparison.run(root / layout.name, rows)
             results[layout.title] = comparison.results
-    if not options.alone:
+    if not (options.alone or options.baseline):
         say("\n".join(["\n## Summary\n", *report.summary(results)]))
         (ROOT / "build").mkdir(exist_ok=True)
         (ROOT / "build/layouts.md").write_text("\n".join([*lines, ""]))
-        (ROOT / "build/layouts.svg").write_text(report.chart(results))
+        (ROOT / "build/layouts.svg").write_text(
+            report.chart(
+                {title: rows for title, rows in results.items() if title != servers.SLOW_DISKS.title} or results
+            )
+        )
 
 
 if __name__ == "__main__":

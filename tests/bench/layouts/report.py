@@ -8,7 +8,7 @@ from html import escape
 from tests.bench.turns import Found
 
 HEAD = (
-    "| requests | ZapFS, per second | MinIO, per second | ratio | adjusted | goal | ZapFS CPU, ms "
+    "| requests | ZapFS, per second | MinIO, per second | ratio | spread | goal | ZapFS CPU, ms "
     "| MinIO CPU, ms | ZapFS p99, ms | MinIO p99, ms |\n|---|---|---|---|---|---|---|---|---|---|"
 )
 # The chart has no background, so each color has a contrast of about 4:1 with both white and near-black.
@@ -20,24 +20,23 @@ RATIO_MIN, RATIO_MAX = 1 / 3, 6.0  # bars end here; their labels do not
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """One row in one layout. `theirs` is None if ZapFS ran alone. `adjustment`: see that function."""
+    """One row in one layout. `theirs` is None if ZapFS ran alone."""
 
     name: str
     ours: Found
     theirs: Found | None
     goal: float | None = None
-    adjustment: float = 1.0
 
     @property
     def ratio(self) -> float | None:
-        """Adjusted."""
-        return self.theirs and self.ours.rate / self.theirs.rate * self.adjustment
+        """Of the median rates."""
+        return self.theirs and self.ours.rate / self.theirs.rate
 
-
-def adjustment(our_idle: float, their_idle: float, cores: int) -> float:
-    """A side that waits for its turn still uses some cores, which the other side lacks. This factor of the ratio
-    returns them, as if each side's rate were proportional to its CPU time."""
-    return (cores - our_idle) / (cores - their_idle)
+    @property
+    def spread(self) -> str:
+        """The lowest and the highest ratio of a single round."""
+        ratios = [a / b for a, b in zip(self.ours.rates, self.theirs.rates, strict=False)] if self.theirs else []
+        return f"{min(ratios):.2f} to {max(ratios):.2f}" if ratios else ""
 
 
 def figure(value: float) -> str:
@@ -58,8 +57,8 @@ def table_line(result: Result) -> str:
     cells = [
         result.name,
         *(figure(one.rate) if one else "" for one in sides),
-        f"{result.ours.rate / result.theirs.rate:.2f}" if result.theirs else "",
         _ratio_cell(result),
+        result.spread,
         f"{result.goal:g}{', missed' if missed else ''}" if result.goal else "",
         *(figure(one.cpu_us / 1000) if one else "" for one in sides),
         *(figure(one.p99_s * 1000) if one else "" for one in sides),
@@ -74,7 +73,7 @@ def _names(results: Mapping[str, Sequence[Result]]) -> list[str]:
 
 def summary(results: Mapping[str, Sequence[Result]]) -> Iterator[str]:
     """The ratios of all layouts in one table. `results`: by the title of the layout."""
-    yield f"| adjusted rate relative to MinIO | {' | '.join(results)} |"
+    yield f"| rate relative to MinIO | {' | '.join(results)} |"
     yield f"|---{'|---' * len(results)}|"
     for name in _names(results):
         cells = (next((_ratio_cell(one) for one in rows if one.name == name), "") for rows in results.values())

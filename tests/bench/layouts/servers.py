@@ -12,7 +12,7 @@ import signal
 import ssl
 import time
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -22,6 +22,7 @@ from app.cli.serve.local_cluster import (
     FILE_HOST,
     GATEWAY,
     MANAGER,
+    ZAPFS,
     ClusterPlan,
     ClusterSize,
     LocalCluster,
@@ -34,6 +35,7 @@ from app.core.limits import MEMBER_PORTS
 from tests.bench.machine import descendants
 from tests.bench.sandbox import ADDRESS
 from tests.bench.stores import KEYS, Peer, free_port
+from tests.chaos.upgrade.releases import unpack
 from tests.support.certificates import Authority
 from tests.support.fetched import fetch_from_conda_forge
 from tests.support.server import Server
@@ -57,6 +59,8 @@ class Layout:
     data: int
     parity: int
     is_cluster: bool = False
+    flush_s: float = 0.0
+    workers: int = WORKERS
 
     @property
     def width(self) -> int:
@@ -66,7 +70,8 @@ class Layout:
 ONE_DISK = Layout("one", "one disk", 1, 0)
 DISKS = Layout("disks", "4 disks, 2+2", 2, 2)
 HOSTS = Layout("hosts", "6 hosts, 4+2", 4, 2, is_cluster=True)
-LAYOUTS = {layout.name: layout for layout in (ONE_DISK, DISKS, HOSTS)}
+SLOW_DISKS = Layout("slow", "4 slow disks, 2+2", 2, 2, flush_s=0.008, workers=4)
+LAYOUTS = {layout.name: layout for layout in (ONE_DISK, DISKS, HOSTS, SLOW_DISKS)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +86,7 @@ class Site:
     authority: Authority | None = None
     databases: int = 3
     minio_entries: int = 1
+    program: Sequence[str] = ZAPFS
 
     def client_tls(self) -> ssl.SSLContext | None:
         return self.authority and self.authority.context()
@@ -154,13 +160,24 @@ def zapfs(site: Site) -> contextlib.AbstractContextManager[Deployment]:
 
 
 @contextlib.contextmanager
+def baseline(site: Site, commit: str) -> Iterator[Deployment]:
+    """An earlier commit of ZapFS, on the same disks."""
+    root, *disks = (each / "baseline" for each in (site.root, *site.disks))
+    for directory in (root, root / "program", *disks):
+        directory.mkdir()
+    with zapfs(replace(site, root=root, disks=disks, program=unpack(commit, root / "program"))) as server:
+        yield replace(server, name=commit)
+
+
+@contextlib.contextmanager
 def _zapfs_server(site: Site) -> Iterator[Deployment]:
     layout = site.layout
     devices = [disk / "zapfs" for disk in site.disks] if layout.parity else []
     settings = {f"ZAPFS_{name.upper()}": value[0] for name, value in _zapfs_tls(site).items()}
     server = Server(
         site.disks[0] / "zapfs-data",
-        workers=WORKERS,
+        workers=layout.workers,
+        zapfs=site.program,
         credentials=KEYS,
         arguments=["--devices", ",".join(map(str, devices))] if devices else [],
         environment=settings | {"ZAPFS_LOG_LEVEL": QUIET},
@@ -179,7 +196,7 @@ def _zapfs_server(site: Site) -> Iterator[Deployment]:
         found = _wait_for(status, lambda now: (now["redundancy"], now["disks_may_fail"]) == ("full", layout.parity))
         standbys = [Path(standby["path"]) for standby in found["metadata"]["standbys"]]
         holders = [0, *(at for at, disk in enumerate(site.disks) if any(disk in path.parents for path in standbys))]
-        description = f"{WORKERS} workers; data as {found['kept_as']}; SQLite with {len(standbys)} standbys"
+        description = f"{layout.workers} workers; data as {found['kept_as']}; SQLite with {len(standbys)} standbys"
         assert server.process is not None
         fronts, directories = [server.process.pid], [server.data_dir, *devices]
         yield Deployment("ZapFS", site, description, [server.s3_port], KEYS, fronts, directories, lose_one, holders)
@@ -201,7 +218,7 @@ def _zapfs_cluster(site: Site) -> Iterator[Deployment]:
         (disk / link.name).mkdir()
         link.parent.mkdir(exist_ok=True)
         link.symlink_to(disk / link.name)
-    cluster = LocalCluster(plan)
+    cluster = LocalCluster(plan, zapfs=site.program)
 
     def status() -> Any:
         return cluster.admin().request("GET", "/v1/cluster")

@@ -12,9 +12,9 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from tests.bench.client import MIB, Body, Tally
-from tests.bench.crew import Score, Shot, measure, score_of
-from tests.bench.layouts.servers import Deployment
-from tests.bench.machine import cpu_seconds
+from tests.bench.crew import Score, Shot, measure, names_of, processes_for, score_of
+from tests.bench.layouts.servers import Deployment, Layout
+from tests.bench.machine import cpu_seconds, stopped
 from tests.support.wire.connection import Answer
 
 KIB = 1024
@@ -25,6 +25,9 @@ STORED = {SMALL: 128, MEDIUM: 256, MIB: 64, LARGE: 4}
 RANGE_BYTES = 64 * KIB
 RANGES = 64  # of each large object
 PART_BYTES, PARTS = 8 * MIB, 8
+MIXED_METHODS = ("GET", "PUT", "GET", "HEAD", "GET", "PUT", "GET", "HEAD", "DELETE")
+RESUME_SECONDS = 0.5
+AGING_BYTES, AGING_OBJECT_BYTES = 128 * MIB, 16 * KIB  # the largest size that is stored in the database
 SSE_S3 = {"x-amz-server-side-encryption": "AES256"}
 
 
@@ -57,7 +60,10 @@ class Workload:
 
     def __init__(self, server: Deployment, seconds: float) -> None:
         self.server = server
+        self.waiting: Sequence[Deployment] = ()
+        """The other servers, which are stopped during a measurement."""
         self._seconds = seconds
+        self._written: list[Shot] = []
         self._serial = itertools.count()
         self._stored: dict[tuple[int, bool], Shot] = {}
         self._verified: set[tuple[str, ...]] = set()
@@ -72,7 +78,20 @@ class Workload:
     def measured(self, shot: Shot) -> Score:
         """Connections are spread over all S3 ports, beginning with another one each time."""
         ports, first = self.server.ports, next(self._serial) % len(self.server.ports)
-        return measure(replace(shot, ports=ports[first:] + ports[:first]), self.server.pids())
+        waiting = [] if shot.checks_all else self._waiting_pids()
+        return measure(replace(shot, ports=ports[first:] + ports[:first]), self.server.pids(), waiting)
+
+    def _waiting_pids(self) -> list[int]:
+        """Also gives both sides time for the heartbeats and timers that expired while one of them was stopped."""
+        time.sleep(RESUME_SECONDS if self.waiting and self.server.site.layout.is_cluster else 0)
+        return [pid for other in self.waiting for pid in other.pids()]
+
+    def age(self) -> None:
+        """Fill the database logs once, because the first write to a block of a log costs an additional flush."""
+        count = AGING_BYTES // AGING_OBJECT_BYTES // processes_for(CONNECTIONS[SMALL])
+        shot = replace(self.writes(SMALL), body_bytes=AGING_OBJECT_BYTES, seconds=60.0)
+        self.measured(replace(shot, names_each=[count] * processes_for(shot.connections)))
+        os.sync()
 
     def writes(self, size: int, *, encrypted: bool = False) -> Shot:
         """New objects with unique content."""
@@ -81,9 +100,56 @@ class Workload:
 
     def put(self, size: int, *, encrypted: bool = False) -> Score:
         """Nothing is left to the disk for the next server."""
-        score = self.measured(self.writes(size, encrypted=encrypted))
+        shot = self.writes(size, encrypted=encrypted)
+        score = self.measured(shot)
+        if size == SMALL:
+            self._written.append(replace(shot, names_each=[min(done, names_of(size)) for done in score.done_each]))
         os.sync()
         return score
+
+    def put_alone(self, size: int) -> Score:
+        """With one connection."""
+        return self.measured(replace(self.writes(size), connections=1))
+
+    def delete(self) -> Score:
+        """The small objects of one round of `put`. It ends early if they are used up."""
+        if not self._written:
+            self.put(SMALL)
+        score = self.measured(replace(self._written.pop(), method="DELETE", body_bytes=0, crc32=False, statuses=(204,)))
+        os.sync()
+        return score
+
+    def mixed(self) -> Score:
+        """Eight connections each send a fixed sequence of encrypted requests, so both sides serve the same mix."""
+        stored = {size: self.verified(self.reads(size, encrypted=True)).targets for size in (SMALL, MEDIUM, MIB)}
+        prefix, pids = f"/bench/mixed/{next(self._serial)}", self.server.pids()
+        with stopped(self._waiting_pids()), ThreadPoolExecutor(8) as pool:
+            before = cpu_seconds(pids)
+            tallies = list(pool.map(lambda lane: self._mix(f"{prefix}/{lane}", lane, stored), range(8)))
+        score = score_of(tallies, cpu_seconds(pids) - before, 0.0, 0)
+        os.sync()
+        return score
+
+    def _mix(self, prefix: str, lane: int, stored: Mapping[int, Sequence[str]]) -> Tally:
+        """For each size in turn: four GETs, two HEADs, two PUTs and one DELETE."""
+        client, bodies = self.server.raw(lane), {size: Body(size, hash((prefix, size))) for size in stored}
+        steps = itertools.cycle(itertools.product(stored, MIXED_METHODS))
+        with client.connect(60.0) as link:
+            tally, written = Tally(begun_s=time.monotonic()), ""
+            tally.ended_s = tally.begun_s
+            while tally.ended_s < tally.begun_s + self._seconds:
+                (size, method), number = next(steps), len(tally.latencies)
+                if method == "PUT":
+                    written = f"{prefix}/{number}"
+                    response = client.on(link, method, written, bodies[size].renew(), SSE_S3)
+                else:
+                    target = written if method == "DELETE" else stored[size][(lane + number) % len(stored[size])]
+                    response = client.on(link, method, target)
+                if response.status not in (200, 204) or len(response.body) != size * (method == "GET"):
+                    raise RuntimeError(f"{self.server.name} responded to a {method} with status {response.status}")
+                tally.latencies.append(time.monotonic() - tally.ended_s)
+                tally.ended_s += tally.latencies[-1]
+        return tally
 
     def reads(self, size: int, *, encrypted: bool = False) -> Shot:
         """Of stored objects."""
@@ -146,8 +212,8 @@ class Workload:
         """Each connection uploads one object after another, part by part."""
         pids, prefix = self.server.pids(), f"/bench/multipart/{next(self._serial)}"
         bodies = [Body(PART_BYTES, hash((prefix, lane))) for lane in range(CONNECTIONS[LARGE])]
-        before = cpu_seconds(pids)
-        with ThreadPoolExecutor(len(bodies)) as pool:
+        with stopped(self._waiting_pids()), ThreadPoolExecutor(len(bodies)) as pool:
+            before = cpu_seconds(pids)
             done = list(pool.map(lambda lane: self._upload(f"{prefix}/{lane}", lane, bodies[lane]), range(len(bodies))))
         score = score_of([tally for tally, _ in done], cpu_seconds(pids) - before, 0.0, 0)
         last_part = {"range": f"bytes=-{PART_BYTES}"}
@@ -197,6 +263,10 @@ class Row:
     down: int = 0
     tls: bool = False
 
+    def applies_to(self, layout: Layout) -> bool:
+        """The simulated slow disks have too little throughput for rows other than their own."""
+        return layout.name in (self.goals or {}) if layout.flush_s else bool(layout.parity or not self.down)
+
 
 # Reads come first, so that there are few files to evict.
 ROWS = (
@@ -207,15 +277,18 @@ ROWS = (
     Row("range GET 64 KiB", Workload.get_ranges),
     Row("cold GET 100 KiB", lambda one: one.get_cold(MEDIUM)),
     Row("cold GET 64 MiB", lambda one: one.get_cold(LARGE)),
-    Row("PUT 4 KiB", lambda one: one.put(SMALL), {"disks": 4, "hosts": 2.5}),
-    Row("PUT 100 KiB", lambda one: one.put(MEDIUM), {"disks": 2, "hosts": 1.3}),
-    Row("PUT 1 MiB", lambda one: one.put(MIB), {"disks": 1.6, "hosts": 1.3}),
+    Row("PUT 4 KiB", lambda one: one.put(SMALL), {"disks": 4, "hosts": 2.8, "slow": 1.6}),
+    Row("PUT 100 KiB", lambda one: one.put(MEDIUM), {"disks": 2, "hosts": 1.2}),
+    Row("one client, PUT 100 KiB", lambda one: one.put_alone(MEDIUM), {"slow": 0.9}),
+    Row("PUT 1 MiB", lambda one: one.put(MIB), {"disks": 1.6, "hosts": 1.0}),
     Row("PUT 64 MiB", lambda one: one.put(LARGE), {"disks": 1.2, "hosts": 1.1}),
     Row("multipart PUT 64 MiB", Workload.put_multipart),
-    Row("SSE-S3 GET 1 MiB", lambda one: one.get(MIB, encrypted=True)),
+    Row("SSE-S3 GET 1 MiB", lambda one: one.get(MIB, encrypted=True), {"disks": 1.3}),
     Row("SSE-S3 PUT 1 MiB", lambda one: one.put(MIB, encrypted=True)),
+    Row("DELETE", Workload.delete, {"hosts": 2}),
     Row("one down, GET 1 MiB", lambda one: one.get(MIB), down=MIB),
     Row("one down, GET 64 MiB", lambda one: one.get(LARGE), down=LARGE),
-    Row("TLS GET 1 MiB", lambda one: one.get(MIB), tls=True),
+    Row("TLS GET 1 MiB", lambda one: one.get(MIB), {"disks": 1.15}, tls=True),
     Row("TLS PUT 1 MiB", lambda one: one.put(MIB), tls=True),
+    Row("TLS and SSE-S3, mixed", Workload.mixed, tls=True),
 )

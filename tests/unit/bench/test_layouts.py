@@ -48,10 +48,11 @@ def test_the_verifying_pass_rejects_wrong_bytes():
             Run(load).go()
 
 
-def test_our_idle_load_counts_against_us_in_the_table_and_the_chart():
-    result = report.Result("GET", Found(110, 2000, 0.02), Found(100, 3000, 0.03), 1.1, report.adjustment(0.4, 0, 2))
+def test_a_loss_is_marked_in_the_table_and_the_chart():
+    result = report.Result("GET", Found(88, 2000, 0.02, (80, 88, 99)), Found(100, 3000, 0.03, (100, 110, 90)), 1.1)
     assert (
-        report.table_line(result) == "| GET | 110 | 100 | 1.10 | **0.88** | 1.1, missed | 2.00 | 3.00 | 20.0 | 30.0 |"
+        report.table_line(result)
+        == "| GET | 88.0 | 100 | **0.88** | 0.80 to 1.10 | 1.1, missed | 2.00 | 3.00 | 20.0 | 30.0 |"
     )
     results = {"one": [], "six": [result]}
     assert list(report.summary(results))[-1] == "| GET |  | **0.88** |"

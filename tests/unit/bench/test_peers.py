@@ -23,7 +23,7 @@ def kind(name: str, *programs: str, syncs: bool = True) -> Kind:
 
 def test_a_store_is_beside_the_fastest_and_beside_the_fastest_that_syncs():
     ours, slow, fast = Found(100.0, 10.0, 0.1), Found(50.0, 20.0, 0.002), Found(200.0, 5.0, 0.1)
-    refused = Found(0.0, 0.0, 0.0)
+    refused = Found(0.0, 0.0, 0.0, (0.0,))
     kinds = [kind("Slow"), kind("Fast", syncs=False)]
     lines = list(tables(kinds, iter([("PUT", [ours, slow, fast]), ("HEAD", [ours, refused, refused])])))
     assert lines[2:5] == [
@@ -57,7 +57,7 @@ def test_dead_store_is_reported_without_figures(tmp_path: Path, capsys, monkeypa
     monkeypatch.setattr(os, "sync", lambda: None)
     guest = Guest(kind("Gone"), Peer(tmp_path), 0.1)
     ((_, [found]),) = in_turn([guest], ["DELETE"], 1)
-    assert found == Found(0.0, 0.0, 0.0)
+    assert found == Found(0.0, 0.0, 0.0, (0.0,))
     assert capsys.readouterr().out.count("Gone refuses a PUT: ConnectionRefusedError") == 1
 
 
