@@ -12,6 +12,8 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
+from deploy.needs import PATH
+
 ADDRESS = "10.99.0.1"
 """A second address of `lo`. Distributed MinIO rejects 127.0.0.1."""
 DISK_BYTES = 16 << 30  # sparse
@@ -39,7 +41,7 @@ def enter() -> Path:
     with tempfile.TemporaryDirectory(prefix="zapfs-bench-", dir="/var/tmp") as root:
         # A shell is the first process, which collects the orphans of killed servers.
         command = [*_UNSHARE, "bash", "-c", '"$@"; exit', "bash", sys.executable, *sys.orig_argv[1:]]
-        sys.exit(subprocess.run(command, env=os.environ | {_ROOT_VARIABLE: root}, check=False).returncode)
+        sys.exit(subprocess.run(command, env=os.environ | {_ROOT_VARIABLE: root, "PATH": PATH}, check=False).returncode)
 
 
 def format_image(image: Path, size: int = DISK_BYTES) -> None:
