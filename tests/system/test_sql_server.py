@@ -8,6 +8,7 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
+from tests.bench.crew import Shot, measure
 from tests.support import sql_server
 from tests.support.server import Server
 from tests.support.waiting import eventually
@@ -71,3 +72,19 @@ def test_a_server_keeps_its_metadata_in_mysql_or_mariadb(
     server.admin("cluster", "accept-database")
     assert eventually(lambda: "gc resume" in server.admin_get("/ready")[1])
     assert s3.list_buckets()["Buckets"] == []
+
+
+def test_puts_of_32_connections_take_at_most_a_quarter_of_a_transaction_each(database, own_server) -> None:
+    database.make()
+    server = own_server(workers=1, environment={"ZAPFS_METADATA_URL": database.url()})
+    assert server.raw().call("PUT", "/bucket").status == 200
+
+    def transactions() -> int:
+        with closing(database.connect()) as connection, connection.cursor() as cursor:
+            cursor.execute("SHOW GLOBAL STATUS LIKE 'Com_begin'")
+            return int(cursor.fetchone()[1])
+
+    before, signer = transactions(), server.raw().signer
+    puts = Shot(server.s3_port, "PUT", 32, 120.0, "/bucket/key", signer=signer, body_bytes=4096, names_each=[250] * 4)
+    assert measure(puts, []).operations == 1000
+    assert 0 < transactions() - before <= 250

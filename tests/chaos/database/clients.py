@@ -55,11 +55,14 @@ class SharingClient(Client):
 
 
 class LedgerClient(Client):
-    """Writes new keys through one gateway. `acknowledged`: key -> when its request began and ended."""
+    """Creates new keys conditionally through one gateway. `acknowledged`: key -> when its request began and ended.
 
-    def __init__(self, scene: Scene, gateway: int, seed: int) -> None:
+    All of these clients write at the same moments, so that the gateways commit in batches.
+    """
+
+    def __init__(self, scene: Scene, gateway: int, lane: int, seed: int) -> None:
         own = Scene([scene.gateways[gateway]], scene.credentials, scene.bucket, stop=scene.stop, wrong=scene.wrong)
-        super().__init__(own, f"ledger{gateway}", seed)
+        super().__init__(own, f"ledger{gateway}.{lane}", seed)
         self.acknowledged: dict[str, tuple[float, float]] = {}
 
     def resumed_at(self, since: float) -> float | None:
@@ -71,7 +74,8 @@ class LedgerClient(Client):
 
     def _append(self, _: str) -> None:
         key, begin = f"{self.name}/{self._next():06}", time.monotonic()
-        response = self._call("PUT", f"/{self.scene.bucket}-ledger/{key}", key.encode())
+        response = self._call("PUT", f"/{self.scene.bucket}-ledger/{key}", key.encode(), {"if-none-match": "*"})
+        assert response is None or response.status != 412, f"{key} was written twice"
         if response is not None and response.status == 200:
             self.acknowledged[key] = begin, time.monotonic()
-        time.sleep(PAUSE_SECONDS)
+        time.sleep(-time.monotonic() % PAUSE_SECONDS)

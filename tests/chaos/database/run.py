@@ -39,6 +39,7 @@ FAULTS = {
 }
 """By weight; one of 0 needs --only. The first seven strike the writer."""
 SECONDS_MAX = 400.0
+LANES = 6  # ledger clients of each gateway
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +88,9 @@ class DatabaseCluster:
         size = partial(self.query, other, "SHOW STATUS LIKE 'wsrep_cluster_size'")
         wait_until(lambda: size()[0][1] == "2", SECONDS_MAX, describe=self._peers.collect, interval_s=0.5)
 
+    def transactions(self) -> int:
+        return int(self.query(self.hosts[0], "SHOW STATUS LIKE 'wsrep_last_committed'")[0][1])
+
     def writer(self) -> Host:
         ((name,),) = self.query(
             self.hosts[0], "SET STATEMENT wsrep_sync_wait = 1 FOR SELECT DISTINCT writer FROM writer_fence"
@@ -120,13 +124,16 @@ class Run:
         scene = Scene(cluster.gateways(), cluster.credentials, f"database-{self.seed}")
         for bucket in (scene.bucket, f"{scene.bucket}-ledger"):
             make_bucket(cluster, bucket)
-        self.ledgers = [LedgerClient(scene, number, self.seed) for number in range(SHAPE.gateways)]
+        self.ledgers = [
+            LedgerClient(scene, number, lane, self.seed) for number in range(SHAPE.gateways) for lane in range(LANES)
+        ]
         others = [
             kind(scene, f"{kind.__name__[0]}{n}", self.seed)
             for kind in (ConditionalClient, SharingClient)
             for n in range(3)
         ]
         workload = Workload(scene, [*self.ledgers, *others])
+        before = self.database.transactions()
         workload.start()
         try:
             for number in range(count):
@@ -143,7 +150,8 @@ class Run:
         self._check_members_agree()
         assert not (missing := stored(cluster).missing()), f"{len(missing)} chunks are missing"
         written = sum(len(ledger.acknowledged) for ledger in self.ledgers)
-        return f"seed {self.seed}: {written} ledger writes, responses {statuses}: clean"
+        commits = self.database.transactions() - before
+        return f"seed {self.seed}: {written} ledger writes, {commits} transactions in all, responses {statuses}: clean"
 
     def _round(self, fault: str, dice: random.Random) -> None:
         writer = self.database.writer()
@@ -173,7 +181,7 @@ class Run:
             cluster, follower = self.database.cluster, dice.choice(followers)
             cluster.hold(gateway := cluster.names(GATEWAY)[0])
             follower.cut_power()
-            return lambda: (cluster.resume(gateway), follower.boot()), self.ledgers[1:]
+            return lambda: (cluster.resume(gateway), follower.boot()), self.ledgers[LANES:]
         do, undo = {
             "kill": (writer.kill, writer.process.start),
             "freeze": (partial(writer.signal, signal.SIGSTOP), partial(writer.signal, signal.SIGCONT)),
