@@ -55,7 +55,7 @@ class _Statement:
         return self.share
 
 
-class Member:
+class BatchMember:
     """One operation of a batch, and its database.SqlSession. It ends with a `result` or with a `refusal`."""
 
     def __init__(self, work: Callable[[SqlSession], Any], usage_slot: int) -> None:
@@ -104,9 +104,9 @@ class Member:
             self._coroutine.throw()
 
 
-def run_in_step(db: SqlSession, operations: Sequence[Callable[[SqlSession], Any]]) -> list[Member]:
+def run_in_step(db: SqlSession, operations: Sequence[Callable[[SqlSession], Any]]) -> list[BatchMember]:
     """Run operations of one bucket that change different rows. The caller commits. Raises NotBatchable."""
-    waiting = members = [Member(work, db.usage_slot) for work in operations]
+    waiting = members = [BatchMember(work, db.usage_slot) for work in operations]
     try:
         while waiting := [member for member in waiting if member.advance()]:
             for statements, shares in _issue(db, waiting):
@@ -121,7 +121,7 @@ def run_in_step(db: SqlSession, operations: Sequence[Callable[[SqlSession], Any]
     return members
 
 
-def _issue(db: SqlSession, members: list[Member]) -> list[tuple[list[_Statement], Shares]]:
+def _issue(db: SqlSession, members: list[BatchMember]) -> list[tuple[list[_Statement], Shares]]:
     """Lock the members' keys and issue their statements, those of each member in order. Reads no result."""
     if keys := [each for member in members for each in member.keys]:
         (bucket_id,) = {bucket_id for bucket_id, _ in keys}

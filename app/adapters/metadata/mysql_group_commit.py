@@ -13,7 +13,7 @@ from gevent.event import Event
 
 from app.adapters.metadata import objects
 from app.adapters.metadata.database import SeveralChanges, SqlSession
-from app.adapters.metadata.mysql_batch import Member, run_in_step
+from app.adapters.metadata.mysql_batch import BatchMember, run_in_step
 from app.adapters.metadata.mysql_merging import NotBatchable
 from app.core import limits
 from app.core.errors import Conflict, OutcomeUnknown
@@ -60,7 +60,7 @@ class _Batch:
         self.claims: set[bytes | int] = set()
         self.size = 0
         self.ended = Event()
-        self.members: list[Member] = []
+        self.members: list[BatchMember] = []
         self.error: Exception | None = None
         self._was_tried = False
 

@@ -7,6 +7,7 @@ run once for each operation, in the same round trip. Manual: docs/internals/meta
 import re
 from collections.abc import Callable, Sequence
 from functools import lru_cache, partial
+from operator import itemgetter
 from typing import Any, Final
 
 from app.adapters.metadata import buckets, objects, references, totals
@@ -85,7 +86,7 @@ def _merge_of(statement: str) -> Merge | None:
 
 def _insert(statement: str, row: str, db: SqlSession, values: Sequence[Any]) -> Shares:
     """Rows are sorted because all transactions lock chunks in the order of their ids."""
-    result = db.execute(statement, (Repeated(row, ",", sorted(values, key=lambda each: each[0])),))
+    result = db.execute(statement, (Repeated(row, ",", sorted(values, key=itemgetter(0))),))
     return lambda: [([], {0: 0, len(values): 1}.get(result.rowcount))] * len(values)
 
 
