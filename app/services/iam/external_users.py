@@ -32,7 +32,8 @@ def is_role_arn(role_arn: str) -> bool:
 def local_name(person: Person) -> str:
     """The person's name, if IAM's rules allow it for users and sessions; otherwise one that only this person gets."""
     is_valid = 1 < len(person.name) <= _NAME_CHARS_MAX and not _NOT_IN_NAMES.search(person.name)
-    return person.name if is_valid else _distinct_name(person)
+    # Browsers remove ".." from a URL, so the console could not open or disable that user.
+    return person.name if is_valid and person.name != ".." else _distinct_name(person)
 
 
 def _distinct_name(person: Person) -> str:

@@ -101,6 +101,10 @@ def test_same_name_is_not_the_same_person(company):
     assert len({owner_of(company.by(each).caller, company.now) for each in sessions}) == 2
 
 
+def test_name_that_urls_cannot_contain_gets_a_suffix(company):
+    assert "/external/..-" in company.sign_in(preferred_username="..").arn
+
+
 def test_repeated_sign_in_writes_nothing_and_an_older_token_restores_nothing(company):
     company.sign_in(groups=["design", "x"], jti="1", acr="1")
     state = company.now
