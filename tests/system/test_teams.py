@@ -78,6 +78,7 @@ def test_member_of_two_groups_works_until_removed_and_is_named_in_the_audit_log(
     slapd.stop()
     wait_until(lambda: "directory_unchecked" in store.operator.run("zapfs admin check --json || true"))
     assert can_list(client, "design")
+    assert "test-sign-in" in ann.run(BLOCKS["ldap-login"], password_of("ann"), fails=True)
 
     store.operator.run(BLOCKS["disable"])
     wait_until(lambda: not can_list(client, "design"))

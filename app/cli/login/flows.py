@@ -28,6 +28,7 @@ _SECONDS_MAX: Final = 30
 _POLL_SECONDS: Final = 5  # the default and the increment of RFC 8628
 _RENEWAL_SECONDS: Final = 1_200  # botocore asks again for every request in the last 15 minutes
 _CREDENTIALS: Final = ("AccessKeyId", "SecretAccessKey", "SessionToken", "Expiration")
+_OUTAGE_ADVICE: Final = " An administrator can find the cause in the server's log, or with `zapfs admin test-sign-in`."
 _ADVICE: Final = dict.fromkeys(
     ("invalid_client", "unauthorized_client"), "; --client-id must name a public client that allows the device flow"
 )
@@ -143,7 +144,8 @@ def _exchange(login: SavedLogin, **form: str) -> SavedLogin:
     if all(fields.get(name) for name in _CREDENTIALS):
         return replace(login, arn=fields.get("Arn", ""), credentials={name: fields[name] for name in _CREDENTIALS})
     if "Code" in fields:
-        raise LoginFailed(f"{fields['Code']}: {fields.get('Message', '')}")
+        advice = _OUTAGE_ADVICE if fields["Code"] == "ServiceUnavailable" else ""
+        raise LoginFailed(f"{fields['Code']}: {fields.get('Message', '')}{advice}")
     raise LoginFailed(f"{login.endpoint} is not an S3 endpoint; check the port in --endpoint")
 
 
