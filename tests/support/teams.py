@@ -63,6 +63,13 @@ class Site:
         self.operator = Terminal(directory / "operator", self.names, ZAPFS_ENDPOINT=admin, **root)
         self.on_gateway = Terminal(directory / "on-gateway", self.names, ZAPFS_ENDPOINT=gateway, **root)
 
+    @classmethod
+    def of_cluster(cls, directory, names, plan):
+        """`plan`: the content of cluster.json."""
+        binds = ("gateway-1.s3_bind", "manager-1.admin_bind", "gateway-1.ops_bind")
+        addresses = [f"http://127.0.0.1:{plan['ports'][bind]}" for bind in binds]
+        return cls(directory, names, (plan["access_key"], plan["secret_key"]), addresses)
+
     def terminal(self, person):
         terminal = Terminal(self.directory / person, self.names)
         (terminal.home / ".aws").mkdir()
@@ -86,6 +93,4 @@ def site(layout, directory, names, environment, *, dev=False):
         return
     with running(directory / "cluster", environment=environment):
         plan = json.loads((directory / "cluster/cluster.json").read_text())
-        binds = ("gateway-1.s3_bind", "manager-1.admin_bind", "gateway-1.ops_bind")
-        addresses = [f"http://127.0.0.1:{plan['ports'][bind]}" for bind in binds]
-        yield Site(directory, names, (plan["access_key"], plan["secret_key"]), addresses)
+        yield Site.of_cluster(directory, names, plan)
