@@ -221,7 +221,8 @@ class LdapDirectory:
         connection = ldap3.Connection(
             ldap3.Server(parts.hostname or "", port, secure, tls=tls, get_info=ldap3.NONE, connect_timeout=seconds),
             dn or None,
-            password.encode(errors="surrogatepass") or None,  # ldap3 would normalize or reject a str (SASLprep)
+            # ldap3 sends bytes unchanged, but would normalize or reject a str (SASLprep).
+            password.encode(errors="surrogatepass") or None,  # type: ignore[arg-type]
             authentication=ldap3.SIMPLE if dn else ldap3.ANONYMOUS,
             auto_referrals=False,
             receive_timeout=seconds,

@@ -48,10 +48,10 @@ class BackupCluster(LocalCluster):
 
     def start_node(self, node: str) -> None:
         self.processes[node].start(None)
-        self.wait_ready([self.members[node]], _pause)
+        self.wait_ready([self.members[node]], poll_pause)
 
     def await_gateways(self) -> None:
-        self.wait_ready(self.plan.of_kind(GATEWAY), _pause)
+        self.wait_ready(self.plan.of_kind(GATEWAY), poll_pause)
 
     def lose_database(self) -> None:
         with mysql.cursor(mysql.parse_mysql_url(self.members["gateway-1"].settings["metadata_url"])) as cursor:
@@ -72,10 +72,10 @@ def cluster_at(
     options = PlanOptions(database=database, extra={GATEWAY: settings}, usual_ports=False, ports=own_ports())
     cluster = BackupCluster(write_plan(root, ClusterSize(1, gateways, hosts, 1), options))
     try:
-        cluster.start(_pause)
+        cluster.start(poll_pause)
         yield cluster
     finally:
         cluster.stop()
 
 
-_pause = partial(time.sleep, 0.1)  # between two polls
+poll_pause = partial(time.sleep, 0.1)  # between two polls

@@ -65,7 +65,7 @@ class Site:
 
     @classmethod
     def of_cluster(cls, directory, names, plan):
-        """`plan`: the content of cluster.json."""
+        """The site that the content of a cluster.json describes."""
         binds = ("gateway-1.s3_bind", "manager-1.admin_bind", "gateway-1.ops_bind")
         addresses = [f"http://127.0.0.1:{plan['ports'][bind]}" for bind in binds]
         return cls(directory, names, (plan["access_key"], plan["secret_key"]), addresses)

@@ -3,13 +3,13 @@
 import json
 import re
 import signal
-import time
 from html import unescape
 
 import pytest
 import requests
 
 from app.cli.serve.local_cluster import FILE_HOST, GATEWAY, MANAGER, ClusterSize, LocalCluster, PlanOptions, write_plan
+from tests.support.backup_cluster import poll_pause
 from tests.support.iam_users import web_sign_in
 from tests.support.oidc_issuer import PATH, Issuer
 from tests.support.ports import own_ports
@@ -54,7 +54,7 @@ def cluster(tmp_path, issuer, monkeypatch):
     options = PlanOptions(database=False, extra=extra, usual_ports=False, ports=own_ports())
     cluster = LocalCluster(write_plan(root, ClusterSize(1, 1, 1, 1), options))
     try:
-        cluster.start(lambda: time.sleep(0.1))
+        cluster.start(poll_pause)
         yield cluster
     finally:
         cluster.stop(lambda: True)

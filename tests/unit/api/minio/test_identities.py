@@ -197,7 +197,7 @@ def test_quota_keeps_the_other_limits_of_the_bucket(admin):
         assert admin.limits.get(scope) == Limits(size, 5)
 
 
-GROUP_CONDITION = {"Condition": {"StringEquals": {"jwt:groups": ["x"]}}}
+GROUP_CONDITION = {"Condition": {"StringEquals": {"aws:groups": ["x"]}}}
 
 
 @pytest.mark.parametrize(
@@ -211,7 +211,7 @@ GROUP_CONDITION = {"Condition": {"StringEquals": {"jwt:groups": ["x"]}}}
         ("PUT add-user", {"accessKey": "new", "raw": bytes(99)}, "not encrypted"),
         ("PUT add-user", {"accessKey": ["a", "b"]}, "more than once"),
         ("GET list-users", {"bucket": "photos"}, "'bucket'"),
-        ("PUT add-canned-policy", {"name": "p", "plain": policy_of(statement([READ]) | GROUP_CONDITION)}, "jwt:groups"),
+        ("PUT add-canned-policy", {"name": "p", "plain": policy_of(statement([READ]) | GROUP_CONDITION)}, "aws:groups"),
         ("PUT add-canned-policy", {"name": "p", "plain": policy_of(statement([READ], "\ud800"))}, "Unicode"),
         ("PUT add-canned-policy", {"name": "p", "raw": b"{"}, "JSON"),
         ("PUT add-canned-policy", {"name": "p", "raw": b"[" * 100_000}, "The body"),

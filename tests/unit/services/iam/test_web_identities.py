@@ -333,7 +333,7 @@ def test_an_issuer_may_name_the_session(env, issuer, issuers):
     for name in ("", "ann"):
         assert login(env, issuers, token, name=name).issued.session.name == "ann"
     assert refused(env, issuers, token, name="Ann") == "ValidationError"
-    assert login(env, issuers, issuer.token(sub="ben"), name="").issued.session.name == "ben"
+    assert login(env, issuers, issuer.token(preferred_username="ben"), name="").issued.session.name == "ben"
     for wrong in ("a", "a b", 5, "x" * 65):
         token = issuer.token(**{"https://aws.amazon.com/role_session_name": wrong})
         assert refused(env, issuers, token, name="") == "InvalidIdentityToken"
