@@ -1,11 +1,12 @@
 """`zapfs migrate --delete-minio-files`: frees the space of a volume that was taken over, after verifying the copy."""
 
 import multiprocessing
+import sqlite3
 import sys
 from contextlib import closing
 
 from app.adapters.minio_volume.drive import MinioDrive
-from app.adapters.minio_volume.index import INDEX_FILE
+from app.adapters.minio_volume.index import INDEX_FILE, VolumeIndex, is_current
 from app.adapters.minio_volume.metadata import Unreadable
 from app.adapters.minio_volume.removal import BEING_DELETED, remove_minio_files
 from app.adapters.minio_volume.survey import VolumeSurvey
@@ -14,12 +15,13 @@ from app.cli.output import print_error, print_line
 from app.config.settings import Settings
 from app.config.volume import HIDDEN
 from app.core.errors import StoreError
-from app.core.s3.migration import TAKEOVER, TAKEOVER_NOTE
+from app.core.s3.migration import TAKEOVER, TAKEOVER_NOTE, Migration
 from app.operations.node import server_places
 from app.operations.node.data_dir import MARKER, CannotStart, inspect_data_dir
 from app.operations.storage import stores
 from app.ports.metadata import MetadataStore
 from app.runtime.process import act_as_owner
+from app.services.bucket_migration.worker import FORCED, read_progress
 from roles.jobs.takeover import LEFT_BEHIND, begun_takeover, remark_lines
 
 
@@ -29,15 +31,15 @@ def delete(settings: Settings, *, force: bool) -> int:
     try:
         if settings.data_dir.name != HIDDEN or not (drive.system.exists() or (drive.root / BEING_DELETED).exists()):
             raise CannotStart(f"there are no files of MinIO beside {settings.data_dir}; name the volume in --data-dir")
-        if drive.system.exists():
-            _verify(settings, drive, force=force)
+        _verify(settings, drive, force=force)
     except (CannotStart, StoreError, OSError) as error:
         print_error(f"nothing was deleted: {error}")
         return 1
     try:
-        kept = remove_minio_files(drive)
+        with closing(VolumeIndex(settings.data_dir / INDEX_FILE)) as index:
+            kept = remove_minio_files(drive, index)
         (settings.data_dir / INDEX_FILE).unlink(missing_ok=True)
-    except (OSError, Unreadable) as error:
+    except (OSError, Unreadable, sqlite3.Error) as error:
         print_error(f"not all files were deleted: {error}. Fix the cause, and repeat this command")
         return 1
     print_line(
@@ -60,24 +62,41 @@ def _verify(settings: Settings, drive: MinioDrive, *, force: bool) -> None:
 
 def _check_copy(settings: Settings, drive: MinioDrive, force: bool) -> int:
     try:
-        survey, in_use = VolumeSurvey(drive).run(), server_places.with_database(settings)
+        survey = VolumeSurvey(drive).run() if drive.system.exists() else None
+        activity, in_use = drive.activity(), server_places.with_database(settings)
         act_as_owner(in_use.data_dir / MARKER)
         with inspect_data_dir(in_use.data_dir), closing(stores.open_metadata(in_use)) as store:
             _require_complete(store, survey, force=force)
+        if survey and not is_current(settings.data_dir / INDEX_FILE, activity):  # MinIO may be in another container
+            raise CannotStart("MinIO may have run since ZapFS last started; stop it, and restart ZapFS first")
     except (CannotStart, StoreError, OSError) as error:
         print_error(str(error))
         return 1
     return maintenance.fsck(settings)
 
 
-def _require_complete(store: MetadataStore, survey: VolumeSurvey, *, force: bool) -> None:
+def _require_complete(store: MetadataStore, survey: VolumeSurvey | None, *, force: bool) -> None:
+    """`survey`: None after an interrupted removal."""
     takeover = begun_takeover(store)
     if takeover is None or takeover.state != "finished":
         raise CannotStart(f"the takeover has not finished; see `zapfs admin migrate status {TAKEOVER}`")
+    if survey is None:
+        return
     if survey.problems.lines() or store.note_get(TAKEOVER_NOTE) != survey.fingerprint:
         raise CannotStart("\n  ".join(["MinIO's data has changed since the takeover began", *survey.problems.lines()]))
-    lines = remark_lines(takeover) + ([f"{LEFT_BEHIND}it was finished with --force"] if takeover.forced else [])
+    left = [*survey.omissions.lines(), *_given_up(store, takeover)]  # a rollback may have added omissions
+    lines = dict.fromkeys([*remark_lines(takeover), *(LEFT_BEHIND + line for line in left)])
     for line in lines:
         print_error(f"takeover: {line}")
     if not force and any(line.startswith(LEFT_BEHIND) for line in lines):
         raise CannotStart("the takeover is incomplete; pass --force to delete MinIO's files nevertheless")
+
+
+def _given_up(store: MetadataStore, takeover: Migration) -> list[str]:
+    """`forced` alone is not enough: it describes only the last `migrate finish`."""
+    lines = ["it was finished with --force"] if takeover.forced else []
+    for bucket in takeover.buckets:
+        progress = read_progress(store, takeover.name, bucket)
+        if progress.problem.startswith(FORCED):
+            lines += [f"{bucket}: {progress.problem}", *(f"{bucket}/{key}: {why}" for key, _, why in progress.failures)]
+    return lines

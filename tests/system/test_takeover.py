@@ -4,6 +4,7 @@ from tests.support.migrating import Operator
 from tests.support.minio_server import ALIAS, RELEASES, MinioServer
 from tests.support.minio_volume import NO_KMS, files_of
 from tests.support.takeover import check_takeover, delete_minio_files, flip_bit, refusal, server_on
+from tests.support.waiting import wait_until
 
 
 def test_takeover_survives_a_kill_reports_damage_and_can_be_rolled_back(tmp_path):
@@ -49,3 +50,17 @@ def test_writes_after_a_rollback_are_neither_ignored_nor_deleted(tmp_path):
     (tmp_path / "drive/.zapfs").rename(tmp_path / "first")
     with server:
         assert Operator(server).read("later", "key") == b"only in MinIO"
+        wait_until(lambda: Operator(server).request("GET", "/v1/migrations/minio")["state"] == "finished")
+    with minio:
+        minio.client().create_multipart_upload(Bucket="later", Key="begun")
+    code, output = delete_minio_files(server, "--force")
+    assert (code, "multipart uploads" in output, "restart ZapFS" in output) == (1, True, True), output
+    (tmp_path / "drive/.minio.sys").rename(tmp_path / "drive/.minio.sys.deleting")  # as after an interruption
+    (tmp_path / "drive/.zapfs").rename(tmp_path / "second")
+    (tmp_path / "drive/.zapfs").mkdir()
+    assert "nothing was deleted" in delete_minio_files(server, "--force")[1]
+    (tmp_path / "second").replace(tmp_path / "drive/.zapfs")
+    assert (delete_minio_files(server)[0], files_of(tmp_path / "drive")) == (0, {})
+    minio.start()
+    minio.stop()
+    assert "may be the only copy" in refusal(server)

@@ -46,8 +46,8 @@ class MinioDrive:
             raise Unreadable(f"the layout is {layout!r:.40} ({name}), and only 'xl-single' (one drive) is supported")
 
     def folders(self) -> list[str]:
-        """The names of the directories that may be buckets."""
-        names = (one.name for one in self.root.iterdir() if one.is_dir())
+        """The names of the directories that may be buckets, and of links whose target is a directory or missing."""
+        names = (one.name for one in self.root.iterdir() if one.is_dir() or not one.exists())
         return sorted(name for name in names if not name.startswith(".") and not is_litter(name))
 
     def object_path(self, bucket: str, key: str) -> str:

@@ -4,7 +4,9 @@ proportion to their size, for every page. The file is written once, and can be r
 import json
 import os
 import sqlite3
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from itertools import groupby
 from pathlib import Path
 from typing import Final
 
@@ -64,6 +66,12 @@ class VolumeIndex:
         """Whether the key has any version."""
         return bool(self._db.execute("SELECT 1 FROM versions WHERE bucket = ? AND key = ?", (bucket, key)).fetchone())
 
+    def objects(self, bucket: str) -> Iterator[tuple[str, list[tuple[str, int]]]]:
+        """Each key, with the ID and the time of its versions, newest first."""
+        query = "SELECT key, version, modified_ms FROM versions WHERE bucket = ? ORDER BY key, position"
+        for key, rows in groupby(self._db.execute(query, (bucket,)), lambda row: row[0]):
+            yield key.decode(), [row[1:] for row in rows]
+
     def page(self, bucket: str, after: SourceMarker, limit: int, prefix: bytes, *, versioned: bool) -> SourcePage:
         """Versions or, unless `versioned`, current objects. The markers have a position instead of a version ID."""
         key = after.key.encode()
@@ -83,3 +91,12 @@ class VolumeIndex:
     def close(self) -> None:
         """Idempotent."""
         self._db.close()
+
+
+def is_current(path: Path, activity: str) -> bool:
+    """Whether an index is readable, and MinIO has not used the drive since it was written."""
+    try:
+        with closing(VolumeIndex(path)) as index:
+            return index.activity == activity
+    except (sqlite3.Error, ValueError, TypeError):
+        return False

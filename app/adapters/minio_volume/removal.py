@@ -4,11 +4,12 @@ import errno
 import os
 import re
 import shutil
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from app.adapters.minio_volume.drive import METADATA, MinioDrive, is_data_file, walk
-from app.core.callbacks import do_nothing
+from app.adapters.minio_volume.drive import METADATA, MinioDrive, is_data_file, read_versions
+from app.adapters.minio_volume.index import VolumeIndex
 from app.runtime.durable_files import sync_directory, sync_file_system
 
 BEING_DELETED: Final = ".minio.sys.deleting"
@@ -16,15 +17,25 @@ BEING_DELETED: Final = ".minio.sys.deleting"
 _VERSION_FOLDER: Final = re.compile(r"[0-9a-f-]{36}")
 
 
-def remove_minio_files(drive: MinioDrive) -> list[str]:
-    """Returns the directories that remain because they have other files. Raises OSError, Unreadable."""
+def remove_minio_files(drive: MinioDrive, index: VolumeIndex) -> list[str]:
+    """Delete the objects that are still as `index` lists them. Returns the directories that remain. Raises OSError,
+    Unreadable, sqlite3.Error."""
     if drive.system.exists():
         drive.system.rename(drive.root / BEING_DELETED)
         sync_directory(drive.root)
-    for name in drive.folders():
-        for path in walk(f"{drive.root}/{name}", do_nothing):
-            _remove_object(Path(path))
-        _remove_empty(f"{drive.root}/{name}")
+    for bucket in sorted(index.buckets):
+        top = drive.root / bucket
+        for key, versions in index.objects(bucket):
+            path = Path(drive.object_path(bucket, key))
+            with suppress(FileNotFoundError):  # an interrupted removal has deleted it
+                if [(one.version, one.modified_ms) for one in read_versions(str(path)).values()] == versions:
+                    _remove_object(path)
+            while path != top and _remove_if_empty(path):
+                path = path.parent
+        # Beside other files, empty directories may be another program's: PostgreSQL and Git need theirs.
+        if not any(files for _, _, files in os.walk(top)):
+            for folder, _, _ in os.walk(top, topdown=False):
+                _remove_if_empty(Path(folder))
     sync_file_system(drive.root)
     shutil.rmtree(drive.root / BEING_DELETED)
     return drive.folders()
@@ -36,16 +47,21 @@ def _remove_object(path: Path) -> None:
             for file in folder.iterdir():
                 if is_data_file(file.name) and file.is_file():
                     file.unlink()
+            _remove_if_empty(folder)
     (path / METADATA).unlink()
 
 
-def _remove_empty(path: str) -> None:
-    with os.scandir(path) as entries:
-        for entry in entries:
-            if entry.is_dir(follow_symlinks=False):
-                _remove_empty(entry.path)
+def _remove_if_empty(path: Path) -> bool:
+    """Returns whether the directory is gone."""
     try:
-        os.rmdir(path)
+        path.rmdir()
     except OSError as error:
-        if error.errno not in (errno.ENOTEMPTY, errno.EBUSY, errno.ENOTDIR):  # also a mount point or a link
+        if error.errno not in (
+            errno.ENOENT,
+            errno.ENOTEMPTY,
+            errno.EBUSY,
+            errno.ENOTDIR,
+        ):  # also a mount point or a link
             raise
+        return error.errno == errno.ENOENT
+    return True

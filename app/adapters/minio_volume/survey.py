@@ -1,7 +1,6 @@
 """Reads all metadata of a MinIO drive, to find out whether it can be taken over."""
 
 import os
-import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from hashlib import sha256
@@ -21,11 +20,12 @@ from app.adapters.minio_volume.drive import (
 from app.adapters.minio_volume.metadata import StoredVersion, Unreadable
 from app.adapters.minio_volume.source import BUCKET_DOCUMENTS, QUOTA
 from app.core.callbacks import do_nothing
+from app.core.errors import S3Error
 from app.core.limits import KEY_BYTES_MAX
+from app.core.s3.buckets import check_bucket_name
 from app.runtime.new_directories import is_litter
 
 _NAMED_MAX: Final = 100
-_BUCKET_NAME: Final = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 _KNOWN_DOCUMENTS: Final = {*BUCKET_DOCUMENTS.values(), QUOTA, "BucketTargetsConfigJSON", "BucketTargetsConfigMetaJSON"}
 _TRANSIENT: Final = ("iam/format.json", "iam/sts/", "history/")
 OnObject = Callable[[str, bytes, list[StoredVersion]], object]
@@ -113,6 +113,8 @@ class VolumeSurvey:
 
     def _read_bucket(self, bucket: str) -> None:
         settings, before, top = self._drive.bucket_settings(bucket), self.versions, f"{self._drive.root}/{bucket}"
+        if os.path.islink(top):
+            raise Unreadable("it is a symbolic link; mount its target there instead")
         for name, document in settings.items():
             self._include(bucket, name, document)
             if name not in _KNOWN_DOCUMENTS:
@@ -121,8 +123,12 @@ class VolumeSurvey:
             key = key_of(path[len(top) + 1 :])
             with self._reading(f"{bucket}/{key}"):
                 self._read_object(bucket, key.encode(), path, is_versioned="VersioningConfigXML" in settings)
-        if settings or self.versions > before or _BUCKET_NAME.fullmatch(bucket):
+        try:
+            check_bucket_name(bucket, reserved_on_aws=True)
             self.buckets.append(bucket)
+        except S3Error:
+            if settings or self.versions > before:
+                raise Unreadable("its name is not valid in ZapFS") from None
 
     def _read_object(self, bucket: str, key: bytes, path: str, *, is_versioned: bool) -> None:
         if len(key) > KEY_BYTES_MAX:

@@ -11,14 +11,15 @@ from typing import Final
 from app.adapters.cluster.local import StateFileWriter
 from app.adapters.kms.local import Sealer
 from app.adapters.minio_volume.drive import MinioDrive
-from app.adapters.minio_volume.index import INDEX_FILE, IndexWriter, VolumeIndex
+from app.adapters.minio_volume.index import INDEX_FILE, IndexWriter, is_current
 from app.adapters.minio_volume.metadata import StoredVersion
+from app.adapters.minio_volume.removal import BEING_DELETED
 from app.adapters.minio_volume.survey import VolumeSurvey
 from app.cli.output import format_size, print_error, print_line
 from app.config.settings import Settings
 from app.core.errors import CommandRefused, StoreError
-from app.core.s3.migration import TAKEOVER, TAKEOVER_NOTE
-from app.operations.node.data_dir import CannotStart, DataDir, DataDirInUse, InvalidSetting
+from app.core.s3.migration import TAKEOVER, TAKEOVER_NOTE, Migration
+from app.operations.node.data_dir import MARKER, CannotStart, DataDir, DataDirInUse, InvalidSetting
 from app.operations.storage import stores
 from app.runtime import disk_space
 from app.runtime.durable_files import sync_directory
@@ -51,7 +52,7 @@ class Takeover:
                 if pid := self._drive.server_pid():
                     raise CannotStart(f"MinIO (process {pid}) is running on {self._volume}; stop it first")
                 self._activity = self._drive.activity()
-                if not DataDir(self._settings.data_dir).database.exists():
+                if not (self._settings.data_dir / MARKER).exists():  # a lost database may have a standby
                     self._check_new()
                 yield
         except (OSError, sqlite3.Error, StoreError, CommandRefused) as error:
@@ -63,11 +64,11 @@ class Takeover:
             takeover = begun_takeover(store)
             if takeover is None:
                 self._check_new()
-            elif not self._is_index_current():
+            elif not is_current(self._index, self._activity):
                 self._scan()
             if survey := self._survey:
                 if read_note(store, TAKEOVER_NOTE, bytes, survey.fingerprint) != survey.fingerprint:
-                    raise InvalidSetting(self._divergence(survey))
+                    raise InvalidSetting(self._divergence(survey, takeover))
                 if takeover is None:
                     sealer = Sealer(master_keys[0], os.urandom, master_keys[1:])
                     with closing(StateFileWriter(DataDir(settings.data_dir).cluster)) as cluster:
@@ -103,13 +104,6 @@ class Takeover:
                     self._draft.unlink()
         finally:
             os.close(lock)
-
-    def _is_index_current(self) -> bool:
-        try:
-            with closing(VolumeIndex(self._index)) as index:
-                return index.activity == self._activity
-        except (sqlite3.Error, ValueError, TypeError):  # it is rebuilt
-            return False
 
     def _check_new(self) -> None:
         settings = self._settings
@@ -153,9 +147,16 @@ class Takeover:
         lines = "".join(f"\n  {line}" for line in problems)
         return f"{self._volume} cannot be taken over:{lines}\nMinIO's files were not changed. Fix this, or {_ONLINE}"
 
-    def _divergence(self, survey: VolumeSurvey) -> str:
+    def _divergence(self, survey: VolumeSurvey, takeover: Migration | None) -> str:
+        other = f"To keep ZapFS's data instead, move {self._drive.system} out of it"
+        if takeover is None or takeover.state != "finished":
+            other = "The takeover has not finished, so keep MinIO's files: ZapFS does not have all objects"
+        elif not self._index.exists() or (self._volume / BEING_DELETED).exists():
+            return (
+                f"MinIO has been started on {self._volume}, apparently after its files were deleted. Keep "
+                f"{self._settings.data_dir}, which may be the only copy, and move {self._drive.system} out of the volume"
+            )
         return (
             f"MinIO's data in {self._volume} has changed since the takeover began. To take it over again, without the "
-            f"changes made in ZapFS, move {self._settings.data_dir} out of the volume. To keep ZapFS's data instead, "
-            f"move {self._drive.system} out of it. See docs/takeover.md"
+            f"changes made in ZapFS, move {self._settings.data_dir} out of the volume. {other}. See docs/takeover.md"
         ) + "".join(f"\n  {line}" for line in survey.problems.lines())

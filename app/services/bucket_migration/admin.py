@@ -209,6 +209,9 @@ class Migrations:
         if not adopted:
             raise CommandRefused("InvalidInput", "The remote has no buckets.")
         present = next((view.migration for view in self.list_migrations() if view.migration.name == name), None)
+        if present is not None and present.remote == VOLUME_REMOTE and present.state != "starting":
+            # Without its record, the next start would take the volume over again.
+            raise CommandRefused("EntityAlreadyExists", f"{name} is the takeover of a volume. Choose another name.")
         if present is not None and present.state not in (*_ENDED, "starting"):
             raise CommandRefused("EntityAlreadyExists", f"A migration named {name} already exists.")
         taken, empty = [], {}
@@ -336,7 +339,7 @@ class Migrations:
     def _switch(self, name: str, states: Sequence[str], state: str) -> MigrationView:
         migration = self._read(name)
         self._require_state(migration, states)
-        return self._write(replace(migration, state=state, since_ms=self._parts.sources.now_ms()))
+        return self._write(replace(migration, state=state, forced=False, since_ms=self._parts.sources.now_ms()))
 
     def _require_state(self, migration: Migration, states: Sequence[str]) -> None:
         if migration.state not in states:

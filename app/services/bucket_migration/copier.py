@@ -125,6 +125,24 @@ class VersionCopier:
                 listed = source.versions_of(listed[0].key)
         return done
 
+    def salvage_key(
+        self, bucket: Bucket, moving: MovingBucket, source: SourceBucket, listed: Sequence[SourceVersion]
+    ) -> Copied:
+        """As `copy_key`, but the versions below an unreadable one are copied before SourceFault is raised. A delete
+        marker takes its place, so that no older data is served as the current version."""
+        try:
+            return self.copy_key(bucket, moving, source, listed)
+        except SourceFault:
+            missing = missing_versions(moving, listed, self.versions_here(bucket, listed[0].key))
+            for version, seq in (each for each in missing if not self.was_removed(bucket, each[0])):
+                with suppress(PlaceTaken):  # a request has copied it
+                    try:
+                        self._copy(bucket, source, version, seq)
+                    except SourceFault:
+                        if version != listed[-1]:
+                            self._copy(bucket, source, version._replace(marker=True, size=0, etag=""), seq)
+            raise
+
     def was_removed(self, bucket: Bucket, version: SourceVersion) -> bool:
         """Whether a client permanently deleted a version of the source."""
         if version.stored_id == NULL_VERSION and self.has_note(null_removal_note(bucket.bucket_id, version.key)):

@@ -103,12 +103,13 @@ class BucketPass:
         self._ordered = True
         self._may_have_deletions = False
         self._went_back = False
+        self._salvage = False
         self._down: Unavailable | Full | None = None
 
-    def run(self, now_ms: int) -> None:
+    def run(self, now_ms: int, *, salvage: bool = False) -> None:
         """Continue from the saved position to the end. Raises Unavailable, Full, RemoteRefusal, and what `save`
-        raises."""
-        progress = self._progress
+        raises. `salvage`: see VersionCopier.salvage_key."""
+        progress, self._salvage = self._progress, salvage
         if progress.marker == SourceMarker():
             progress.seen = progress.seen_bytes = progress.failed = 0
             progress.failures = []
@@ -193,7 +194,8 @@ class BucketPass:
             return None
         key = listed[0].key
         try:
-            return self._copier.copy_key(self._place.bucket, self._place.moving, self._place.source, listed)
+            copy = self._copier.salvage_key if self._salvage else self._copier.copy_key
+            return copy(*self._place, listed)
         except Full as error:
             self._down = error
         except Unavailable as error:

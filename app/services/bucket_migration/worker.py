@@ -38,6 +38,8 @@ from app.services.bucket_migration.verify import BucketComparer, BucketCompariso
 from app.services.context import ClockAndIds
 from app.services.leases import Lease
 
+FORCED: Final = "finished with --force"
+"""Begins the problem of a bucket that was detached although it differs from its source."""
 _LEASE_MS: Final = 60_000
 _BUCKETS_AT_ONCE: Final = 4
 _PAUSE_MS: Final = 30_000  # between two passes
@@ -223,7 +225,7 @@ class MigrationJob:
         elif migration.state in _ENDS:
             save()
             self._close(*found)
-            progress.closed, progress.problem = True, unfinished and f"finished with --force, although {unfinished}"
+            progress.closed, progress.problem = True, unfinished and f"{FORCED}, although {unfinished}"
 
     def _place(self, bucket: Bucket, moving: MovingBucket) -> MovingPlace:
         try:
@@ -244,7 +246,10 @@ class MigrationJob:
     ) -> str:
         """Run a pass. Returns why the bucket does not match its source, "" if it does. Listings do not show changed
         tags and locks, so the last pass, and one after a comparison that found differences, requests every version."""
-        BucketPass(self._store, self._copier, place, progress, requests, save).run(self._sources.now_ms())
+        salvage = migration.state == "finishing" and migration.forced and place.source.is_volume
+        BucketPass(self._store, self._copier, place, progress, requests, save).run(
+            self._sources.now_ms(), salvage=salvage
+        )
         found, recheck = BucketComparison(place.bucket.name), recheck_note(migration.name, place.bucket.name)
         is_last = migration.state == "finishing" and (migration.forced or not progress.open)
         if is_last or self._copier.has_note(recheck):

@@ -5,6 +5,7 @@ import operator
 import struct
 import tracemalloc
 from contextlib import closing, suppress
+from dataclasses import replace
 from hashlib import md5
 from random import Random
 from uuid import UUID
@@ -16,14 +17,16 @@ from xxhash import xxh64_intdigest
 from app.adapters.minio_volume.configuration import Configuration
 from app.adapters.minio_volume.drive import _BLOCK_KEY, MinioDrive, read_blocks
 from app.adapters.minio_volume.highway_hash import highway_hash
-from app.adapters.minio_volume.index import IndexWriter
+from app.adapters.minio_volume.index import IndexWriter, VolumeIndex
 from app.adapters.minio_volume.metadata import Unreadable, parse_bucket, parse_object
 from app.adapters.minio_volume.removal import BEING_DELETED, remove_minio_files
 from app.adapters.minio_volume.source import VolumeSource
 from app.adapters.minio_volume.survey import VolumeSurvey
-from app.core.errors import RemoteUnavailable
+from app.core.errors import CommandRefused, RemoteUnavailable
+from app.core.s3.migration import VOLUME_REMOTE
+from app.services.bucket_migration.admin import MigrationRequest
 from app.services.bucket_migration.source import SourceBucket
-from tests.support.migrated_bucket import NAME, Move
+from tests.support.migrated_bucket import NAME, Move, migrations_of
 
 DATA = Random(0).randbytes(2500)
 BLOCKS = b"".join(highway_hash(_BLOCK_KEY, DATA[at : at + 1024]) + DATA[at : at + 1024] for at in (0, 1024, 2048))
@@ -37,11 +40,12 @@ def record(etag=None, **changes):
     return {"Type": 1, "V2Obj": fields | {"MetaUsr": {"etag": etag or md5(DATA).hexdigest()}} | changes}
 
 
-def sealed(*records, blocks=BLOCKS):
+def sealed(*records, blocks=BLOCKS, inline=None):
     """An xl.meta with a valid checksum."""
     packed = (each if isinstance(each, bytes) else msgpack.packb(each) for each in records)
     body = b"".join(map(msgpack.packb, (3, 3, len(records), *(part for each in packed for part in (b"", each)))))
-    return b"XL2 \1\0\3\0" + b"".join(map(msgpack.packb, (body, xxh64_intdigest(body) % 2**32, 1, {"null": blocks})))
+    inline = inline or {"null": blocks}
+    return b"XL2 \1\0\3\0" + b"".join(map(msgpack.packb, (body, xxh64_intdigest(body) % 2**32, 1, inline)))
 
 
 def write_volume(root, objects, layout="xl-single"):
@@ -54,13 +58,17 @@ def write_volume(root, objects, layout="xl-single"):
     return MinioDrive(root)
 
 
-def take_over(zapfs, root, objects):
+def indexed(root, objects):
     drive = write_volume(root, objects)
     with closing(IndexWriter(root / "index")) as index:
         survey = VolumeSurvey(drive, "", index.add).run()
         index.complete("", survey.buckets)
     assert survey.problems.lines() == []
-    source = VolumeSource(drive, root / "index", operator.call)
+    return drive
+
+
+def take_over(zapfs, root, objects):
+    source = VolumeSource(indexed(root, objects), root / "index", operator.call)
     return Move(zapfs, {"old": source}, started=True)
 
 
@@ -158,9 +166,54 @@ def test_stored_restriction_of_root_is_refused():
         Configuration("").add("config.json", b'{"api": {"_": [{"key": "root_access", "value": "off"}]}}')
 
 
-def test_interrupted_removal_continues_and_keeps_other_files(tmp_path):
-    drive = write_volume(tmp_path, dict.fromkeys(("a", "a/b", "c"), sealed(record())))
-    (tmp_path / NAME / "a/part.txt").touch()
+def test_linked_buckets_and_invalid_bucket_names_are_refused(tmp_path):
+    drive = write_volume(tmp_path, {"key": sealed(record())})
+    (tmp_path / NAME).rename(tmp_path / "Old_Photos")
+    (tmp_path / "linked").symlink_to("Old_Photos")
+    (tmp_path / "unmounted").symlink_to("absent")
+    (tmp_path / "10.0.0.1").mkdir()
+    survey = VolumeSurvey(drive).run()
+    named = [line.partition(":")[0] for line in survey.problems.lines()]
+    assert (named, survey.buckets) == (["bucket Old_Photos", "bucket linked", "bucket unmounted"], [])
+
+
+def test_forced_finish_keeps_the_intact_versions_below_damaged_ones(zapfs, tmp_path, monkeypatch):
+    versioning = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
+    monkeypatch.setattr(MinioDrive, "bucket_settings", lambda *_: {"VersioningConfigXML": versioning})
+    ids = [UUID(int=number, version=4) for number in range(5)]
+    inline = {str(each): BLOCKS if at % 2 else BLOCKS[:-1] + b"?" for at, each in enumerate(ids)}
+    move = take_over(zapfs, tmp_path / "volume", {"key": sealed(*(record(ID=one.bytes) for one in ids), inline=inline)})
+    assert (move.turns().failed, move.stack("key")) == (1, [])
+    assert move.finish(force=True) == "finished"
+    assert [each.delete_marker for each in move.stack("key")] == [True, False, True, False]
+    assert [move.get("key", str(each)) for each in ids[1::2]] == [DATA, DATA]
+    assert move.turns().failed == 1
+
+
+def test_resume_withdraws_force_and_no_migration_replaces_the_takeover(zapfs, tmp_path):
+    source = VolumeSource(indexed(tmp_path / "v", {"key": sealed(record())}), tmp_path / "v/index", operator.call)
+    admin = migrations_of(zapfs, {VOLUME_REMOTE: source, "other": source})
+    admin.start(MigrationRequest("minio", VOLUME_REMOTE, "owner"), dry_run=False)
+    admin.finish("minio", force=True)
+    admin.pause("minio")
+    resumed = admin.resume("minio").migration
+    assert (resumed.state, resumed.forced) == ("finishing", False)
+    zapfs.store.note_put("migration/minio", replace(resumed, state="finished").document())
+    with pytest.raises(CommandRefused, match="Choose another name"):
+        admin.start(MigrationRequest("minio", "other", "owner"), dry_run=False)
+
+
+def test_interrupted_removal_continues_and_deletes_only_what_was_taken_over(tmp_path):
+    drive = indexed(tmp_path, dict.fromkeys(("a", "a/b", "c/d", "changed", "half/done"), sealed(record())))
     drive.system.rename(tmp_path / BEING_DELETED)
-    assert remove_minio_files(drive) == [NAME]
-    assert sorted(path.name for path in tmp_path.rglob("*")) == ["a", "part.txt", NAME]
+    (tmp_path / NAME / "half/done/xl.meta").unlink()
+    for folder in (f"{NAME}/added", f"{NAME}/pg_tblspc", "Other/empty"):
+        (tmp_path / folder).mkdir(parents=True)
+    files = ["a/part.txt", "added/xl.meta", "changed/xl.meta"]
+    for name in files:
+        (tmp_path / NAME / name).write_bytes(sealed(record(MTime=2 * 10**18)))
+    with closing(VolumeIndex(tmp_path / "index")) as index:
+        assert remove_minio_files(drive, index) == ["Other", NAME]
+    left = {str(path.relative_to(tmp_path / NAME)) for path in (tmp_path / NAME).rglob("*")}
+    assert left == {*files, "a", "added", "changed", "pg_tblspc"}
+    assert ((tmp_path / "Other/empty").exists(), (tmp_path / BEING_DELETED).exists()) == (True, False)
