@@ -7,6 +7,8 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from tests.console.browsing import sign_in
+from tests.support.iam_users import iam_client
+from tests.support.identities import text
 from tests.support.server import Server
 
 BUCKET = "policy-bucket"
@@ -64,3 +66,18 @@ def test_a_policy_that_locks_its_editor_out_is_saved_only_when_that_is_wanted(pa
     expect(page.get_by_role("status").first).to_contain_text("Bucket policy saved.")
     assert '"Deny"' in s3.get_bucket_policy(Bucket=BUCKET)["Policy"]
     s3.delete_bucket_policy(Bucket=BUCKET)
+
+
+def test_editor_warns_of_a_key_without_a_value_in_stored_and_typed_policies(root: Page, server: Server, accessible):
+    policy = text({"Effect": "Deny", "Action": "s3:*", "Resource": "*", "Condition": {"Null": {"ldap:group": "false"}}})
+    iam = iam_client(server)
+    arn = iam.create_policy(PolicyName="misspelled", PolicyDocument=policy)["Policy"]["Arn"]
+    root.goto("/console/people/policies/misspelled")
+    editor, warning = root.locator(".policy-editor textarea"), root.locator(".policy-editor .absent")
+    expect(warning).to_contain_text("ldap:group never has a value")
+    accessible(root)
+    editor.fill(policy.replace("ldap:group", "ldap:groups"))
+    expect(warning).to_be_empty()
+    editor.fill(policy)
+    expect(warning).to_contain_text("did you mean ldap:groups?")
+    iam.delete_policy(PolicyArn=arn)

@@ -23,6 +23,7 @@ from jinja2 import StrictUndefined
 from werkzeug.exceptions import HTTPException
 
 from app.api.admin.console import formats, pages, provider_sign_in
+from app.api.admin.console.buckets.policy_editor import policy_warning
 from app.api.admin.console.context import ApiError, ConsoleContext, ConsoleParts, SessionKey, done_text
 from app.api.admin.console.health import Banner
 from app.api.admin.console.pages import Page
@@ -80,6 +81,7 @@ def add_console(
     version = _static_version()
     flask.jinja_env.globals.update(
         say=say,
+        policy_warning=policy_warning,
         texts_below=texts_below,
         language=LANGUAGE,
         static=lambda name: f"{PREFIX}/static/{version}/{name}",

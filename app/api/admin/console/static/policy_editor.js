@@ -8,6 +8,7 @@ for (const editor of document.querySelectorAll(".policy-editor")) {
   const area = editor.querySelector("textarea");
   const below = editor.querySelector("pre");
   const said = editor.querySelector(".fault");
+  const absent = editor.querySelector(".absent");
   let timer = 0;
   let asked = 0;
 
@@ -30,11 +31,12 @@ for (const editor of document.querySelectorAll(".policy-editor")) {
   const check = async () => {
     const number = ++asked;
     const text = area.value;
-    const fault = text.trim()
+    const { fault, warning } = text.trim()
       ? await request("POST", "/policy-fault", { text, kind: editor.dataset.kind, bucket: editor.dataset.bucket })
-      : null;
+      : { fault: null, warning: "" };
     if (number !== asked) return; // typed on meanwhile
     show(fault);
+    if (absent.textContent !== warning) absent.textContent = warning;
     editor.dispatchEvent(new CustomEvent("policy-checked", { bubbles: true, detail: { valid: !fault } }));
   };
 
