@@ -154,7 +154,7 @@ class Takeover:
         elif not self._index.exists() or (self._volume / BEING_DELETED).exists():
             return (
                 f"MinIO has been started on {self._volume}, apparently after its files were deleted. Keep "
-                f"{self._settings.data_dir}, which may be the only copy, and move {self._drive.system} out of the volume"
+                f"{self._settings.data_dir}, which may be the only copy, and move {self._drive.system} elsewhere"
             )
         return (
             f"MinIO's data in {self._volume} has changed since the takeover began. To take it over again, without the "
