@@ -133,6 +133,7 @@ def test_variations_of_documents_are_accepted_unless_they_could_widen_a_rule(pai
             pair.zapfs, "PUT", "/raw?lifecycle", f"<LifecycleConfiguration>{rule}</LifecycleConfiguration>".encode()
         )
         assert b"MalformedXML" in response.data
+        assert f"unexpected element {'filter' if '<filter>' in mistake else 'prefix'}".encode() in response.data
 
 
 def test_unsigned_header_is_dropped_or_refused_and_never_takes_effect(pair):

@@ -345,6 +345,7 @@ class S3Application:
         headers.append(("Content-Type", "application/xml"))
         if state.request.method == "HEAD":
             return Response(error.status, headers + self._handler_table.rules.error_headers(error))
+        error.message = self._handler_table.rules.error_message(error)
         if self._middleware.minio is None and error.status != 500 and self._is_minio_path(state.request):
             error.message = f"{error.message.rstrip('.')}. {minio_paths.SETTING_HINT}"
         resource = state.request.target.partition("?")[0]

@@ -41,6 +41,10 @@ class RequestRules:
         """Whether a parameter of a read is refused for an anonymous caller."""
         return name.startswith("response-")
 
+    def error_message(self, error: S3Error) -> str:
+        """The message in an error document."""
+        return error.message
+
     def error_headers(self, error: S3Error) -> Headers:
         """Further headers of an error that has no body."""
         return []

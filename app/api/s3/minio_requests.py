@@ -111,6 +111,11 @@ class MinioRules(RequestRules):
         is_download = name == "response-content-disposition" and value.partition(";")[0].strip().lower() == "attachment"
         return name.startswith("response-") and not is_download
 
+    def error_message(self, error: S3Error) -> str:
+        """MinIO ignores unknown elements, so its users need to know which one was rejected."""
+        is_explained = error.code == "MalformedXML" and error.reason
+        return f"{error.message.rstrip('.')}: {error.reason}" if is_explained else error.message
+
     def error_headers(self, error: S3Error) -> Headers:
         return [("x-minio-error-code", error.code)]
 

@@ -441,7 +441,7 @@ class Grammar:
 
 
 def malformed_xml(reason: str) -> S3Error:
-    """MalformedXML for rules. `reason` goes to the log only."""
+    """MalformedXML for rules. `reason` goes to the log and, in MinIO's dialect, to the client."""
     return S3Error("MalformedXML", reason=reason)
 
 
