@@ -1,6 +1,7 @@
 """Builds the background worker and the admin operations of bucket migration."""
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -9,16 +10,21 @@ import gevent
 from app.api.admin.migrations import migration_endpoints
 from app.api.admin.remote_buckets import remote_bucket_endpoints
 from app.config.settings import Settings
-from app.core.s3.migration import Obstacle
+from app.core.errors import StoreError
+from app.core.health import codes
+from app.core.health.conditions import Condition
+from app.core.s3.migration import MIGRATION_NOTES, TAKEOVER, VOLUME_REMOTE, Migration, Obstacle
 from app.operations.clock import CLOCK_AND_IDS
 from app.ports.cluster import Cluster
+from app.ports.metadata import MetadataStore
 from app.runtime.telemetry.metrics import Labels, Readings
 from app.services.auth.authentication import AccountDirectory
 from app.services.auth.principals import PrincipalTranslator
 from app.services.bucket_migration.admin import MigrationParts, Migrations
 from app.services.bucket_migration.bucket_setup import AdoptionRules, BucketAdopter
 from app.services.bucket_migration.verify import BucketComparer
-from app.services.bucket_migration.worker import MigrationJob
+from app.services.bucket_migration.worker import MigrationJob, read_progress
+from app.services.lookups import read_note
 from app.services.s3.buckets import BucketDefaults
 from roles.jobs.extensions import minio_extensions
 from roles.jobs.read_through import CopierDeps, build_copier, migration_sources
@@ -51,7 +57,7 @@ def start(running: WorkerProcess, deps: BackgroundDeps, holder: str, arns: Seque
     parts = MigrationParts(deps.store, cluster.state, remotes, adopter, comparer, CLOCK_AND_IDS, holder)
     migrations = Migrations(parts)
     endpoints = [*migration_endpoints(migrations), *remote_bucket_endpoints(deps.remotes)]
-    return Component("migrations", endpoints, partial(_gauges, migrations))
+    return Component("migrations", endpoints, partial(_gauges, migrations), partial(_conditions, deps.store))
 
 
 def build_adopter(
@@ -68,6 +74,16 @@ def build_adopter(
         minio_extensions(settings, cluster),
     )
     return BucketAdopter(rules)
+
+
+def _conditions(store: MetadataStore) -> list[Condition]:
+    """Unlike other migrations, a takeover has no operator who waits for it."""
+    with suppress(StoreError):  # readiness reports a database that cannot be read
+        found = read_note(store, MIGRATION_NOTES + TAKEOVER, Migration.parse, None)
+        buckets = found.buckets if found and found.remote == VOLUME_REMOTE and found.is_active else ()
+        if any(read_progress(store, TAKEOVER, name).obstacle for name in buckets):
+            return [codes.TAKEOVER_STALLED()]
+    return []
 
 
 def _gauges(migrations: Migrations) -> Readings:

@@ -99,6 +99,7 @@ def check_takeover(directory: Path, release: str) -> None:
         assert server.raw().call("GET", "/worn/damaged").status == 503
         assert b'zapfs_migration_failed_keys{migration="minio"}' in operator.client.request_bytes("GET", "/metrics")
         wait_until(lambda: "is damaged" in server.log_tail())
+        wait_until(lambda: b'code="takeover_stalled"' in operator.client.request_bytes("GET", "/metrics"))
         assert operator.keys("worn") == ["a", "a/hidden", "damaged", "replaced"]
         assert "has not finished" in delete_minio_files(server, "--force")[1]
         assert files_of(volume) == before

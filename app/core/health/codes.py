@@ -366,6 +366,12 @@ REPAIR_PAUSED: Final = ConditionKind(
 MAINTENANCE_PAUSED: Final = ConditionKind(
     "maintenance_paused", WARNING, "the scrub or the rebalancing is paused", "resume it", has_field=True
 )
+TAKEOVER_STALLED: Final = ConditionKind(
+    "takeover_stalled",
+    WARNING,
+    "some objects of the MinIO volume cannot be copied or read",
+    "keep MinIO's files, and fix the cause that `zapfs admin migrate status minio` shows",
+)
 SCRUB_LATE: Final = ConditionKind(
     "scrub_late",
     WARNING,

@@ -11,7 +11,9 @@ from app.core.backup.manifests import BackupManifest
 from app.core.errors import StoreError
 from app.core.health import codes
 from app.core.health.conditions import Condition
+from app.core.limits import LIST_KEYS_MAX
 from app.core.model import iso_basic
+from app.core.s3.migration import MIGRATION_NOTES, Migration
 from app.operations.options import ServerBackupOptions
 from app.ports.metadata import MetadataStore
 from app.services.background.holds import was_released
@@ -107,6 +109,23 @@ class BackupHistory:
                 yield codes.NO_BACKUP()
             elif all(each.get("same_disk") for each in with_data):
                 yield codes.NO_BACKUP("every backup of the object data is on one of the server's own disks")
+            elif names := self._migrations_after(
+                max(each.get("data_ms", each.get("complete_ms", 0)) for each in with_data)
+            ):
+                yield codes.NO_BACKUP(
+                    f"the newest backup lacks the objects that the migration {names[0]} had not copied yet",
+                    remedy="keep the source until the migration has finished, and then run `zapfs backup create`",
+                )
+
+    def _migrations_after(self, backup_ms: int) -> list[str]:
+        """The bucket migrations that had not ended when a backup began."""
+        names = []
+        for _, document in self._store.notes_scan(MIGRATION_NOTES, "", LIST_KEYS_MAX):
+            with suppress(ValueError, TypeError, KeyError):  # the migration job reports a damaged note
+                found = Migration.parse(document)
+                if found.state not in ("finished", "cancelled") or found.since_ms > backup_ms:
+                    names.append(found.name)
+        return names
 
     def _all(self) -> dict[str, dict[str, int]]:
         notes = self._store.notes_scan(HISTORY_NOTE, "", _DESTINATIONS_MAX)

@@ -5,6 +5,7 @@ import os
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import gevent
@@ -26,6 +27,7 @@ from app.core.s3.migration import (
 )
 from app.core.s3.migration_rules import translate_lifecycle, translate_notifications
 from app.core.s3.versions import MIGRATION_CONFIG, version_text
+from app.operations.backup.history import BackupHistory
 from app.ports.remotes import RemoteRefusal
 from app.services.bucket_migration.admin import MigrationRequest
 from app.services.bucket_migration.read_through import ReadThrough, ReadThroughStore
@@ -775,3 +777,14 @@ def test_finish_translates_a_verbatim_copy_of_the_policy_of_minio(zapfs):
     )
     assert "`migrate finish` translates it" in move.verify().differences[0]
     assert (move.finish(), move.bucket.configs["policy"]) == ("finished", translated)
+
+
+def test_backup_from_before_the_end_of_a_migration_is_reported(zapfs):
+    move = Move(zapfs, OtherStore(versioned=False), started=True)
+    history = BackupHistory(zapfs.store, SimpleNamespace(server_backup_to="to", server_backup_metadata_only=False))
+    history.record("to", complete_ms=zapfs.now_ms)
+    assert [each.code for each in history.conditions()] == ["no_backup"]
+    move.turns()
+    assert (move.finish(), [each.code for each in history.conditions()]) == ("finished", ["no_backup"])
+    history.record("to", complete_ms=zapfs.now_ms)
+    assert list(history.conditions()) == []
