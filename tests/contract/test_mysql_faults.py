@@ -413,7 +413,7 @@ class TestMigrations:
         self, mortal: sql_server.SqlServer, cursor: Any, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         run.migrate_mysql(cursor, up_to=1)
-        monkeypatch.setattr(run, "LOCK_WAIT_S", 0)
+        monkeypatch.setattr(run, "LOCK_WAIT_S", 1)
         cursor.execute("INSERT INTO lease VALUES (%s, 'gateway', %s)", (run.BACKUP_LEASE, 2**62))
         with pytest.raises(run.MigrationPending, match="a database backup"):
             run.migrate_mysql(cursor)

@@ -37,7 +37,7 @@ from app.adapters.metadata.mysql_errors import (
 )
 from app.adapters.metadata.mysql_group_commit import FOOTPRINTS, BatchFormer, Footprint
 from app.adapters.metadata.mysql_merging import execute_merged
-from app.adapters.metadata.mysql_pool import ConnectionPool
+from app.adapters.metadata.mysql_pool import CallsInProgress, ConnectionPool
 from app.adapters.metadata.mysql_results import run_statements
 from app.adapters.metadata.mysql_writer import FENCE, WriterLocator
 from app.adapters.metadata.store import SqlStore
@@ -203,9 +203,7 @@ class MysqlDatabase:
 
     def __init__(self, pool: ConnectionPool) -> None:
         self._pool = pool
-        self._running = 0
-        self._idle = Event()
-        self._closing = False
+        self._calls = CallsInProgress()
 
     def change(self, operation: Callable[Concatenate[Pipeline, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
         """See Database.change. OutcomeUnknown: the connection was lost during COMMIT."""
@@ -236,21 +234,12 @@ class MysqlDatabase:
 
     def close(self) -> None:
         """See Database.close."""
-        self._closing = True
-        while self._running:
-            self._idle.clear()
-            self._idle.wait()
+        self._calls.close()
         self._pool.close()
 
     def _run(self, work: Callable[[Pipeline], T]) -> T:
-        if self._closing:
-            raise Unavailable("the metadata store is closed")
-        self._running += 1
-        try:
+        with self._calls:
             return self._run_with_retries(work)
-        finally:
-            self._running -= 1
-            self._idle.set()
 
     def _run_with_retries(self, work: Callable[[Pipeline], T]) -> T:
         """Run `work` until it succeeds, within SQL_TRIES_MAX and SQL_RETRY_SECONDS_MAX. Waits for a new primary."""
@@ -370,6 +359,12 @@ class MysqlStore(SqlStore):
         query = partial(references.live_blobs, chunk_ids=chunk_ids)
         footprint = Footprint(b"") if len(chunk_ids) == 1 else None
         return dict(self._lookups.submit(self._database.read, query, footprint))
+
+    def close(self) -> None:
+        """See MetadataStore."""
+        self._writes.close()
+        self._lookups.close()
+        super().close()
 
     def lease_take(self, name: str, holder: str, now_ms: int, ttl_ms: int) -> bool:
         """See MetadataStore. The database's clock counts, so that a host whose clock is ahead takes no lease that

@@ -15,6 +15,7 @@ from app.adapters.metadata import objects
 from app.adapters.metadata.database import SeveralChanges, SqlSession
 from app.adapters.metadata.mysql_batch import BatchMember, run_in_step
 from app.adapters.metadata.mysql_merging import NotBatchable
+from app.adapters.metadata.mysql_pool import CallsInProgress
 from app.core import limits
 from app.core.errors import Conflict, OutcomeUnknown
 from app.ports.metadata import Commit, PartCommit
@@ -113,11 +114,18 @@ class BatchFormer:
     def __init__(self) -> None:
         self._forming: dict[bytes, _Batch] = {}
         self._running: dict[bytes, list[_Batch]] = {}
+        self._calls = CallsInProgress()
+
+    def close(self) -> None:
+        """Finish the submitted operations. Later ones raise Unavailable."""
+        self._calls.close()
 
     def submit(self, run: Run, work: Work, footprint: Footprint | None) -> Any:
         """Equivalent to `run(work)`."""
-        if footprint is None:
-            return run(work)
+        with self._calls:
+            return run(work) if footprint is None else self._join(run, work, footprint)
+
+    def _join(self, run: Run, work: Work, footprint: Footprint) -> Any:
         batch = self._forming.get(footprint.group)
         if batch is None or batch.is_full():
             return self._lead(run, work, footprint)

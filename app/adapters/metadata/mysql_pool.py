@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import gevent
 from gevent import monkey
+from gevent.event import Event
 from gevent.lock import BoundedSemaphore
 
 from app.adapters.metadata.mysql_connection import (
@@ -32,6 +33,31 @@ from app.core.limits import (
 )
 
 _poll: Final[Callable[[], Any]] = monkey.get_original("select", "poll")  # used without a timeout, so it never blocks
+
+
+class CallsInProgress:
+    """A context for each call to the store, so that closing waits for them. Raises Unavailable once it is closed."""
+
+    def __init__(self) -> None:
+        self._count = 0
+        self._is_closed = False
+        self._ended = Event()
+
+    def __enter__(self) -> None:
+        if self._is_closed:
+            raise Unavailable("the metadata store is closed")
+        self._count += 1
+
+    def __exit__(self, *_: object) -> None:
+        self._count -= 1
+        if self._is_closed and not self._count:
+            self._ended.set()
+
+    def close(self) -> None:
+        """Refuse new calls, and wait for the others."""
+        self._is_closed = True
+        if self._count:
+            self._ended.wait()
 
 
 class ConnectionPool:
