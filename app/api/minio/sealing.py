@@ -71,20 +71,11 @@ class BodySealer:
 
     def open(self, secret: str, message: bytes) -> tuple[bytes, DerivedKey]:
         """The content of a message, and its key, with which the response is sealed. Raises InvalidRequest."""
-        if len(message) < _HEADER_BYTES + _TAG_BYTES or message[_SALT_BYTES] > PBKDF2_AES:
-            raise S3Error("InvalidRequest", _UNREADABLE)
-        key = self._key(secret, message[:_SALT_BYTES], message[_SALT_BYTES])
-        nonce, fragments = message[_SALT_BYTES + 1 : _HEADER_BYTES], message[_HEADER_BYTES:]
-        try:
-            return _each_fragment(key, key.cipher.decrypt, nonce, fragments, _FRAGMENT_BYTES + _TAG_BYTES), key
-        except InvalidTag:
-            raise S3Error("InvalidRequest", _UNREADABLE) from None
+        return _open(secret, message, self._key)
 
     def seal(self, key: DerivedKey, content: bytes) -> bytes:
         """The message for a content that is not empty."""
-        nonce = self._random(_NONCE_BYTES)
-        fragments = _each_fragment(key, key.cipher.encrypt, nonce, content, _FRAGMENT_BYTES)
-        return key.salt + bytes([key.algorithm]) + nonce + fragments
+        return _seal(key, content, self._random)
 
     def _key(self, secret: str, salt: bytes, algorithm: int) -> DerivedKey:
         if self._waiting >= DERIVATIONS_WAITING_MAX:
@@ -95,6 +86,33 @@ class BodySealer:
                 return self._offload.call(self._derive, secret, salt, algorithm)
         finally:
             self._waiting -= 1
+
+
+def seal_message(secret: str, content: bytes, random: Callable[[int], bytes]) -> bytes:
+    """For a client; blocks."""
+    return _seal(derive_key(secret, random(_SALT_BYTES), ARGON2_AES), content, random)
+
+
+def open_message(secret: str, message: bytes) -> bytes:
+    """For a client; blocks. Raises InvalidRequest."""
+    return _open(secret, message, derive_key)[0]
+
+
+def _open(secret: str, message: bytes, derive: Callable[[str, bytes, int], DerivedKey]) -> tuple[bytes, DerivedKey]:
+    if len(message) < _HEADER_BYTES + _TAG_BYTES or message[_SALT_BYTES] > PBKDF2_AES:
+        raise S3Error("InvalidRequest", _UNREADABLE)
+    key = derive(secret, message[:_SALT_BYTES], message[_SALT_BYTES])
+    nonce, fragments = message[_SALT_BYTES + 1 : _HEADER_BYTES], message[_HEADER_BYTES:]
+    try:
+        return _each_fragment(key, key.cipher.decrypt, nonce, fragments, _FRAGMENT_BYTES + _TAG_BYTES), key
+    except InvalidTag:
+        raise S3Error("InvalidRequest", _UNREADABLE) from None
+
+
+def _seal(key: DerivedKey, content: bytes, random: Callable[[int], bytes]) -> bytes:
+    nonce = random(_NONCE_BYTES)
+    fragments = _each_fragment(key, key.cipher.encrypt, nonce, content, _FRAGMENT_BYTES)
+    return key.salt + bytes([key.algorithm]) + nonce + fragments
 
 
 def _each_fragment(

@@ -1,0 +1,159 @@
+"""`mc admin` and `mc quota`, as calls of MinIO's admin API."""
+
+import json
+import os
+import re
+import time
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import quote, urlencode
+
+from app.cli.mc.aliases import key_pair
+from app.cli.mc.call import ANY, START_SECONDS_MAX, Call, Command, Failed
+from app.core.typed_text import decode_text, parse_json
+
+_SEALED_REQUESTS: Final = ("add-user", "add-service-account", "idp/builtin/policy/attach", "idp/builtin/policy/detach")
+_SEALED_RESPONSES: Final = ("list-users", "add-service-account", "info-service-account", "list-service-accounts")
+
+
+def _send(call: Call, route: str, content: object = None, **query: str) -> Any:
+    """The JSON of the response. `route`: the method and the path."""
+    from app.api.minio import sealing
+
+    (method, path), server = route.split(), call.remote().server
+    body = b"" if content is None else json.dumps(content).encode()
+    if path in _SEALED_REQUESTS:
+        body = sealing.seal_message(server.keys.secret, body, os.urandom)
+    target = f"/minio/admin/v3/{path}?{urlencode(query, quote_via=quote)}".removesuffix("?")
+    status, response = server.request(method, target, body)
+    deadline = time.monotonic() + START_SECONDS_MAX
+    while status == 503 and time.monotonic() < deadline:  # a starting server serves S3 before it can change users
+        time.sleep(1)
+        status, response = server.request(method, target, body)
+    if status >= 300:
+        error = json.loads(response) if response.startswith(b"{") else {}
+        hint = f"{server.url} returned HTTP {status}; check that it is an S3 port with minio_compatibility"
+        raise Failed(error.get("Message", hint), error.get("Code", ""))
+    if path in _SEALED_RESPONSES:
+        return json.loads(sealing.open_message(server.keys.secret, response))
+    return json.loads(response) if method == "GET" else None
+
+
+def _by_name(route: str, parameter: str, call: Call, **query: str) -> None:
+    """A call whose only input is the argument after the alias."""
+    found = _send(call, route, **dict(zip([parameter], call.arguments[1:], strict=False)), **query)
+    call.say("Done." if found is None else json.dumps(found, indent=1), **(found or {}))
+
+
+def _list(route: str, field: str, call: Call) -> None:
+    for name in sorted(_send(call, route) or ()):
+        call.say(name, **{field: name})
+
+
+def _list_users(call: Call) -> None:
+    for name, user in sorted(_send(call, "GET list-users").items()):
+        status, policies = user["status"], user.get("policyName", "")
+        call.say(f"{status:10} {name:21} {policies}", accessKey=name, policyName=policies, userStatus=status)
+
+
+def _show_user(call: Call) -> None:
+    name = call.arguments[1]
+    user = _send(call, "GET user-info", accessKey=name)
+    status, policies, groups = user["status"], user.get("policyName", ""), " ".join(user.get("memberOf", ()))
+    text = f"AccessKey: {name}\nStatus: {status}\nPolicyName: {policies}\nMemberOf: [{groups}]"
+    call.say(text, accessKey=name, policyName=policies, userStatus=status)
+
+
+def _add_user(call: Call) -> None:
+    name, secret = key_pair(call.arguments[1:])
+    _send(call, "PUT add-user", {"secretKey": secret, "status": "enabled"}, accessKey=name)
+    call.say(f"Added user `{name}` successfully.", accessKey=name)
+
+
+def _change_members(call: Call, *, removes: bool) -> None:
+    _, group, *members = call.arguments
+    _send(call, "PUT update-group-members", {"group": group, "members": members, "isRemove": removes})
+    call.say(f"Updated group `{group}` successfully.", groupName=group)
+
+
+def _read_policy(path: str) -> Any:
+    try:
+        return parse_json(decode_text(Path(path).read_bytes()))
+    except ValueError as error:
+        raise Failed(f"{path} {error}") from None
+
+
+def _create_policy(call: Call) -> None:
+    _, name, path = call.arguments
+    _send(call, "PUT add-canned-policy", _read_policy(path), name=name)
+    call.say(f"Created policy `{name}` successfully.", policy=name)
+
+
+def _change_attached(verb: str, call: Call) -> None:
+    holder = {kind: call.flags[kind] for kind in ("user", "group") if kind in call.flags}
+    try:
+        _send(call, f"POST idp/builtin/policy/{verb}", {"policies": call.arguments[1:], **holder})
+    except Failed as error:
+        if error.code != "XMinioAdminPolicyChangeAlreadyApplied":
+            raise
+    call.say(f"{verb.title()}ed Policies: [{' '.join(call.arguments[1:])}]", **holder)
+
+
+def _set_attached(call: Call) -> None:
+    policies, (kind, _, name) = call.arguments[1], call.arguments[2].partition("=")
+    if kind not in ("user", "group"):
+        raise Failed("expected ALIAS POLICY user=NAME, or group=NAME")
+    is_group = json.dumps(kind == "group")
+    _send(call, "PUT set-user-or-group-policy", policyName=policies, userOrGroup=name, isGroup=is_group)
+    call.say(f"Policy `{policies}` is set on {kind} `{name}`")
+
+
+def _add_service_account(call: Call) -> None:
+    names = {"access-key": "accessKey", "secret-key": "secretKey", "name": "name", "description": "description"}
+    fields = {name: call.flags[flag] for flag, name in names.items() if flag in call.flags}
+    if "policy" in call.flags:
+        fields["policy"] = _read_policy(call.flags["policy"])
+    keys = _send(call, "PUT add-service-account", {"targetUser": "".join(call.arguments[1:]), **fields})["credentials"]
+    call.say(f"Access Key: {keys['accessKey']}\nSecret Key: {keys['secretKey']}", **keys)
+
+
+def _set_quota(call: Call) -> None:
+    """Unlike in ZapFS's own commands, GB is a power of 1,000."""
+    if not (parts := re.fullmatch(r"(\d+(?:\.\d+)?) ?(?:([kmgtp])(i?))?b?", call.flags.get("size", "").lower())):
+        raise Failed("--size must be a size such as 10GiB")
+    size = int(float(parts[1]) * (1024 if parts[3] else 1000) ** " kmgtp".index(parts[2] or " "))
+    _send(call, "PUT set-bucket-quota", {"quota": size, "size": size, "quotatype": "hard"}, bucket=call.remote().bucket)
+    call.say(f"The quota of `{call.arguments[0]}` is {size} bytes.", quota=size)
+
+
+def _named(names: str, route: str, parameter: str = "accessKey", **query: str) -> Command:
+    return Command(names, lambda call: _by_name(route, parameter, call, **query), 2, 2)
+
+
+_KEY_FLAGS: Final = "access-key= secret-key= policy= name= description,comment="
+COMMANDS: Final = (
+    Command("admin info", partial(_by_name, "GET info", "")),
+    Command("admin user add", _add_user, 1, 3),
+    Command("admin user ls", _list_users),
+    Command("admin user info", _show_user, 2, 2),
+    _named("admin user rm", "DELETE remove-user"),
+    _named("admin user enable", "PUT set-user-status", status="enabled"),
+    _named("admin user disable", "PUT set-user-status", status="disabled"),
+    Command("admin user svcacct add|admin accesskey create", _add_service_account, 1, 2, _KEY_FLAGS),
+    Command("admin user svcacct ls|admin accesskey ls", partial(_by_name, "GET list-service-accounts", "user"), 1, 2),
+    _named("admin user svcacct info|admin accesskey info", "GET info-service-account"),
+    _named("admin user svcacct rm|admin accesskey rm", "DELETE delete-service-account"),
+    Command("admin group add", partial(_change_members, removes=False), 3, ANY),
+    Command("admin group rm", partial(_change_members, removes=True), 2, ANY),
+    Command("admin group ls", partial(_list, "GET groups", "group")),
+    _named("admin group info", "GET group", "group"),
+    Command("admin policy create|admin policy add", _create_policy, 3, 3),
+    Command("admin policy attach", partial(_change_attached, "attach"), 2, ANY, "user,u= group,g="),
+    Command("admin policy detach", partial(_change_attached, "detach"), 2, ANY, "user,u= group,g="),
+    Command("admin policy set", _set_attached, 3, 3),
+    Command("admin policy ls", partial(_list, "GET list-canned-policies", "policy")),
+    _named("admin policy info", "GET info-canned-policy", "name", v="2"),
+    _named("admin policy rm", "DELETE remove-canned-policy", "name"),
+    Command("quota set|admin bucket quota", _set_quota, flags="size,hard="),
+)

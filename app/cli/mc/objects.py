@@ -1,0 +1,255 @@
+"""The `mc` commands that list, copy and delete objects."""
+
+import mimetypes
+import os
+import re
+import shutil
+import sys
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import closing
+from datetime import UTC, datetime
+from itertools import islice
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import quote, urlsplit
+
+from app.cli.mc.call import ANY, Call, Command, Failed, Remote
+from app.cli.output import format_size, printable
+from app.core.auth import sigv4
+
+_DELETED_KEYS_MAX: Final = 1_000  # in one request
+_SECONDS: Final = {"d": 86_400, "h": 3_600, "m": 60, "s": 1}
+_HEADERS: Final = ("CacheControl", "ContentDisposition", "ContentEncoding", "ContentLanguage", "ContentType")
+
+
+def _buckets(at: Remote) -> list[dict[str, Any]]:
+    found = at.server.s3.list_buckets()["Buckets"]
+    return [{"Key": f"{each['Name']}/", "LastModified": each["CreationDate"]} for each in found]
+
+
+def _list_locally(call: Call, path: Path) -> None:
+    """A name that matches nothing is no error. Some health checks depend on that by accident."""
+    if not path.exists():
+        sys.stderr.write(f"mc: warning: `{path}` is neither an alias nor a file\n")
+    for each in sorted(path.iterdir()) if path.is_dir() else filter(Path.exists, [path]):
+        status = each.lstat()
+        entry = {"Size": status.st_size, "LastModified": datetime.fromtimestamp(status.st_mtime, UTC)}
+        _show(call, each.name + "/" * each.is_dir(), entry)
+
+
+def _list(call: Call) -> None:
+    at = call.remote() if call.has("recursive") else call.destination(call.arguments[0])
+    if isinstance(at, Path):
+        _list_locally(call, at)
+        return
+    if not at.bucket:
+        for bucket in _buckets(at):
+            _show(call, bucket["Key"], bucket)
+            for entry in at._replace(bucket=bucket["Key"][:-1]).entries() if call.has("recursive") else ():
+                _show(call, bucket["Key"] + entry["Key"], entry)
+        return
+    if at.key and any(at.folder().entries(MaxKeys=1)):
+        at = at.folder()
+    for entry in at.entries() if call.has("recursive") else at.entries(Delimiter="/"):
+        _show(call, entry["Key"][at.key.rfind("/") + 1 :] or "/", entry)
+
+
+def _show(call: Call, name: str, entry: dict[str, Any]) -> None:
+    moment, size = entry.get("LastModified") or datetime.now(UTC), entry.get("Size", 0)
+    columns = f"{format_size(size).replace(' ', ''):>6}", entry.get("StorageClass"), printable(name)
+    text = f"[{moment:%Y-%m-%d %H:%M:%S} UTC] {' '.join(filter(None, columns))}"
+    call.say(text, type="folder" if name[-1] == "/" else "file", lastModified=moment.isoformat(), size=size, key=name)
+
+
+def _find(call: Call) -> None:
+    at = call.remote()
+    for entry in at.entries():
+        name = str(at._replace(key=entry["Key"]))
+        call.say(printable(name), key=name)
+
+
+def _stat(call: Call) -> None:
+    at = call.remote()
+    head = at.head()
+    if not at.bucket:
+        _buckets(at)
+    elif not head and not any(at.folder().entries(MaxKeys=1)) and at.key:
+        raise Failed(f"`{at}` does not exist")
+    fields = {"name": Path(str(at)).name, "size": head.get("ContentLength", 0), "type": "file" if head else "folder"}
+    call.say("\n".join(f"{name.title():10}: {value}" for name, value in fields.items()), **fields)
+
+
+def delete_entries(at: Remote, entries: Iterable[dict[str, Any]]) -> None:
+    """Delete the objects or versions of a listing."""
+    names = ({name: entry[name] for name in ("Key", "VersionId") if name in entry} for entry in entries)
+    while batch := list(islice(names, _DELETED_KEYS_MAX)):
+        for error in at.call("delete_objects", Delete={"Objects": batch, "Quiet": True}).get("Errors", ()):
+            raise Failed(f"`{at._replace(key=error['Key'])}` was not removed: {error['Message']}", error["Code"])
+
+
+def _remove(call: Call) -> None:
+    at, is_recursive = call.remote(), call.has("recursive")
+    if (is_recursive or call.has("versions")) and not call.has("force"):
+        raise Failed("--recursive and --versions require --force")
+    if not at.bucket or not (is_recursive or at.key):
+        raise Failed(f"`{at}` is not an object; use --recursive --force with ALIAS/BUCKET, or `mc rb`")
+    if not (call.has("force") or at.unless("404", "head_object", Key=at.key)):
+        raise Failed(f"`{at}` does not exist")
+    entries = at.entries("list_object_versions") if call.has("versions") else at.entries()
+    delete_entries(at, (entry for entry in entries if is_recursive or entry["Key"] == at.key))
+    call.say(f"Removed `{at}`.", key=str(at))
+
+
+def _size(at: Remote | Path) -> int | None:
+    """None unless it is a file or an object."""
+    if isinstance(at, Path):
+        return at.stat().st_size if at.exists() and not at.is_dir() else None
+    size: int | None = at.head().get("ContentLength")
+    return size
+
+
+def _below(at: Remote | Path, name: str) -> Remote | Path:
+    if isinstance(at, Path):
+        if name.startswith("/") or ".." in name.split("/"):
+            raise Failed(f"the key {name!r} would be written outside {at}; copy it by name")
+        return at / name
+    if at.bucket:
+        return at._replace(key=at.folder().key + name)
+    bucket, _, key = name.partition("/")
+    return at._replace(bucket=bucket, key=key)
+
+
+def _names(at: Remote | Path) -> Iterator[str]:
+    """The relative names of all files or objects in a folder."""
+    if isinstance(at, Remote):
+        folder = at.folder()
+        yield from (entry["Key"][len(folder.key) :] for entry in folder.entries() if entry["Key"][-1] != "/")
+        return
+    for path in sorted(at.iterdir()):
+        if path.is_file():
+            yield path.name
+        elif path.is_dir() and not path.is_symlink():
+            yield from (f"{path.name}/{name}" for name in _names(path))
+
+
+def _upload(call: Call, body: Any, target: Remote, options: dict[str, Any]) -> None:
+    from boto3.s3.transfer import TransferConfig
+
+    for pair in filter(None, call.flags.get("attr", "").split(";")):
+        name, _, value = pair.strip().partition("=")
+        if (header := name.title().replace("-", "")) in _HEADERS:
+            options[header] = value
+        else:
+            options.setdefault("Metadata", {})[name.lower().removeprefix("x-amz-meta-")] = value
+    if "tags" in call.flags:
+        options["Tagging"] = call.flags["tags"]
+    config = TransferConfig(use_threads=False, preferred_transfer_client="classic")
+    target.call("upload_fileobj", Fileobj=body, Key=target.key, ExtraArgs=options, Config=config)
+
+
+def _content_type(name: str) -> dict[str, Any]:
+    kind, encoding = mimetypes.guess_type(name)
+    return {"ContentType": kind if kind and not encoding else "application/octet-stream"}
+
+
+def _open(source: Remote | Path) -> tuple[Any, dict[str, Any]]:
+    """The content, and the properties that a copy gets."""
+    if isinstance(source, Path):
+        return source.open("rb"), _content_type(source.name)
+    found = source.call("get_object", Key=source.key)
+    return found["Body"], {name: found[name] for name in (*_HEADERS, "Metadata") if name in found}
+
+
+def _transfer(call: Call, source: Remote | Path, target: Remote | Path) -> None:
+    body, options = _open(source)
+    with closing(body):
+        if isinstance(target, Remote):
+            _upload(call, body, target, options)
+        elif target.exists() and not target.is_file():
+            raise Failed(f"{target} is not a regular file; use `mc cat`")
+        else:
+            target.parent.mkdir(parents=True, exist_ok=True)
+            part = target.with_name(f".mc-{os.getpid()}.part")
+            try:
+                with part.open("wb") as file:
+                    shutil.copyfileobj(body, file)
+                part.replace(target)
+            finally:
+                part.unlink(missing_ok=True)
+    call.say(printable(f"`{source}` -> `{target}`"), source=str(source), target=str(target))
+
+
+def _check_separate(source: Remote | Path, target: Remote | Path) -> None:
+    if f"{target}/".startswith(f"{str(source).rstrip('/')}/"):
+        raise Failed(f"`{source}` cannot be copied into itself")
+
+
+def _copy(call: Call) -> None:
+    *words, last = call.arguments
+    target = call.destination(last)
+    is_folder = len(words) > 1 or last.endswith("/")
+    if not is_folder:
+        is_folder = target.is_dir() if isinstance(target, Path) else not target.key or _has_entries(target)
+    for word in words:
+        source = call.locate(word)
+        if _size(source) is not None:
+            _transfer(call, source, _below(target, Path(word).name) if is_folder else target)
+            continue
+        if not call.has("recursive") or (isinstance(source, Remote) and source.key and not _has_entries(source)):
+            raise Failed(f"`{word}` does not exist, or is a folder and requires --recursive")
+        _check_separate(source, target)
+        parent = "" if word.endswith("/") or word == "." else f"{os.path.basename(os.path.abspath(word))}/"
+        for name in _names(source):
+            _transfer(call, _below(source, name), _below(target, parent + name))
+
+
+def _has_entries(at: Remote) -> bool:
+    """False also for a caller who may not list."""
+    return bool(at.unless("AccessDenied", "list_objects_v2", Prefix=at.folder().key, MaxKeys=1).get("Contents"))
+
+
+def _mirror(call: Call) -> None:
+    source, target = call.locate(call.arguments[0]), call.destination(call.arguments[1])
+    _check_separate(source, target)
+    for name in _names(source):
+        original, copy = _below(source, name), _below(target, name)
+        if call.has("overwrite") or (size := _size(copy)) is None:
+            _transfer(call, original, copy)
+        elif size != _size(original):
+            sys.stderr.write(printable(f"mc: `{copy}` differs and was kept; use --overwrite to replace it") + "\n")
+
+
+def _cat(call: Call) -> None:
+    with closing(_open(call.locate(call.arguments[0]))[0]) as body:
+        shutil.copyfileobj(body, sys.stdout.buffer)
+    sys.stdout.buffer.flush()
+
+
+def _pipe(call: Call) -> None:
+    _upload(call, sys.stdin.buffer, call.remote(), _content_type(call.arguments[0]))
+
+
+def _share(call: Call) -> None:
+    at, text = call.remote(), call.flags.get("expire", "7d")
+    seconds = sum(int(count) * _SECONDS[unit] for count, unit in re.findall(r"(\d+)([dhms])", text))
+    if not (re.fullmatch(r"(\d+[dhms])+", text) and 0 < seconds <= 7 * _SECONDS["d"]):
+        raise Failed("--expire must be from 1s to 7d, such as 2h30m")
+    if not at.head():
+        raise Failed(f"`{at}` is not an object")
+    url, path = at.server.url, quote(f"/{at.bucket}/{at.key}")
+    link = url + sigv4.presign(at.server.keys, "GET", path, {"host": urlsplit(url).netloc}, time.time(), seconds)
+    call.say(f"URL: {url}{path}\nExpire: {text}\nShare: {link}", url=url + path, share=link)
+
+
+COMMANDS: Final = (
+    Command("ls", _list, 1, ANY, "recursive,r", for_each=True),
+    Command("find", _find),
+    Command("stat", _stat, 1, ANY, for_each=True),
+    Command("rm", _remove, 1, ANY, "recursive,r force versions dangerous", for_each=True),
+    Command("cp|put|get", _copy, 2, ANY, "recursive,r attr= tags="),
+    Command("mirror", _mirror, 2, 2, "overwrite attr="),
+    Command("cat", _cat, 1, ANY, for_each=True),
+    Command("pipe", _pipe, flags="attr= tags="),
+    Command("share download", _share, 1, ANY, "expire,E=", for_each=True),
+)
