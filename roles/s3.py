@@ -191,7 +191,9 @@ def _handler_table(
         resource_tags=BucketTags(store, guard),
         locks=ObjectLocks(store, guard),
         restoring=ObjectRestorer(store, objects, reading, LifecycleClock(settings.lifecycle_day_s * 1000)),
-        crossing=CorsHandler(store.bucket_get, allows_by_default=settings.minio_compatibility),
+        crossing=CorsHandler(
+            store.bucket_get, default_origins=settings.cors_origins if settings.minio_compatibility else ()
+        ),
         directory=directory,
         bucket_access=BucketAccess(BucketConfigEditor(store, guard), ownership),
         bucket_policies=BucketPolicies(BucketConfigEditor(store, guard), guard, naming),

@@ -20,8 +20,8 @@ from typing import Any, Final
 
 from app.cli.backup import arguments as backup_arguments
 from app.cli.login import arguments as login_arguments
+from app.cli.minio_start import environment as minio_environment
 from app.cli.output import EXIT_INTERRUPTED, EXIT_PIPE_CLOSED, OutputFailed, print_error, print_lines
-from app.cli.serve import minio_form
 from app.config import reference, volume
 from app.config.declaration import DATABASE_MEMBER
 from app.config.secret_files import CREDENTIALS_VARIABLE
@@ -62,11 +62,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if os.getpid() == 1:  # of a container: the kernel drops signals that have no handler, so a stop would do nothing
         signal.signal(signal.SIGTERM, signal.default_int_handler)
     words = sys.argv[1:] if arguments is None else list(arguments)
-    if words[:2] == ["minio", SERVER]:  # MinIO's image accepts its program's name as the first argument
-        del words[0]
-    given = build_parser(words[0] if words and words[0] in _QUICK_COMMANDS else "").parse_args(words)
     try:
-        return _run_command(given)
+        if words[:1] == ["mc"]:  # for the image's /usr/bin/mc
+            from app.cli.mc import command
+
+            return command.run(words[1:])
+        return _run_command(parse_arguments(words))
     except KeyboardInterrupt:
         print_error("interrupted")
         return EXIT_INTERRUPTED
@@ -74,6 +75,18 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if error.code != EXIT_PIPE_CLOSED:
             print_error(str(error))
         return error.code
+
+
+def parse_arguments(words: list[str]) -> argparse.Namespace:
+    """The arguments, with those flags of `server` that are MinIO's in `minio_flags`. Exits if they are wrong."""
+    others, flags = minio_environment.split_flags(words)
+    if others[:2] == ["minio", SERVER]:  # MinIO's image accepts its program's name as the first argument
+        del others[0]
+    words = others if others[:1] == [SERVER] else words
+    given = build_parser(words[0] if words and words[0] in _QUICK_COMMANDS else "").parse_args(words)
+    if given.command == SERVER:
+        given.minio_flags = flags
+    return given
 
 
 def _run_command(given: argparse.Namespace) -> int:
@@ -88,20 +101,25 @@ def _run_command(given: argparse.Namespace) -> int:
 
         return local_cluster.run(given)
     try:
-        minio = minio_form.translate(given, os.environ) if given.command == SERVER else minio_form.MinioForm()
+        if given.command == SERVER:
+            return _start_server(given)
         needs_keys = vars(given).get("from_sqlite") or vars(given).get("delete_minio_files")
         environment = _environment("database" if needs_keys else given.command, given.config)
-        settings = resolve_settings(_flags(given), environment, given.config, minio.settings)
+        settings = resolve_settings(_flags(given), environment, given.config)
     except SettingsError as error:
         for mistake in error.mistakes:
             print_error(mistake)
         return 2
-    settings = replace(settings, data_dir=volume.find_data_dir(settings.data_dir))
-    settings, warnings = volume.with_volume_buckets(settings) if given.command == SERVER else (settings, [])
-    for notice in (*minio.notices, *warnings):
-        print_error(notice)
+    return _run_with_settings(given, replace(settings, data_dir=volume.find_data_dir(settings.data_dir)))
+
+
+def _run_with_settings(given: argparse.Namespace, settings: Settings) -> int:
     if given.command in ROLES:
         return _serve(given.command, settings)
+    if minio_environment.variables_of(os.environ) and not (settings.iam_master_key or settings.iam_master_key_file):
+        from app.cli.minio_start.form import master_key_setting
+
+        settings = replace(settings, **master_key_setting(os.environ, settings.data_dir))
     if given.command in ("fsck", "migrate"):
         return _maintain(given, settings)
     if given.command == "health":
@@ -109,6 +127,28 @@ def _run_command(given: argparse.Namespace) -> int:
 
         return health.run(settings.data_dir, live=given.live)
     return _administer(given, settings)
+
+
+def _start_server(given: argparse.Namespace) -> int:
+    """Raises SettingsError."""
+    from app.cli.minio_start import form
+
+    minio = form.translate(given, given.minio_flags, os.environ)
+    settings = resolve_settings(_flags(given), os.environ, given.config, minio.settings)
+    settings, warnings = volume.with_volume_buckets(replace(settings, data_dir=volume.find_data_dir(settings.data_dir)))
+    for notice in (*minio.notices, *warnings):
+        print_error(notice)
+    if form.IMAGE_VARIABLE in os.environ and os.geteuid() == 0:
+        from app.cli.minio_start.privileges import drop_privileges
+
+        try:
+            if reason := drop_privileges(settings):
+                print_error(f"running as root, because {reason}")
+        except OSError as error:
+            print_error(f"{error.filename} cannot be used: {error.strerror}. Mount a writable volume there")
+            return 1
+    with minio.providing_files():
+        return _serve(SERVER, settings)
 
 
 def _maintain(given: argparse.Namespace, settings: Settings) -> int:
@@ -424,7 +464,7 @@ def _add_role(commands: "argparse._SubParsersAction[_Parser]", role: str) -> Non
         )
     _add_settings(command, list(SETTINGS), shown=False)
     if role == SERVER:
-        minio_form.add_arguments(command)
+        minio_environment.add_arguments(command)
 
 
 def _add_settings(command: argparse.ArgumentParser, names: list[str], *, shown: bool = True) -> None:

@@ -15,13 +15,13 @@ _SECRETS: Final = Path("/run/secrets")
 def minio_root_keys(environ: Mapping[str, str]) -> tuple[str, str] | None:
     """User and password; None if neither is set. Raises ValueError."""
     variables = {name: value for name, value in environ.items() if value}
-    user, password = _credential(USER_VARIABLES, variables), _credential(PASSWORD_VARIABLES, variables)
+    user, password = minio_secret(USER_VARIABLES, variables), minio_secret(PASSWORD_VARIABLES, variables)
     if bool(user) != bool(password):
         raise ValueError("MINIO_ROOT_USER and MINIO_ROOT_PASSWORD: set both or neither")
     return (user, password) if user else None
 
 
-def _credential(names: Sequence[str], variables: Mapping[str, str]) -> str:
+def minio_secret(names: Sequence[str], variables: Mapping[str, str]) -> str:
     """A file overrides the variable. Its path may be relative to /run/secrets."""
     for name in names:
         if path := variables.get(f"{name}_FILE"):

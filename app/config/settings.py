@@ -134,6 +134,9 @@ class Settings(SignInSettings):
         "provider redirects users to this URL after sign-in.",
         rare=True,
     )
+    web_console: bool = _setting(
+        (ADDRESSES, _ADMIN), form.flag, True, _BOOLEAN, "Serve the web console at admin_bind.", rare=True
+    )
     blob_bind: Bind = _setting(
         (ADDRESSES, (FILE_HOST,)),
         form.bind,
@@ -452,6 +455,23 @@ class Settings(SignInSettings):
         "NAME,...",
         "Buckets that are created for the root account at each start, before the server is ready. Existing buckets are "
         "not changed. See docs/declared-state.md.",
+    )
+    anonymous_access: tuple[str, ...] = _setting(
+        (BUCKETS, _S3),
+        form.access_levels,
+        (),
+        "NAME:LEVEL,...",
+        "Access for anonymous clients that a bucket in `buckets` gets when it is created: download, upload or public "
+        "(both). It has no effect with `block_public_access`.",
+        rare=True,
+    )
+    cors_origins: tuple[str, ...] = _setting(
+        (BUCKETS, _S3),
+        form.origin_patterns,
+        ("*",),
+        "ORIGIN,...",
+        "With `minio_compatibility`, the origins that buckets without CORS rules allow. They can contain * and ?.",
+        rare=True,
     )
     compression: str = _setting(
         (BUCKETS, (SERVER,)),

@@ -119,6 +119,14 @@ class SignInSettings(MemberSettings):
         secret=True,
         rare=True,
     )
+    oidc_create_provider: bool = setting(
+        (OIDC, (SERVER,)),
+        form.flag,
+        False,
+        "true|false",
+        "At each start, add oidc_issuer and oidc_client_id to the OIDC providers of the operator's account.",
+        rare=True,
+    )
     oidc_roles: tuple[str, ...] = setting(
         (OIDC, _ADMIN),
         form.role_arns,

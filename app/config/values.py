@@ -188,6 +188,24 @@ def bucket_names(value: object) -> tuple[str, ...]:
     return names
 
 
+def _matching(value: object, pattern: str, expected: str) -> tuple[str, ...]:
+    items = value if isinstance(value, list | tuple) else text(value).split(",")
+    found = tuple(filter(None, (text(item).strip() for item in items)))
+    if not all(re.fullmatch(pattern, item) for item in found):
+        raise ValueError(f"contains an entry that is not {expected}")
+    return found
+
+
+def access_levels(value: object) -> tuple[str, ...]:
+    """A list of BUCKET:LEVEL, or text with commas between them."""
+    return _matching(value, r"[a-z0-9.-]+:(none|private|download|upload|public)", "NAME:none|download|upload|public")
+
+
+def origin_patterns(value: object) -> tuple[str, ...]:
+    """A list of origins with wildcards, or text with commas between them."""
+    return _matching(value, r"\S+", "an origin such as https://*.example.com")
+
+
 def networks(value: object) -> tuple[str, ...]:
     """A list of networks, or text with commas between them."""
     items = value.split(",") if isinstance(value, str) else value

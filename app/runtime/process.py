@@ -19,6 +19,7 @@ from pathlib import Path
 from app.core.limits import CONNECTIONS_MAX, OPEN_FILES_RESERVED, OPEN_FILES_WANTED, WORKER_SILENT_SECONDS_MAX
 
 _PR_SET_PDEATHSIG = 1
+_PR_SET_DUMPABLE = 4
 _PR_SET_CHILD_SUBREAPER = 36
 
 
@@ -64,6 +65,14 @@ def connections_max(open_files: int) -> int:
     """The connections that a worker can serve within a limit of open files. Each may need a second descriptor, and
     half of a low limit is left for the database, the disks and other nodes."""
     return max(1, min(CONNECTIONS_MAX, (open_files - min(open_files // 2, OPEN_FILES_RESERVED)) // 2))
+
+
+def become_user(user: int, group: int) -> None:
+    """Give up root for good. Raises OSError."""
+    os.setgroups([])
+    os.setgid(group)
+    os.setuid(user)
+    _prctl(_PR_SET_DUMPABLE, 1)  # otherwise its files in /proc, and those of its children, stay root's
 
 
 def adopt_orphans() -> None:

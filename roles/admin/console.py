@@ -62,6 +62,8 @@ class ConsoleDeps(NamedTuple):
 
 def add(flask: Flask, running: WorkerProcess, deps: ConsoleDeps) -> None:
     """Add the console. Its pages call the other endpoints of `flask`."""
+    if not running.config.settings.web_console:
+        return
     settings, tokens = running.config.settings, SessionTokens(deps.sealer)
     store = CredentialStore(deps.cluster, deps.sealer.unseal, session_reader(deps.cluster, tokens))
     http, viewers = KeptConnections(), viewer_seal(deps.sealer)

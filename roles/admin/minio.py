@@ -173,3 +173,10 @@ def build_application(
         return MinioAdminApi(deps)
 
     return MinioApplication(agent.health, load_admin)
+
+
+def serve_probes(flask: "Flask") -> None:
+    """Add MinIO's names of /health and /ready. Some health checks ask its console, which returns 200 for any path."""
+    endpoints = {rule.rule: rule.endpoint for rule in flask.url_map.iter_rules()}
+    flask.add_url_rule("/minio/health/live", endpoints["/health"])
+    flask.add_url_rule("/minio/health/ready", endpoints["/ready"])

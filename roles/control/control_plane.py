@@ -15,7 +15,7 @@ from app.adapters.kms.local import Sealer, sealing_key_id
 from app.config.secret_files import read_secret_file
 from app.config.settings import Settings
 from app.core.callbacks import empty_tuple
-from app.core.cluster import AccessKey, Account, ClusterState, Command, Outcome, build_state
+from app.core.cluster import AccessKey, Account, ClusterState, Command, Outcome, Who, build_state
 from app.core.cluster.transitions import why_in_use
 from app.core.errors import CommandRefused, Corrupt
 from app.core.harm import UNRESTRICTED
@@ -29,7 +29,7 @@ from app.runtime.durable_files import write_durably
 from app.services.cluster.backups import BackupCodec, Backups
 from app.services.cluster.disks import found_layout
 from app.services.context import ClockAndIds, CommandSubmitter
-from app.services.iam.iam import DryRunCluster, InvalidSeed, Seeder, SeedResult
+from app.services.iam.iam import DryRunCluster, EntityFields, Iam, InvalidSeed, Seeder, SeedResult
 from app.services.kms import KmsKeys, MasterKeyRotation, SealFunctions
 from roles.control.root_keys import RootKeys
 from roles.node.process import WorkerProcess
@@ -60,9 +60,27 @@ def prepare_control_state(
         root = RootKeys(settings, directory, sealer, sources).install(cluster, say)
         KmsKeys(command_submitter(cluster, sources), sealer.seal_material, settings.region).ensure()
         apply_seed(cluster, sealer, sources, settings, say)
+        if settings.oidc_create_provider and settings.oidc_issuer:
+            _add_oidc_provider(command_submitter(cluster, sources), settings, say)
         return root
     finally:
         cluster.close()
+
+
+def _add_oidc_provider(submitter: CommandSubmitter, settings: Settings, say: Callable[[str], object]) -> None:
+    account, iam, client = root_account(submitter.cluster.state()), Iam(submitter), settings.oidc_client_id
+    assert account is not None
+    who = Who(account.name, "oidc-provider", settings.oidc_issuer.partition("://")[2])
+    try:
+        if (provider := account.oidc_providers.get(who.name)) is None:
+            iam.create(who, EntityFields(client_ids=(client,)))
+            say(f"created the OIDC provider {who.name}")
+        elif client not in provider.client_ids:
+            iam.set_oidc_trust(who, (*provider.client_ids, client), provider.thumbprints)
+    except CommandRefused as error:
+        raise InvalidSetting(f"oidc_issuer: {error.message}") from error
+    for name in sorted(account.oidc_providers.keys() - {who.name}):
+        say(f"the OIDC provider {name} is trusted too; `zapfs admin oidc-provider delete {name}` removes it")
 
 
 def _restore(

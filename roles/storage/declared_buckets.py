@@ -1,11 +1,16 @@
-"""Creates the buckets of the setting `buckets` when a server or gateway starts."""
+"""Creates the buckets of the setting `buckets` when a server or gateway starts, and those of new directories in a
+volume."""
 
+import json
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final
 
 from app.config.settings import Settings
+from app.config.volume import HIDDEN, with_volume_buckets
 from app.core.errors import Missing, S3Error, StoreError
+from app.core.s3.acl import ORIGINAL_POLICY_CONFIG, POLICY_CONFIG
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.ports.cluster import Cluster
 from app.ports.metadata import MetadataStore
@@ -14,6 +19,7 @@ from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import Authorizer
 from app.services.context import Caller, RequestContext, RequestTrace
 from app.services.s3.buckets import BucketDefaults, Buckets, NewBucket
+from roles.node.inherited_config import MANAGER
 from roles.node.process import WorkerProcess
 
 _RETRY_SECONDS: Final = 1.0
@@ -29,11 +35,14 @@ def start(running: WorkerProcess, store: MetadataStore, cluster: Cluster) -> Cal
     reason why they do not all exist yet, "" once they do.
 
     S3 workers call this too, so that none serves a request before it has tried."""
-    if not running.config.settings.buckets:
+    watches = running.config.role == MANAGER and running.config.settings.data_dir.absolute().name == HIDDEN
+    if not (running.config.settings.buckets or watches):
         return str
     creator = _Creator(running, store, cluster)
     if creator.unready():
         running.run_every("declared buckets", _RETRY_SECONDS, creator.unready)
+    if watches:
+        running.run_every("volume directories", _RETRY_SECONDS, _Creator(running, store, cluster).watch())
     return creator.unready
 
 
@@ -46,6 +55,24 @@ class _Creator:
         directory = AccountDirectory(cluster)
         guard, defaults = Authorizer(store, directory), bucket_defaults(self._settings)
         self._buckets = Buckets(store, guard, AclResolver(directory), CLOCK_AND_IDS, defaults)
+
+    def watch(self) -> Callable[[], None]:
+        """A function that creates the buckets of directories made since the start. While there are none, it reads only
+        a cached inode."""
+        known, self._pending, seen = set(self._pending), [], (0, 0)
+        settings = replace(self._settings, data_dir=self._settings.data_dir.absolute())
+
+        def check() -> None:
+            nonlocal seen
+            status = settings.data_dir.parent.stat()
+            if (stamp := (status.st_mtime_ns, status.st_nlink)) != seen:
+                self._pending += sorted(set(with_volume_buckets(settings)[0].buckets) - known)
+                known.update(self._pending)
+                seen = stamp
+            if self._pending and (reason := self.unready()):
+                self._log.write("warning", "bucket not created", reason=reason)
+
+        return check
 
     def unready(self) -> str:
         """Try to create the rest. A shared database is used only once it is bound: from then on the store refuses one
@@ -64,12 +91,24 @@ class _Creator:
             self._pending = [other for other in self._pending if other != name]
         return ""
 
+    def _policy(self, name: str) -> dict[str, bytes]:
+        level = dict(entry.split(":") for entry in self._settings.anonymous_access).get(name)
+        if level in (None, "none", "private") or self._settings.block_public_access:
+            return {}
+        from app.core.policy import anonymous_access, minio_buckets  # most servers do not need them
+
+        text = json.dumps({"Version": "2012-10-17", "Statement": anonymous_access.with_level([], name, "", str(level))})
+        policy = minio_buckets.effective_policy(text).encode()
+        return {POLICY_CONFIG: policy, ORIGINAL_POLICY_CONFIG: minio_buckets.original_document(text.encode(), policy)}
+
     def _create(self, name: str, root: Caller) -> None:
         with suppress(Missing):
             self._store.bucket_get(name)
             return
         try:
-            self._buckets.create(RequestContext(root, "", now_ms(), RequestTrace()), name, NewBucket())
+            self._buckets.create(
+                RequestContext(root, "", now_ms(), RequestTrace()), name, NewBucket(configs=self._policy(name))
+            )
         except S3Error as error:
             if error.code not in ("BucketAlreadyOwnedByYou", "BucketAlreadyExists"):  # another process was first
                 raise

@@ -7,6 +7,7 @@ Source: https://docs.aws.amazon.com/AmazonS3/latest/userguide/WebsiteEndpoints.h
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from fnmatch import fnmatchcase
 from typing import Final
 
 from app.api.s3.request import Handler, S3Request
@@ -184,12 +185,12 @@ _CORS = "cors"
 class CorsHandler:
     """Handles preflight requests and CORS response headers.
 
-    `find`: gives a bucket by its name; raises Missing. `allows_by_default`: any origin, without rules.
+    `find`: gives a bucket by its name; raises Missing. `default_origins`: the patterns allowed without rules.
     """
 
-    def __init__(self, find: Callable[[str], Bucket], *, allows_by_default: bool = False) -> None:
+    def __init__(self, find: Callable[[str], Bucket], *, default_origins: Sequence[str] = ()) -> None:
         self._find = find
-        self._allows_by_default = allows_by_default
+        self._default_origins = [each.replace("[", "[[]") for each in default_origins]
 
     def _rules(self, bucket: str, origin: str) -> Sequence[website.CorsRule]:
         try:
@@ -198,7 +199,8 @@ class CorsHandler:
             stored = None
         if stored is not None:
             return website.parse_cors_rules(stored)
-        return (website.rule_allowing(origin),) if self._allows_by_default else ()
+        is_allowed = any(fnmatchcase(origin, pattern) for pattern in self._default_origins)
+        return (website.rule_allowing(origin),) if is_allowed else ()
 
     def response_headers(self, bucket: str, method: str, headers: Mapping[str, str]) -> Headers:
         """The CORS headers of the response to a request with an Origin. None if the bucket cannot be read: then the
@@ -221,6 +223,6 @@ class CorsHandler:
         rules = self._rules(operation.bucket, preflight.origin)
         if not rules:
             fields = {"Method": preflight.method, "ResourceType": resource}
-            hint = setting_hint("buckets without CORS rules allow every origin")
+            hint = setting_hint("buckets without CORS rules allow the origins in cors_origins")
             raise S3Error("AccessForbidden", f"{website.CORS_NOT_ENABLED} {hint}", fields=fields)
         return Response(200, website.preflight_headers(rules, preflight, resource))

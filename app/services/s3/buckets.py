@@ -70,13 +70,14 @@ class BucketPage:
 
 class NewBucket(NamedTuple):
     """What CreateBucket sets besides the name. `object_lock`: enables object lock, and versioning with it.
-    `ownership`: one of OWNERSHIPS, "" for the server's default."""
+    `ownership`: one of OWNERSHIPS, "" for the server's default. `configs`: from the server's settings; not checked."""
 
     region: str = ""
     object_lock: bool = False
     ownership: str = ""
     acl: AclRequest | None = None
     tags: Mapping[str, str] = {}
+    configs: Mapping[str, bytes] = {}
 
 
 class BucketDefaults(NamedTuple):
@@ -161,7 +162,7 @@ class Buckets:
         bucket = replace(_nonexistent_bucket(call, name), bucket_id=self._sources.new_id(), region=settings.region)
         self._require(with_requested_tags(call, settings.tags) if settings.tags else call, bucket, "s3:CreateBucket")
         ownership = settings.ownership or self._defaults.ownership
-        configs: dict[str, bytes] = {}
+        configs = dict(settings.configs)
         if settings.ownership:
             self._require(call, bucket, "s3:PutBucketOwnershipControls")
         if settings.ownership or ownership != OBJECT_WRITER:

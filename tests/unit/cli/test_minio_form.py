@@ -2,23 +2,93 @@
 
 import pytest
 
-from app.cli.command import build_parser
-from app.cli.serve.minio_form import translate
+from app.cli.command import parse_arguments
+from app.cli.minio_start.form import translate
 from app.config.settings import DEV_ACCESS_KEY, DEV_SECRET_KEY, Settings, SettingsError, resolve_settings
 from app.config.values import Bind
 
 STRONG = {"MINIO_ROOT_USER": "ops@example.com", "MINIO_ROOT_PASSWORD": "corréct horse battery/staple"}
 
 
+def translated(line, **environ):
+    given = parse_arguments(["server", *line.split()])
+    return translate(given, given.minio_flags, environ)
+
+
 def start(line, **environ):
     """The settings that a child process would receive, and the notices."""
-    form = translate(build_parser("server").parse_args(["server", *line.split()]), environ)
+    form = translated(line, **environ)
     return Settings.from_plain(resolve_settings({}, environ, None, form.settings).plain()), "\n".join(form.notices)
 
 
-def test_without_minios_arguments_its_variables_have_no_effect():
-    settings, notices = start("", **STRONG)
-    assert (settings.minio_compatibility, settings.root_keys, settings.s3_bind.port, notices) == (False, None, 8082, "")
+def test_variables_alone_start_a_new_installation_but_do_not_change_another(tmp_path):
+    environ = STRONG | {"ZAPFS_DATA_DIR": str(tmp_path)}
+    settings, _ = start("", **environ)
+    assert (settings.data_dir, settings.s3_bind.port) == (tmp_path / ".zapfs", 9000)
+    assert not translated("--dev", **environ).settings
+    (tmp_path / "zapfs.json").touch()
+    settings, notices = start("", MINIO_VOLUMES="/mnt/data", **environ)
+    assert (settings.minio_compatibility, settings.root_keys, settings.s3_bind.port) == (False, None, 8082)
+    assert "NOT APPLIED" in notices
+
+
+def test_earlier_installation_keeps_its_directory_and_names_what_it_ignores(tmp_path):
+    (tmp_path / "zapfs.json").touch()
+    environ = {"MINIO_CONFIG_ENV_FILE": "/missing", "MINIO_API_ROOT_ACCESS": "off", "ZAPFS_DATA_DIR": str(tmp_path)}
+    settings, notices = start("--console-address :9090", **environ)
+    assert settings.data_dir == tmp_path
+    assert "0.3.0: MINIO_API_ROOT_ACCESS, MINIO_CONFIG_ENV_FILE" in notices
+
+
+def test_environment_file_names_the_volume_and_overrides_variables(tmp_path):
+    lines = [
+        "# comment",
+        f'MINIO_VOLUMES="{tmp_path}/v" # disk',
+        "export MINIO_ROOT_USER='ann'",
+        "MINIO_OPTS=--address :7",
+    ]
+    (tmp_path / "env").write_text("\r\n".join(lines), encoding="utf-8-sig")
+    settings, _ = start("", MINIO_CONFIG_ENV_FILE=f"{tmp_path}/env", ZAPFS_DATA_DIR=f"{tmp_path}/default", **STRONG)
+    assert (settings.data_dir, settings.root_access_key, settings.s3_bind.port) == (tmp_path / "v/.zapfs", "ann", 7)
+
+
+def test_flags_can_precede_the_command_and_separate_directories():
+    given = parse_arguments(["minio", "-S", "/certs", "server", "/a", "-address=:1", "/b"])
+    assert (given.directories, given.minio_flags) == (["/a", "/b"], {"--certs-dir": "/certs", "--address": ":1"})
+
+
+def test_configuration_directory_supplies_all_certificates(tmp_path):
+    for folder in ("certs", "certs/example.com", "certs/CAs"):
+        (tmp_path / folder).mkdir()
+        (tmp_path / folder / "public.crt").touch()
+    settings, _ = start(f"/data --config-dir={tmp_path}")
+    assert settings.tls_keys == (f"{tmp_path}/certs/private.key", f"{tmp_path}/certs/example.com/private.key")
+
+
+def test_default_credentials_apply_only_to_the_first_start_of_the_image(tmp_path):
+    assert start(str(tmp_path))[0].root_keys is None
+    assert start(str(tmp_path), REPLACED_IMAGE="minio")[0].root_keys == ("minioadmin", "minioadmin")
+    (tmp_path / ".zapfs/secrets").mkdir(parents=True)
+    assert start(str(tmp_path), REPLACED_IMAGE="minio")[0].root_keys is None
+
+
+def test_ldap_variables_become_settings_unless_they_are_disabled():
+    values = {"SERVER_ADDR": "ldap.test", "USER_DN_SEARCH_BASE_DN": "dc=test", "GROUP_SEARCH_FILTER": "(|(a=%d)(b=%s))"}
+    environ = {f"MINIO_IDENTITY_LDAP_{name}": value for name, value in values.items()}
+    settings, _ = start("/data", **environ)
+    assert (settings.ldap_url, settings.ldap_group_filter) == ("ldaps://ldap.test:636", "(|(a={dn})(b={user}))")
+    assert start("/data", MINIO_IDENTITY_LDAP_SERVER_STARTTLS="on", **environ)[0].ldap_tls == "starttls"
+    assert not start("/data", MINIO_IDENTITY_LDAP_ENABLE="off", **environ)[0].ldap_url
+
+
+def test_webhook_token_is_in_a_private_file_while_the_server_runs():
+    values = {"ENABLE": "on", "ENDPOINT": "http://hook.test/a", "AUTH_TOKEN": "Bearer token"}
+    form = translated("/data", **{f"MINIO_NOTIFY_WEBHOOK_{name}_one": value for name, value in values.items()})
+    (file,) = form.files
+    assert f"arn:minio:sqs::one:webhook http://hook.test/a {file}" in form.settings["notification_targets"]
+    with form.providing_files():
+        assert (file.read_text(), file.stat().st_mode & 0o777) == ("token", 0o600)
+    assert not file.exists()
 
 
 def test_directory_turns_on_compatibility_and_minios_ports_over_the_images_variables(tmp_path):
@@ -38,7 +108,7 @@ def test_existing_installation_stays_in_place_even_without_its_marker(tmp_path, 
 
 
 def test_own_flag_overrides_minios_default(tmp_path):
-    form = translate(build_parser("server").parse_args(["server", str(tmp_path)]), {})
+    form = translated(str(tmp_path))
     assert resolve_settings({"s3_bind": "127.0.0.1:7"}, {}, None, form.settings).s3_bind == Bind("127.0.0.1", 7)
 
 
@@ -66,9 +136,9 @@ def test_readable_secret_file_overrides_the_variable(tmp_path):
     assert settings.root_secret_key == "from-the-file"
 
 
-def test_unsupported_variables_are_named_without_their_values():
-    settings, notices = start("/data --quiet", MINIO_KMS_SECRET_KEY="key:c2VjcmV0", MINIO_SITE_REGION="eu-west-3")
-    assert "ignored: MINIO_KMS_SECRET_KEY, --quiet." in notices
+def test_harmless_variables_are_named_without_their_values():
+    settings, notices = start("/data --quiet", MINIO_SUBNET_API_KEY="key:c2VjcmV0", MINIO_SITE_REGION="eu-west-3")
+    assert "ignored: --quiet, MINIO_SUBNET_API_KEY" in notices
     assert "c2VjcmV0" not in notices
     assert settings.region == "eu-west-3"
 
@@ -80,6 +150,17 @@ def test_unsupported_variables_are_named_without_their_values():
         ("/data{1..4}", {}, "write a range as in"),
         ("/data{4...1}", {}, "must ascend"),
         ("/d{1...999}/{1...999}", {}, "at most 1020 disks"),
+        ("/data --sftp=address=:22", {}, "--sftp is not supported"),
+        ("/data", {"MINIO_API_ROOT_ACCESS": "off"}, "root cannot be turned off"),
+        ("/data", {"MINIO_KMS_KES_ENDPOINT": "https://kes.test"}, "encryption-keys.md"),
+        ("/data", {"MINIO_POLICY_PLUGIN_URL": "https://opa.test"}, "use IAM policies"),
+        ("/data", {"MINIO_NOTIFY_KAFKA_ENABLE_one": "on"}, "ZAPFS_NOTIFICATION_TARGETS"),
+        ("/data", {"MINIO_AUDIT_WEBHOOK_ENABLE": "on"}, "MINIO_AUDIT_WEBHOOK_ENDPOINT"),
+        ("/data", {"MINIO_BROWSER": "of"}, "MINIO_BROWSER: must be on or off"),
+        ("/data", {"MINIO_DEFAULT_BUCKETS": "photos:open"}, "MINIO_DEFAULT_BUCKETS"),
+        ("/data", {"MINIO_CONFIG_ENV_FILE": "/missing"}, "Mount the file"),
+        ("/data", {"MINIO_VOLUMES": "/mnt/data"}, "different directories"),
+        ("/data", {"MINIO_SCHEME": "https", "REPLACED_IMAGE": "bitnami"}, "public.crt"),
         ("status", {}, "unexpected argument 'status'"),
         ("/data /data", {}, "more than once"),
         ("/data --data-dir /other", {}, "both name the data directory"),

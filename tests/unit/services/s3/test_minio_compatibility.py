@@ -240,7 +240,7 @@ def test_cors_rules_of_a_bucket_replace_the_default(server):
     rule = b"<CORSRule><AllowedMethod>GET</AllowedMethod><AllowedOrigin>https://own</AllowedOrigin></CORSRule>"
     bucket = server.store.bucket_get("bucket")
     ruled = replace(bucket, configs={"cors": b"<CORSConfiguration>%s</CORSConfiguration>" % rule})
-    cors = CorsHandler({"plain": bucket, "ruled": ruled}.__getitem__, allows_by_default=True)
+    cors = CorsHandler({"plain": bucket, "ruled": ruled}.__getitem__, default_origins=["*"])
     found = [dict(cors.response_headers(name, "GET", {"origin": "https://other"})) for name in ("plain", "ruled")]
     assert [headers.get("Access-Control-Allow-Origin") for headers in found] == ["https://other", None]
 
