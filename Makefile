@@ -31,7 +31,7 @@ SHELL := /bin/bash
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL: # system packages are installed before Python packages
-.PHONY: help install run cluster wheelhouse needs test test-system repeat lint bench scale chaos operators rollout brokers sources providers sdks kubernetes mysql vitess s3-tests clean
+.PHONY: help install run cluster wheelhouse needs test test-system repeat lint bench scale chaos operators rollout setups brokers sources providers sdks kubernetes mysql vitess s3-tests clean
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -97,6 +97,10 @@ operators: $(TEST) ## run 120 seeds of operator commands and faults; needs root
 rollout: $(TEST) ## test the playbooks on systemd containers: deploy, upgrade and replace a host; needs root
 	@$(BIN)/python deploy/needs.py rollout
 	$(BIN)/python -m pytest -n 0 tests/rollout
+
+setups: $(TEST) ## run public projects' MinIO setups with the zapfs-minio image under podman; needs root
+	@$(BIN)/python deploy/needs.py rollout
+	$(BIN)/python -m pytest -n 0 tests/rollout/test_minio_image.py
 
 brokers: $(TEST) ## test events with RabbitMQ and Kafka, and keys with Vault (downloads them)
 	@$(BIN)/python deploy/needs.py brokers

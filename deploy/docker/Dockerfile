@@ -1,5 +1,6 @@
 # One image for all ZapFS roles. From the repository root: docker build -f deploy/docker/Dockerfile -t zapfs .
 # The image for database members also contains MariaDB: add --target database, and use -t zapfs-database.
+# The image that replaces MinIO's images: add --target minio, and use -t zapfs-minio.
 # Any Debian-based image works as the base, with or without Python:
 # --build-arg BASE=docker.io/library/python:3.14-slim-bookworm
 ARG BASE=docker.io/library/debian:12-slim
@@ -62,6 +63,22 @@ EXPOSE 8082
 HEALTHCHECK --interval=30s --timeout=10s --start-period=168h CMD ["zapfs", "health"]
 ENTRYPOINT ["zapfs"]
 CMD ["server"]
+
+# Replaces minio/minio, minio/mc and bitnami/minio (docs/minio.md). Like MinIO's, it starts as root in /, its sh is bash,
+# and it has no health check, which an init container would never pass. The server gives up root where it can.
+FROM zapfs AS minio
+USER root
+COPY deploy/docker/as-minio /opt/zapfs/as-minio
+RUN chmod 0755 /opt/zapfs/as-minio /root \
+    && ln --symbolic --force bash /bin/sh \
+    && for name in /usr/bin/minio /usr/bin/mc /usr/bin/docker-entrypoint.sh /opt/bin/minio \
+        /opt/bitnami/scripts/minio/entrypoint.sh /opt/bitnami/scripts/minio/run.sh /opt/bitnami/minio-client/bin/mc; do \
+        mkdir --parents "${name%/*}" && ln --symbolic --force /opt/zapfs/as-minio "$name" || exit; done
+WORKDIR /
+EXPOSE 9000 9001
+HEALTHCHECK NONE
+ENTRYPOINT ["/usr/bin/docker-entrypoint.sh"]
+CMD []
 
 # MariaDB's official image also works as the base, and already has these programs. The user and the volume are the same
 # as in that image, so that a single server's volume can be converted. Debian's package creates a database in the

@@ -2,146 +2,28 @@
 Debian root of the hosts, because not every machine reaches a registry of images."""
 
 import json
-import os
 import re
 import shutil
-import subprocess
-import sys
-from collections.abc import Callable, Iterator
-from pathlib import Path
+from collections.abc import Iterator
 
 import pytest
 
-from tests.rollout import debian
+from tests.rollout.engine import BIN, DOCKER, Engine, until
 from tests.rollout.hosts import Run
-from tests.support import waiting
 from tests.support.minio_server import mc_program
 from tests.support.server import ROOT
 
 pytestmark = pytest.mark.timeout(3600)  # building takes minutes
-
-DOCKER = ROOT / "deploy" / "docker"
-BIN = Path(sys.executable).parent
-PROGRAMS = """\
-FROM localhost/debian
-RUN find /var/lib/mysql -mindepth 1 -delete && usermod --non-unique --uid 999 mysql
-COPY start /start
-ENTRYPOINT ["/start"]
-"""
-START = """\
-#!/bin/sh
-# HAProxy, or MariaDB where the variables of its official image are set.
-set -eu
-[ -n "${MARIADB_DATABASE:-}" ] || exec haproxy -W -db -f /usr/local/etc/haproxy/haproxy.cfg
-cd /var/lib/mysql
-chown 999:999 .
-[ -d mysql ] || mariadb-install-db --user=mysql --datadir="$PWD" >/dev/null
-chown -R 999:999 .
-cat >/tmp/init.sql <<END
-CREATE DATABASE IF NOT EXISTS $MARIADB_DATABASE;
-CREATE USER IF NOT EXISTS $MARIADB_USER IDENTIFIED BY '$(cat "$MARIADB_PASSWORD_FILE")';
-GRANT ALL ON $MARIADB_DATABASE.* TO $MARIADB_USER;
-END
-chmod 644 /tmp/init.sql
-mkdir -p /run/mysqld && chown mysql /run/mysqld
-exec mariadbd --no-defaults --user=mysql --datadir="$PWD" --init-file=/tmp/init.sql "$@"
-"""
-STORAGE = '[storage]\ndriver = "overlay"\nrunroot = "{0}/run"\ngraphroot = "{0}/storage"\n'
-CONTAINERS = """\
-[containers]
-default_ulimits = ["nofile=20000:20000", "nproc=4096:4096"]
-[engine]
-runtime = "runc"
-cgroup_manager = "cgroupfs"
-events_logger = "file"
-tmp_dir = "{0}/run/libpod"
-volume_path = "{0}/volumes"
-[network]
-network_config_dir = "{0}/networks"
-"""
-
-
-class Engine:
-    """podman with its own storage below the run's folder."""
-
-    def __init__(self, run: Run) -> None:
-        self._run = run
-        self.folder = run.folder / "engine"
-        self.folder.mkdir()
-        (self.folder / "storage.conf").write_text(STORAGE.format(self.folder))
-        (self.folder / "containers.conf").write_text(CONTAINERS.format(self.folder))
-        self._environment = os.environ | {
-            "CONTAINERS_STORAGE_CONF": str(self.folder / "storage.conf"),
-            "CONTAINERS_CONF": str(self.folder / "containers.conf"),
-            "ZAPFS_IMAGE": "localhost/zapfs",
-            "ZAPFS_DATABASE_IMAGE": "localhost/zapfs-database",
-            "MARIADB_IMAGE": "localhost/programs",
-            "HAPROXY_IMAGE": "localhost/programs",
-            "AWS_ENDPOINT_URL": "http://127.0.0.1:8082",
-            "AWS_DEFAULT_REGION": "us-east-1",
-        }
-
-    def call(self, *command: str | Path, check: bool = True, inside: bool = True) -> str:
-        """Everything that a command says. `inside`: it runs in the containers' network, which has no way out."""
-        words = [str(word) for word in (*(self._run.inside if inside else ()), *command)]
-        done = subprocess.run(
-            words, env=self._environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False
-        )
-        assert not check or done.returncode == 0, f"{words} ended with {done.returncode}: {done.stdout[-4000:]}"
-        return done.stdout
-
-    def podman(self, *words: str | Path, check: bool = True) -> str:
-        return self.call("podman", *words, check=check)
-
-    def aws(self, *words: str | Path) -> str:
-        """Of `aws s3`, as root of the server that was named last."""
-        return self.call(BIN / "aws", "s3", *words)
-
-    def sign_as(self, access_key: str, secret_key: str) -> None:
-        self._environment |= {"AWS_ACCESS_KEY_ID": access_key, "AWS_SECRET_ACCESS_KEY": secret_key}
-
-    def build(self) -> None:
-        """The image, on a base that trusts what this machine trusts, and one with the other programs."""
-        tar = self.folder / "base.tar"
-        # Certificates that this machine trusts, for package registries behind a proxy.
-        own = Path("/usr/local/share/ca-certificates")
-        root = (f"--directory={debian.root()}", f"--exclude=.{own}", ".")
-        self.call("tar", "--create", f"--file={tar}", *root, inside=False)
-        if own.exists():
-            self.call("tar", "--append", f"--file={tar}", "--directory=/", str(own).lstrip("/"), inside=False)
-        self.call("podman", "import", tar, "localhost/imported", inside=False)
-        tar.unlink()
-        build = ["podman", "build", "--network=host", "--pull=never", "--format=docker"]
-        (self.folder / "trusting").write_text("FROM localhost/imported\nRUN update-ca-certificates\n")
-        self.call(*build, "-t", "localhost/debian", "-f", self.folder / "trusting", self.folder / "run", inside=False)
-        programs = self.folder / "programs"
-        programs.mkdir()
-        (programs / "Dockerfile").write_text(PROGRAMS)
-        (programs / "start").write_text(START)
-        (programs / "start").chmod(0o755)
-        self.call(*build, "-t", "localhost/programs", programs, inside=False)
-        base = ("--build-arg", "BASE=localhost/debian")
-        self.call(*build, *base, "-f", DOCKER / "Dockerfile", "-t", "localhost/zapfs", ROOT, inside=False)
-        database = ("--target=database", "-t", "localhost/zapfs-database")
-        self.call(*build, *base, "-f", DOCKER / "Dockerfile", *database, ROOT, inside=False)
-
-    def remove(self) -> None:
-        self.podman("rm", "--all", "--force", "--time=0", "--volumes", check=False)
-        self.call("umount", self.folder / "storage/overlay", check=False, inside=False)
 
 
 @pytest.fixture(scope="module")
 def engine(run: Run) -> Iterator[Engine]:
     made = Engine(run)
     try:
-        made.build()
+        made.build(zapfs="zapfs", database="zapfs-database")
         yield made
     finally:
         made.remove()
-
-
-def until(holds: Callable[[], bool], what: str, seconds: float = 600) -> None:
-    waiting.wait_until(holds, seconds, describe=lambda: what, interval_s=0.5)
 
 
 def test_image_serves_unprivileged_and_persists_data(engine: Engine) -> None:
@@ -234,7 +116,7 @@ def test_a_compose_file_written_for_minio_works_with_only_the_image_changed(engi
     engine.call(*compose, "up", "--detach")
     until(lambda: "exited" in engine.podman("inspect", "minio_init_1", "--format={{.State.Status}}"), "the init script")
     assert "initialized" in engine.podman("logs", "minio_init_1"), engine.podman("logs", "minio_init_1")
-    assert "MINIO_BROWSER" in engine.podman("logs", "minio_minio_1")
+    assert "minio_compatibility is on" in engine.podman("logs", "minio_minio_1")
     engine.podman("healthcheck", "run", "minio_minio_1")
     engine.podman("exec", "minio_minio_1", "curl", "--fail", "http://localhost:9000/minio/health/live")
 
