@@ -76,7 +76,7 @@ def _check_copy(settings: Settings, drive: MinioDrive, force: bool) -> int:
 
 
 def _require_complete(store: MetadataStore, survey: VolumeSurvey | None, *, force: bool) -> None:
-    """`survey`: None after an interrupted removal."""
+    """Raises CannotStart. `survey`: None after an interrupted removal."""
     takeover = begun_takeover(store)
     if takeover is None or takeover.state != "finished":
         raise CannotStart(f"the takeover has not finished; see `zapfs admin migrate status {TAKEOVER}`")
@@ -93,7 +93,7 @@ def _require_complete(store: MetadataStore, survey: VolumeSurvey | None, *, forc
 
 
 def _given_up(store: MetadataStore, takeover: Migration) -> list[str]:
-    """`forced` alone is not enough: it describes only the last `migrate finish`."""
+    """The losses that an operator has accepted. `forced` describes only the last `migrate finish`."""
     lines = ["it was finished with --force"] if takeover.forced else []
     for bucket in takeover.buckets:
         progress = read_progress(store, takeover.name, bucket)

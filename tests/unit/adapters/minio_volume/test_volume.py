@@ -203,7 +203,7 @@ def test_resume_withdraws_force_and_no_migration_replaces_the_takeover(zapfs, tm
         admin.start(MigrationRequest("minio", "other", "owner"), dry_run=False)
 
 
-def test_interrupted_removal_continues_and_deletes_only_what_was_taken_over(tmp_path):
+def test_interrupted_removal_continues_and_deletes_only_indexed_objects(tmp_path):
     drive = indexed(tmp_path, dict.fromkeys(("a", "a/b", "c/d", "changed", "half/done"), sealed(record())))
     drive.system.rename(tmp_path / BEING_DELETED)
     (tmp_path / NAME / "half/done/xl.meta").unlink()
