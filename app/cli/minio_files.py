@@ -17,7 +17,7 @@ from app.config.volume import HIDDEN
 from app.core.errors import StoreError
 from app.core.s3.migration import TAKEOVER, TAKEOVER_NOTE, Migration
 from app.operations.node import server_places
-from app.operations.node.data_dir import MARKER, CannotStart, inspect_data_dir
+from app.operations.node.data_dir import MARKER, CannotStart, DataDir, inspect_data_dir
 from app.operations.storage import stores
 from app.ports.metadata import MetadataStore
 from app.runtime.process import act_as_owner
@@ -65,11 +65,14 @@ def _check_copy(settings: Settings, drive: MinioDrive, force: bool) -> int:
         survey = VolumeSurvey(drive).run() if drive.system.exists() else None
         activity, in_use = drive.activity(), server_places.with_database(settings)
         act_as_owner(in_use.data_dir / MARKER)
-        with inspect_data_dir(in_use.data_dir), closing(stores.open_metadata(in_use)) as store:
-            _require_complete(store, survey, force=force)
+        with inspect_data_dir(in_use.data_dir) as alone:
+            if not (in_use.metadata_url or DataDir(in_use.data_dir).database.exists()):
+                raise CannotStart("the database is missing; see `zapfs database status`")
+            with closing(stores.read_metadata(in_use, is_in_use=not alone)) as store:
+                _require_complete(store, survey, force=force)
         if survey and not is_current(settings.data_dir / INDEX_FILE, activity):  # MinIO may be in another container
             raise CannotStart("MinIO may have run since ZapFS last started; stop it, and restart ZapFS first")
-    except (CannotStart, StoreError, OSError) as error:
+    except (CannotStart, StoreError, OSError, sqlite3.Error) as error:
         print_error(str(error))
         return 1
     return maintenance.fsck(settings)

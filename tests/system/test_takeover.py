@@ -56,10 +56,10 @@ def test_writes_after_a_rollback_are_neither_ignored_nor_deleted(tmp_path):
     code, output = delete_minio_files(server, "--force")
     assert (code, "multipart uploads" in output, "restart ZapFS" in output) == (1, True, True), output
     (tmp_path / "drive/.minio.sys").rename(tmp_path / "drive/.minio.sys.deleting")  # as after an interruption
-    (tmp_path / "drive/.zapfs").rename(tmp_path / "second")
-    (tmp_path / "drive/.zapfs").mkdir()
-    assert "nothing was deleted" in delete_minio_files(server, "--force")[1]
-    (tmp_path / "second").replace(tmp_path / "drive/.zapfs")
+    database = tmp_path / "drive/.zapfs/metadata/zapfs.db"
+    database.rename(tmp_path / "database")
+    assert ("database is missing" in delete_minio_files(server, "--force")[1], database.exists()) == (True, False)
+    (tmp_path / "database").rename(database)
     assert (delete_minio_files(server)[0], files_of(tmp_path / "drive")) == (0, {})
     minio.start()
     minio.stop()
