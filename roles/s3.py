@@ -153,6 +153,11 @@ def _minio_apis(running: WorkerProcess, deps: S3Deps, sealer: Sealer, callers: C
     return minio.build_application(running, deps.cluster, deps.store, sealer, callers)
 
 
+def _default_origins(running: WorkerProcess) -> tuple[str, ...]:
+    settings = running.config.settings
+    return settings.cors_origins if settings.minio_compatibility else ()
+
+
 def _handler_table(
     running: WorkerProcess, deps: S3Deps, sealing: ObjectEncryption, naming: PrincipalTranslator, remotes: RemotesOf
 ) -> tuple[HandlerTable, AccessLogWriter]:
@@ -191,9 +196,7 @@ def _handler_table(
         resource_tags=BucketTags(store, guard),
         locks=ObjectLocks(store, guard),
         restoring=ObjectRestorer(store, objects, reading, LifecycleClock(settings.lifecycle_day_s * 1000)),
-        crossing=CorsHandler(
-            store.bucket_get, default_origins=settings.cors_origins if settings.minio_compatibility else ()
-        ),
+        crossing=CorsHandler(store.bucket_get, default_origins=_default_origins(running)),
         directory=directory,
         bucket_access=BucketAccess(BucketConfigEditor(store, guard), ownership),
         bucket_policies=BucketPolicies(BucketConfigEditor(store, guard), guard, naming),

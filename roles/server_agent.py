@@ -111,10 +111,9 @@ def build(config: InheritedConfig) -> Application:
     flask = admin_application(authenticator, api, partial(running.log.failure, "admin request failed"))
     console.add(flask, running, ConsoleDeps(cluster, sealer, authenticator, endpoints, nodes_of_server(config)))
     if settings.minio_compatibility:
-        from roles.admin.minio import serve_availability, serve_probes  # most servers do not need it
+        from roles.admin.minio import serve_availability  # most servers do not need it
 
         serve_availability(flask, sealer, health.verdict, devices)
-        serve_probes(flask)
     return Application(flask.wsgi_app, running)
 
 

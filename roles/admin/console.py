@@ -61,9 +61,12 @@ class ConsoleDeps(NamedTuple):
 
 
 def add(flask: Flask, running: WorkerProcess, deps: ConsoleDeps) -> None:
-    """Add the console. Its pages call the other endpoints of `flask`."""
-    if not running.config.settings.web_console:
-        return
+    """Add the console, unless it is turned off. Its pages call the other endpoints of `flask`."""
+    if running.config.settings.web_console:
+        _add(flask, running, deps)
+
+
+def _add(flask: Flask, running: WorkerProcess, deps: ConsoleDeps) -> None:
     settings, tokens = running.config.settings, SessionTokens(deps.sealer)
     store = CredentialStore(deps.cluster, deps.sealer.unseal, session_reader(deps.cluster, tokens))
     http, viewers = KeptConnections(), viewer_seal(deps.sealer)

@@ -84,6 +84,7 @@ def serve_availability(
         return dict(to_json(found))
 
     flask.add_url_rule(_PATH, view_func=availability)
+    _serve_probes(flask)
 
 
 @cache
@@ -175,7 +176,7 @@ def build_application(
     return MinioApplication(agent.health, load_admin)
 
 
-def serve_probes(flask: "Flask") -> None:
+def _serve_probes(flask: "Flask") -> None:
     """Add MinIO's names of /health and /ready. Some health checks ask its console, which returns 200 for any path."""
     endpoints = {rule.rule: rule.endpoint for rule in flask.url_map.iter_rules()}
     flask.add_url_rule("/minio/health/live", endpoints["/health"])

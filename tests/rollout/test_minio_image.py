@@ -112,7 +112,7 @@ class Setup:
 
 
 @pytest.mark.parametrize("name", SETUPS)
-def test_public_setup(engine, tmp_path, name):
+def test_public_setup_works_with_only_the_image_changed(engine, tmp_path, name):
     facts = SETUPS[name]
     setup = Setup(engine, tmp_path, **facts).start()
     if not facts.get("waits"):

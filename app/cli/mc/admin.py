@@ -1,4 +1,4 @@
-"""`mc admin` and `mc quota`, as calls of MinIO's admin API."""
+"""Runs `mc admin` and `mc quota` as calls of MinIO's admin API."""
 
 import json
 import os
@@ -10,7 +10,7 @@ from typing import Any, Final
 from urllib.parse import quote, urlencode
 
 from app.cli.mc.aliases import key_pair
-from app.cli.mc.call import ANY, START_SECONDS_MAX, Call, Command, Failed
+from app.cli.mc.call import ANY, START_SECONDS_MAX, Call, Failed, McCommand
 from app.core.typed_text import decode_text, parse_json
 
 _SEALED_REQUESTS: Final = ("add-user", "add-service-account", "idp/builtin/policy/attach", "idp/builtin/policy/detach")
@@ -91,7 +91,7 @@ def _create_policy(call: Call) -> None:
 
 
 def _change_attached(verb: str, call: Call) -> None:
-    holder = {kind: call.flags[kind] for kind in ("user", "group") if kind in call.flags}
+    holder: dict[str, object] = {kind: call.flags[kind] for kind in ("user", "group") if kind in call.flags}
     try:
         _send(call, f"POST idp/builtin/policy/{verb}", {"policies": call.arguments[1:], **holder})
     except Failed as error:
@@ -127,33 +127,33 @@ def _set_quota(call: Call) -> None:
     call.say(f"The quota of `{call.arguments[0]}` is {size} bytes.", quota=size)
 
 
-def _named(names: str, route: str, parameter: str = "accessKey", **query: str) -> Command:
-    return Command(names, lambda call: _by_name(route, parameter, call, **query), 2, 2)
+def _named(names: str, route: str, parameter: str = "accessKey", **query: str) -> McCommand:
+    return McCommand(names, lambda call: _by_name(route, parameter, call, **query), 2, 2)
 
 
 _KEY_FLAGS: Final = "access-key= secret-key= policy= name= description,comment="
 COMMANDS: Final = (
-    Command("admin info", partial(_by_name, "GET info", "")),
-    Command("admin user add", _add_user, 1, 3),
-    Command("admin user ls", _list_users),
-    Command("admin user info", _show_user, 2, 2),
+    McCommand("admin info", partial(_by_name, "GET info", "")),
+    McCommand("admin user add", _add_user, 1, 3),
+    McCommand("admin user ls", _list_users),
+    McCommand("admin user info", _show_user, 2, 2),
     _named("admin user rm", "DELETE remove-user"),
     _named("admin user enable", "PUT set-user-status", status="enabled"),
     _named("admin user disable", "PUT set-user-status", status="disabled"),
-    Command("admin user svcacct add|admin accesskey create", _add_service_account, 1, 2, _KEY_FLAGS),
-    Command("admin user svcacct ls|admin accesskey ls", partial(_by_name, "GET list-service-accounts", "user"), 1, 2),
+    McCommand("admin user svcacct add|admin accesskey create", _add_service_account, 1, 2, _KEY_FLAGS),
+    McCommand("admin user svcacct ls|admin accesskey ls", partial(_by_name, "GET list-service-accounts", "user"), 1, 2),
     _named("admin user svcacct info|admin accesskey info", "GET info-service-account"),
     _named("admin user svcacct rm|admin accesskey rm", "DELETE delete-service-account"),
-    Command("admin group add", partial(_change_members, removes=False), 3, ANY),
-    Command("admin group rm", partial(_change_members, removes=True), 2, ANY),
-    Command("admin group ls", partial(_list, "GET groups", "group")),
+    McCommand("admin group add", partial(_change_members, removes=False), 3, ANY),
+    McCommand("admin group rm", partial(_change_members, removes=True), 2, ANY),
+    McCommand("admin group ls", partial(_list, "GET groups", "group")),
     _named("admin group info", "GET group", "group"),
-    Command("admin policy create|admin policy add", _create_policy, 3, 3),
-    Command("admin policy attach", partial(_change_attached, "attach"), 2, ANY, "user,u= group,g="),
-    Command("admin policy detach", partial(_change_attached, "detach"), 2, ANY, "user,u= group,g="),
-    Command("admin policy set", _set_attached, 3, 3),
-    Command("admin policy ls", partial(_list, "GET list-canned-policies", "policy")),
+    McCommand("admin policy create|admin policy add", _create_policy, 3, 3),
+    McCommand("admin policy attach", partial(_change_attached, "attach"), 2, ANY, "user,u= group,g="),
+    McCommand("admin policy detach", partial(_change_attached, "detach"), 2, ANY, "user,u= group,g="),
+    McCommand("admin policy set", _set_attached, 3, 3),
+    McCommand("admin policy ls", partial(_list, "GET list-canned-policies", "policy")),
     _named("admin policy info", "GET info-canned-policy", "name", v="2"),
     _named("admin policy rm", "DELETE remove-canned-policy", "name"),
-    Command("quota set|admin bucket quota", _set_quota, flags="size,hard="),
+    McCommand("quota set|admin bucket quota", _set_quota, flags="size,hard="),
 )

@@ -1,4 +1,4 @@
-"""`mc alias`, `ready` and `ping`."""
+"""The commands `mc alias`, `ready` and `ping`."""
 
 import json
 import re
@@ -6,14 +6,14 @@ import sys
 import time
 from typing import Final
 
-from app.cli.mc.call import POLL_SECONDS, Call, Command, Failed, Server
+from app.cli.mc.call import POLL_SECONDS, Call, Failed, McCommand, Server
 from app.core.errors import Unavailable
 from app.runtime.durable_files import write_durably
 
 
 def key_pair(given: list[str]) -> tuple[str, str]:
     """An access key and its secret. Those that are not given are read from standard input."""
-    access_key, secret = (*given, *(sys.stdin.readline().strip() for _ in range(2 - len(given))))
+    access_key, secret = given + [sys.stdin.readline().strip() for _ in range(2 - len(given))]
     return access_key, secret
 
 
@@ -76,9 +76,9 @@ def _ping(call: Call) -> None:
 
 
 COMMANDS: Final = (
-    Command("alias set|alias s|config host add", _set, 2, 5, "api= path,lookup="),
-    Command("alias rm|config host rm", _remove),
-    Command("alias ls|config host ls", _list, 0),
-    Command("ready", _ready, flags="cluster-read"),
-    Command("ping", _ping, flags="count,c= error-count,e= interval,i= exit,x"),
+    McCommand("alias set|alias s|config host add", _set, 2, 5, "api= path,lookup="),
+    McCommand("alias rm|config host rm", _remove),
+    McCommand("alias ls|config host ls", _list, 0),
+    McCommand("ready", _ready, flags="cluster-read"),
+    McCommand("ping", _ping, flags="count,c= error-count,e= interval,i= exit,x"),
 )

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import parse_qsl
 
-from app.cli.mc.call import ANY, Call, Command, Failed, Remote
+from app.cli.mc.call import ANY, AliasPath, Call, Failed, McCommand
 from app.cli.mc.objects import delete_entries
 from app.core.policy.anonymous_access import LEVELS, as_list, level_of, with_level
 from app.core.typed_text import decode_text
@@ -22,7 +22,7 @@ _RULE_NUMBERS: Final = {
 }
 
 
-def _bucket(call: Call, position: int = 0) -> Remote:
+def _bucket(call: Call, position: int = 0) -> AliasPath:
     at = call.remote(call.arguments[position])
     if at.key:
         raise Failed(f"`{at}` is not a bucket; write {at.alias}/{at.bucket}")
@@ -59,7 +59,7 @@ def _remove(call: Call) -> None:
     call.say(f"Removed `{at}` successfully.", bucket=str(at))
 
 
-def _policy(at: Remote) -> Any:
+def _policy(at: AliasPath) -> Any:
     return json.loads(at.unless("NoSuchBucketPolicy", "get_bucket_policy").get("Policy", "{}"))
 
 
@@ -196,21 +196,21 @@ _RULE_FLAGS: Final = (
     "noncurrent-expire-newer= expire-delete-marker,expired-object-delete-marker"
 )
 COMMANDS: Final = (
-    Command("mb", _make, 1, ANY, "ignore-existing,p with-lock,l with-versioning region=", for_each=True),
-    Command("rb", _remove, 1, ANY, "force dangerous", for_each=True),
-    Command("anonymous set|policy set|policy", _set_access, 2, 2, "recursive,r"),
-    Command("anonymous get|policy get|anonymous ls|policy ls", _get_access),
-    Command("anonymous set-json|policy set-json", _set_policy, 2, 2),
-    Command("anonymous get-json|policy get-json", _get_policy),
-    Command("version enable", partial(_set_versioning, "Enabled")),
-    Command("version suspend", partial(_set_versioning, "Suspended")),
-    Command("version info", _get_versioning),
-    Command("ilm rule add|ilm add", _add_rule, flags=_RULE_FLAGS),
-    Command("ilm rule import|ilm import", _import_rules),
-    Command("ilm rule export|ilm export|ilm rule ls|ilm ls", _export_rules),
-    Command("event add", _add_event, 2, 2, "event= prefix= suffix= ignore-existing,p"),
-    Command("event ls", _list_events, 1, 2),
-    Command("encrypt set", _set_encryption, 2, 3),
-    Command("retention set", _set_retention, 3, 3, "default"),
-    Command("tag set", _set_tags, 2, 2),
+    McCommand("mb", _make, 1, ANY, "ignore-existing,p with-lock,l with-versioning region=", for_each=True),
+    McCommand("rb", _remove, 1, ANY, "force dangerous", for_each=True),
+    McCommand("anonymous set|policy set|policy", _set_access, 2, 2, "recursive,r"),
+    McCommand("anonymous get|policy get|anonymous ls|policy ls", _get_access),
+    McCommand("anonymous set-json|policy set-json", _set_policy, 2, 2),
+    McCommand("anonymous get-json|policy get-json", _get_policy),
+    McCommand("version enable", partial(_set_versioning, "Enabled")),
+    McCommand("version suspend", partial(_set_versioning, "Suspended")),
+    McCommand("version info", _get_versioning),
+    McCommand("ilm rule add|ilm add", _add_rule, flags=_RULE_FLAGS),
+    McCommand("ilm rule import|ilm import", _import_rules),
+    McCommand("ilm rule export|ilm export|ilm rule ls|ilm ls", _export_rules),
+    McCommand("event add", _add_event, 2, 2, "event= prefix= suffix= ignore-existing,p"),
+    McCommand("event ls", _list_events, 1, 2),
+    McCommand("encrypt set", _set_encryption, 2, 3),
+    McCommand("retention set", _set_retention, 3, 3, "default"),
+    McCommand("tag set", _set_tags, 2, 2),
 )

@@ -87,7 +87,7 @@ class Server:
             response.close()
 
 
-class Remote(NamedTuple):
+class AliasPath(NamedTuple):
     """ALIAS/BUCKET/KEY. The bucket and the key may be empty."""
 
     server: Server
@@ -121,7 +121,7 @@ class Remote(NamedTuple):
                 yield from page.get(kind, ())
             yield from ({"Key": folder["Prefix"]} for folder in page.get("CommonPrefixes", ()))
 
-    def folder(self) -> "Remote":
+    def folder(self) -> "AliasPath":
         """With a slash after the key."""
         return self._replace(key=self.key.removesuffix("/") + "/") if self.key else self
 
@@ -132,7 +132,7 @@ class Remote(NamedTuple):
 
 @dataclass
 class Call:
-    """`flags`: by long name; a switch has the value "true"."""
+    """The parsed command line. `flags`: by long name; a switch has the value "true"."""
 
     arguments: list[str] = field(default_factory=list)
     flags: dict[str, str] = field(default_factory=dict)
@@ -172,7 +172,7 @@ class Call:
         port = os.environ.get("MINIO_API_PORT_NUMBER") or 9000
         return {"url": f"http://localhost:{port}", "accessKey": user, "secretKey": password}
 
-    def locate(self, word: str) -> Remote | Path:
+    def locate(self, word: str) -> AliasPath | Path:
         """A path is local unless it begins with an alias."""
         alias, _, rest = word.partition("/")
         if alias not in self._servers:
@@ -180,14 +180,14 @@ class Call:
                 return Path(word)
             self._servers[alias] = Server(entry, self)
         bucket, _, key = re.sub("/+", "/", rest).lstrip("/").partition("/")
-        return Remote(self._servers[alias], alias, bucket, key)
+        return AliasPath(self._servers[alias], alias, bucket, key)
 
-    def destination(self, word: str) -> Remote | Path:
+    def destination(self, word: str) -> AliasPath | Path:
         """As `locate`, but a mistyped alias does not become a local directory."""
         first, slash, _ = word.partition("/")
         return self.remote(word) if first and slash and not os.path.isdir(first) else self.locate(word)
 
-    def remote(self, word: str | None = None) -> Remote:
+    def remote(self, word: str | None = None) -> AliasPath:
         """The location of a word, by default the first argument, which must be on a server."""
         found = self.locate(self.arguments[0] if word is None else word)
         if isinstance(found, Path):
@@ -195,8 +195,10 @@ class Call:
         return found
 
 
-class Command(NamedTuple):
-    """`names`: alternatives, separated by "|". `flags`: "long,other,..." each, with "=" appended if it takes a value.
+class McCommand(NamedTuple):
+    """A row of the command table.
+
+    `names`: alternatives, separated by "|". `flags`: "long,other,..." each, with "=" appended if it takes a value.
     `for_each`: it runs once per argument, and continues after a failure."""
 
     names: str

@@ -9,7 +9,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from urllib3.exceptions import HTTPError
 
 from app.cli.mc import admin, aliases, buckets, objects
-from app.cli.mc.call import Call, Command, Failed
+from app.cli.mc.call import Call, Failed, McCommand
 from app.cli.output import print_lines, printable
 from app.core.errors import S3Error, Unavailable
 
@@ -47,7 +47,7 @@ def run(words: Sequence[str]) -> int:
     return code
 
 
-def _usage(command: Command) -> str:
+def _usage(command: McCommand) -> str:
     flags = (
         f" [--{flag.rstrip('=').partition(',')[0]}{' VALUE' * (flag[-1] == '=')}]" for flag in command.flags.split()
     )
@@ -71,7 +71,7 @@ def _unsupported(text: str) -> Failed:
     return Failed(f"`mc {text}` is not in ZapFS's subset of mc, which `mc --help` lists. {alternative}.")
 
 
-def _parse(words: Iterator[str], call: Call) -> Command:
+def _parse(words: Iterator[str], call: Call) -> McCommand:
     name = ""
     for word in words:
         longer = f"{name} {_SYNONYMS.get(word, word)}".lstrip()

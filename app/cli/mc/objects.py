@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote, urlsplit
 
-from app.cli.mc.call import ANY, Call, Command, Failed, Remote
+from app.cli.mc.call import ANY, AliasPath, Call, Failed, McCommand
 from app.cli.output import format_size, printable
 from app.core.auth import sigv4
 
@@ -23,7 +23,7 @@ _SECONDS: Final = {"d": 86_400, "h": 3_600, "m": 60, "s": 1}
 _HEADERS: Final = ("CacheControl", "ContentDisposition", "ContentEncoding", "ContentLanguage", "ContentType")
 
 
-def _buckets(at: Remote) -> list[dict[str, Any]]:
+def _buckets(at: AliasPath) -> list[dict[str, Any]]:
     found = at.server.s3.list_buckets()["Buckets"]
     return [{"Key": f"{each['Name']}/", "LastModified": each["CreationDate"]} for each in found]
 
@@ -80,7 +80,7 @@ def _stat(call: Call) -> None:
     call.say("\n".join(f"{name.title():10}: {value}" for name, value in fields.items()), **fields)
 
 
-def delete_entries(at: Remote, entries: Iterable[dict[str, Any]]) -> None:
+def delete_entries(at: AliasPath, entries: Iterable[dict[str, Any]]) -> None:
     """Delete the objects or versions of a listing."""
     names = ({name: entry[name] for name in ("Key", "VersionId") if name in entry} for entry in entries)
     while batch := list(islice(names, _DELETED_KEYS_MAX)):
@@ -101,7 +101,7 @@ def _remove(call: Call) -> None:
     call.say(f"Removed `{at}`.", key=str(at))
 
 
-def _size(at: Remote | Path) -> int | None:
+def _size(at: AliasPath | Path) -> int | None:
     """None unless it is a file or an object."""
     if isinstance(at, Path):
         return at.stat().st_size if at.exists() and not at.is_dir() else None
@@ -109,7 +109,7 @@ def _size(at: Remote | Path) -> int | None:
     return size
 
 
-def _below(at: Remote | Path, name: str) -> Remote | Path:
+def _below(at: AliasPath | Path, name: str) -> AliasPath | Path:
     if isinstance(at, Path):
         if name.startswith("/") or ".." in name.split("/"):
             raise Failed(f"the key {name!r} would be written outside {at}; copy it by name")
@@ -120,9 +120,9 @@ def _below(at: Remote | Path, name: str) -> Remote | Path:
     return at._replace(bucket=bucket, key=key)
 
 
-def _names(at: Remote | Path) -> Iterator[str]:
+def _names(at: AliasPath | Path) -> Iterator[str]:
     """The relative names of all files or objects in a folder."""
-    if isinstance(at, Remote):
+    if isinstance(at, AliasPath):
         folder = at.folder()
         yield from (entry["Key"][len(folder.key) :] for entry in folder.entries() if entry["Key"][-1] != "/")
         return
@@ -133,7 +133,7 @@ def _names(at: Remote | Path) -> Iterator[str]:
             yield from (f"{path.name}/{name}" for name in _names(path))
 
 
-def _upload(call: Call, body: Any, target: Remote, options: dict[str, Any]) -> None:
+def _upload(call: Call, body: Any, target: AliasPath, options: dict[str, Any]) -> None:
     from boto3.s3.transfer import TransferConfig
 
     for pair in filter(None, call.flags.get("attr", "").split(";")):
@@ -153,7 +153,7 @@ def _content_type(name: str) -> dict[str, Any]:
     return {"ContentType": kind if kind and not encoding else "application/octet-stream"}
 
 
-def _open(source: Remote | Path) -> tuple[Any, dict[str, Any]]:
+def _open(source: AliasPath | Path) -> tuple[Any, dict[str, Any]]:
     """The content, and the properties that a copy gets."""
     if isinstance(source, Path):
         return source.open("rb"), _content_type(source.name)
@@ -161,10 +161,10 @@ def _open(source: Remote | Path) -> tuple[Any, dict[str, Any]]:
     return found["Body"], {name: found[name] for name in (*_HEADERS, "Metadata") if name in found}
 
 
-def _transfer(call: Call, source: Remote | Path, target: Remote | Path) -> None:
+def _transfer(call: Call, source: AliasPath | Path, target: AliasPath | Path) -> None:
     body, options = _open(source)
     with closing(body):
-        if isinstance(target, Remote):
+        if isinstance(target, AliasPath):
             _upload(call, body, target, options)
         elif target.exists() and not target.is_file():
             raise Failed(f"{target} is not a regular file; use `mc cat`")
@@ -180,7 +180,7 @@ def _transfer(call: Call, source: Remote | Path, target: Remote | Path) -> None:
     call.say(printable(f"`{source}` -> `{target}`"), source=str(source), target=str(target))
 
 
-def _check_separate(source: Remote | Path, target: Remote | Path) -> None:
+def _check_separate(source: AliasPath | Path, target: AliasPath | Path) -> None:
     if f"{target}/".startswith(f"{str(source).rstrip('/')}/"):
         raise Failed(f"`{source}` cannot be copied into itself")
 
@@ -196,7 +196,7 @@ def _copy(call: Call) -> None:
         if _size(source) is not None:
             _transfer(call, source, _below(target, Path(word).name) if is_folder else target)
             continue
-        if not call.has("recursive") or (isinstance(source, Remote) and source.key and not _has_entries(source)):
+        if not call.has("recursive") or (isinstance(source, AliasPath) and source.key and not _has_entries(source)):
             raise Failed(f"`{word}` does not exist, or is a folder and requires --recursive")
         _check_separate(source, target)
         parent = "" if word.endswith("/") or word == "." else f"{os.path.basename(os.path.abspath(word))}/"
@@ -204,7 +204,7 @@ def _copy(call: Call) -> None:
             _transfer(call, _below(source, name), _below(target, parent + name))
 
 
-def _has_entries(at: Remote) -> bool:
+def _has_entries(at: AliasPath) -> bool:
     """False also for a caller who may not list."""
     return bool(at.unless("AccessDenied", "list_objects_v2", Prefix=at.folder().key, MaxKeys=1).get("Contents"))
 
@@ -243,13 +243,13 @@ def _share(call: Call) -> None:
 
 
 COMMANDS: Final = (
-    Command("ls", _list, 1, ANY, "recursive,r", for_each=True),
-    Command("find", _find),
-    Command("stat", _stat, 1, ANY, for_each=True),
-    Command("rm", _remove, 1, ANY, "recursive,r force versions dangerous", for_each=True),
-    Command("cp|put|get", _copy, 2, ANY, "recursive,r attr= tags="),
-    Command("mirror", _mirror, 2, 2, "overwrite attr="),
-    Command("cat", _cat, 1, ANY, for_each=True),
-    Command("pipe", _pipe, flags="attr= tags="),
-    Command("share download", _share, 1, ANY, "expire,E=", for_each=True),
+    McCommand("ls", _list, 1, ANY, "recursive,r", for_each=True),
+    McCommand("find", _find),
+    McCommand("stat", _stat, 1, ANY, for_each=True),
+    McCommand("rm", _remove, 1, ANY, "recursive,r force versions dangerous", for_each=True),
+    McCommand("cp|put|get", _copy, 2, ANY, "recursive,r attr= tags="),
+    McCommand("mirror", _mirror, 2, 2, "overwrite attr="),
+    McCommand("cat", _cat, 1, ANY, for_each=True),
+    McCommand("pipe", _pipe, flags="attr= tags="),
+    McCommand("share download", _share, 1, ANY, "expire,E=", for_each=True),
 )

@@ -32,7 +32,7 @@ class Option(NamedTuple):
     kind: str
     names: str
     setting: str = ""
-    convert: Callable[[str], object] = str
+    convert: Callable[[str], object] | None = None
     advice: str = ""
     unless: str = _OFF
 
@@ -146,10 +146,10 @@ def shown(name: str) -> str:
     return name if name[0] == "-" else PREFIX + name
 
 
-def parse_setting(setting: str, name: str, value: str, convert: Callable[[str], object] = str) -> Any:
+def parse_setting(setting: str, name: str, value: str, convert: Callable[[str], object] | None = None) -> Any:
     """The value of the option `name` as that of a setting. Raises ValueError."""
     try:
-        return SETTINGS[setting].metadata["parse"](convert(value))
+        return SETTINGS[setting].metadata["parse"](convert(value) if convert else value)
     except ValueError as error:
         raise ValueError(f"{shown(name)}: {error}") from None
 

@@ -12,7 +12,9 @@ from app.config.settings import SettingsError
 
 @dataclass(slots=True)
 class MinioForm:
-    """`settings`: parsed values, which flags override. `notices`: lines for the operator. `files`: the contents that
+    """The translation of one start.
+
+    `settings`: parsed values, which flags override. `notices`: lines for the operator. `files`: the contents that
     ZapFS's settings take only as a file."""
 
     settings: dict[str, Any] = field(default_factory=dict)

@@ -32,7 +32,7 @@ def test_variables_alone_start_a_new_installation_but_do_not_change_another(tmp_
     assert "NOT APPLIED" in notices
 
 
-def test_earlier_installation_keeps_its_directory_and_names_what_it_ignores(tmp_path):
+def test_earlier_installation_keeps_its_directory_and_lists_the_ignored_variables(tmp_path):
     (tmp_path / "zapfs.json").touch()
     environ = {"MINIO_CONFIG_ENV_FILE": "/missing", "MINIO_API_ROOT_ACCESS": "off", "ZAPFS_DATA_DIR": str(tmp_path)}
     settings, notices = start("--console-address :9090", **environ)
