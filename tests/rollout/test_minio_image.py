@@ -164,8 +164,8 @@ def test_certificates_that_only_root_can_read_turn_on_tls_or_stop_the_other_imag
         "-v data:/data IMAGE server data",
     ],
 )
-def test_unusual_start_keeps_its_data_and_default_credentials(engine, tmp_path, run):
-    Setup(engine, tmp_path, run=run, keys=[], user="minioadmin:minioadmin").start().check_objects()
+def test_unusual_start_keeps_its_data(engine, tmp_path, run):
+    Setup(engine, tmp_path, run=run).start().check_objects()
 
 
 def test_compose_example_of_the_manual_takes_over_a_volume_without_changing_it(engine, tmp_path):

@@ -25,7 +25,6 @@ S3_PORT: Final = 9000
 CONSOLE_PORT: Final = 9001
 IMAGE_VARIABLE: Final = "REPLACED_IMAGE"
 """The image for MinIO's users sets it to "minio" or, if it is started without a command, to "bitnami"."""
-_DEFAULT_KEYS: Final = {"minio": ("minioadmin", "minioadmin"), "bitnami": ("minio", "miniosecret")}
 _IMAGE_VOLUMES: Final = (Path("/bitnami/minio/data"), Path("/data"))
 _ROOT_CERTIFICATES: Final = "/root/.minio/certs"
 _STARTING_VARIABLES: Final = {"VOLUMES", "CONFIG_ENV_FILE", "OPTS", "DEFAULT_BUCKETS", "ROOT_USER", "ROOT_USER_FILE"}
@@ -291,7 +290,7 @@ def _certificates(values: Mapping[str, str], found: MinioForm, *, is_earlier: bo
 
 
 def _credentials(environ: Mapping[str, str], values: Mapping[str, str], found: MinioForm) -> None:
-    """An image's default credentials apply only to the first start, so that they never replace others."""
+    """Without credentials, a new installation gets generated ones, never MinIO's well-known default."""
     keys = minio_root_keys({shown(name): value for name, value in values.items()})
     has_own = environ.keys() & {"ZAPFS_ROOT_ACCESS_KEY", "ZAPFS_RESTORE_FROM", CONFIG_VARIABLE}
     if (
@@ -303,7 +302,10 @@ def _credentials(environ: Mapping[str, str], values: Mapping[str, str], found: M
         secrets = {f"MINIO_{name.upper()}_FILE": name for name in ("access_key", "secret_key")}
         keys = minio_root_keys({name: file for name, file in secrets.items() if Path("/run/secrets", file).exists()})
         if keys is None and _is_new(found):
-            keys = _DEFAULT_KEYS.get(environ[IMAGE_VARIABLE])
+            found.notices.append(
+                "warning: ZapFS has no default credentials such as minioadmin, and generates random ones. To choose "
+                "them, set MINIO_ROOT_USER and MINIO_ROOT_PASSWORD"
+            )
     if keys is None:
         return
     found.settings["root_access_key"] = parse_setting("root_access_key", "ROOT_USER", keys[0])

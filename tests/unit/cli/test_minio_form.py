@@ -65,11 +65,11 @@ def test_configuration_directory_supplies_all_certificates(tmp_path):
     assert settings.tls_keys == (f"{tmp_path}/certs/private.key", f"{tmp_path}/certs/example.com/private.key")
 
 
-def test_default_credentials_apply_only_to_the_first_start_of_the_image(tmp_path):
-    assert start(str(tmp_path))[0].root_keys is None
-    assert start(str(tmp_path), REPLACED_IMAGE="minio")[0].root_keys == ("minioadmin", "minioadmin")
-    (tmp_path / ".zapfs/secrets").mkdir(parents=True)
-    assert start(str(tmp_path), REPLACED_IMAGE="minio")[0].root_keys is None
+@pytest.mark.parametrize("image", ["minio", "bitnami"])
+def test_the_image_has_no_well_known_credentials_and_says_how_to_set_them(tmp_path, image):
+    settings, notices = start(str(tmp_path), REPLACED_IMAGE=image)
+    assert settings.root_keys is None
+    assert "set MINIO_ROOT_USER and MINIO_ROOT_PASSWORD" in str(notices)
 
 
 def test_ldap_variables_become_settings_unless_they_are_disabled():
