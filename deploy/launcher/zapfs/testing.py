@@ -1,0 +1,86 @@
+"""pytest fixtures with a real ZapFS server. Enable them with `pytest_plugins = ["zapfs.testing"]`."""
+
+import os
+import secrets
+import signal
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from http.client import HTTPConnection, HTTPException
+from typing import Any, Final, NamedTuple
+
+import boto3
+import pytest
+from botocore.config import Config
+
+_HOST: Final = "127.0.0.1"
+_SECONDS_MAX: Final = 120
+
+
+class S3Server(NamedTuple):
+    """The addresses and root credentials of the server."""
+
+    endpoint_url: str
+    admin_url: str
+    access_key: str
+    secret_key: str
+
+    def client(self, service: str = "s3") -> Any:
+        """A boto3 client for `s3`, `iam` or `sts`."""
+        session = boto3.Session(self.access_key, self.secret_key, region_name="us-east-1")
+        return session.client(service, endpoint_url=self.endpoint_url, config=Config(proxies={}))
+
+
+@pytest.fixture(scope="session")
+def zapfs_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Server]:
+    """One server for the test session, on free ports and with random credentials."""
+    root = tmp_path_factory.mktemp("zapfs")
+    with socket.create_server((_HOST, 0)) as first, socket.create_server((_HOST, 0)) as second:
+        s3, admin = (f"{_HOST}:{each.getsockname()[1]}" for each in (first, second))
+    server = S3Server(f"http://{s3}", f"http://{admin}", secrets.token_hex(10).upper(), secrets.token_hex(20))
+    foreign = ("ZAPFS_", "MINIO_", "CREDENTIALS_DIRECTORY", "NOTIFY_SOCKET")  # may refer to a real installation
+    environment = {name: value for name, value in os.environ.items() if not name.startswith(foreign)}
+    environment |= {"ZAPFS_ROOT_ACCESS_KEY": server.access_key, "ZAPFS_ROOT_SECRET_KEY": server.secret_key}
+    options = ["--data-dir", str(root / "data"), "--s3-bind", s3, "--admin-bind", admin, "--workers", "1"]
+    command = [sys.executable, "-m", "zapfs", "server", *options]
+    with (root / "server.log").open("wb") as log:
+        process = subprocess.Popen(command, cwd=root, env=environment, stdout=log, stderr=log, process_group=0)  # noqa: S603
+    try:
+        deadline = time.monotonic() + _SECONDS_MAX
+        while not _is_ready(admin):
+            if process.poll() is not None or time.monotonic() > deadline:
+                pytest.fail(f"ZapFS did not start:\n{(root / 'server.log').read_text()[-4000:]}", pytrace=False)
+            time.sleep(0.05)
+        yield server
+    finally:
+        process.terminate()
+        try:
+            process.wait(_SECONDS_MAX)
+        except subprocess.TimeoutExpired:
+            os.killpg(process.pid, signal.SIGKILL)
+            raise
+
+
+@pytest.fixture
+def zapfs_s3(zapfs_server: S3Server) -> Iterator[Any]:
+    """A boto3 S3 client with root credentials."""
+    with closing(zapfs_server.client()) as client:
+        yield client
+
+
+@pytest.fixture
+def zapfs_bucket(zapfs_s3: Any) -> str:
+    """The name of a new, empty bucket."""
+    name = f"test-{secrets.token_hex(8)}"
+    zapfs_s3.create_bucket(Bucket=name)
+    return name
+
+
+def _is_ready(address: str) -> bool:
+    with suppress(OSError, HTTPException), closing(HTTPConnection(address, timeout=5)) as connection:
+        connection.request("GET", "/ready")
+        return connection.getresponse().status == 200
+    return False
