@@ -45,9 +45,10 @@ cluster: $(RUN) ## run a cluster on loopback: managers, gateways, file hosts, an
 	@exec $(BIN)/zapfs cluster --dir $(DIR)
 
 wheelhouse: $(RUN) ## build wheels of ZapFS and its dependencies in build/wheelhouse, for offline installation
+	@$(BIN)/python deploy/needs.py compiler
 	@rm -rf build/wheelhouse
 	@$(BIN)/python -m pip $(if $(filter file,$(origin PYTHON)),,--python $(PYTHON)) wheel --quiet \
-		--disable-pip-version-check --wheel-dir build/wheelhouse '.[amqp,kafka,nats,redis]'
+		--disable-pip-version-check --wheel-dir build/wheelhouse '.[amqp,c-parser,kafka,nats,redis]'
 	@echo "make: $$(ls build/wheelhouse | wc -l) wheels are in build/wheelhouse; on a host, in a virtual environment:"
 	@echo "      pip install --no-index --find-links wheelhouse zapfs"
 
@@ -174,5 +175,6 @@ $(QUICK): tests/requirements-quick.txt $(RUN)
 	@touch $@
 
 $(TEST): tests/requirements.txt $(QUICK)
+	@$(BIN)/python deploy/needs.py compiler
 	$(call install_packages,tests/requirements.txt,--no-compile)
 	@touch $@

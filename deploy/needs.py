@@ -41,12 +41,15 @@ def _program(name: str) -> Callable[[], bool]:
 
 RUN: Final[Mapping[str, Callable[[], bool]]] = {
     f"{_PYTHON}-venv": lambda: find_spec("ensurepip") is not None,
-    # gunicorn's HTTP parser is C, and comes as source only.
+}
+"""Debian's package -> whether what it brings is here."""
+
+# For the optional HTTP parser in C, which has no wheels.
+COMPILER: Final[Mapping[str, Callable[[], bool]]] = {
     "gcc": _program("gcc"),
     "libc6-dev": lambda: Path("/usr/include/stdio.h").exists(),
     f"{_PYTHON}-dev": lambda: Path(sysconfig.get_paths()["include"], "Python.h").exists(),
 }
-"""Debian's package -> whether what it brings is here."""
 
 SYSTEM_TESTS: Final[Mapping[str, Callable[[], bool]]] = {
     "curl": _program("curl"),
@@ -171,12 +174,19 @@ def _can_install() -> bool:
 def main(what: list[str]) -> int:
     """Check or install the system packages for a make target.
 
-    `what`: run, test-system, rollout, brokers, providers. Returns 0 once everything is installed.
+    `what`: run, compiler, test-system, rollout, brokers, providers. Returns 0 once everything is installed.
     """
     if _VERSION not in PYTHONS:
         say(f"{sys.executable} is Python {_VERSION}; ZapFS runs on {', '.join(PYTHONS)}")
         return 1
-    packages = {"run": RUN, "test-system": SYSTEM_TESTS, "rollout": ROLLOUT, "brokers": BROKERS, "providers": PROVIDERS}
+    packages = {
+        "run": RUN,
+        "compiler": COMPILER,
+        "test-system": SYSTEM_TESTS,
+        "rollout": ROLLOUT,
+        "brokers": BROKERS,
+        "providers": PROVIDERS,
+    }
     missing = _missing({name: is_here for each in what for name, is_here in packages[each].items()})
     if not missing:
         return 0

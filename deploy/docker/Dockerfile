@@ -31,8 +31,8 @@ COPY requirements.txt .
 RUN /build/bin/pip --python /opt/zapfs/.venv/bin/python install --no-cache-dir --requirement requirements.txt \
     && cd /opt/zapfs/.venv/lib/python3*/site-packages && strip --strip-debug zstandard/*.so _awscrt*.so
 COPY . .
-# The extras are message broker clients (20 MB). They are included because they cannot be added at run time.
-RUN /build/bin/pip --python /opt/zapfs/.venv/bin/python install --no-cache-dir '.[amqp,kafka,nats,redis]'
+# The extras (20 MB) are included because they cannot be added at run time.
+RUN /build/bin/pip --python /opt/zapfs/.venv/bin/python install --no-cache-dir '.[amqp,c-parser,kafka,nats,redis]'
 
 FROM python AS zapfs
 COPY --from=build /opt/zapfs /opt/zapfs

@@ -2,13 +2,19 @@
 
 import pytest
 
+from app.runtime.http1 import head_syntax
 from tests.integration.smuggling_corpus import NEXT, REFUSED, SAFE
 from tests.integration.wire import IMPATIENT, Gunicorn, hear
 
 
-@pytest.fixture(scope="module")
-def gunicorn(tmp_path_factory):
-    served = Gunicorn(tmp_path_factory.mktemp("lean"), IMPATIENT)
+@pytest.fixture(scope="module", params=["python", pytest.param("c", marks=pytest.mark.system)])
+def gunicorn(request, tmp_path_factory):
+    directory = tmp_path_factory.mktemp("lean")
+    if request.param == "python":
+        (directory / "gunicorn_h1c.py").write_text("raise ImportError('not installed')")
+    else:
+        assert head_syntax.split_head is head_syntax.split_in_c
+    served = Gunicorn(directory, IMPATIENT, environ={"PYTHONPATH": str(directory)})
     yield served
     served.close()
 

@@ -1,23 +1,21 @@
 """Reads requests: the head, bodies with Content-Length or chunked (RFC 9112), and the WSGI environ made from them.
 
 A request that two servers could read differently is refused, since that is how requests are smuggled past a proxy.
-gunicorn's C parser splits the head, and this file refuses the ambiguous forms that it accepts. For the same reason
+head_syntax.py splits the head, and this file refuses the ambiguous forms that it accepts. For the same reason
 lines must end in CRLF, although RFC 9112 section 2.2 allows a server to accept a bare LF.
 """
 
 import io
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NoReturn, Protocol
 from urllib.parse import unquote_to_bytes
 
-from gunicorn_h1c import InvalidHTTPVersion, LimitRequestHeaders, LimitRequestLine, parse_request_fast
-from gunicorn_h1c._parser_fast import IncompleteError  # gunicorn_h1c.IncompleteError belongs to its other parser
-
 from app.core.errors import S3Error
 from app.core.limits import KIB
 from app.runtime.http1.connection import ClientConnection, ClientGone, ClientStalled, WireLimits
+from app.runtime.http1.head_syntax import split_head
 from app.runtime.http1.response import BadRequest
 
 NAMES_CACHED_MAX: Final = 1024
@@ -26,7 +24,8 @@ LENGTH_DIGITS_MAX: Final = 16
 
 _HOST = re.compile(r"[A-Za-z0-9._~%!$&'()*+;=:\[\]-]+")
 _ABSOLUTE = re.compile(r"https?://([^/?#]*)(.*)", re.IGNORECASE | re.DOTALL)
-_LINE_OVERHEAD = len(" ") + len(" HTTP/1.1")
+_SINGLE_FIELDS: Final = frozenset({"host", "content-length", "content-type"})
+_OTHER_CODINGS: Final = frozenset({"identity", "gzip", "deflate", "compress"})
 _lower_names: dict[bytes, str] = {}
 
 
@@ -64,13 +63,10 @@ def parse_head(data: bytes, limits: WireLimits, *, scanned: int = 0) -> RequestH
     consumed = end + 4
     raw = data[:consumed]
     _check_lines(raw, limits)
-    parsed = _run_c_parser(raw, limits)
-    method, target, version = parsed.method, parsed.path, parsed.minor_version
-    if parsed.consumed != consumed or data.find(b"\r\n") != len(method) + len(target) + _LINE_OVERHEAD:
-        raise BadRequest(400, "The request line is malformed.")
+    method, target, version, fields = split_head(raw, limits)
     if not target.isascii():
         raise BadRequest(400, "The request target must be percent-encoded.")
-    headers = _headers(parsed.headers)
+    headers = _headers(fields)
     has_body = "content-length" in headers or "transfer-encoding" in headers
     length, chunked = _body_framing(headers, version) if has_body else (0, False)
     text = target.decode("latin-1")
@@ -105,32 +101,14 @@ def _check_lines(head: bytes, limits: WireLimits) -> None:
         raise BadRequest(431, "The request has too many header fields.")
 
 
-def _run_c_parser(head: bytes, limits: WireLimits):  # type: ignore[no-untyped-def]  # the C extension has no types
-    """Method, target, version and header pairs, as bytes; errors of the C parser are raised as BadRequest."""
-    try:
-        return parse_request_fast(
-            head,
-            limit_request_line=limits.target_bytes_max + 32,
-            limit_request_fields=limits.head_fields_max,
-            limit_request_field_size=limits.head_bytes_max,
-        )
-    except LimitRequestLine:
-        raise BadRequest(414, "The request target is too long.") from None
-    except LimitRequestHeaders:
-        raise BadRequest(431, "The request has too many header fields.") from None
-    except InvalidHTTPVersion:
-        raise BadRequest(505, "Only HTTP/1.0 and HTTP/1.1 are supported.") from None
-    except (IncompleteError, ValueError):
-        # IncompleteError although the end was found: the head starts with an empty line, for example.
-        raise BadRequest(400, "The request header section is malformed.") from None
-
-
-def _headers(pairs: tuple[tuple[bytes, bytes], ...]) -> dict[str, str]:
+def _headers(pairs: Sequence[tuple[bytes, bytes]]) -> dict[str, str]:
     headers: dict[str, str] = {}
     for raw_name, raw_value in pairs:
         name = _lower_names.get(raw_name) or _lower(raw_name)
         value = raw_value.decode("latin-1")
         if name in headers:
+            if name in _SINGLE_FIELDS:
+                raise BadRequest(400, f"The header field {name} must not be repeated.")
             value = f"{headers[name]},{value}"
         headers[name] = value
     return headers
@@ -155,6 +133,9 @@ def _body_framing(headers: dict[str, str], version: int) -> tuple[int, bool]:
         if version == 0:
             raise BadRequest(400, "HTTP/1.0 does not support Transfer-Encoding.")
         if coding.lower() != "chunked":
+            codings = [name for each in coding.lower().split(",") if (name := each.strip(" \t"))]
+            if not _OTHER_CODINGS.issuperset(codings[:-1] if codings[-1:] == ["chunked"] else codings):
+                raise BadRequest(400, "Transfer-Encoding is malformed.")
             raise BadRequest(501, "The only supported transfer coding is chunked.")
         return 0, True
     if declared is None:

@@ -50,7 +50,7 @@
           - --disable-pip-version-check
           - --no-index
           - --find-links={{ common_release_path }}.wheels
-          - zapfs[amqp,kafka,nats,redis] # gateways may send events to any of these
+          - zapfs[amqp,c-parser,kafka,nats,redis] # gateways may send events to any of these
       changed_when: true
 
     - name: Remove the wheels

@@ -1,14 +1,25 @@
 """Request heads: what is taken, what is refused, and that neither depends on how the bytes arrive."""
 
+import random
+from unittest import mock
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from app.runtime.http1 import head_syntax, request
 from app.runtime.http1.connection import WireLimits
 from app.runtime.http1.request import parse_head
 from app.runtime.http1.response import ERROR_CODES, REASONS, BadRequest
+from tests.integration.smuggling_corpus import REFUSED, SAFE
 
 LIMITS = WireLimits(head_bytes_max=2048, head_fields_max=10, target_bytes_max=512)
+
+
+@pytest.fixture(autouse=True, scope="module", params=["python", pytest.param("c", marks=pytest.mark.system)])
+def parser(request):
+    with mock.patch("app.runtime.http1.request.split_head", getattr(head_syntax, f"split_in_{request.param}")):
+        yield
 
 
 def head(raw, limits=LIMITS):
@@ -192,3 +203,21 @@ def test_a_field_value_is_passed_on_exactly_or_refused(raw):
         assert any((byte < 32 and byte != 9) or byte == 127 for byte in raw)
     else:
         assert found.headers["x"].encode("latin-1") == raw.strip(b" \t")
+
+
+@pytest.mark.system
+def test_both_parsers_accept_the_same_heads_with_the_same_result(monkeypatch):
+    chance = random.Random(1)
+    heads = [raw[:600] for _, _, raw in (*REFUSED, *SAFE)] + [get("Host: h", "Content-Type: a", "X: y")] * 100
+    heads += [get("Host: h", target="/" + "a" * length) for length in range(520, 540)]
+    heads += [get("Host: h", "Host: h", target="http://h/"), get("Host: h", "Content-Type: a", "content-type: a")]
+    for raw in chance.choices(heads, k=30_000):
+        at = chance.randrange(len(raw))
+        piece = chance.choice([chance.randbytes(1), b"", b" ", b"\t", b"\r\n", b":", b",", raw[at - 17 : at]])
+        heads.append(raw[:at] + piece + raw[at + chance.randrange(2) :])
+    accepted = []
+    for split in (head_syntax.split_in_python, head_syntax.split_in_c):
+        monkeypatch.setattr(request, "split_head", split)
+        accepted.append({raw: found for raw in heads if not isinstance(found := outcome(raw, []), int | None)})
+    assert [raw for raw in heads if accepted[0].get(raw) != accepted[1].get(raw)] == []
+    assert len(accepted[0]) > 1000
