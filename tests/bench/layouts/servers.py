@@ -11,8 +11,8 @@ import os
 import signal
 import ssl
 import time
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -87,6 +87,7 @@ class Site:
     databases: int = 3
     minio_entries: int = 1
     program: Sequence[str] = ZAPFS
+    settings: Mapping[str, Any] = field(default_factory=dict)  # of ZapFS's server or gateways
 
     def client_tls(self) -> ssl.SSLContext | None:
         return self.authority and self.authority.context()
@@ -109,6 +110,8 @@ class Deployment:
     metadata_hosts: Sequence[int]
     host_ports: Sequence[Sequence[int]] = ()
     address: str = "127.0.0.1"
+    admin_url: str = ""
+    node_options: Sequence[str] = ()  # of commands that read the settings of a server or gateway
 
     def raw(self, number: int = 0) -> RawClient:
         """A client of one of the S3 ports."""
@@ -174,6 +177,7 @@ def _zapfs_server(site: Site) -> Iterator[Deployment]:
     layout = site.layout
     devices = [disk / "zapfs" for disk in site.disks] if layout.parity else []
     settings = {f"ZAPFS_{name.upper()}": value[0] for name, value in _zapfs_tls(site).items()}
+    settings |= {f"ZAPFS_{name.upper()}": str(value) for name, value in site.settings.items()}
     server = Server(
         site.disks[0] / "zapfs-data",
         workers=layout.workers,
@@ -199,7 +203,8 @@ def _zapfs_server(site: Site) -> Iterator[Deployment]:
         description = f"{layout.workers} workers; data as {found['kept_as']}; SQLite with {len(standbys)} standbys"
         assert server.process is not None
         fronts, directories = [server.process.pid], [server.data_dir, *devices]
-        yield Deployment("ZapFS", site, description, [server.s3_port], KEYS, fronts, directories, lose_one, holders)
+        running = Deployment("ZapFS", site, description, [server.s3_port], KEYS, fronts, directories, lose_one, holders)
+        yield replace(running, admin_url=server.console, node_options=("--data-dir", str(server.data_dir)))
 
 
 @contextlib.contextmanager
@@ -207,10 +212,10 @@ def _zapfs_cluster(site: Site) -> Iterator[Deployment]:
     layout, root = site.layout, site.root / "zapfs"
     size = ClusterSize(managers=3, gateways=WORKERS, hosts=layout.width, devices=1, workers=1, databases=site.databases)
     node = {"log_level": QUIET, "node_tls": "require" if site.authority else "off"}
-    extra = {MANAGER: {"log_level": QUIET}, FILE_HOST: node, GATEWAY: node | _zapfs_tls(site)}
+    extra = {MANAGER: {"log_level": QUIET}, FILE_HOST: node, GATEWAY: {**node, **_zapfs_tls(site), **site.settings}}
     os.close(claim_directory(root))
     plan = write_plan(root, size, PlanOptions(True, extra))
-    hosts = plan.of_kind(FILE_HOST)
+    hosts, gateways = plan.of_kind(FILE_HOST), plan.of_kind(GATEWAY)
     # The members of the database share the disks of the first hosts.
     links = [(device_directories(plan, host.node_id)[0], disk) for host, disk in zip(hosts, site.disks, strict=True)]
     links += [(root / member.node_id, disk) for member, disk in zip(plan.databases, site.disks, strict=False)]
@@ -239,14 +244,14 @@ def _zapfs_cluster(site: Site) -> Iterator[Deployment]:
             f"{size.hosts} file hosts and {size.gateways} gateways with one worker each, {size.managers} managers; "
             f"data as {layout.data}+{layout.parity}; {size.databases} MariaDB Galera members"
         )
-        ports = [gateway.bind("s3_bind")[1] for gateway in plan.of_kind(GATEWAY)]
+        ports = [gateway.bind("s3_bind")[1] for gateway in gateways]
         keys, directories = Credentials(plan.access_key, plan.secret_key), [disk / link.name for link, disk in links]
         members = _wait_for(lambda: status()["metadata"]["members"], lambda now: any(one["is_writer"] for one in now))
         writer = next(one["address"] for one in members if one["is_writer"])
         holders = sorted(range(site.databases), key=lambda at: plan.databases[at].settings["advertise"] != writer)
-        yield Deployment(
-            "ZapFS", site, description, ports, keys, fronts(), directories, lose_one, holders, _host_ports(plan)
-        )
+        running = Deployment("ZapFS", site, description, ports, keys, fronts(), directories, lose_one, holders)
+        running.admin_url = f"http://{gateways[0].settings['ops_bind']}"
+        yield replace(running, host_ports=_host_ports(plan), node_options=("--config", str(gateways[0].config)))
     finally:
         for front in fronts():
             _kill(front)

@@ -239,6 +239,7 @@ def test_log_is_freed_while_a_backup_hangs(tmp_path, monkeypatch, short):
     for module in ("adapters.metadata.sqlite", "adapters.backup.live_snapshot", "operations.backup.source"):
         monkeypatch.setattr(f"app.{module}.WAL_BYTES_MAX", limit)
     monkeypatch.setattr(log_files, "_SPARE_BYTES_MAX", limit)
+    monkeypatch.setattr("app.core.limits.PREWRITE_BYTES", 0)  # more than the reduced limit
     (machine := Machine(tmp_path, monkeypatch, "ab")).start()
     log, free = Path(f"{machine.directory.database}-wal"), 2 * machine.settings.disk_reserve_bytes + limit
     with source_of(machine) as source, source.copy(Mock(should_stop=bool), source.running.offload) as copy:
