@@ -141,3 +141,8 @@ def test_the_cluster_knows_all_its_nodes() -> None:
     assert [word for word in devices if word.startswith("file-")] == of["file"]
     balanced = re.findall(r"^    server (\S+) (\S+):8082$", (FOLDER / "haproxy.cfg").read_text(), re.MULTILINE)
     assert balanced == [(name, name) for name in of["gateway"]]
+
+
+def test_the_compose_file_in_the_root_differs_only_in_relative_paths():
+    moved = (FOLDER / "compose.yaml").read_text().replace(": ../..", ": .").replace(":-./", ":-./deploy/docker/")
+    assert yaml.safe_load((ROOT / "compose.yaml").read_text()) == yaml.safe_load(moved)
