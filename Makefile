@@ -56,7 +56,7 @@ test: $(QUICK) ## run the quick tests, with a real server and a small cluster; n
 	$(BIN)/python -m pytest -n $(WORKERS) --suite quick
 
 test-system: needs $(TEST) ## run all other tests: MariaDB, browser, applications, faults; needs root, installs Debian packages
-	@echo "make: the tests download MinIO, mc, Helm and AWS CLI v2 from conda-forge into $$($(BIN)/python deploy/needs.py cache)"
+	@echo "make: the tests download MinIO, mc, Helm, actionlint and AWS CLI v2 from conda-forge into $$($(BIN)/python deploy/needs.py cache)"
 	$(BIN)/python -m pytest -n $(WORKERS) --clusters $(CLUSTERS) --suite system --no-loadscope-reorder --durations=30
 
 repeat: $(QUICK) ## run tests ten times while every core is busy: make repeat TESTS='tests/system/test_tls.py'
@@ -130,6 +130,13 @@ vitess: $(TEST) ## test the metadata store on Vitess; needs vtcombo in PATH (dow
 
 s3-tests: $(TEST) ## run ceph/s3-tests against a temporary server: make s3-tests SUITE=path/to/checkout
 	$(BIN)/python -m tests.integration.s3_tests $(SUITE)
+
+.PHONY: qualify dist
+qualify: needs $(TEST) ## run all suites that CI does not, resumably, and print one table: make qualify ONLY='mysql sdks'
+	$(BIN)/python -m tests.qualify --s3-tests $(SUITE) $(ONLY)
+
+dist: $(TEST) ## build the wheel, source archive, chart and images in build/dist; needs Docker or Podman
+	$(BIN)/python -m deploy.dist --helm "$$($(BIN)/python -m tests.support.helm)" $(IMAGE_OPTIONS)
 
 clean: ## remove .venv, build output and lint caches; data is kept
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache build *.egg-info

@@ -2,6 +2,7 @@
 
 import asyncio
 import fcntl
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache
@@ -27,7 +28,7 @@ def fetched_once(name: str) -> Iterator[tuple[Path, bool]]:
 @cache
 def fetch_from_conda_forge(package: str) -> Path:
     """Where a package, such as "vault ==2.0.1", is with its programs in `bin`."""
-    with fetched_once(package.replace(" ==", "-")) as (place, complete):
+    with fetched_once(re.sub(" =+", "-", package)) as (place, complete):
         if not complete:
             asyncio.run(_install(package, place))
     return place

@@ -1,0 +1,50 @@
+# Runs .ci/run for every change. For a tag vVERSION, it then attaches the files of `make dist` to a release.
+name: CI
+
+on:
+  pull_request:
+  push:
+    branches: [main]
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container: # the system tests need root on Debian 12, namespaces and loop devices
+      image: debian:12
+      options: --privileged --init --volume /dev:/dev
+    steps:
+      - run: apt-get update && apt-get install --yes --no-install-recommends ca-certificates git make python3
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # the upgrade tests check out earlier releases
+          persist-credentials: false
+      - run: git config --system --add safe.directory "$PWD" && .ci/run
+      - if: failure()
+        uses: actions/upload-artifact@v5
+        with:
+          name: logs
+          path: |
+            build/ci
+            build/failures
+
+  release:
+    if: github.ref_type == 'tag'
+    needs: test
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Check that the tag names the version
+        run: grep --line-regexp --fixed-strings "version = \"${GITHUB_REF_NAME#v}\"" pyproject.toml
+      - run: make dist
+      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes "See CHANGELOG.md." build/dist/*
+        env:
+          GH_TOKEN: ${{ github.token }}

@@ -1,0 +1,95 @@
+"""Builds the files of a release in build/dist: `make dist`. See docs/CONTRIBUTING.md, section Releases."""
+
+import argparse
+import hashlib
+import json
+import shutil
+import subprocess
+import sys
+import tomllib
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+from urllib.parse import quote
+
+ROOT: Final = Path(__file__).resolve().parents[1]
+IMAGES: Final = {"zapfs": "zapfs", "minio": "zapfs-minio", "database": "zapfs-database"}
+"""By the Dockerfile's target."""
+_LIST_PYTHON: Final = "import importlib.metadata as m; print(*(f'{d.name}=={d.version}' for d in m.distributions()))"
+
+
+def run(*command: str | Path) -> str:
+    """The output of a command. Exits if it fails."""
+    done = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)  # noqa: S603 -- ours
+    if done.returncode:
+        sys.exit(f"{done.stdout}make: `{' '.join(map(str, command))}` failed")
+    return done.stdout
+
+
+def write_bill(out: Path, name: str, version: str, packages: dict[str, Iterable[str]]) -> None:
+    """Write a CycloneDX bill of materials. `packages`: NAME==VERSION, by the type of their package URLs."""
+    components = [
+        {"type": "library", "name": package, "version": pin, "purl": f"pkg:{kind}/{quote(package)}@{quote(pin, ':')}"}
+        for kind, pins in packages.items()
+        for package, _, pin in sorted({each.lower().replace("_", "-").partition("==") for each in pins})
+    ]
+    subject = {"type": "application", "name": name, "version": version}
+    bill = {
+        "bomFormat": "CycloneDX",
+        "specVersion": "1.5",
+        "metadata": {"component": subject},
+        "components": components,
+    }
+    (out / f"{name}-{version}.cdx.json").write_text(json.dumps(bill, indent=1) + "\n")
+
+
+def build_package(out: Path, version: str) -> None:
+    """The wheel and the source archive."""
+    run(sys.executable, "-m", "hatchling", "build", "--directory", out)
+    pins = [line for line in (ROOT / "requirements.txt").read_text().splitlines() if "==" in line]
+    write_bill(out, "zapfs", version, {"pypi": pins})
+
+
+def build_images(out: Path, version: str, engine: str, options: list[str]) -> None:
+    """Each image as an archive for `docker load`. Its bill lists what is installed in it."""
+    if Path(engine).name == "podman":
+        options = ["--format=docker", "--ignorefile=deploy/docker/Dockerfile.dockerignore", *options]
+    for target, name in IMAGES.items():
+        tag = f"{name}:{version}"
+        run(engine, "build", *options, "--file=deploy/docker/Dockerfile", f"--target={target}", f"--tag={tag}", ".")
+        run(engine, "save", "--output", out / f"{name}-image-{version}.tar", tag)
+        inside = (engine, "run", "--rm", "--network=none", "--entrypoint")
+        python = run(*inside, "/opt/zapfs/.venv/bin/python", tag, "-c", _LIST_PYTHON)
+        debian = run(*inside, "dpkg-query", tag, "--show", "--showformat=${Package}==${Version} ")
+        write_bill(out, f"{name}-image", version, {"pypi": python.split(), "deb/debian": debian.split()})
+
+
+def write_checksums(out: Path) -> None:
+    """In the format of `sha256sum --check`. It is written last, so its presence means that the build is complete."""
+    lines = []
+    for path in sorted(out.iterdir()):
+        with path.open("rb") as file:
+            lines.append(f"{hashlib.file_digest(file, 'sha256').hexdigest()}  {path.name}\n")
+    (out / "SHA256SUMS").write_text("".join(lines))
+
+
+def main() -> None:
+    """Unknown options are passed to the image builds."""
+    parser = argparse.ArgumentParser(description=__doc__, allow_abbrev=False)
+    parser.add_argument("--helm", default="helm")
+    parser.add_argument("--engine", default=shutil.which("docker") or shutil.which("podman"))
+    options, build_options = parser.parse_known_args()
+    if not options.engine:
+        sys.exit("make: the images cannot be built without Docker or Podman. Install one of them")
+    version, out = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"], ROOT / "build/dist"
+    shutil.rmtree(out, ignore_errors=True)
+    out.mkdir(parents=True)
+    build_package(out, version)
+    run(options.helm, "package", "deploy/helm/zapfs", "--destination", out)
+    build_images(out, version, options.engine, build_options)
+    write_checksums(out)
+    sys.stdout.write((out / "SHA256SUMS").read_text())
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,1 @@
+"""The qualification of a commit by all suites that CI does not run."""

@@ -1,0 +1,46 @@
+"""`make qualify [ONLY='NAME ...']`: runs the suites that have no result for this commit yet, or the named ones.
+
+Writes build/qualify/COMMIT/results.md. The exit code is 0 only if every suite has passed.
+"""
+
+import argparse
+import subprocess
+import sys
+
+from tests.qualify import results
+from tests.qualify.suites import all_suites
+from tests.support.server import ROOT
+
+
+def clean_commit() -> str:
+    """Exits if the files differ from the commit."""
+    if subprocess.check_output(["git", "status", "--porcelain"], cwd=ROOT):
+        sys.exit("make: the checkout has uncommitted changes, so results would not describe a commit. Commit them")
+    return subprocess.check_output(["git", "rev-parse", "--short=8", "HEAD"], cwd=ROOT, text=True).strip()
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("names", nargs="*")
+    parser.add_argument("--s3-tests", default="../s3-tests", metavar="PATH")
+    options = parser.parse_args()
+    suites, folder = all_suites(options.s3_tests), ROOT / "build/qualify" / clean_commit()
+    if unknown := set(options.names) - {suite.name for suite in suites}:
+        parser.error(f"unknown suite {min(unknown)}; choose from {', '.join(suite.name for suite in suites)}")
+    folder.mkdir(parents=True, exist_ok=True)
+    try:
+        for suite in suites:
+            is_wanted = suite.name in options.names if options.names else not results.attempts(folder, suite)
+            if is_wanted and not suite.obstacle():
+                if clean_commit() != folder.name:
+                    sys.exit("make: the commit has changed. Run `make qualify` again")
+                print(f"make: running {suite.name}; its output is in {folder / suite.name}.log", flush=True)
+                results.run(folder, suite)
+    finally:
+        (folder / "results.md").write_text(table := results.table(folder, suites))
+        print(table)
+    return int(any(results.verdict(folder, suite) != results.PASSED for suite in suites))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,50 @@
+"""The tools of a release: qualification, the soak test's verdict, the distributed files and the workflow."""
+
+import json
+import re
+import subprocess
+
+import pytest
+
+from deploy import dist
+from tests.qualify import results
+from tests.qualify.suites import Suite, all_suites
+from tests.soak import resources
+from tests.support.fetched import fetch_from_conda_forge
+from tests.support.server import ROOT
+
+
+def test_a_suite_counts_as_passed_only_if_it_ran_and_never_failed(tmp_path):
+    flaky = Suite("flaky", f"! mkdir {tmp_path}/once")
+    ran = [Suite("good", "true"), Suite("bad", "false"), flaky]
+    for suite in (*ran, flaky):
+        results.run(tmp_path, suite)
+    suites = [*ran, Suite("later", "true"), Suite("blocked", "true", programs=("no-such-program",))]
+    verdicts = [line.split(" | ")[1] for line in results.table(tmp_path, suites).splitlines()[2:]]
+    assert verdicts == ["passed", "FAILED", "FAILED in 1 of 2 runs", "not run", "not run: needs no-such-program"]
+
+
+def test_qualification_includes_every_test_target_outside_ci():
+    targets = set(re.findall(r"^([a-z0-9-]+):.*\$\(TEST\) ##", (ROOT / "Makefile").read_text(), re.MULTILINE))
+    assert targets - {suite.name for suite in all_suites("")} == {"test-system", "bench", "dist", "qualify"}
+
+
+def test_the_soak_test_tells_a_slow_leak_from_a_warm_up():
+    samples = [dict.fromkeys(resources.GROWTH_MAX, min(minute, 15)) | {"threads": 100 + minute} for minute in range(60)]
+    assert [name for name, _, is_level in resources.trends(samples) if not is_level] == ["threads"]
+
+
+@pytest.mark.system
+def test_the_package_has_checksums_and_a_bill_of_materials(tmp_path):
+    dist.build_package(tmp_path, "1")
+    dist.write_checksums(tmp_path)
+    assert subprocess.check_output(["sha256sum", "--check", "SHA256SUMS"], cwd=tmp_path, text=True).count(": OK") == 3
+    components = json.loads((tmp_path / "zapfs-1.cdx.json").read_text())["components"]
+    assert {"pkg:pypi/flask", "pkg:pypi/pydantic-core"} <= {each["purl"].partition("@")[0] for each in components}
+
+
+@pytest.mark.system
+def test_the_workflow_passes_actionlint():
+    program = fetch_from_conda_forge("actionlint ==1.7.12") / "bin/actionlint"
+    done = subprocess.run([program, ".github/workflows/ci.yml"], cwd=ROOT, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stdout + done.stderr) == (0, "")
