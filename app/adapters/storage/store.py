@@ -76,6 +76,7 @@ from app.runtime.tasks import ThreadPool
 T = TypeVar("T")
 
 _INLINE_BYTES_MAX = 2 * BLOCK_BYTES  # what an unaligned read of one block touches
+_SWEEP_S = 10.0  # between two searches for descriptors of deleted segments
 _VERIFIED_AT_ONCE = 4 * BLOCK_BYTES  # fits into a core's cache
 _EXACT_BYTES_MAX = _VERIFIED_AT_ONCE  # read in one call, without readahead
 _LEASE_RETRY_S = 0.002
@@ -397,6 +398,7 @@ class BlobReaders:
         self.take_memory = ReusedMemory(RECEIVE_IDLE_BYTES_MAX).lend
         self._files: OrderedDict[int, SegmentFile] = OrderedDict()
         self._blocks: OrderedDict[tuple[int, int], _KnownBlocks] = OrderedDict()
+        self._swept_s = -inf
         self._closing = False
 
     def open(self, blob_id: BlobId) -> "SegmentReader":
@@ -475,6 +477,7 @@ class BlobReaders:
 
     def drop_unlinked(self) -> None:
         """Close the descriptors of deleted segments, except those being read."""
+        self._swept_s = self.clock()
         for segment_id, file in list(self._files.items()):
             if not file.users and not os.fstat(file.fd).st_nlink:
                 del self._files[segment_id]
@@ -505,6 +508,8 @@ class BlobReaders:
         if self._closing:
             opened.close()
             raise Unavailable("the chunk store is closing")
+        if self.clock() - self._swept_s > _SWEEP_S:  # another process may have merged segments into this one
+            self.drop_unlinked()
         if (file := self._files.setdefault(segment_id, opened)) is not opened:  # another greenlet was faster
             opened.close()
         if len(self._files) > SEGMENT_FDS_MAX:
