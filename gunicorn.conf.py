@@ -108,6 +108,7 @@ def post_fork(server, worker):
     process.die_with_parent(server.pid)
     if _preloads:
         return
+    process.limit_malloc_arenas()
     if worker.age > 1:  # replaces a worker that ended, and must not mix the modules of two releases
         _installation.require_unchanged()
     gc.disable()

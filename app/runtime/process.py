@@ -21,6 +21,7 @@ from app.core.limits import CONNECTIONS_MAX, OPEN_FILES_RESERVED, OPEN_FILES_WAN
 _PR_SET_PDEATHSIG = 1
 _PR_SET_DUMPABLE = 4
 _PR_SET_CHILD_SUBREAPER = 36
+_M_ARENA_MAX = -8
 
 
 def _prctl(option: int, argument: int) -> None:
@@ -39,6 +40,16 @@ def die_with_parent(parent: int) -> None:
     _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != parent:
         os._exit(1)
+
+
+def limit_malloc_arenas() -> None:
+    """Let all threads share one heap. Call it before the first thread starts.
+
+    glibc creates up to eight heaps per core, and each keeps freed memory. Every backup starts new threads, and so would
+    leave tens of megabytes in further heaps. Other C libraries may lack mallopt(3).
+    """
+    if mallopt := getattr(ctypes.CDLL(None), "mallopt", None):
+        mallopt(_M_ARENA_MAX, 1)
 
 
 def prepare_fork() -> None:
