@@ -10,6 +10,7 @@ import pytest
 
 from tests.rollout.engine import BIN, DOCKER, Engine, until
 from tests.rollout.hosts import Run
+from tests.support import helm
 from tests.support.minio_server import mc_program
 from tests.support.server import ROOT
 
@@ -274,3 +275,13 @@ def test_documented_commands_restore_a_server_as_a_server_and_as_a_cluster(engin
     assert engine.aws("cp", "s3://first/kept", "-") == (ROOT / "CHANGELOG.md").read_text()
     engine.podman("exec", project.container("gateway-1"), "zapfs", "backup", "promote")
     follow("restored", save.replace("zapfs-zapfs-1", "zapfs-cluster-gateway-1-1"))
+
+
+def test_make_dist_builds_every_file_with_its_checksum(engine: Engine) -> None:
+    options = ("--engine=podman", "--network=host", "--pull=never", "--build-arg=BASE=localhost/debian")
+    engine.call(BIN / "python", ROOT / "deploy/dist.py", "--helm", helm.program(), *options, inside=False)
+    out = ROOT / "build/dist"
+    assert engine.call("env", f"--chdir={out}", "sha256sum", "--check", "SHA256SUMS").count(": OK") == 10
+    bill = json.loads(next(out.glob("zapfs-database-image-*.cdx.json")).read_text())
+    assert {"zapfs", "gunicorn-h1c", "galera-4"} <= {each["name"] for each in bill["components"]}
+    shutil.rmtree(out)
