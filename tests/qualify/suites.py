@@ -39,7 +39,7 @@ def _on_python(version: str) -> Suite:
 
 
 def all_suites(s3_tests: str) -> list[Suite]:
-    """`s3_tests`: the path of a checkout of ceph/s3-tests."""
+    """The suites in their order. `s3_tests`: the path of a checkout of ceph/s3-tests."""
     modules = {
         "upgrade-server": f"chaos.upgrade --release {LATEST_RELEASE} --single",
         "upgrade-cluster": f"chaos.upgrade --release {LATEST_RELEASE}",

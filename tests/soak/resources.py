@@ -22,7 +22,7 @@ GROWTH_MAX = {
 
 
 def sample(server: Deployment, latencies: Sequence[float]) -> dict[str, float]:
-    """`latencies`: of the requests since the last sample."""
+    """The present use of each resource. `latencies`: of the requests since the last sample."""
     pids, files = server.pids(), dict(_files(server))
     values = (
         proportional_bytes(pids) / MIB,

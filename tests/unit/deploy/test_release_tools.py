@@ -29,7 +29,7 @@ def test_qualification_includes_every_test_target_outside_ci():
     assert targets - {suite.name for suite in all_suites("")} == {"test-system", "bench", "dist", "qualify"}
 
 
-def test_the_soak_test_tells_a_slow_leak_from_a_warm_up():
+def test_the_soak_test_distinguishes_a_slow_leak_from_a_warm_up():
     samples = [dict.fromkeys(resources.GROWTH_MAX, min(minute, 15)) | {"threads": 100 + minute} for minute in range(60)]
     assert [name for name, _, is_level in resources.trends(samples) if not is_level] == ["threads"]
 
