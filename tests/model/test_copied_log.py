@@ -28,11 +28,13 @@ from app.adapters.standby.copy_check import verify_database
 from app.adapters.standby.inspection import inspect_database
 from app.adapters.standby.link import COMPLETE, CopyLink, read_link
 from app.adapters.standby.log_copy import LogCopy
-from app.adapters.standby.log_files import DATABASE, LogFiles
+from app.adapters.standby.log_files import CURRENT, DATABASE, LogFiles
 from app.adapters.standby.page_sums import PageSums
 from app.adapters.standby.witness import read_evidence
+from app.core.limits import PREWRITE_BYTES
 from app.operations.database import standbys
 from app.operations.database.standbys import StandbyTarget
+from app.runtime.prewritten import SyncHistory
 from tests.support.stopped_server import Machine
 
 CLIENTS = 3
@@ -208,3 +210,16 @@ def test_a_log_that_begins_has_nothing_of_an_earlier_one(tmp_path: Path, monkeyp
         world.apply()
     store.close()
     assert found == list(range(6))
+
+
+def test_only_the_logs_of_standbys_are_prewritten(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """SQLite's log outgrows its allocation here. A standby whose log ends with zeros has every commit."""
+    monkeypatch.setattr(SyncHistory, "favors_prewriting", lambda *_: True)
+    monkeypatch.setattr(sqlite, "WAL_BYTES_MAX", 1 << 14)
+    world = World(tmp_path, 1, monkeypatch)
+    with closing(SqliteStore(world.database)) as store:
+        for number in range(6):
+            store.note_put(f"0-{number:06}", bytes(9_000))
+        assert [log.stat().st_size > PREWRITE_BYTES for log in tmp_path.rglob(CURRENT)] == [True, True]
+        assert Path(f"{world.database}-wal").stat().st_size < PREWRITE_BYTES
+        assert world.lose_first_disk()[0] == 6

@@ -56,7 +56,6 @@ class LogCopy:
         self._witness = witness.open_witness(self._directory)
         self._copiers: dict[int, _Copier] = {}
         self._before = Committed()
-        self._history = SyncHistory()
         self.syncs = link.read().has_disks
         """Whether `ship` syncs SQLite's log, so that COMMIT need not."""
 
@@ -122,10 +121,7 @@ class LogCopy:
                 copier = self._copiers[standby.attempt]
                 calls.append((standby.attempt, copier.thread.begin(copier.copy, standby, head)))
         try:
-            if calls:
-                self._history.extend_log(self._log, log_bytes(head.frames))
-            with self._history.timing():
-                os.fdatasync(self._log)
+            os.fdatasync(self._log)
         except OSError as error:
             self._link.set_fault(DISK_FAILED, str(error))  # the next sync would succeed without writing anything
             raise
