@@ -8,6 +8,7 @@ import gevent
 import pytest
 
 from app.adapters.metadata import mysql, objects, references
+from app.adapters.metadata.database import FOR_UPDATE
 from app.adapters.metadata.mysql import MysqlStore, Pipeline
 from app.adapters.metadata.mysql_batch import run_in_step
 from app.core import limits
@@ -244,3 +245,22 @@ def test_a_batch_neither_reads_nor_waits_for_the_rows_of_other_keys(store, sessi
     ]
     assert [member.refusal for member in run_in_step(db, puts + deletes)] == [None] * 8
     assert rows_read() - before < 200
+
+
+def test_the_writes_of_a_batch_succeed_after_a_deadlock_on_shared_chunks(store, sessions, sent):
+    """Garbage collection releases several contents in one transaction, so it locks chunks in any order."""
+    low, high = sorted([entry("a"), entry("b")], key=lambda each: each.chunk_id)
+    store.commit(chunked(b"original", low, high))
+    collector, lock = sessions[0], f"SELECT 1 FROM chunk WHERE chunk_id = ?{FOR_UPDATE}"
+    collector.begin()
+    for _ in range(100):  # InnoDB rolls back the smaller transaction
+        references.queue_blob(collector, low.chunk_id, new_id(), 0)
+    collector.execute(lock, (high.chunk_id,)).fetchall()
+    puts = [chunked(b"0", low, uploaded=False), chunked(b"1", high, uploaded=False)]
+    writes = gevent.spawn(together, store.commit, puts)
+    while sessions[1].execute(f"{lock} SKIP LOCKED", (low.chunk_id,)).fetchall():
+        assert not writes.ready()
+    collector.execute(lock, (low.chunk_id,)).fetchall()
+    collector.commit()
+    assert writes.get() == [store.current(BUCKET, key) for key in KEYS[:2]]
+    assert (count(sent, "ROLLBACK"), store.chunk_totals().references, store.bucket_usage(BUCKET).objects) == (1, 4, 3)
