@@ -40,6 +40,7 @@ cp -r s/one/x/ s/two/copy/
 cp s/one/renamed fetched
 cp fetched s/two/
 mirror seed s/three
+mirror s/three/absent saved
 rm s/one/absent
 rm -r s/one/x
 rm -r --force s/one/x/

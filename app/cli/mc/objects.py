@@ -212,6 +212,8 @@ def _has_entries(at: AliasPath) -> bool:
 def _mirror(call: Call) -> None:
     source, target = call.locate(call.arguments[0]), call.destination(call.arguments[1])
     _check_separate(source, target)
+    if isinstance(source, AliasPath) and source.key and not any(source.folder().entries(MaxKeys=1)):
+        raise Failed(f"`{source}` does not exist, or is not a folder")
     for name in _names(source):
         original, copy = _below(source, name), _below(target, name)
         if call.has("overwrite") or (size := _size(copy)) is None:
