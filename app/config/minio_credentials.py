@@ -9,6 +9,7 @@ from app.config.secret_files import read_secret_file
 
 USER_VARIABLES: Final = ("MINIO_ROOT_USER", "MINIO_ACCESS_KEY")
 PASSWORD_VARIABLES: Final = ("MINIO_ROOT_PASSWORD", "MINIO_SECRET_KEY")
+_IMAGE_FILES: Final = ("access_key", "secret_key")  # MinIO's image sets these, so they appear in copied environments
 _SECRETS: Final = Path("/run/secrets")
 
 
@@ -28,7 +29,7 @@ def minio_secret(names: Sequence[str], variables: Mapping[str, str]) -> str:
             try:
                 return read_secret_file(Path(path) if os.path.exists(path) else _SECRETS / path, private=False)
             except FileNotFoundError:
-                if name not in variables:
+                if variables.keys().isdisjoint(names if path in _IMAGE_FILES else [name]):
                     raise ValueError(f"{name}_FILE: {path} does not exist") from None
             except ValueError as error:
                 raise ValueError(f"{name}_FILE: {error}") from None

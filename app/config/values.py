@@ -164,7 +164,7 @@ def host_names(value: object) -> tuple[str, ...]:
     if not isinstance(items, list | tuple) or not all(isinstance(item, str) for item in items):
         raise ValueError("must be a list of names")
     names = tuple(item.strip().lower() for item in items if item.strip())
-    if not all(re.fullmatch(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?", name) for name in names):
+    if not all(re.fullmatch(r"[a-z0-9]([a-z0-9._-]{0,251}[a-z0-9])?", name) for name in names):
         raise ValueError("contains an entry that is not a host or region name")
     return names
 

@@ -36,6 +36,8 @@ _EARLIER_OPTIONS: Final = re.compile(
 """Release 0.3.0 ignored all others."""
 _NOT_DIRECTORIES: Final = ("start", "stop", "restart", "status", "help", "true", "false")
 """Mistakes that would otherwise start a server on all addresses."""
+_SHELL_SYNTAX: Final = re.compile(r"""^[#"'\u2018-\u201f]|\$[\w{(]""")
+_IMAGE_KEY_FILE: Final = "kms_master_key"  # MinIO's image sets this name, so it appears in copied environments
 _RANGE: Final = re.compile(r"\{([0-9]{1,9})\.\.\.([0-9]{1,9})\}")
 _STRONG_PASSWORD_CHARS: Final = 16
 _STRONG_PASSWORD_DISTINCT_CHARS: Final = 8
@@ -109,6 +111,11 @@ def _classify(values: Mapping[str, str], found: MinioForm) -> list[str]:
 
 
 def _plain_options(values: Mapping[str, str], found: MinioForm) -> None:
+    if url := re.fullmatch(r"(https?://[^/]+)/console/.+", values.get("BROWSER_REDIRECT_URL", "").strip()):
+        values = {**values, "BROWSER_REDIRECT_URL": url[1]}
+        found.notices.append(
+            f"warning: MINIO_BROWSER_REDIRECT_URL: the console is at {url[1]}/console/, and a proxy must keep that path"
+        )
     for option in OPTIONS:
         for name in option.names.split() if option.setting else ():
             if name in values:
@@ -168,6 +175,12 @@ def _has_earlier_layout(given: argparse.Namespace, environ: Mapping[str, str], v
 
 def _storage(given: argparse.Namespace, environ: Mapping[str, str], values: Mapping[str, str]) -> dict[str, Any]:
     listed = next((values[name].split() for name in ("ARGS", "VOLUMES", "ENDPOINTS") if name in values), [])
+    for word in () if given.directories else (*listed, values.get("DATA_DIR", "")):
+        if _SHELL_SYNTAX.search(word) and not os.path.lexists(word):  # the data would be outside the mounted volume
+            raise ValueError(
+                f"{shown('VOLUMES' if word in listed else 'DATA_DIR')}: {word} would become the name of a directory; "
+                "write the path without quotes, variables or a comment"
+            )
     directories = _expand(given.directories or listed or ([values["DATA_DIR"]] if "DATA_DIR" in values else []))
     if (
         listed
@@ -333,6 +346,12 @@ def master_key_setting(environ: Mapping[str, str], data_dir: Path) -> dict[str, 
 
 def _master_key(values: Mapping[str, str], found: MinioForm) -> None:
     """MinIO's static key stays outside the volume, so it becomes the master key."""
+    is_mounted = any(os.path.lexists(Path(folder, _IMAGE_KEY_FILE)) for folder in (".", "/run/secrets"))
+    if values.get("KMS_SECRET_KEY_FILE") == _IMAGE_KEY_FILE and not (
+        is_mounted or "KMS_SECRET_KEY" in values or switch(values, "KMS_AUTO_ENCRYPTION")
+    ):
+        found.notices.append(f"warning: MINIO_KMS_SECRET_KEY_FILE is ignored, because {_IMAGE_KEY_FILE} does not exist")
+        return
     if not (key := minio_secret(["MINIO_KMS_SECRET_KEY"], {shown(name): value for name, value in values.items()})):
         return
     if "data_dir" in found.settings and (file := found.settings["data_dir"] / "secrets/master.key").exists():

@@ -55,6 +55,11 @@ def _ldap_base(text: str) -> str:
     return text
 
 
+def _domains(text: str) -> str:
+    """MinIO accepts an entry with a port, and also a URL, which matches no host name."""
+    return ",".join(entry.partition(":")[0] for entry in text.split(",") if "://" not in entry)
+
+
 def _scopes(text: str) -> str:
     return " ".join(dict.fromkeys(["openid", *text.replace(",", " ").split()]))
 
@@ -66,7 +71,7 @@ OPTIONS: Final = (
     Option(TRANSLATED, "ROOT_USER ROOT_PASSWORD ACCESS_KEY SECRET_KEY ROOT_*_FILE ACCESS_KEY_FILE SECRET_KEY_FILE"),
     Option(TRANSLATED, "--certs-dir,-S= --config-dir,-C= CERTS_DIR SCHEME"),
     Option(TRANSLATED, "REGION_NAME REGION SITE_REGION", "region"),
-    Option(TRANSLATED, "DOMAIN", "s3_domain"),
+    Option(TRANSLATED, "DOMAIN", "s3_domain", _domains),
     Option(TRANSLATED, "SERVER_URL", "public_s3_url"),
     Option(TRANSLATED, "COMPRESS COMPRESSION_ENABLE", "compression", lambda text: "zstd" if is_on(text) else "none"),
     _refused("CONFIG", "MinIO's YAML file is not read; use arguments and variables"),

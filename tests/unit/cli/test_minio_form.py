@@ -183,3 +183,32 @@ def test_disk_with_other_data_is_rejected_untouched(tmp_path, name, cause):
         start(f"{tmp_path}/d{{1...4}}")
     assert cause in caught.value.mistakes[0]
     assert sorted(path.name for path in tmp_path.rglob("*")) == sorted(["d2", name])
+
+
+@pytest.mark.parametrize("text", ["/mnt/x # disk", '"/mnt/x" # the "disk"', "${HOME}/x", "\u201c/mnt/x\u201d"])
+def test_shell_syntax_does_not_become_a_directory_outside_the_volume(tmp_path, text):
+    (tmp_path / "env").write_text(f"MINIO_VOLUMES={text}\n")
+    for environ in ({"MINIO_CONFIG_ENV_FILE": str(tmp_path / "env")}, {"MINIO_VOLUMES": text}):
+        with pytest.raises(SettingsError, match="would become the name of a directory"):
+            start("", **environ)
+
+
+def test_variables_that_were_copied_from_a_container_of_minio_start(tmp_path):
+    files = {"ROOT_USER": "access_key", "ROOT_PASSWORD": "secret_key", "KMS_SECRET_KEY": "kms_master_key"}
+    environ = {f"MINIO_{name}_FILE": file for name, file in files.items()}
+    environ |= {"MINIO_ACCESS_KEY": "admin", "MINIO_SECRET_KEY": "password"}
+    settings, notices = start(str(tmp_path), **environ)
+    assert (settings.root_access_key, "MINIO_KMS_SECRET_KEY_FILE is ignored" in notices) == ("admin", True)
+    with pytest.raises(SettingsError, match="kms_master_key does not exist"):
+        start(str(tmp_path), **environ, MINIO_KMS_AUTO_ENCRYPTION="on")
+
+
+def test_names_with_underscores_and_domains_with_ports_start(tmp_path):
+    environ = {"MINIO_DOMAIN": "app_s3,localhost:9000,http://s3.example", "MINIO_REGION": "a_b"}
+    settings, _ = start(str(tmp_path), **environ)
+    assert (settings.s3_domain, settings.region) == (("app_s3", "localhost"), "a_b")
+
+
+def test_console_url_below_the_consoles_own_path_starts(tmp_path):
+    settings, notices = start(str(tmp_path), MINIO_BROWSER_REDIRECT_URL="https://app.example/console/subpath/")
+    assert (settings.public_console_url, "must keep that path" in notices) == ("https://app.example", True)
