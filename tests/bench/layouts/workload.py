@@ -91,6 +91,7 @@ class Workload:
         count = AGING_BYTES // AGING_OBJECT_BYTES // processes_for(CONNECTIONS[SMALL])
         shot = replace(self.writes(SMALL), body_bytes=AGING_OBJECT_BYTES, seconds=60.0)
         self.measured(replace(shot, names_each=[count] * processes_for(shot.connections)))
+        self.measured(replace(self.writes(MEDIUM), seconds=0.5))  # each worker creates its segments
         os.sync()
 
     def writes(self, size: int, *, encrypted: bool = False) -> Shot:
