@@ -56,7 +56,8 @@ class ServerBackupStatusShape(ScheduleShape):
     `encrypted`, `recovery_file`: of the scheduled destination, or else of the last one used; null and "" without one.
     `recovery_file` is "current", "not written", or "outdated" with the cause. `held_bytes`, `held_tiered_bytes`:
     deleted data that backups need, on the devices and in tiers. `hold_warning`: why a hold ended early.
-    `protected`: "everything", "metadata" or "nothing", by the complete backup of `protected_ms` at `protected_at`.
+    `protected`: "everything", "metadata" or "nothing", by the complete backup of `protected_ms` at `protected_at`;
+    "partly" if a bucket migration had not finished then.
     `restored_ms`: when a restore drill last succeeded there, 0 for never. `drill_warning`: it failed or is overdue.
     """
 

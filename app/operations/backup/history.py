@@ -87,7 +87,8 @@ class BackupHistory:
         last_ms, has_data = self.newest(name)
         if not last_ms or self.of(name).get("gone"):
             return {"protected": "nothing", "protected_at": "", "protected_ms": 0}
-        return {"protected": "everything" if has_data else "metadata", "protected_at": name, "protected_ms": last_ms}
+        extent = "metadata" if not has_data else "partly" if self._migrations_after(last_ms) else "everything"
+        return {"protected": extent, "protected_at": name, "protected_ms": last_ms}
 
     def conditions(self) -> Iterator[Condition]:
         """Report if no backup would survive the loss of a disk."""

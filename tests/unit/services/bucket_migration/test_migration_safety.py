@@ -786,5 +786,6 @@ def test_backup_from_before_the_end_of_a_migration_is_reported(zapfs):
     assert [each.code for each in history.conditions()] == ["no_backup"]
     move.turns()
     assert (move.finish(), [each.code for each in history.conditions()]) == ("finished", ["no_backup"])
+    assert history.protection()["protected"] == "partly"
     history.record("to", complete_ms=zapfs.now_ms)
-    assert list(history.conditions()) == []
+    assert (list(history.conditions()), history.protection()["protected"]) == ([], "everything")
