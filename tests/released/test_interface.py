@@ -33,7 +33,10 @@ def test_every_command_of_a_release_takes_its_options(release):
     missing = []
     for name, expected in interface(release)["cli"].items():
         options = today[name]._option_string_actions if name in today else {}
-        missing += [f"{name} {option}" for option in expected["options"] if option not in options]
+        unknown = [option for option in expected["options"] if option not in options]
+        if name == "zapfs server":  # MinIO's flags are taken out before argparse sees the arguments
+            unknown = [each for each in unknown if not command.parse_arguments(["server", each, "x"]).minio_flags]
+        missing += [f"{name} {option}" for option in unknown]
         if name not in today:
             missing.append(name)
     assert missing == []

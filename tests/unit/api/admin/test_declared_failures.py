@@ -119,7 +119,9 @@ def test_unusable_value_is_named_without_a_secret(tmp_path: Path, line: str, rea
 def test_gateway_creates_buckets_only_in_a_verified_database(store: FailingStore, cluster: DryRunCluster) -> None:
     settings, states = Settings(node_id="gateway-1", buckets=("one", "two")), [cluster.state()]
     log = SimpleNamespace(write=lambda *_, **__: None)
-    running: Any = SimpleNamespace(config=SimpleNamespace(settings=settings), log=log, run_every=lambda *_: None)
+    running: Any = SimpleNamespace(
+        config=SimpleNamespace(settings=settings, role="gateway"), log=log, run_every=lambda *_: None
+    )
     followed: Any = SimpleNamespace(state=lambda: states[-1])
     unready = declared_buckets.start(running, store, followed)
     assert ("before the database is verified" in unready(), store.names()) == (True, [])
