@@ -2,7 +2,7 @@
 
 import shlex
 
-import requests
+import urllib3
 
 from tests.support.identities import text
 from tests.support.server import Server
@@ -33,7 +33,7 @@ def test_copy_sources_and_bulk_deletions_have_their_own_lines(tmp_path):
         s3.copy_object(**target, CopySource="source/a b")
         upload = s3.create_multipart_upload(**target)["UploadId"]
         s3.upload_part_copy(**target, UploadId=upload, PartNumber=1, CopySource="source/a b?versionId=null")
-        requests.get(f"{server.endpoint}/source/k?versionId=x%0Aforged", timeout=30)
+        urllib3.request("GET", f"{server.endpoint}/source/k?versionId=x%0Aforged", timeout=30, retries=False)
         s3.delete_objects(Bucket="source", Delete={"Objects": [{"Key": "a b"}, {"Key": "c", "VersionId": "x y"}]})
         wait_until(lambda: any("MULTI_OBJECT_DELETE" in line for line in logged(s3)))
         assert logged(s3) >= {

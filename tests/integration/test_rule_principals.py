@@ -3,7 +3,7 @@
 import json
 
 import pytest
-import requests
+import urllib3
 
 from tests.support.admin_api import ask
 from tests.support.backups import server_at, zapfs
@@ -179,8 +179,11 @@ def test_replica_is_public_only_where_public_acls_are_allowed(server, name, is_b
     rule.s3.put_object_acl(Bucket=name, Key="later", ACL="public-read")
     rule.s3.put_object_tagging(Bucket=name, Key="later", Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
     wait_until(lambda: rule.s3.get_object_tagging(Bucket=rule.target, Key="later")["TagSet"])
-    reads = [requests.get(f"{server.endpoint}/{rule.target}/{key}", timeout=30) for key in ("first", "later")]
-    assert {each.status_code for each in reads} == {403 if is_blocked else 200}
+    reads = [
+        urllib3.request("GET", f"{server.endpoint}/{rule.target}/{key}", timeout=30, retries=False)
+        for key in ("first", "later")
+    ]
+    assert {each.status for each in reads} == {403 if is_blocked else 200}
 
 
 def test_conditions_see_the_grants_of_a_replica(server):
@@ -196,8 +199,15 @@ def test_form_cannot_satisfy_a_policy_with_a_precondition_that_it_ignores(server
     rule.put("once")
     rule.set_policy(rule.name, Action="s3:PutObject", Condition={"Null": {"s3:if-none-match": "true"}})
     form, headers = rule.user.generate_presigned_post(rule.name, "once"), {"If-None-Match": "*"}
-    response = requests.post(form["url"], form["fields"], files={"file": b"x"}, headers=headers, timeout=30)
-    assert response.status_code == 403
+    response = urllib3.request(
+        "POST",
+        form["url"],
+        fields={**form["fields"], "file": ("file", b"x")},
+        headers=headers,
+        timeout=30,
+        retries=False,
+    )
+    assert response.status == 403
 
 
 @pytest.mark.system

@@ -3,11 +3,14 @@
 import json
 import re
 from typing import Any
+from urllib.parse import urlencode
 
-import requests
+import urllib3
 
 from tests.support.server import DEVELOPMENT, Server, sdk_client
 from tests.support.wire.signer import Credentials
+
+_FORM = {"content-type": "application/x-www-form-urlencoded"}
 
 
 def iam_client(server: Server) -> Any:
@@ -28,5 +31,5 @@ def user_with_policy(server: Server, name: str, *allowed: dict) -> Credentials:
 def web_sign_in(server: Server, token: str) -> tuple[str, ...]:
     """The access key, secret and session token of an external user; empty if the sign-in fails."""
     form = {"Action": "AssumeRoleWithWebIdentity", "Version": "2011-06-15", "WebIdentityToken": token}
-    response = requests.post(server.endpoint, form, timeout=30)
-    return tuple(re.findall("<(?:AccessKeyId|SecretAccessKey|SessionToken)>([^<]+)", response.text))
+    response = urllib3.request("POST", server.endpoint, body=urlencode(form), headers=_FORM, timeout=30, retries=False)
+    return tuple(re.findall("<(?:AccessKeyId|SecretAccessKey|SessionToken)>([^<]+)", response.data.decode()))
