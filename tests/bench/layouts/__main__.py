@@ -7,6 +7,7 @@ import argparse
 import contextlib
 import itertools
 import shutil
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
@@ -19,14 +20,18 @@ from tests.bench.layouts import report, servers
 from tests.bench.layouts.servers import DISKS, LAYOUTS, Deployment, Layout, Site
 from tests.bench.layouts.workload import ROWS, Row, Workload
 from tests.bench.machine import load_average, processor, proportional_bytes
-from tests.bench.turns import take_turns
+from tests.bench.turns import Found, take_turns
 from tests.support.certificates import Authority
 from tests.support.server import ROOT
 
+Start = Callable[[Site], contextlib.AbstractContextManager[Deployment]]
+
 
 @contextlib.contextmanager
-def deployed(layout: Layout, root: Path, options: argparse.Namespace, *, tls: bool) -> Iterator[list[Workload]]:
-    """ZapFS, then MinIO, on the same new disks."""
+def deployed(
+    layout: Layout, root: Path, options: argparse.Namespace, starts: Sequence[Start], *, tls: bool
+) -> Iterator[list[Workload]]:
+    """These servers on the same new disks."""
     with contextlib.ExitStack() as stack:
         root.mkdir()
         stack.callback(shutil.rmtree, root, ignore_errors=True)
@@ -39,8 +44,6 @@ def deployed(layout: Layout, root: Path, options: argparse.Namespace, *, tls: bo
             else:
                 disk.mkdir()
         site = Site(layout, root, disks, Authority(root) if tls else None, options.databases, options.minio_entries)
-        other = partial(servers.baseline, commit=options.baseline) if options.baseline else servers.minio
-        starts = [servers.zapfs] if options.alone else [servers.zapfs, other]
         sides = [Workload(stack.enter_context(start(site)), options.seconds) for start in starts]
         for side in sides:
             if side.server.name != "MinIO":  # which has no log
@@ -63,18 +66,33 @@ class Comparison:
         self._layout, self._options, self._say = layout, options, say
         self.results: list[report.Result] = []
         self._memory: dict[str, int] = {}
+        self._found: dict[str, list[Found]] = {}
 
     def run(self, root: Path, rows: Sequence[Row]) -> None:
         """Rows with TLS get servers of their own."""
         self._say(f"\n## {self._layout.title.capitalize()}\n")
-        for tls, group in itertools.groupby(rows, lambda row: row.tls):
-            with deployed(self._layout, root, self._options, tls=tls) as sides:
-                if not self.results:
-                    head = report.HEAD.replace("MinIO", self._options.baseline or "MinIO")
-                    self._say("\n".join([*(description(side.server) for side in sides), "", head]))
-                self._measure(sides, list(group))
+        for (tls, group), starts in itertools.product(_by_tls(rows), self._sessions()):
+            with deployed(self._layout, root, self._options, starts, tls=tls) as sides:
+                for side in sides:
+                    if side.server.name not in self._memory:
+                        self._say(description(side.server))
+                self._measure(sides, group)
+        self._say("\n" + report.HEAD.replace("MinIO", self._options.baseline or "MinIO"))
+        for row in rows:
+            ours, *theirs = self._found[row.name]
+            goal = None if self._options.baseline else (row.goals or {}).get(self._layout.name)
+            self.results.append(report.Result(row.name, ours, theirs[0] if theirs else None, goal))
+            self._say(report.table_line(self.results[-1]))
         sizes = ", ".join(f"{name} {size / MIB:,.0f} MiB" for name, size in self._memory.items())
         self._say(f"\nLargest total PSS after a row: {sizes}.")
+
+    def _sessions(self) -> list[list[Start]]:
+        """The servers that run at the same time. A suspended cluster would spend its next round on recovering from the
+        missed heartbeats, so clusters run one after the other."""
+        options = self._options
+        other = partial(servers.baseline, commit=options.baseline) if options.baseline else servers.minio
+        starts: list[Start] = [servers.zapfs] if options.alone else [servers.zapfs, other]
+        return [[each] for each in starts] if self._layout.is_cluster and not options.keep_running else [starts]
 
     def _measure(self, sides: Sequence[Workload], rows: Sequence[Row]) -> None:
         down = [row for row in rows if row.down]
@@ -84,12 +102,15 @@ class Comparison:
                     for later in down:
                         side.reads(later.down)
                     side.lose_one()
-            ours, *theirs = take_turns([partial(row.run, side) for side in sides], self._options.rounds)
-            goal = None if self._options.baseline else (row.goals or {}).get(self._layout.name)
-            self.results.append(report.Result(row.name, ours, theirs[0] if theirs else None, goal))
-            self._say(report.table_line(self.results[-1]))
+            found = take_turns([partial(row.run, side) for side in sides], self._options.rounds)
+            self._found.setdefault(row.name, []).extend(found)
+            print(row.name, *(f"{one.rate:,.1f}/s" for one in found), file=sys.stderr)
             for server in (side.server for side in sides):
                 self._memory[server.name] = max(self._memory.get(server.name, 0), proportional_bytes(server.pids()))
+
+
+def _by_tls(rows: Sequence[Row]) -> list[tuple[bool, list[Row]]]:
+    return [(tls, list(group)) for tls, group in itertools.groupby(rows, lambda row: row.tls)]
 
 
 def parse_options() -> argparse.Namespace:

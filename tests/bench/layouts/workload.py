@@ -26,7 +26,6 @@ RANGE_BYTES = 64 * KIB
 RANGES = 64  # of each large object
 PART_BYTES, PARTS = 8 * MIB, 8
 MIXED_METHODS = ("GET", "PUT", "GET", "HEAD", "GET", "PUT", "GET", "HEAD", "DELETE")
-RESUME_SECONDS = 0.5
 AGING_BYTES, AGING_OBJECT_BYTES = 128 * MIB, 16 * KIB  # the largest size that is stored in the database
 SSE_S3 = {"x-amz-server-side-encryption": "AES256"}
 
@@ -82,8 +81,6 @@ class Workload:
         return measure(replace(shot, ports=ports[first:] + ports[:first]), self.server.pids(), waiting)
 
     def _waiting_pids(self) -> list[int]:
-        """Also gives both sides time for the heartbeats and timers that expired while one of them was stopped."""
-        time.sleep(RESUME_SECONDS if self.waiting and self.server.site.layout.is_cluster else 0)
         return [pid for other in self.waiting for pid in other.pids()]
 
     def age(self) -> None:
