@@ -157,15 +157,15 @@ def test_certificates_that_only_root_can_read_turn_on_tls_or_stop_the_other_imag
 
 
 @pytest.mark.parametrize(
-    "run",
+    "arguments",
     [
         "--cap-drop=ALL --read-only --read-only-tmpfs=false -v ./data:/data IMAGE server /data",
         "-v ./disks:/mnt IMAGE server /mnt/d{1...4}",
         "-v data:/data IMAGE server data",
     ],
 )
-def test_unusual_start_keeps_its_data(engine, tmp_path, run):
-    Setup(engine, tmp_path, run=run).start().check_objects()
+def test_unusual_start_keeps_its_data(engine, tmp_path, arguments):
+    Setup(engine, tmp_path, run=arguments).start().check_objects()
 
 
 def test_compose_example_of_the_manual_takes_over_a_volume_without_changing_it(engine, tmp_path):
