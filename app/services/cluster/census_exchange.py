@@ -6,6 +6,7 @@ from hashlib import sha256
 from typing import NamedTuple
 
 from app.core.cluster import ClusterState
+from app.core.cluster.database import next_era
 from app.core.cluster.state import DELETED
 from app.core.health.census_report import CensusReport
 from app.core.model import BlobId
@@ -21,7 +22,8 @@ def basis_of(state: ClusterState) -> str:
     present = {number for number, device in placement.devices.items() if device.state != OUT}
     gone = [number for number in range(1, placement.numbered + 1) if number not in present]
     destroyed = sum(key.state == DELETED for key in state.kms_keys.values())
-    return sha256(repr((state.restored, gone, destroyed)).encode()).hexdigest()[:16]
+    era = next_era(state.database_position)  # accepting a restored database begins a new one
+    return sha256(repr((state.restored, era, gone, destroyed)).encode()).hexdigest()[:16]
 
 
 class DeviceEvidence(NamedTuple):
@@ -71,8 +73,9 @@ def result_of(state: ClusterState, health: Health) -> tuple[CensusReport, str] |
 
 def as_of(state: ClusterState, result: CensusReport) -> CensusReport:
     """A result confirms nothing once the control state has given up more than it takes into account."""
-    is_current = result.unconfirmed or result.basis == basis_of(state)
-    return result if is_current else replace(result, unconfirmed="devices or keys have changed since the last check")
+    if result.unconfirmed or result.basis == basis_of(state):
+        return result
+    return replace(result, unconfirmed="the database, devices or keys have changed since the last check")
 
 
 def without_settled_losses(state: ClusterState, health: Health) -> Health:

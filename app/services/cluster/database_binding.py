@@ -176,6 +176,10 @@ class DatabaseBinding:
                 raise CommandRefused(outcome.error, outcome.message)
         self._current, self._recorded_s = mark, float("-inf")
         self._hooks.remember(mark)
+        if not foreign and state.written_formats >= DATABASE_POSITIONS:
+            # This invalidates the census of the former database at once. Without managers, `record` does it later.
+            with suppress(Unavailable):
+                self._cluster.submit(RecordDatabase(self._sources.new_id().hex(), *mark))
         return mark
 
     def _report(self, refusal: str) -> None:

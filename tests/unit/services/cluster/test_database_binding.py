@@ -20,12 +20,14 @@ from app.core.cluster.database import DatabaseMark
 from app.core.cluster.origin import Origin
 from app.core.cluster.state import DATABASE_POSITIONS
 from app.core.errors import CommandRefused, Unavailable, WrongDatabase
+from app.core.health.census_report import CensusReport
 from app.core.model import Bucket
 from app.core.placement.cluster_map import NodeHealth, NodeReport
 from app.core.s3.acl import POLICY_CONFIG
 from app.services.background.pauses import read_pause
 from app.services.backup.database_harm import older_database_harm
 from app.services.backup.isolation import ISOLATION_NOTE, confirm_restore, is_isolated
+from app.services.cluster.census_exchange import as_of, basis_of
 from app.services.cluster.database_binding import BindingHooks, DatabaseBinding
 from app.services.cluster.serving_gateways import ServingGateways
 from app.services.context import ClockAndIds
@@ -165,6 +167,16 @@ def test_wrong_database_is_refused_until_it_is_accepted(copies: Copies, name: st
     assert pause is not None
     assert pause.lifecycle
     assert copies.current.binding.unbound_reason()
+
+
+@pytest.mark.parametrize("name", ["old.db", "other.db"])
+def test_acceptance_invalidates_the_last_census_before_any_heartbeat(copies: Copies, name: str) -> None:
+    census = CensusReport(basis=basis_of(copies.managers.state()))
+    copies.current.step()
+    copies.start("other.db", Managers()).step()
+    assert not as_of(copies.managers.state(), census).unconfirmed
+    assert copies.start(name).binding.accept().accepted
+    assert "the database" in as_of(copies.managers.state(), census).unconfirmed
 
 
 def test_accepting_the_right_database_changes_nothing(copies: Copies) -> None:
