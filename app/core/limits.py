@@ -197,6 +197,7 @@ SQL_KEY_SLOTS: Final = 65_536  # lock rows shared by all keys: two of 64 concurr
 SQL_BATCH_MAX: Final = 64  # object writes that share a MySQL transaction
 SQL_BATCH_BYTES: Final = 512 * KIB  # a batch with this much inline data is full
 SQL_BATCH_SIBLINGS: Final = 2  # with fewer writes in progress, a new one starts at once instead of forming a batch
+SQL_BATCH_BUSY_SECONDS_MAX: Final = 0.01  # a batch stays open while its process handles other requests
 SQL_BATCH_TURN_SECONDS_MAX: Final = 0.1  # a batch waits for the previous one, which may be blocked by a lock
 SQL_USAGE_SLOTS: Final = 64  # usage counters of a bucket, so that concurrent writers do not wait for one row
 SCAN_ROWS_MIN: Final = 64  # first batch of an adaptive listing scan

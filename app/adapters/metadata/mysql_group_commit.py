@@ -115,6 +115,7 @@ class BatchFormer:
         self._forming: dict[bytes, _Batch] = {}
         self._running: dict[bytes, list[_Batch]] = {}
         self._calls = CallsInProgress()
+        self._was_concurrent = False
 
     def close(self) -> None:
         """Finish the submitted operations. Later ones raise Unavailable."""
@@ -155,13 +156,19 @@ class BatchFormer:
         return batch.outcome(run, 0)
 
     def _gather(self, batch: _Batch, group: bytes) -> None:
-        """Let other requests join: those that are ready to run or, under load, all until the latest batch ends."""
+        """Let other requests join: those that are ready to run or, under load, all until the latest batch ends and
+        the process has nothing else to do."""
         self._forming[group] = batch
         running = self._running.get(group, [])
         try:
             if sum(len(each.operations) for each in running) >= limits.SQL_BATCH_SIBLINGS:
                 running[-1].ended.wait(limits.SQL_BATCH_TURN_SECONDS_MAX)
-            gevent.sleep(0)
+            if running or self._was_concurrent:
+                with gevent.Timeout(limits.SQL_BATCH_BUSY_SECONDS_MAX, False):
+                    gevent.idle()
+            else:
+                gevent.sleep(0)
+            self._was_concurrent = bool(running) or len(batch.operations) > 1
         finally:
             if self._forming.get(group) is batch:
                 del self._forming[group]
