@@ -275,9 +275,11 @@ class EventDelivery:
         delivered = self._collect_outcomes()
         # Records of a busy target are postponed: they would fill the next page, and leave no room for other targets.
         for arn, share in tasks_by_target.items():
-            free_ms = self._plan(arn, len(share), now_ms)
             if arn in self._sending:
+                free_ms = self._plan(arn, len(share), now_ms)
                 postponed[arn] = now_ms + limits.DELIVERY_POSTPONE_MS if arn in started else free_ms
+            else:
+                self._planned_ms.pop(arn, None)  # it has caught up, or it fails and has its own schedule
         waiting = [
             task._replace(due_ms=due_ms) for arn, due_ms in postponed.items() for task, _ in tasks_by_target[arn]
         ]

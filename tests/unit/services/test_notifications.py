@@ -196,6 +196,30 @@ def test_events_behind_slow_target_are_sent_when_it_is_free(desk: Desk, monkeypa
     assert len(desk.keys()) == 12
 
 
+def test_an_earlier_outage_does_not_delay_the_events_behind_a_busy_target(
+    desk: Desk, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def time_out(target: EventTarget, message: bytes) -> None:
+        desk.now_ms += 2_000
+        raise Unavailable("no response")
+
+    monkeypatch.setattr(limits, "DELIVERY_PAGE", 4)
+    for number in range(100):
+        desk.queue(b"%d" % number, BRIDGE)
+    desk.deliveries._send = time_out
+    desk.deliveries.run("one")
+    desk.deliveries._send = desk.send
+    desk.now_ms += 1_000
+    assert desk.deliveries.run("one") == 100
+    monkeypatch.setattr(limits, "DELIVERY_WAIT_SECONDS", 0.05)
+    desk.awake.clear()
+    for number in range(8):
+        desk.queue(b"late%d" % number, BRIDGE)
+    desk.deliveries.run("one")
+    assert len(desk.store.tasks_due(EVENT_QUEUE, desk.now_ms + 1_000, 8)) == 4
+    desk.awake.set()
+
+
 def test_failing_target_is_probed_with_one_record_regardless_of_backlog(
     desk: Desk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
