@@ -119,13 +119,15 @@ class BackupHistory:
                 )
 
     def _migrations_after(self, backup_ms: int) -> list[str]:
-        """The bucket migrations that had not ended when a backup began."""
+        """The bucket migrations that had not ended when a backup began, or whose state cannot be read."""
         names = []
-        for _, document in self._store.notes_scan(MIGRATION_NOTES, "", LIST_KEYS_MAX):
-            with suppress(ValueError, TypeError, KeyError):  # the migration job reports a damaged note
+        for note, document in self._store.notes_scan(MIGRATION_NOTES, "", LIST_KEYS_MAX):
+            try:
                 found = Migration.parse(document)
                 if found.state not in ("finished", "cancelled") or found.since_ms > backup_ms:
                     names.append(found.name)
+            except (ValueError, TypeError, KeyError):
+                names.append(note.removeprefix(MIGRATION_NOTES))
         return names
 
     def _all(self) -> dict[str, dict[str, int]]:

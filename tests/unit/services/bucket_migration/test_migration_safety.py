@@ -789,3 +789,5 @@ def test_backup_from_before_the_end_of_a_migration_is_reported(zapfs):
     assert history.protection()["protected"] == "partly"
     history.record("to", complete_ms=zapfs.now_ms)
     assert (list(history.conditions()), history.protection()["protected"]) == ([], "everything")
+    zapfs.store.note_put("migration/damaged", b"{")
+    assert history.protection()["protected"] == "partly"
