@@ -1,19 +1,28 @@
 """Pictures of the console's pages, to look at and for the manual: `python -m tests.console.pictures FOLDER [NAME...]`.
 
-Each page is shown wide and narrow, light and dark, on a server with four disks and some content.
+Each page is shown wide and narrow, light and dark, on a healthy server with four disks, a backup and traffic.
+The manual has the wide and light pictures of a run with `--minutes 60`, which fills the charts. Requires root.
 """
 
+import argparse
 import os
+import random
 import shutil
-import sys
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+from math import sin
 from mimetypes import guess_type
 from pathlib import Path
 from typing import Any, Final
 
 from playwright.sync_api import Browser, sync_playwright
 
+from tests.bench import sandbox
 from tests.console.browsing import sign_in
-from tests.support.server import Server, temporary_directory
+from tests.support.server import Server
 
 PAGES: Final = {
     "sign-in": "",
@@ -94,8 +103,9 @@ def fill(server: Server) -> None:
         body = PICTURE if key.endswith(".svg") else os.urandom(kib * 1024)
         kind, storage = guess_type(key)[0] or "binary/octet-stream", "STANDARD_IA" if ".zip" in key else "STANDARD"
         s3.put_object(Bucket="photos", Key=key, Body=body, ContentType=kind, StorageClass=storage)
+    dump = os.urandom(24 << 20)
     for day in range(1, 29):
-        s3.put_object(Bucket="backups", Key=f"db/2026-12-{day:02}.tar", Body=os.urandom(200_000))
+        s3.put_object(Bucket="backups", Key=f"db/2026-12-{day:02}.tar", Body=dump + os.urandom(day * 400_000))
     rule = {"ID": "old versions", "Status": "Enabled", "Filter": {"Prefix": ""}}
     rules = [rule | {"NoncurrentVersionExpiration": {"NoncurrentDays": 30}}]
     s3.put_bucket_lifecycle_configuration(Bucket="photos", LifecycleConfiguration={"Rules": rules})
@@ -111,6 +121,37 @@ def fill(server: Server) -> None:
     server.admin("user", "attach", "maria", "arn:aws:iam::aws:policy/AmazonS3ReadOnlyAccess")
     server.admin("user", "create", "backup-job")
     server.admin("key", "create", "backup-job")
+
+
+def send_traffic(server: Server, stop: threading.Event) -> None:
+    """Reads, listings and uploads, at a rate that rises and falls."""
+    client, dice = server.raw(), random.Random(1)
+    photos = [f"/photos/{key}" for key, kib in PHOTOS if kib < 2_000]
+    while not stop.wait(dice.expovariate(9 + 4 * sin(time.time() / 400) + 2 * sin(time.time() / 47))):
+        upload = "PUT", f"/reports/daily/{dice.randrange(5_000)}.csv", os.urandom(dice.randrange(60_000))
+        requests = [("GET", dice.choice(photos)), upload, ("GET", "/photos?list-type=2")]
+        assert client.call(*dice.choices(requests, (7, 2, 1))[0]).status == 200
+
+
+@contextmanager
+def busy_server(root: Path, minutes: float) -> Iterator[Server]:
+    """After `minutes` of traffic, which continues."""
+    with ExitStack() as stack:
+        disks = [stack.enter_context(sandbox.loop_disk(root / f"disk-{letter}")) for letter in "abcd"]
+        arguments = ["--devices", ",".join(str(disk / "zapfs") for disk in disks)]
+        settings = {"ZAPFS_SERVER_BACKUP_TO": str(root / "backups"), "ZAPFS_SERVER_BACKUP_INTERVAL_S": "1200"}
+        server = stack.enter_context(Server(disks[0] / "data", dev=True, arguments=arguments, environment=settings))
+        fill(server)
+        command = ["backup", "recovery-file", str(root / "recovery.toml"), "--data-dir", str(server.data_dir)]
+        done = server.launch_raw(command)
+        assert done.returncode == 0, done.stderr
+        stop = threading.Event()
+        traffic = stack.enter_context(ThreadPoolExecutor(1)).submit(send_traffic, server, stop)
+        stack.callback(stop.set)
+        with suppress(TimeoutError):
+            traffic.result(minutes * 60)
+        server.admin("check")
+        yield server
 
 
 def take(browser: Browser, server: Server, folder: Path, names: list[str]) -> None:
@@ -134,21 +175,19 @@ def take(browser: Browser, server: Server, folder: Path, names: list[str]) -> No
         context.close()
 
 
-def main(folder: str, *names: str) -> int:
-    """Start, fill, take pictures."""
-    where = Path(folder)
-    where.mkdir(parents=True, exist_ok=True)
-    with temporary_directory() as root:
-        disks = ",".join(str(root / f"disk-{letter}") for letter in "abcd")
-        with Server(root / "data", dev=True, arguments=["--devices", disks]) as server, sync_playwright() as playwright:
-            fill(server)
-            program = shutil.which("chromium-headless-shell")
-            browser = playwright.chromium.launch(executable_path=program, args=["--no-sandbox"])
-            take(browser, server, where, list(names) or list(PAGES))
-            browser.close()
-            server.stop()
-    return 0
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("folder", type=Path)
+    parser.add_argument("names", nargs="*", default=list(PAGES))
+    parser.add_argument("--minutes", type=float, default=0.5, help="of traffic before the first picture")
+    options = parser.parse_args()
+    options.folder.mkdir(parents=True, exist_ok=True)
+    with busy_server(sandbox.enter(), options.minutes) as server, sync_playwright() as playwright:
+        program = shutil.which("chromium-headless-shell")
+        browser = playwright.chromium.launch(executable_path=program, args=["--no-sandbox"])
+        take(browser, server, options.folder, options.names)
+        browser.close()
 
 
 if __name__ == "__main__":
-    sys.exit(main(*sys.argv[1:]))
+    main()
