@@ -97,7 +97,7 @@ operators: $(TEST) ## run 120 seeds of operator commands and faults; needs root
 
 rollout: $(TEST) ## test the playbooks on systemd containers: deploy, upgrade and replace a host; needs root
 	@$(BIN)/python deploy/needs.py rollout
-	$(BIN)/python -m pytest -n 0 tests/rollout
+	$(BIN)/python -m pytest -n 0 $(or $(TESTS),tests/rollout)
 
 setups: $(TEST) ## run public projects' MinIO setups with the zapfs-minio image under podman; needs root
 	@$(BIN)/python deploy/needs.py rollout

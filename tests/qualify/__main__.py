@@ -25,12 +25,13 @@ def main() -> int:
     parser.add_argument("--s3-tests", default="../s3-tests", metavar="PATH")
     options = parser.parse_args()
     suites, folder = all_suites(options.s3_tests), ROOT / "build/qualify" / clean_commit()
-    if unknown := set(options.names) - {suite.name for suite in suites}:
+    if unknown := set(options.names) - {name for suite in suites for name in (suite.name, suite.family)}:
         parser.error(f"unknown suite {min(unknown)}; choose from {', '.join(suite.name for suite in suites)}")
     folder.mkdir(parents=True, exist_ok=True)
     try:
         for suite in suites:
-            is_wanted = suite.name in options.names if options.names else not results.attempts(folder, suite)
+            is_named = suite.name in options.names or suite.family in options.names
+            is_wanted = is_named if options.names else not results.attempts(folder, suite)
             if is_wanted and not suite.obstacle():
                 if clean_commit() != folder.name:
                     sys.exit("make: the commit has changed. Run `make qualify` again")

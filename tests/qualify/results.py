@@ -20,6 +20,7 @@ def attempts(folder: Path, suite: Suite) -> list[list[str]]:
 
 def run(folder: Path, suite: Suite) -> None:
     """An interrupted run records nothing."""
+    (folder / suite.name).parent.mkdir(exist_ok=True)
     begun = time.monotonic()
     environment = os.environ | {"PATH": PATH, "SKIPS_FAIL": "1", "MAKEFLAGS": ""}
     with (folder / f"{suite.name}.log").open("ab") as log:

@@ -5,6 +5,7 @@ import json
 import re
 import shutil
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -52,8 +53,9 @@ def test_image_serves_unprivileged_and_persists_data(engine: Engine) -> None:
     engine.podman("rm", "--volumes", "one")
 
 
-def test_the_compose_file_of_one_machine_serves(engine: Engine) -> None:
-    compose = ("podman-compose", "--project-name=single", "-f", DOCKER / "compose.yaml")
+@pytest.mark.parametrize(("project", "folder"), [("single", DOCKER), ("root", ROOT)], ids=["deploy", "root"])
+def test_the_compose_file_of_one_machine_serves(engine: Engine, project: str, folder: Path) -> None:
+    compose = ("podman-compose", f"--project-name={project}", "-f", folder / "compose.yaml")
     engine.call(*compose, "up", "--detach", "--no-build")
     ready = (*compose, "exec", "-T", "zapfs", "zapfs", "health")
     until(lambda: "ready" in engine.call(*ready, check=False).splitlines(), "ready")

@@ -16,17 +16,18 @@ from tests.support.server import ROOT
 
 def test_a_suite_counts_as_passed_only_if_it_ran_and_never_failed(tmp_path):
     flaky = Suite("flaky", f"! mkdir {tmp_path}/once")
-    ran = [Suite("good", "true"), Suite("bad", "false"), flaky]
+    ran = [Suite("good/part", "true"), Suite("bad", "false"), flaky]
     for suite in (*ran, flaky):
         results.run(tmp_path, suite)
     suites = [*ran, Suite("later", "true"), Suite("blocked", "true", programs=("no-such-program",))]
     verdicts = [line.split(" | ")[1] for line in results.table(tmp_path, suites).splitlines()[2:]]
     assert verdicts == ["passed", "FAILED", "FAILED in 1 of 2 runs", "not run", "not run: needs no-such-program"]
+    assert Suite("large", "true", free_gb=10**9).obstacle().endswith("GB of free space")
 
 
 def test_qualification_includes_every_test_target_outside_ci():
     targets = set(re.findall(r"^([a-z0-9-]+):.*\$\(TEST\) ##", (ROOT / "Makefile").read_text(), re.MULTILINE))
-    assert targets - {suite.name for suite in all_suites("")} == {"test-system", "bench", "dist", "qualify"}
+    assert targets - {suite.family for suite in all_suites("")} == {"test-system", "bench", "dist", "qualify"}
 
 
 def test_the_soak_test_distinguishes_a_slow_leak_from_a_warm_up():
