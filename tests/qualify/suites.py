@@ -83,13 +83,15 @@ def all_suites(s3_tests: str) -> list[Suite]:
         "soak/disks": "soak disks",
         "soak/cluster": "soak hosts",
     }
+    # The default output is a page of the manual, and a changed checkout would end the qualification.
+    conformance = f"{PYTHON} -m tests.integration.s3_tests {shlex.quote(s3_tests)} --output build/s3-tests.md"
     return [
         *map(_on_python, PYTHONS),
         *(Suite(f"mysql/{version}", f"make mysql MYSQL={version}") for version in _make_variable("MYSQL")),
         *(Suite(target, f"make {target}") for target in ("kubernetes", "sources")),
         Suite("vitess", "make vitess", programs=("vtcombo",)),
         Suite("sdks", "make sdks", programs=("npm", "go", "javac", "mvn")),
-        Suite("s3-tests", f"make s3-tests SUITE={shlex.quote(s3_tests)}", paths=(s3_tests,)),
+        Suite("s3-tests", conformance, paths=(s3_tests,)),
         Suite("chaos", "make chaos SEEDS=5"),
         *(Suite(target, f"make {target}", needs_root=True) for target in ("brokers", "providers", "setups")),
         *_rollouts(),
