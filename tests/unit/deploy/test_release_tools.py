@@ -2,7 +2,10 @@
 
 import json
 import re
+import shutil
 import subprocess
+import sys
+import tarfile
 
 import pytest
 
@@ -42,6 +45,18 @@ def test_the_package_has_checksums_and_a_bill_of_materials(tmp_path):
     assert subprocess.check_output(["sha256sum", "--check", "SHA256SUMS"], cwd=tmp_path, text=True).count(": OK") == 3
     components = json.loads((tmp_path / "zapfs-1.cdx.json").read_text())["components"]
     assert {"pkg:pypi/flask", "pkg:pypi/pydantic-core"} <= {each["purl"].partition("@")[0] for each in components}
+
+
+@pytest.mark.system
+def test_the_source_archive_omits_the_secrets_of_a_compose_cluster(tmp_path):
+    tracked = subprocess.check_output(["git", "ls-files", "deploy"], cwd=ROOT, text=True).split()
+    for name in (*tracked, "pyproject.toml", "requirements.txt", "README.md", "LICENSE"):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(ROOT / name, tmp_path / name)
+    subprocess.run(["sh", tmp_path / "deploy/docker/make-secrets"], check=True)
+    subprocess.run([sys.executable, "-m", "hatchling", "build", "--target", "sdist"], cwd=tmp_path, check=True)
+    with tarfile.open(next(tmp_path.glob("dist/*.tar.gz"))) as archive:
+        assert {name.partition("/")[2] for name in archive.getnames() if "/deploy/" in name} == set(tracked)
 
 
 @pytest.mark.system
