@@ -15,7 +15,7 @@ from tests.support.waiting import eventually
 KILLED = """
 import os, signal
 
-def test_killed(zapfs_bucket):
+def test_pytest_is_killed_during_a_test(zapfs_bucket):
     os.kill(os.getpid(), signal.SIGKILL)
 """
 
@@ -31,7 +31,7 @@ def start(command, original=subprocess.Popen, **options):
 
 subprocess.Popen = start
 
-def test_start(zapfs_server):
+def test_the_server_cannot_be_started(zapfs_server):
     pass
 """
 
