@@ -2,6 +2,7 @@
 
 import argparse
 import json
+import shlex
 import time
 from collections.abc import Mapping
 from pathlib import Path
@@ -114,7 +115,8 @@ def _result_lines(job: Job) -> list[str]:
             f"{format_size(result['chunk_bytes'])}); {format_size(result['written_bytes'])} written, database included",
             *tier_lines(result["tiered_objects"]),
             f"A restore needs master key {', '.join(result['master_keys'])}, which is not in the backup but in "
-            f"{result['master_key_location']}. `zapfs backup recovery-file FILE` saves it with the settings.",
+            f"{result['master_key_location']}. `zapfs backup recovery-file FILE {shlex.quote(job['destination'])}` "
+            "saves it with the settings.",
         ]
     if "pruned_backups" in result:
         lines.append(f"pruned {result['pruned_backups']} backups, {format_size(result['freed_bytes'])} freed")
