@@ -68,6 +68,8 @@ def apply_load(server: Deployment, seconds: float) -> list[dict[str, float]]:
                 recent = latencies[counted:]
                 counted += len(recent)
                 samples.append(resources.sample(server, recent))
+                for disk in server.site.disks:  # otherwise its image keeps every block that was ever written
+                    sandbox.call("fstrim", disk)
                 print({name: round(value, 1) for name, value in samples[-1].items()}, flush=True)
         finally:
             stop.set()
