@@ -12,6 +12,7 @@ from app.core.typed_text import decode_text, parse_secret
 _REMOTES: Final = "/v1/remotes"
 _REMOTE: Final = _REMOTES + "/{name}"
 _OPTIONS: Final = ("access_key", "secret_key_file", "region", "authorities", "rate*", "requests", "untried!")
+_HELPS: Final = {"access_key": "access key at the remote; required"}
 
 
 def remote_fields(given: Arguments) -> RequestBody:
@@ -56,13 +57,20 @@ REMOTE_COMMANDS: Final[Mapping[str, AdminCommand]] = {
         ("name", "url"),
         _OPTIONS,
         _new_remote,
+        helps=_HELPS,
     ),
     "list": AdminCommand(
         "list remotes", "GET", _REMOTES, columns=("name", "url", "region", "access_key", "requests", "created")
     ),
     "show": AdminCommand("show a remote", "GET", _REMOTE, ("name",)),
     "set": AdminCommand(
-        "replace all settings of a remote except its name", "PUT", _REMOTE, ("name", "url"), _OPTIONS, remote_fields
+        "replace all settings of a remote except its name",
+        "PUT",
+        _REMOTE,
+        ("name", "url"),
+        _OPTIONS,
+        remote_fields,
+        helps=_HELPS,
     ),
     "test": AdminCommand("test a remote by listing its buckets", "POST", _REMOTE + "/test", ("name",)),
     "remove": AdminCommand("remove a remote that no storage class uses", "DELETE", _REMOTE, ("name",)),
