@@ -44,7 +44,9 @@ class LiveSnapshot(DatabaseRows):
         self._offset = 0
         with ExitStack() as files:
             uri = read_only_uri(database)
-            db = sqlite3.connect(uri, SQL_BUSY_SECONDS_MAX, isolation_level=None, check_same_thread=False, uri=True)
+            db = sqlite3.connect(
+                uri, timeout=SQL_BUSY_SECONDS_MAX, isolation_level=None, check_same_thread=False, uri=True
+            )
             super().__init__(files.enter_context(closing(db)))
             committed = self._begin(database)
             self._size = int(db.execute("PRAGMA page_count").fetchone()[0]) * PAGE_BYTES
