@@ -166,8 +166,7 @@ class BatchFormer:
             if running or self._was_concurrent:
                 with gevent.Timeout(limits.SQL_BATCH_BUSY_SECONDS_MAX, False):
                     gevent.idle()
-            else:
-                gevent.sleep(0)
+            gevent.sleep(0)  # the event loop also counts as idle when it interrupts a long run of ready greenlets
             self._was_concurrent = bool(running) or len(batch.operations) > 1
         finally:
             if self._forming.get(group) is batch:

@@ -1,6 +1,7 @@
 """When a batch closes. tests/contract/test_mysql_batches.py runs batches on a real server."""
 
 import socket
+import time
 from types import SimpleNamespace
 
 import gevent
@@ -35,3 +36,17 @@ def test_a_busy_process_keeps_a_batch_open_only_while_writes_overlap(
     transactions.clear()
     gevent.joinall([gevent.spawn(write_after, events) for events in (20, 0)], raise_error=True)
     assert len(transactions) == expected
+
+
+def test_all_ready_writes_share_a_batch_even_if_the_event_loop_interrupts_them():
+    former, transactions = BatchFormer(), []
+
+    def write():
+        until = time.monotonic() + gevent.getswitchinterval() / 10
+        while time.monotonic() < until:
+            pass
+        former.submit(lambda work: transactions.append(work(SimpleNamespace(usage_slot=0))), id, Footprint(b"bucket"))
+
+    for count in (2, limits.SQL_BATCH_MAX):
+        gevent.joinall([gevent.spawn(write) for _ in range(count)], raise_error=True)
+    assert transactions == [2, limits.SQL_BATCH_MAX]
