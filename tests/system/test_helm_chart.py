@@ -2,6 +2,8 @@
 
 import base64
 import re
+import shutil
+import subprocess
 import tomllib
 from collections.abc import Iterator
 from pathlib import Path
@@ -519,3 +521,15 @@ def test_a_secret_of_digits_keeps_its_digits() -> None:
     objects = helm.manifests({"settings": {"oidc_client_secret": 12345678901}})
     (secret,) = (each for each in objects if each["metadata"]["name"].endswith("-settings"))
     assert base64.b64decode(secret["data"]["oidc_client_secret"]) == b"12345678901"
+
+
+@pytest.mark.parametrize("mode", ["cluster", "server"])
+@pytest.mark.parametrize("release", ["87e6b5d", "2162e517"], ids=["0.2.0", "0.3.0"])
+def test_the_chart_renders_with_the_reused_defaults_of_an_earlier_release(tmp_path, release, mode):
+    chart = shutil.copytree(helm.CHART, tmp_path / "zapfs")
+    defaults = subprocess.check_output(["git", "show", f"{release}:./values.yaml"], cwd=helm.CHART)
+    (chart / "values.yaml").write_bytes(defaults)
+    options = "ingress.enabled=true,ingress.hosts={s3.example.com},serviceMonitor.enabled=true"
+    certificate = "tls.certManager.enabled=true,tls.certManager.issuer.name=letsencrypt"
+    done = helm.run("template", "zapfs", str(chart), "--set", f"mode={mode},{options},{certificate}")
+    assert done.returncode == 0, done.stderr

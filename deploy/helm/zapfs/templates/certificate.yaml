@@ -10,7 +10,7 @@
 {{- fail "tls.listeners: with admin, the Job that adds devices needs the names of the Services in the certificate; remove admin, or use a private issuer and set tls.certManager.serviceNames to true" }}
 {{- end }}
 {{- $services := list "s3" "admin" }}
-{{- if .Values.declaredState.file }}
+{{- if (.Values.declaredState | default dict).file }}
 {{- $listener := ternary "admin" "operations" (eq .Values.mode "server") }}
 {{- if and (not $serviceNames) (has $listener .Values.tls.listeners) }}
 {{- fail (printf "tls.listeners: with %s, the Job that applies declaredState needs the names of the Services in the certificate; remove %s, or use a private issuer and set tls.certManager.serviceNames to true" $listener $listener) }}

@@ -1,4 +1,4 @@
-{{- if and .Values.declaredState.file (not (.Values.backup | default dict).restoring) }}
+{{- if and (.Values.declaredState | default dict).file (not (.Values.backup | default dict).restoring) }}
 {{- $name := include "zapfs.fullname" . }}
 {{- $server := eq .Values.mode "server" }}
 {{- $listener := ternary "admin" "operations" $server }}
