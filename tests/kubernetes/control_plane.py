@@ -5,7 +5,6 @@ There is no kubelet: nodes are only objects, and pods are admitted and scheduled
 
 import json
 import secrets
-import socket
 import subprocess
 import time
 from collections.abc import Iterator
@@ -18,6 +17,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from tests.support.fetched import fetch_from_conda_forge
+from tests.support.ports import free_port
 
 KUBERNETES = "kubernetes-server ==1.34.3"
 ETCD = "etcd ==3.4.16"
@@ -74,7 +74,7 @@ def control_plane(directory: Path) -> Iterator[ControlPlane]:
     """Runs the four processes, with their logs in `directory`."""
     programs = fetch_from_conda_forge(KUBERNETES) / "bin"
     etcd = fetch_from_conda_forge(ETCD) / "bin" / "etcd"
-    client, peer, port = _free_ports(3)
+    client, peer, port = (free_port() for _ in range(3))
     plane = ControlPlane(directory, port)
     with ExitStack() as stack:
 
@@ -118,9 +118,3 @@ def _api_server_options(directory: Path, store: str, port: int) -> list[str]:
         "--enable-admission-plugins=PodNodeSelector",  # gives each namespace its own nodes
         "--disable-admission-plugins=TaintNodesByCondition",  # no kubelet reports a node as ready
     ]
-
-
-def _free_ports(count: int) -> list[int]:
-    with ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [each.getsockname()[1] for each in sockets]

@@ -54,13 +54,16 @@ def sdk_client(service: str, **options: Any) -> Any:
 
 
 def pids_of_group(group: int) -> list[int]:
-    """The live (not zombie) processes of a process group, by /proc."""
+    """The live processes of a process group, by /proc.
+
+    A process appears as a zombie once its main thread has exited, but its other threads can hold its files and ports.
+    """
     found = []
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
             with contextlib.suppress(OSError, IndexError):
                 fields = (entry / "stat").read_text().rpartition(")")[2].split()
-                if int(fields[2]) == group and fields[0] != "Z":
+                if int(fields[2]) == group and (fields[0] != "Z" or int(fields[17]) > 1):
                     found.append(int(entry.name))
     return found
 

@@ -9,7 +9,7 @@ import socket
 import subprocess
 import sys
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from app.adapters.cluster import state_file
@@ -25,6 +25,7 @@ from app.operations.storage import local_devices
 from roles.node import inherited_config
 from roles.node.inherited_config import InheritedConfig
 from roles.storage.node_credentials import node_identity
+from tests.support.ports import free_port
 from tests.support.server import ROOT, ServerFailed, clean_environment, pids_of_group
 from tests.support.waiting import wait_until
 
@@ -42,7 +43,7 @@ class BlobHost:
     data: Path
     roots: tuple[Path, ...]
     workers: int = 2
-    port: int = 0
+    port: int = field(default_factory=free_port)
     device_ids: tuple[str, ...] = ()
     process: "subprocess.Popen[bytes] | None" = None
 
@@ -67,7 +68,6 @@ class BlobHost:
         prepared = local_devices.prepare_devices(self.settings, CLUSTER)
         self.device_ids = tuple(prepared.known[str(root)] for root in self.roots)
         with socket.create_server(("127.0.0.1", self.port), backlog=64) as listener:
-            self.port = listener.getsockname()[1]
             settings = InheritedConfig(
                 inherited_config.FILE_HOST, self.settings, (), listener.fileno(), os.getpid(), self.port, 0
             )
