@@ -16,6 +16,10 @@ class ClusterDatabase(Protocol):
         """Check the database now; its id and position. Raises WrongDatabase."""
         ...
 
+    def make_durable(self, mark: DatabaseMark) -> None:
+        """Ensure that a crash of the database cannot undo `mark`, a result of `verify`. Call before recording it."""
+        ...
+
     def find(self) -> FoundDatabase:
         """The id and position of the database, right or wrong."""
         ...

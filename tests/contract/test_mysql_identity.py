@@ -38,6 +38,21 @@ def test_position_counts_concurrent_commits(url: str) -> None:
         assert database.verify() == DatabaseMark(ID, 40)
 
 
+def test_position_is_made_durable_by_a_logged_commit_and_stays_the_same(url: str) -> None:
+    with closing(MysqlStore(url, 1)) as store, mysql.cursor(mysql.parse_mysql_url(url)) as cursor:
+
+        def log_bytes() -> int:
+            cursor.execute("SHOW GLOBAL STATUS LIKE 'Innodb_os_log_written'")
+            return int(cursor.fetchall()[0][1])
+
+        database = store.verify_against(lambda: DatabaseMark(ID), lambda: 0.0, 0)
+        cursor.execute("INSERT INTO write_position VALUES (0, 7)")
+        before = log_bytes()
+        database.make_durable(database.verify())
+        assert log_bytes() > before
+        assert database.verify() == DatabaseMark(ID, 7)
+
+
 def test_new_connection_detects_the_loss_of_an_acknowledged_write(url: str) -> None:
     with closing(MysqlStore(url, 1)) as store:
         store.verify_against(lambda: DatabaseMark(ID), lambda: 0.0, 0)  # no check ever becomes due by time

@@ -2,6 +2,8 @@
 
 - Id and position are checked on every new MySQL connection, and otherwise every POSITION_CHECK_SECONDS of use.
 - Every change of buckets and objects advances the position in its own transaction, in one of POSITION_SLOTS rows.
+- InnoDB makes a commit visible before it has flushed its log, so a crash can undo a position that was only read. The
+  log is sequential: such a position is durable once a later commit has been acknowledged.
 
 The rules are in app/core/cluster/database.py. Manual: docs/database.md.
 """
@@ -27,7 +29,7 @@ from app.core.cluster.database import (
     required_claim,
     wrong_database_reason,
 )
-from app.core.errors import Missing, StoreError, WrongDatabase
+from app.core.errors import Missing, StoreError, Unavailable, WrongDatabase
 from app.core.garbage_collection import PAUSE_NOTE, Pause
 
 P = ParamSpec("P")
@@ -78,7 +80,8 @@ class VerifiedDatabase:
         self._expected = expected
         self._monotonic = monotonic
         self._slots = count(first_slot)
-        self._seen = DatabaseMark()  # a lower bound of the right database's position
+        self._seen = DatabaseMark()  # the position at the last check, plus this process's changes since
+        self._durable = DatabaseMark()  # a position that the right database has even after a crash
         self._suspension = ""
         self._checks = 0
         self._valid_until = 0.0
@@ -125,6 +128,12 @@ class VerifiedDatabase:
                 self._database.change(_record_missed, older.expected)
             raise
 
+    def make_durable(self, mark: DatabaseMark) -> None:
+        """See ClusterDatabase."""
+        if mark > self._known():
+            self._database.change(_flush_log, mark, self._next_slot())
+            self._require(mark)
+
     def find(self) -> FoundDatabase:
         """See ClusterDatabase."""
         return self._database.read(_find)
@@ -162,8 +171,13 @@ class VerifiedDatabase:
         return self._database.change(_accept, known, pause, required_claim(self._state()))
 
     def _known(self) -> DatabaseMark:
-        expected = self._expected()
-        return max(expected, self._seen) if expected.database_id == self._seen.database_id else expected
+        return _at_least(self._expected(), self._durable)
+
+    def _require(self, mark: DatabaseMark) -> None:
+        self._durable = _at_least(mark, self._durable)
+
+    def _next_slot(self) -> int:
+        return next(self._slots) % limits.POSITION_SLOTS
 
     def _check(self, db: SqlSession) -> DatabaseMark:
         """The expectation is taken first: a position that is learned later may be newer than the query's result."""
@@ -184,7 +198,7 @@ class VerifiedDatabase:
             raise WrongDatabase(self._suspension)
         mark = DatabaseMark(found.database_id, found.position)
         if expected.database_id:
-            self._seen = max(mark, self._seen) if mark.database_id == self._seen.database_id else mark
+            self._seen = _at_least(mark, self._durable)
         self._checks += 1
         self._valid_until = begun + limits.POSITION_CHECK_SECONDS
         if (connection := getattr(db, "connection", None)) is not None:
@@ -207,20 +221,26 @@ class VerifiedDatabase:
     ) -> T:
         if operation.__module__ in _BOOKKEEPING and operation not in _CHUNK_CHANGES:
             return self._run(run, work)
-        checks = -1
+        checks, before = -1, DatabaseMark()
 
         def counted(db: SqlSession) -> T:
-            nonlocal checks
-            checks = self._checks
+            nonlocal checks, before
+            checks, before = self._checks, self._seen
             result = work(db)
-            slot = next(self._slots) % limits.POSITION_SLOTS
-            db.execute(_ADVANCE, (slot, _changes(result)))  # the last lock, so no deadlock
+            db.execute(_ADVANCE, (self._next_slot(), _changes(result)))  # the last lock, so no deadlock
             return result
 
         result = self._run(run, counted)
-        if checks == self._checks:  # otherwise a check may have seen this commit already
+        if checks == self._checks:
             self._seen = self._seen._replace(position=self._seen.position + _changes(result))
+            self._require(self._seen)
+        else:  # the check may have seen this commit already, and later ones that are not durable
+            self._require(before._replace(position=before.position + _changes(result)))
         return result
+
+
+def _at_least(mark: DatabaseMark, other: DatabaseMark) -> DatabaseMark:
+    return max(mark, other) if mark.database_id == other.database_id else mark
 
 
 def _changes(result: object) -> int:
@@ -242,6 +262,14 @@ def _find(db: SqlSession) -> FoundDatabase:
         raise WrongDatabase(RESTORING)
     database_id, claim = (bytes(each or b"").decode(errors="replace") for each in (database_id, claim))
     return FoundDatabase(database_id, int(position or 0), int(missed or 0), claim, bool(restored))
+
+
+def _flush_log(db: SqlSession, mark: DatabaseMark, slot: int) -> None:
+    """Only a transaction that modifies a row flushes the log. This one leaves the position as it is."""
+    if wrong_database_reason(_find(db), mark):
+        raise Unavailable("the metadata database restarted or was replaced while its position was being recorded")
+    db.execute(_ADVANCE, (slot, 1))
+    db.execute(_ADVANCE, (slot, -1))
 
 
 def _readiness_leases(db: SqlSession) -> dict[str, object]:

@@ -75,20 +75,20 @@ class DatabaseBinding:
             self._accept_restored()
         try:
             self._shared.step()
-            self._current = self._database.verify()
+            mark = self._database.verify()
         except WrongDatabase as error:
             self._current = DatabaseMark()
             self._report(str(error))
             return
         self._report("")
         self._end_isolation()
-        self._hooks.remember(self._current)
+        self._remember(mark)
 
     def remember_last(self) -> None:
         """At shutdown: remember the changes since the last `check`. Raises StoreError."""
         if self._current.database_id:
             with suppress(WrongDatabase):
-                self._hooks.remember(self._database.verify())
+                self._remember(self._database.verify())
 
     def record(self) -> None:
         """Record a position that has advanced in the control state, unless any gateway did so within
@@ -128,6 +128,11 @@ class DatabaseBinding:
         except StoreError as error:
             return f"the metadata database does not respond: {type(error).__name__}"
         return "" if self._cluster.state().database_id else "the cluster is not bound to this database yet"
+
+    def _remember(self, mark: DatabaseMark) -> None:
+        self._database.make_durable(mark)
+        self._current = mark
+        self._hooks.remember(mark)
 
     def _accept_restored(self) -> None:
         """A declined request stays declined: otherwise a spare gateway would take over when the others restart."""

@@ -4,6 +4,7 @@ import itertools
 import json
 import os
 import shutil
+import sqlite3
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from dataclasses import replace
@@ -317,3 +318,26 @@ def test_the_public_buckets_of_an_older_database_are_listed(copies: Copies) -> N
     copies.current.store.bucket_create(Bucket(os.urandom(16), "open", "o" * 64, 1, configs={POLICY_CONFIG: policy}))
     harm = older_database_harm(copies.current.store)
     assert [(one.kind, one.examples) for one in harm] == [("public", ("open",)), ("unlocked", ())]
+
+
+def undo_last_change(path: Path) -> None:
+    with closing(sqlite3.connect(path)) as db, db:
+        db.execute("UPDATE write_position SET changes = changes - 1 WHERE slot = 0")
+
+
+def test_a_crash_may_undo_a_position_that_was_only_read(copies: Copies, tmp_path: Path) -> None:
+    reader = copies.start("new.db")
+    mark = reader.database.verify()
+    undo_last_change(tmp_path / "new.db")
+    with pytest.raises(Unavailable, match="restarted"):
+        reader.database.make_durable(mark)
+    reader.write()
+    reader.step()
+    assert (reader.binding.unbound_reason(), reader.remembered) == ("", 2)
+
+
+@pytest.mark.parametrize("confirm", [Gateway.write, Gateway.step])
+def test_a_position_is_required_after_a_later_commit(copies: Copies, tmp_path: Path, confirm) -> None:
+    confirm(gateway := copies.start("new.db"))
+    undo_last_change(tmp_path / "new.db")
+    assert "older copy" in gateway.binding.unbound_reason()
