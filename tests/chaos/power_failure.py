@@ -29,6 +29,7 @@ from app.adapters.storage.segment_writer import BlobWrite, SegmentWriter
 from app.core.checksums import block_checksums
 from app.ports.storage import BlobName, FragmentDigest, fragment_checksum
 from app.runtime.durable_files import sync_file_system
+from tests.chaos.accidents.sandbox import run_in_sandbox
 from tests.support.chunk_stores import device_at, opened, read_all
 from tests.support.loop_disk import LoopDisk
 from tests.support.server import temporary_directory
@@ -185,7 +186,9 @@ def main():
     parser.add_argument("--first", type=int, default=0)
     given = parser.parse_args()
     with temporary_directory() as directory:
-        failures = survive(directory, range(given.first, given.first + given.seeds))
+        # A mount namespace that another program creates would inherit a public mount, and keep it shut down.
+        seeds = [*range(given.first, given.first + given.seeds)]
+        failures = Counter(run_in_sandbox(survive, directory, seeds, seconds=60 * given.seeds))
     print(f"{given.seeds} seeds passed, with {failures.total()} power failures: {dict(failures)}")
 
 
