@@ -38,18 +38,18 @@ def test_position_counts_concurrent_commits(url: str) -> None:
         assert database.verify() == DatabaseMark(ID, 40)
 
 
-def test_position_is_made_durable_by_a_logged_commit_and_stays_the_same(url: str) -> None:
+def test_position_is_made_durable_by_a_write_that_leaves_it_unchanged(url: str) -> None:
     with closing(MysqlStore(url, 1)) as store, mysql.cursor(mysql.parse_mysql_url(url)) as cursor:
 
-        def log_bytes() -> int:
-            cursor.execute("SHOW GLOBAL STATUS LIKE 'Innodb_os_log_written'")
+        def updated_rows() -> int:
+            cursor.execute("SHOW GLOBAL STATUS LIKE 'Handler_update'")
             return int(cursor.fetchall()[0][1])
 
         database = store.verify_against(lambda: DatabaseMark(ID), lambda: 0.0, 0)
         cursor.execute("INSERT INTO write_position VALUES (0, 7)")
-        before = log_bytes()
+        before = updated_rows()
         database.make_durable(database.verify())
-        assert log_bytes() > before
+        assert updated_rows() >= before + 2
         assert database.verify() == DatabaseMark(ID, 7)
 
 

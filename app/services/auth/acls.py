@@ -162,6 +162,15 @@ def amend_bucket(store: MetadataStore, bucket: Bucket, change: Callable[[Bucket]
         raise S3Error("NoSuchBucket", fields={"BucketName": bucket.name}) from None
 
 
+def flush_visible_changes(store: MetadataStore, bucket: Bucket) -> None:
+    """Commit an empty change, which makes all earlier commits durable. Raises NoSuchBucket.
+
+    InnoDB shows a commit before it is durable. A retried request that finds the result of its first attempt must call
+    this before it succeeds, and then look again, because the database may have crashed in between.
+    """
+    amend_bucket(store, bucket, lambda current: current)
+
+
 class BucketConfigEditor:
     """Authorizes a request on a bucket configuration, and replaces the configuration in one transaction."""
 

@@ -148,8 +148,7 @@ class ReplicationSettings:
     def delete(self, call: RequestContext, target: BucketRef) -> None:
         """Remove the configuration, if there is one; durable on return. What is queued is not sent any more."""
         bucket = self._guard.authorize(call, target.bucket, REPLICATION.writes, expected_owner=target.expected_owner)
-        if REPLICATION.name in bucket.bucket.configs:
-            amend_bucket(self._store, bucket.bucket, partial(_without, (REPLICATION.name, ACTIVE_CONFIG, _PRINCIPAL)))
+        amend_bucket(self._store, bucket.bucket, partial(_without, (REPLICATION.name, ACTIVE_CONFIG, _PRINCIPAL)))
 
     def _check_local(self, call: RequestContext, source: Bucket, rules: list[ReplicationRule]) -> Bucket:
         """Check the rules of one local destination, and return its bucket."""

@@ -408,9 +408,7 @@ class BucketConfigs:
     def delete(self, call: RequestContext, target: BucketRef, kind: ConfigKind) -> None:
         """Remove the configuration, if there is one; durable on return."""
         bucket = self._guard.authorize(call, target.bucket, kind.writes, expected_owner=target.expected_owner).bucket
-        if kind.name in bucket.configs:
-            without = partial(_without_config, kind.name)
-            amend_bucket(self._store, bucket, without)
+        amend_bucket(self._store, bucket, partial(_without_config, kind.name))
 
     def _check_other_buckets(self, kind: ConfigKind, node: XmlNode) -> None:
         """Check the rules on other buckets named in the document, such as a replication's destination. They are

@@ -410,9 +410,10 @@ class ObjectRenamer:
         if source_key == target.key:
             raise S3Error("InvalidRequest", "The source and the destination of a rename are the same object.")
         bucket = source_authorization.bucket
-        earlier = self._find_earlier_result(call, bucket, request)
-        if earlier is not None:
-            return earlier
+        if self._find_earlier_result(call, bucket, request) is not None:
+            self._objects.flush(bucket)
+            if (earlier := self._find_earlier_result(call, bucket, request)) is not None:
+                return earlier
         tried: list[Version] = []
         for _ in range(RENAME_ATTEMPTS_MAX):
             source = self._source(call, request)

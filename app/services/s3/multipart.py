@@ -23,6 +23,7 @@ from app.core.s3.write_headers import part_headers
 from app.core.s3.xml import parse_complete_document
 from app.ports.metadata import Completion, MetadataStore, PartCommit, VersionCheck
 from app.runtime.tasks import take_turn
+from app.services.auth.acls import flush_visible_changes
 from app.services.auth.authorization import Authorizer
 from app.services.context import ClockAndIds, ObjectRef, RequestContext, UploadBody
 from app.services.events import write_tasks
@@ -204,7 +205,7 @@ class MultipartUploads:
         """
         bucket, upload = self._authorize(call, target, "s3:PutObject")
         if upload is None:
-            return self._find_completed(bucket, target, requested)
+            return self._confirm_completed(bucket, target, requested)
         self._new_objects.sealing.check_completion(call, upload)
         for _ in range(COMPLETE_ATTEMPTS_MAX):
             stored = self._stored_parts(upload.upload_id)
@@ -219,7 +220,7 @@ class MultipartUploads:
             except Conflict:
                 continue  # a part was replaced between reading and completing
             except Missing:
-                return self._find_completed(bucket, target, requested)
+                return self._confirm_completed(bucket, target, requested)
         raise S3Error("OperationAborted", reason="parts kept changing while the upload was being completed")
 
     def _publish(
@@ -258,6 +259,11 @@ class MultipartUploads:
         with call.stages.timed("commit"):
             stored = self._store.complete_upload(completion)
         return PutResult(stored, written_version_id(stored))
+
+    def _confirm_completed(self, bucket: Bucket, target: UploadTarget, requested: Sequence[RequestedPart]) -> PutResult:
+        self._find_completed(bucket, target, requested)
+        flush_visible_changes(self._store, bucket)
+        return self._find_completed(bucket, target, requested)
 
     def _find_completed(self, bucket: Bucket, target: UploadTarget, requested: Sequence[RequestedPart]) -> PutResult:
         """The version made by an earlier completion of this upload with the same parts. Raises NoSuchUpload.

@@ -34,7 +34,7 @@ from app.core.s3.headers import STANDARD, WriteOptions
 from app.core.s3.inheritance import MIGRATE, POST, PUT, REPLICATE, Write
 from app.core.s3.versions import least_seq, response_version_id, version_ref_text, version_text, written_version_id
 from app.ports.metadata import Commit, MetadataStore, VersionCheck
-from app.services.auth.acls import AclResolver
+from app.services.auth.acls import AclResolver, flush_visible_changes
 from app.services.auth.authorization import Authorization, Authorizer
 from app.services.context import ClockAndIds, ObjectRef, RequestContext, UploadBody
 from app.services.events import (
@@ -312,6 +312,10 @@ class Objects:
     def tier(self, storage_class: str) -> TierState | None:
         """Of a new object of this class."""
         return self._new_objects.profiles.tier(storage_class)
+
+    def flush(self, bucket: Bucket) -> None:
+        """See flush_visible_changes."""
+        flush_visible_changes(self._store, bucket)
 
     def current_or_none(self, bucket: Bucket, key: bytes) -> Version | None:
         """The key's current version, without a permission check."""

@@ -3,11 +3,12 @@
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from app.core.checksums import NOTHING_DECLARED
-from app.core.errors import S3Error
+from app.core.errors import S3Error, Unavailable
 from app.core.model import Attributes, Version
 from app.core.s3.encryption import EncryptionRequest
 from app.core.s3.headers import NO_WRITE_OPTIONS, WriteOptions
@@ -138,6 +139,15 @@ def test_repeated_rename_does_not_move_new_object_at_source(zapfs: Versioned) ->
     zapfs.write(b"old", b"second")
     zapfs.renaming.rename(zapfs.call(), request)
     assert (zapfs.read(b"new"), zapfs.read(b"old")) == (b"first", b"second")
+
+
+def test_repeated_rename_is_not_acknowledged_while_commits_fail(zapfs: Versioned, monkeypatch) -> None:
+    request = RenameRequest(ObjectRef("bucket", b"new"), b"old", token="token-1")
+    zapfs.write(b"old", b"first")
+    zapfs.renaming.rename(zapfs.call(), request)
+    monkeypatch.setattr(zapfs.store._database, "change", Mock(side_effect=Unavailable("the log is not flushed")))
+    with pytest.raises(Unavailable):
+        zapfs.renaming.rename(zapfs.call(), request)
 
 
 def test_rename_is_authorized_by_the_attributes_of_its_result(zapfs: Versioned) -> None:

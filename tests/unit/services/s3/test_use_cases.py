@@ -1,6 +1,7 @@
 """The use cases over the real metadata store and the memory chunk store, in one process, without a wire."""
 
 import hashlib
+from unittest.mock import Mock
 
 import gevent
 import pytest
@@ -198,6 +199,14 @@ def test_retried_completion_returns_same_result_and_abort_is_rejected(zapfs: InP
         zapfs.multipart.complete(zapfs.call(), target, requested[:1], None)
     with pytest.raises(S3Error, match="NoSuchUpload"):
         zapfs.multipart.abort(zapfs.call(), target)
+
+
+def test_retried_completion_is_not_acknowledged_while_commits_fail(zapfs: InProcessServer, monkeypatch) -> None:
+    target, requested = upload(zapfs, b"key", [b"only"])
+    zapfs.multipart.complete(zapfs.call(), target, requested, None)
+    monkeypatch.setattr(zapfs.store._database, "change", Mock(side_effect=Unavailable("the log is not flushed")))
+    with pytest.raises(Unavailable):
+        zapfs.multipart.complete(zapfs.call(), target, requested, None)
 
 
 def test_a_replaced_part_an_unused_part_and_an_aborted_upload_free_their_blobs(zapfs: InProcessServer) -> None:
