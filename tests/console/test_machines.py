@@ -147,6 +147,13 @@ def test_healing_is_slowed_down_paused_and_resumed(tmp_path: Path) -> None:
     assert not cluster.writer.state().placement.heal_settings("repair").paused
 
 
+@pytest.fixture
+def server(tmp_path: Path) -> Iterator[Server]:
+    """Not the shared server, whose health depends on what other tests have configured."""
+    with Server(tmp_path / "single", dev=True, workers=1) as own:
+        yield own
+
+
 def test_single_disk_server_explains_effect_of_disk_loss(
     root: Page, server: Server, accessible: Callable[[Page], None]
 ) -> None:

@@ -4,6 +4,7 @@ import asyncio
 import fcntl
 import re
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
@@ -30,7 +31,8 @@ def fetch_from_conda_forge(package: str) -> Path:
     """Where a package, such as "vault ==2.0.1", is with its programs in `bin`."""
     with fetched_once(re.sub(" =+", "-", package)) as (place, complete):
         if not complete:
-            asyncio.run(_install(package, place))
+            with ThreadPoolExecutor(1) as pool:  # Playwright runs an event loop in this thread
+                pool.submit(asyncio.run, _install(package, place)).result()
     return place
 
 
