@@ -13,7 +13,7 @@ from app.core.errors import Unavailable
 from app.core.placement.cluster_map import NodeReport
 from tests.support.control_states import account
 from tests.support.manager_processes import Manager, Managers, managers
-from tests.support.waiting import eventually
+from tests.support.waiting import SECONDS_MAX, eventually
 
 
 @pytest.fixture(scope="module")
@@ -26,8 +26,8 @@ def test_leader_kill_loses_no_proposal_and_watchers_never_regress(three: Manager
     seen: list[int] = []
     watcher = three.client("watcher", on_state=lambda state, _: seen.append(state.version))
     proposer = three.client("proposer")
-    assert watcher.wait_known(10)
-    assert proposer.wait_known(10)
+    assert watcher.wait_known(SECONDS_MAX)
+    assert proposer.wait_known(SECONDS_MAX)
     stop = threading.Event()
     failures: list[str] = []
     made: list[int] = []
@@ -120,10 +120,13 @@ def test_command_line_replaces_manager_and_reports_repetition(three: Managers):
     assert eventually(lambda: face.ask("/ready")[0] == 200)
     gone = three.all["manager-3"]
     gone.kill()
+    # Only a leader refuses. There may be an election, and manager-2 may still be starting after the previous test.
+    assert not submitted(three.client("before"), CreateAccount("before", account(8_999))).error
     refused = face.admin("cluster", "manager", "remove", "manager-2")
     assert (refused.returncode, "no response from manager-3" in refused.stderr) == (1, True), refused.stderr
     fresh = three.add("manager-4").start(join=three.all["manager-1"].address)
-    assert eventually((three.root / "manager-4/raft.joining").exists)
+    marker = three.root / "manager-4/raft.joining"  # written before the log, and removed once the manager has joined
+    assert eventually(lambda: marker.exists() or any(three.root.glob("manager-4/raft/*")))
     fresh.kill()  # in the middle of joining, which its next start resumes
     fresh.start(join=three.all["manager-1"].address)
     words = ("cluster", "manager", "replace", "manager-3", "manager-4", fresh.address, fresh.raft_address)

@@ -310,10 +310,10 @@ def test_a_stop_lets_a_request_under_way_finish_and_exits_with_code_0(own_server
     raw = server.raw()
     body = os.urandom(1 << 20)
     with raw.connect() as connection:
-        head = raw.head("PUT", "/drained/key", {"content-length": str(len(body))}, UNSIGNED)
+        head = raw.head("PUT", "/drained/key", {"content-length": str(len(body)), "expect": "100-continue"}, UNSIGNED)
         connection.send_head("PUT", "/drained/key", head)
+        assert connection.interim() == 100  # a worker has accepted the request
         connection.send(body[: 1 << 19])
-        time.sleep(0.3)
         process = server.process
         (os.kill if whom == "front door" else os.killpg)(process.pid, number)
         time.sleep(0.7)
@@ -331,16 +331,17 @@ def test_a_second_signal_does_not_wait_for_requests(own_server):
     server.client().create_bucket(Bucket="hurried")
     raw = server.raw()
     with raw.connect() as connection:
-        connection.send_head("PUT", "/hurried/key", raw.head("PUT", "/hurried/key", {"content-length": "1000"}))
-        connection.send(b"x" * 10)
-        time.sleep(0.3)
+        head = raw.head("PUT", "/hurried/key", {"content-length": "1000", "expect": "100-continue"})
+        connection.send_head("PUT", "/hurried/key", head)
+        assert connection.interim() == 100  # a worker has accepted the request
         process = server.process
         process.send_signal(signal.SIGTERM)
-        time.sleep(0.5)
+        assert eventually(lambda: is_free(server.admin_port))  # signals before the drain count as one
+        connection.send(b"x" * 10)
         begun = time.monotonic()
         process.send_signal(signal.SIGTERM)
         assert process.wait(SECONDS_MAX) == 0
-        assert time.monotonic() - begun < 6
+        assert time.monotonic() - begun < 15  # a drain would wait 30 s for the body
     assert pids_of_group(process.pid) == []
 
 

@@ -3,7 +3,6 @@
 import json
 import subprocess
 import sys
-import time
 import urllib.error
 import urllib.parse
 import urllib.request
@@ -19,6 +18,7 @@ from botocore.exceptions import ClientError
 from tests.support.ldap_server import Directory
 from tests.support.oidc_issuer import Issuer
 from tests.support.server import DEVELOPMENT, Server, clean_environment, sdk_client
+from tests.support.waiting import eventually
 from tests.support.wire.signer import Credentials, Signer
 
 AWS = str(Path(sys.executable).with_name("aws"))
@@ -279,12 +279,7 @@ def administer(server, method, path, **body):
 
 def within_a_second(reported):
     """Whether it becomes so at every worker as fast as a change has to be in force."""
-    deadline = time.monotonic() + 2.0  # a second, and what a loaded machine takes
-    while time.monotonic() < deadline:
-        if all(reported() for _ in range(6)):
-            return True
-        time.sleep(0.05)
-    return False
+    return eventually(lambda: all(reported() for _ in range(6)), 2.0)  # a second, and what a loaded machine takes
 
 
 def test_the_bearer_of_an_issuer_s_token_gets_the_role_that_trusts_it(served):

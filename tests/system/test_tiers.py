@@ -49,7 +49,7 @@ def test_objects_go_to_another_server_and_come_back(server: Server, s3: Any, own
     wait_until(lambda: client.head_object(Bucket="photos", Key="safe")["ContentLength"] == 0)
     page = Person(here, here.credentials).get("buckets/photos/object?key=safe")
     assert (page.status_code, "(6 bytes)" in page.text, "The object is archived" in page.text) == (200, True, True)
-    client.restore_object(Bucket="photos", Key="safe", VersionId="null", RestoreRequest={"Days": 4})
+    client.restore_object(Bucket="photos", Key="safe", VersionId="null", RestoreRequest={"Days": 10})  # 20 s
     wait_until(lambda: 'ongoing-request="false"' in client.head_object(Bucket="photos", Key="safe").get("Restore", ""))
     asked = {"Bucket": "photos", "Prefix": "safe", "OptionalObjectAttributes": ["RestoreStatus"]}
     for (listed,) in (client.list_objects_v2(**asked)["Contents"], client.list_object_versions(**asked)["Versions"]):
