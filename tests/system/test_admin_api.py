@@ -168,13 +168,13 @@ def test_curl_administers_with_its_own_signature(server):
 
 def test_server_with_unresponsive_s3_workers_is_healthy_but_not_ready(own_server):
     server = own_server(workers=1)
-    manager = {pid for pid, parent in parents_of(server.worker_pids()).items() if parent == max(masters(server))}
-    stopped = set(server.worker_pids()) - manager
+    s3_master = min(masters(server))
+    stopped = [pid for pid, parent in parents_of(server.pids()).items() if parent == s3_master]
     for pid in stopped:
         os.kill(pid, signal.SIGSTOP)
     try:
-        assert eventually(lambda: server.admin_get("/ready")[0] == 503)
-        assert "S3 workers do not respond" in server.admin_get("/ready")[1]
+        assert eventually(lambda: "S3 workers do not respond" in server.admin_get("/ready")[1])
+        assert server.admin_get("/ready")[0] == 503
         assert server.admin_get("/health")[0] == 200
     finally:
         for pid in stopped:

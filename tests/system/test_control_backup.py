@@ -19,7 +19,7 @@ from app.adapters.kms.local import Sealer, key_id_of, sealing_key_id
 from app.core.errors import Corrupt, Unavailable
 from app.services.kms import sealed_secrets
 from tests.support.server import DEVELOPMENT, Server
-from tests.support.waiting import eventually
+from tests.support.waiting import eventually, wait_until
 from tests.support.wire.signer import Credentials, Signer
 
 OLD, NEW = bytes(range(32)), bytes(range(32, 64))
@@ -113,20 +113,30 @@ def known_keys(server: Server) -> list[str]:
     return [one["key_id"] for one in document["keys"] if one["known"]]
 
 
+def change_keys(server: Server, path: Path, *keys: bytes) -> None:
+    """Replace the key file, and wait for the agent and every worker: each polls the file on its own schedule."""
+
+    def changes() -> int:
+        return server.log_path.read_text().count("master keys changed")
+
+    expected = changes() + 1 + server.workers
+    write_keys(path, *keys)
+    wait_until(lambda: changes() == expected, describe=server.log_tail)
+    assert known_keys(server) == [key_id_of(one) for one in keys]
+
+
 def test_a_new_master_key_takes_over_while_every_request_is_served(ground: Any) -> None:
     root, server, alice = ground
     load = Load(server, alice)
     for keys in ((OLD, NEW), (NEW, OLD)):
-        write_keys(root / "master.keys", *keys)
-        assert eventually(lambda: known_keys(server) == [key_id_of(one) for one in keys])  # noqa: B023
+        change_keys(server, root / "master.keys", *keys)
         load.passes()
     document = ask(server, "GET", "/v1/master-key")[1]["keys"]
     assert [(one["seals"], one["secrets"], one["materials"]) for one in document] == [(True, 0, 0), (False, 2, 2)]
     assert ask(server, "POST", "/v1/master-key/reseal") == (200, {"secrets": 2, "materials": 2, "left": 0})
     load.passes()
     assert ask(server, "POST", "/v1/master-key/reseal") == (200, {"secrets": 0, "materials": 0, "left": 0})
-    write_keys(root / "master.keys", NEW)
-    assert eventually(lambda: known_keys(server) == [key_id_of(NEW)])
+    change_keys(server, root / "master.keys", NEW)
     load.passes(60)
     assert load.end() == []
     state = StateFileFollower(server.data_dir / "cluster").state()

@@ -35,7 +35,7 @@ def test_any_disk_may_be_lost_and_is_caught_up_or_replaced(tmp_path):
     with server_with(tmp_path, "a", "b", "c", "d") as server:
         first = fill(server, "first")
         (tmp_path / "b").rename(tmp_path / "away")
-        assert eventually(lambda: "disk " in server.admin_get("/ready")[1])
+        assert eventually(lambda: "b is down" in server.admin_get("/ready")[1])
         assert server.admin_get("/ready")[0] == 200
         assert read(server, "first", first) == first
         second = fill(server, "second")

@@ -239,7 +239,7 @@ def test_every_admin_query_and_s3_call_is_in_the_audit_log_in_its_order(env, buc
     got = env.server.client().head_object(Bucket="explained", Key="a/key")["ResponseMetadata"]["RequestId"]
     expected = {asked, got}
     wait_until(lambda: expected <= {line.get("request_id") for line in env.lines()})
-    wait_until(lambda: sum(line["action"] == "admin:ListAccounts" for line in env.lines()) >= 2)
+    wait_until(lambda: any(line["code"] == "SignatureDoesNotMatch" for line in env.lines()))  # the last admin call
     lines = env.lines()
     made = [line for line in lines if line["action"] == "admin:CreateUser" and "in-order" in line["resource"]]
     assert [line["resource"].rpartition("/")[2] for line in made] == [*names, names[0]]

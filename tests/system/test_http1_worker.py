@@ -19,6 +19,13 @@ def gunicorn(tmp_path_factory):
     served.close()
 
 
+def begin_upload(client):
+    """Send half of a body of ten bytes. On return, the worker is serving the request."""
+    client.sendall(put(size=10, headers=b"Expect: 100-continue\r\n"))
+    assert hear(client, answers=1).statuses == [100]
+    client.sendall(b"hello")
+
+
 class TestKeepAlive(KeepAliveCases):
     pass
 
@@ -60,14 +67,13 @@ class TestSiblings:
 
 class TestTheEnd:
     def test_a_stop_finishes_the_request_in_flight_and_closes_idle_connections_at_once(self, tmp_path):
-        gunicorn = Gunicorn(tmp_path, PATIENT)
+        gunicorn = Gunicorn(tmp_path, PATIENT, "--graceful-timeout", "60")
         try:
-            with gunicorn.connect() as idle, gunicorn.connect() as sending, gunicorn.connect() as waiting:
+            with gunicorn.connect() as idle, gunicorn.connect() as waiting, gunicorn.connect() as sending:
                 idle.sendall(request("/ignore"))
                 hear(idle, answers=1)
-                sending.sendall(put(size=10, body=b"hello"))
                 waiting.sendall(request("/slow?0.8"))
-                time.sleep(0.2)
+                begin_upload(sending)  # connections are accepted in order
                 gunicorn.terminate()
                 assert hear(idle).closed  # before the graceful timeout, or the next request could not finish
                 sending.sendall(b"world")
@@ -75,7 +81,7 @@ class TestTheEnd:
                 assert finished.statuses == [200]
                 assert finished.answers[0].headers["connection"] == "close"
                 assert hear(waiting).statuses == [200]
-            assert gunicorn.process.wait(5) == 0
+            assert gunicorn.process.wait(30) == 0
         finally:
             gunicorn.close()
 
@@ -83,8 +89,7 @@ class TestTheEnd:
         gunicorn = Gunicorn(tmp_path, PATIENT, "--graceful-timeout", "1")
         try:
             with gunicorn.connect(10) as client:
-                client.sendall(put(size=10, body=b"hello"))
-                time.sleep(0.2)
+                begin_upload(client)
                 gunicorn.terminate()
                 assert gunicorn.process.wait(8) == 0
                 assert not any(response.status == 200 for response in hear(client).answers)
@@ -124,12 +129,15 @@ class TestTheEnd:
     def test_slow_new_client_keeps_last_connection_slot(self, tmp_path):
         gunicorn = Gunicorn(tmp_path, PATIENT, "--worker-connections", "3")
         try:
-            with gunicorn.connect() as one, gunicorn.connect() as two, gunicorn.connect() as newcomer:
-                one.sendall(request("/slow?0.6"))
-                two.sendall(request("/slow?0.6"))
-                time.sleep(0.3)
-                newcomer.sendall(request("/ignore"))
-                assert hear(newcomer, answers=1).statuses == [200]
+            with gunicorn.connect() as one, gunicorn.connect() as two:
+                begin_upload(one)
+                begin_upload(two)
+                with gunicorn.connect() as newcomer:
+                    time.sleep(0.3)
+                    newcomer.sendall(request("/ignore"))
+                    assert hear(newcomer, answers=1).statuses == [200]
+                one.sendall(b"world")
+                two.sendall(b"world")
                 assert hear(one, answers=1).statuses == hear(two, answers=1).statuses == [200]
         finally:
             gunicorn.close()

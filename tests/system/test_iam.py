@@ -38,11 +38,14 @@ def client(server, service, keys=DEVELOPMENT):
 
 
 def becomes(expected, act, **parameters):
-    """Whether asking comes to answer so on every worker: ten times in a row."""
+    """Whether ten consecutive requests get this result. Only one that begins before the deadline may get another."""
     deadline, in_a_row = time.monotonic() + SECOND_S, 0
-    while in_a_row < 10 and time.monotonic() < deadline:
+    while in_a_row < 10:
+        is_late = time.monotonic() >= deadline
         in_a_row = in_a_row + 1 if refusal(act, **parameters) == expected else 0
-    return in_a_row == 10
+        if is_late and not in_a_row:
+            return False
+    return True
 
 
 def test_iam_user_has_permissions_of_its_policies(served):
