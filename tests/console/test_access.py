@@ -66,7 +66,10 @@ def test_a_refusal_in_the_console_leads_to_its_reason(page: Page, server: Server
     keys = new_user(server, "visitor", "s3:ListAllMyBuckets", "admin:GetRequest")
     sign_in(page, keys.access_key, keys.secret_key)
     page.goto(f"/console/buckets/{bucket}")
-    page.get_by_role("link", name="Why was this denied?").click()
+    why = page.get_by_role("link", name="Why was this denied?")
+    request_id = why.get_attribute("href").rpartition("paste=")[2]
+    wait_until(lambda: request_id in server.admin("requests", "list", "--bucket", bucket, "--json"))
+    why.click()
     expect(page.get_by_role("heading", name="Access is denied for visitor.")).to_be_visible()
     expect(page.get_by_text("No policy attached to visitor allows the action.")).to_be_visible()
 

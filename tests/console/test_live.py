@@ -5,6 +5,7 @@ import re
 from playwright.sync_api import Page, expect
 
 from tests.console.browsing import sign_in
+from tests.support.console_user import Person
 from tests.support.server import Server
 from tests.support.waiting import wait_until
 
@@ -66,6 +67,8 @@ def test_background_work_and_audit_log_are_shown(root: Page, server: Server, acc
 def test_an_account_sees_only_its_own_requests(page: Page, server: Server):
     keys = server.create_account("live-guest")
     wait_until(lambda: server.raw(keys).call("GET", "/").status == 200)
+    guest = Person(server, keys)
+    wait_until(lambda: "<tbody>" in guest.get("live/requests").text)  # workers write traces periodically
     sign_in(page, keys.access_key, keys.secret_key)
     page.goto("/console/live")
     expect(page).to_have_url(re.compile("/console/live/requests$"))

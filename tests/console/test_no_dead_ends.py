@@ -11,6 +11,7 @@ from tests.console.crawler import crawl
 from tests.support.console_user import Person
 from tests.support.iam_users import user_with_policy
 from tests.support.server import Server
+from tests.support.waiting import wait_until
 from tests.support.wire.signer import Credentials
 
 
@@ -106,8 +107,8 @@ def test_upload_controls_and_result_follow_the_folder(server, page):
     expect(page.get_by_text("This folder is empty")).to_be_visible()
     held = []
     page.route("**/upload?*", lambda route: held.append(route))
-    with page.expect_request("**/upload?*"):
-        page.locator("#files").set_input_files({"name": "a.jpg", "mimeType": "image/jpeg", "buffer": b"x"})
+    page.locator("#files").set_input_files({"name": "a.jpg", "mimeType": "image/jpeg", "buffer": b"x"})
+    wait_until(lambda: page.title() and held)  # Playwright runs route handlers only during a call
     expect(page.get_by_text("This folder is empty")).to_be_hidden()
     held[0].continue_()
     expect(page.get_by_role("rowheader", name="a.jpg")).to_be_visible()

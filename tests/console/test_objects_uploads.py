@@ -28,8 +28,19 @@ def test_large_upload_resumes_after_reload(root: Page, server: Server, bucket: s
     parts: list[str] = []
     root.on("request", lambda request: parts.append(request.url) if "/upload/part?" in request.url else None)
     root.goto(f"/console/buckets/{bucket}")
+    # Send only ten parts, so that the upload cannot finish before the reload. Routing such bodies is too slow.
+    root.evaluate(
+        """() => {
+          const { send } = XMLHttpRequest.prototype;
+          const pieces = new Set();
+          XMLHttpRequest.prototype.send = function (piece) {
+            if (pieces.size < 10) pieces.add(piece);
+            if (pieces.has(piece)) send.call(this, piece);
+          };
+        }"""
+    )
     root.locator("#files").set_input_files(film)
-    expect(root.get_by_text(re.compile(r"([89]\d\.\d|1\d\d) MiB of 300 MiB"))).to_be_visible(timeout=100_000)
+    expect(root.get_by_text("80.0 MiB of 300 MiB")).to_be_visible(timeout=100_000)
     root.on("dialog", lambda dialog: dialog.accept())  # "leave the page?"
     root.reload()
     expect(root.get_by_text("The upload of film ü.bin (300 MiB) is incomplete.")).to_be_visible()
