@@ -143,14 +143,14 @@ def test_a_stall_of_all_disks_is_waited_out(mount):
     devices = ["--devices", ",".join(str(disk.path) for disk in disks[1:])]
     with Server(disks[0].path, workers=1, dev=True, arguments=devices) as server, ThreadPoolExecutor() as clients:
         store_objects(server)
-        s3, processes, log = server.client(), set(server.pids()), server.log_path.read_text()
+        s3, processes, log = server.client(), set(server.permanent_pids()), server.log_path.read_text()
         with ExitStack() as stall:
             for disk in disks:
                 stall.enter_context(disk.frozen())
             puts = [clients.submit(s3.put_object, Bucket="full", Key=str(n), Body=noise(n, n)) for n in (9_000, MIB)]
             assert not wait(puts, DATABASE_DISK_SECONDS_MAX + 7).done
         assert [put.result()["ResponseMetadata"]["RetryAttempts"] for put in puts] == [0, 0]
-        assert processes == set(server.pids())
+        assert processes == set(server.permanent_pids())
         assert not re.search("failing over|standby", server.log_path.read_text().removeprefix(log))
         wait_until(lambda: "any one disk may fail, if the disks are independent" in server.admin("status"))
 

@@ -172,9 +172,14 @@ class Server:
         """Every process of the server."""
         return pids_of_group(self._running().pid)
 
+    def permanent_pids(self) -> list[int]:
+        """The front process, its children and their workers, without the programs that a worker runs temporarily."""
+        front, parents = self._running().pid, parents_of(self.pids())
+        return [pid for pid, parent in parents.items() if front in (pid, parent, parents.get(parent))]
+
     def worker_pids(self) -> list[int]:
-        """The leaves of the process tree: gunicorn's workers, of S3 and admin."""
-        parents = parents_of(self.pids())
+        """The leaves of the tree of `permanent_pids`: gunicorn's workers, of S3 and admin."""
+        parents = parents_of(self.permanent_pids())
         return [pid for pid in parents if pid not in parents.values()]
 
     def alive(self) -> bool:
