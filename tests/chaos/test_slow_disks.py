@@ -2,6 +2,7 @@
 
 import itertools
 import os
+import statistics
 from contextlib import ExitStack, closing
 
 import pytest
@@ -63,5 +64,6 @@ def test_a_lone_put_on_four_slow_disks_takes_at_most_nine_flushes(tmp_path):
             for number, body in enumerate(bodies):
                 assert client.on(link, "PUT", f"/slow/{number}", body).status == 200
                 flushes.append(sum(disk.syncs for disk in disks))
-        assert (flushes[-1] - flushes[-101]) / 100 <= 9
+        # Periodic work adds about six flushes per second, so the mean would depend on the speed of the machine.
+        assert statistics.median(after - before for before, after in itertools.pairwise(flushes[-101:])) <= 9
         assert [client.call("GET", f"/slow/{number}").body for number in range(120)] == bodies
