@@ -1,11 +1,13 @@
 """A server with several disks, and objects to fill it with."""
 
+import json
 import os
 import shutil
 import uuid
 from pathlib import Path
 
 from tests.support.server import Server
+from tests.support.waiting import wait_until
 
 SIZES = {"inline": 100, "small": 70_000, "large": 9_000_000}
 
@@ -38,3 +40,13 @@ def remove_in_use(directory: Path) -> None:
     gone = directory.with_name(f"{directory.name}.{uuid.uuid4().hex}")
     directory.rename(gone)
     shutil.rmtree(gone, ignore_errors=True)
+
+
+def wait_for_sweep_after_failure(server: Server) -> None:
+    """Wait until the chunks that a failed disk has left incomplete are counted, which `disk replace` may require."""
+
+    def is_counted() -> bool:
+        profiles = json.loads(server.admin("cluster", "status", "--json"))["profiles"]
+        return any(one["reduced"] + one["critical"] for one in profiles) and not any(one["unswept"] for one in profiles)
+
+    wait_until(is_counted, describe=lambda: server.admin("cluster", "status"), interval_s=0.5)

@@ -17,7 +17,7 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from tests.support.disk_server import remove_in_use
+from tests.support.disk_server import remove_in_use, wait_for_sweep_after_failure
 from tests.support.live_files import remove_tree
 from tests.support.preloaded import install_aws
 from tests.support.server import Server, ServerFailed, temporary_directory
@@ -204,6 +204,7 @@ def test_several_disks_recover_from_damage_a_failed_disk_and_the_loss_of_the_mac
     remove_in_use(several.devices[-1])
     several.devices[-1].mkdir()
     assert eventually(lambda: str(several.devices[-1]) in several.server.admin_get("/ready")[1], 30)
+    wait_for_sweep_after_failure(several.server)
     several.recover("disk")
     assert eventually(lambda: json.loads(several.run("zapfs admin status --json"))["redundancy"] == "full", 90)
 
