@@ -125,6 +125,7 @@ def start(
     _start_healing(running, commands, disks, own)
     sources.census.start(lambda: census_exchange.evidence_of(placement(), own.reported()))
     disks.after_change = server_places.copied_files(running.config.settings, ROOT)
+    disks.is_serving = True
     copies = partial(metadata_copies, running.config.settings)
     changes = DiskChanges(commands, disks, _wait_for_workers, copies, compression, own.health)
     _watch(running, commands, disks, changes.finish_removals, own)

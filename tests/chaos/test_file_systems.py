@@ -7,7 +7,7 @@ import shutil
 import signal
 import subprocess
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import pytest
@@ -20,6 +20,7 @@ from app.operations.storage.local_devices import disk_files
 from app.runtime.durable_files import sync_file_system
 from app.runtime.process import excusing_disk_waits
 from tests.released.stores import RELEASES, unpack
+from tests.support.disk_server import server_with
 from tests.support.loop_disk import LoopDisk
 from tests.support.payloads import MIB, noise
 from tests.support.server import Server
@@ -155,11 +156,28 @@ def test_a_stall_of_all_disks_is_waited_out(mount):
         wait_until(lambda: "any one disk may fail, if the disks are independent" in server.admin("status"))
 
 
+def test_the_admin_api_responds_while_a_new_disk_is_stalled(tmp_path, mount):
+    disk = mount("new")
+    with server_with(tmp_path, "a", "b") as server, ThreadPoolExecutor() as clients:
+        with disk.frozen():
+            adding = clients.submit(server.admin, "disk", "add", str(disk.path / "zapfs"))
+            wait_until(lambda: any(map(waits_for_frozen_disk, server.worker_pids())))
+            assert len(status(server)["disks"]) == 2
+        adding.result()
+        assert len(status(server)["disks"]) == 3
+
+
+def waits_for_frozen_disk(pid):
+    with suppress(FileNotFoundError, ProcessLookupError):  # a thread has ended
+        return any("percpu_rwsem" in each.read_text() for each in Path(f"/proc/{pid}/task").glob("*/wchan"))
+    return False
+
+
 def test_watchdogs_spare_a_process_that_waits_for_a_disk(mount):
     disk, watchdog = mount("disk"), Watchdog(1e-9)
     with disk.frozen():
         child = subprocess.Popen(["touch", disk.path / "file"])
-        wait_until(lambda: "percpu_rwsem" in Path(f"/proc/{child.pid}/wchan").read_text())
+        wait_until(lambda: waits_for_frozen_disk(child.pid))
         assert not any(watchdog.poll([child.pid]) for _ in range(10))
         assert excusing_disk_waits(lambda: -1e9, lambda: child.pid)() > 0
     child.wait()

@@ -3,8 +3,9 @@
 import os
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import gevent
 
@@ -30,6 +31,8 @@ from app.services.placement.former_disk import GrownChunkStore
 from app.services.placement.fragments import PlacementDeps
 from app.services.placement.store import ClusterChunkStore
 
+T = TypeVar("T")
+
 _GONE: Final = DeviceHealth(DEVICE_DOWN, 0, "its path is not in use")
 
 
@@ -40,7 +43,8 @@ def uses_disks(settings: StorageOptions) -> bool:
 
 class ServerDisks:
     """app.ports.storage.DiskDirectories. `after_change` is called when the list of disks was changed here.
-    `warn` gets a line for each damaged index that was rebuilt."""
+    `warn` gets a line for each damaged index that was rebuilt. `is_serving`: this process has an event loop, which
+    a new disk must not block."""
 
     def __init__(self, settings: StorageOptions, placement: Callable[[], Placement]) -> None:
         self._settings = settings
@@ -49,6 +53,7 @@ class ServerDisks:
         self._cluster_id = ""
         self.after_change: Callable[[], object] = do_nothing
         self.warn: Callable[[str], object] = do_nothing
+        self.is_serving = False
         self.opened: dict[str, IsolatedDevice] = {}
 
     # --- directories
@@ -64,7 +69,7 @@ class ServerDisks:
     def check_new(self, paths: Sequence[str]) -> None:
         """See DiskDirectories."""
         known = [Path(path) for path in self.known() if path not in paths]
-        disk_paths.check_new_disks([Path(path) for path in paths], known)
+        self._blocking(disk_paths.check_new_disks, [Path(path) for path in paths], known)
 
     def identify(self, path: str) -> str:
         """See DiskDirectories."""
@@ -109,8 +114,8 @@ class ServerDisks:
 
     def prepare(self, path: str, cluster_id: str, progress: Progress = do_nothing) -> PreparedDisk:
         """See DiskDirectories."""
-        local_devices.check_new_device(path)
-        marker = recovery.prepare_device(self._files(path), cluster_id, NODE_ID, self.warn, progress)
+        self._blocking(local_devices.check_new_device, path)
+        marker = self._blocking(recovery.prepare_device, self._files(path), cluster_id, NODE_ID, self.warn, progress)
         return PreparedDisk(marker.device_id, self.size(path))
 
     def prepare_known(self, path: str, cluster_id: str, progress: Progress = do_nothing) -> PreparedDisk:
@@ -149,6 +154,12 @@ class ServerDisks:
         """See DiskDirectories."""
         device = self.opened.get(device_id)
         return _GONE if device is None else device.health()
+
+    def _blocking(self, function: Callable[..., T], *arguments: object) -> T:
+        if not self.is_serving:
+            return function(*arguments)
+        with closing(ThreadPool(1)) as native:  # not a shared pool, because the disk may hang
+            return native.call(function, *arguments)
 
     def _files(self, path: str) -> DeviceFiles:
         return local_devices.disk_files(self._settings, path)
