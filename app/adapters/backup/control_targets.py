@@ -51,11 +51,13 @@ class DirectoryTarget:
 
     def list_backups(self) -> Sequence[BackupFile]:
         """See BackupTarget."""
+        found = []
         with translating_os_errors(self._directory), suppress(FileNotFoundError):
-            return [
-                BackupFile(entry.name, entry.stat().st_size) for entry in os.scandir(self._directory) if entry.is_file()
-            ]
-        return []
+            for entry in list(os.scandir(self._directory)):
+                with suppress(FileNotFoundError):  # renamed or pruned meanwhile
+                    if entry.is_file():
+                        found.append(BackupFile(entry.name, entry.stat().st_size))
+        return found
 
     def remove(self, name: str) -> None:
         """See BackupTarget."""

@@ -241,3 +241,13 @@ def test_bucket_target_signs_for_every_region_that_the_settings_accept(
 def test_bucket_target_ignores_variables_of_the_aws_sdk(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("AWS_RETRY_MODE", "invalid")
     assert mock_bucket(monkeypatch, lambda *_: (200, "<ListBucketResult/>")).list_backups() == []
+
+
+def test_a_file_that_disappears_during_a_listing_hides_no_other_backup(tmp_path, monkeypatch):
+    for name in ("kept", "pruned"):
+        (tmp_path / name).touch()
+    entries = list(os.scandir(tmp_path))
+    (tmp_path / "pruned").unlink()
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "scandir", lambda _: entries)
+        assert [each.name for each in DirectoryTarget(tmp_path).list_backups()] == ["kept"]
