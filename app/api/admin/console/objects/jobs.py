@@ -9,6 +9,7 @@ from app.api.admin.console.texts import say
 from app.core.errors import Unavailable
 
 _PATIENCE_SECONDS: Final = 2  # small jobs end before the page is sent
+_CONSENT_SECONDS: Final = 15  # the response can ask for consent only if the job has found its harm by then
 _OPERATIONS: Final = {
     "delete": "delete",
     "erase": "delete-versions",
@@ -58,18 +59,20 @@ class JobView(NamedTuple):
         return self.done - self.failed
 
 
-def submit(console: ConsoleContext, path: str, content: Mapping[str, Any]) -> Any:
+def submit(console: ConsoleContext, path: str, content: Mapping[str, Any], seconds: int = _PATIENCE_SECONDS) -> Any:
     """Submit a job, and wait a moment for its end. Returns its JSON. Raises ApiError, Unavailable."""
     job = console.admin("POST", path, content)
     try:
-        return console.admin("GET", f"/v1/jobs/{job['id']}?wait={_PATIENCE_SECONDS}")
+        return console.admin("GET", f"/v1/jobs/{job['id']}?wait={seconds}")
     except (ApiError, Unavailable):
         return job  # it runs anyway, so an error page would invite a second one
 
 
 def start(console: ConsoleContext, action: str, request: Mapping[str, Any]) -> JobView:
     """As `submit`, for an action on objects."""
-    return JobView.of(submit(console, "/v1/jobs", {"operation": _OPERATIONS[action], **request}))
+    may_need_consent = action in ("undelete", "move") and not request.get("prefixes")
+    seconds = _CONSENT_SECONDS if may_need_consent else _PATIENCE_SECONDS
+    return JobView.of(submit(console, "/v1/jobs", {"operation": _OPERATIONS[action], **request}, seconds))
 
 
 def running(console: ConsoleContext, bucket: str) -> list[JobView]:
