@@ -26,7 +26,7 @@ def read_beside_idle_connections(server, count):
 
 def test_the_soft_limit_is_raised_and_a_volume_with_group_permissions_opens(tmp_path):
     with Server(tmp_path / "data", workers=1, dev=True, zapfs=limited(256, 2048)) as server:
-        for pid in server.pids():
+        for pid in server.permanent_pids():
             (line,) = (line for line in Path(f"/proc/{pid}/limits").read_text().splitlines() if "open files" in line)
             assert line.split()[3:5] == ["2048", "2048"]
         read_beside_idle_connections(server, 300)

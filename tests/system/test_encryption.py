@@ -67,7 +67,7 @@ def test_a_big_object_takes_no_more_memory_than_any_other(server: Server) -> Non
     client.put_object(Bucket="sealed", Key="big", Body=noise(MIB) * 100, **SCHEMES["SSE-S3"])
     body = client.get_object(Bucket="sealed", Key="big")["Body"]
     assert sum(len(piece) for piece in body.iter_chunks(MIB)) == 100 * MIB
-    for pid in server.pids():
+    for pid in server.permanent_pids():
         status = Path(f"/proc/{pid}/status").read_text()
         peak_kib = next(int(line.split()[1]) for line in status.splitlines() if line.startswith("VmHWM"))
         assert peak_kib < 160 * 1024
