@@ -5,7 +5,8 @@ cluster (docs/internals/cluster.md).
 """
 
 import threading
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import PurePath
 from typing import Final
 
@@ -20,7 +21,7 @@ from app.core.cluster.commands import (
     SetDeviceState,
 )
 from app.core.cluster.state import FORMATS
-from app.core.errors import CommandRefused, StoreError
+from app.core.errors import CommandRefused, Conflict, StoreError
 from app.core.metadata_copies import MetadataCopies
 from app.core.placement.cluster_map import (
     DRAINING,
@@ -82,6 +83,7 @@ class DiskChanges:
         self._settle = settle
         self._copies = copies
         self._membership = threading.Lock()  # a returning disk must not be forgotten before it is in service
+        self._preparing: set[str] = set()
 
     def found(self) -> str:
         """Begin a layout unless there is one; the id to which the disks belong."""
@@ -120,21 +122,54 @@ class DiskChanges:
             if path in known and not (known[path] in leaving and self._disks.identify(path) == known[path]):
                 raise CommandRefused("InvalidInput", f"{path} is already a disk of this server")
             self._refuse_own_disk(path, only_working=True)
-        self._disks.check_new([path for path in paths if path not in known])
-        cluster_id = self.found()
-        opened = {path: PreparedDisk(known[path], self._disks.size(path)) for path in paths if path in known}
-        self._enter({path: opened.get(path) or self._disks.prepare(path, cluster_id) for path in paths})
+        with self._reserved(paths):
+            self._disks.check_new([path for path in paths if path not in known])
+            cluster_id = self.found()
+            opened = {path: PreparedDisk(known[path], self._disks.size(path)) for path in paths if path in known}
+            prepared = {path: opened.get(path) or self._disks.prepare(path, cluster_id) for path in paths}
+            with self._membership:
+                self._enter(prepared)
+
+    @contextmanager
+    def _reserved(self, paths: Sequence[str]) -> Iterator[None]:
+        """A slow disk can outlast the client's timeout, after which the operator repeats the command."""
+        if busy := self._preparing.intersection(paths):
+            raise Conflict(
+                f"an earlier command is still preparing {min(busy)}. Wait until `zapfs admin disk status` shows the "
+                "new disk; if it does not appear, check the kernel log for disk errors"
+            )
+        self._preparing.update(paths)
+        try:
+            yield
+        finally:
+            self._preparing.difference_update(paths)
 
     def _enter(self, prepared: Mapping[str, PreparedDisk], replaced: Device | None = None) -> None:
-        with self._membership:
-            self._disks.use({path: disk.device_id for path, disk in prepared.items()})
-            self.register(prepared.values())
-            self._settle()
-            self.use_waiting(replaced, [disk.device_id for disk in prepared.values()])
+        """The caller holds `_membership`."""
+        self._disks.use({path: disk.device_id for path, disk in prepared.items()})
+        self.register(prepared.values())
+        self._settle()
+        self.use_waiting(replaced, [disk.device_id for disk in prepared.values()])
 
     def replace(self, path: str, lost: bool = False) -> None:
         """Take the new, empty disk at `path` into use, and give up the one that was there. What was on that one is made
         again from the others. `lost`: even if it may have the only copy of some data."""
+        with self._reserved([path]):
+            old = self._failed_device_at(path)
+            self._disks.check_new([path])
+            self._require_copies(old, lost)
+            new = self._disks.prepare(path, self.found())
+            with self._membership:
+                old = self._failed_device_at(path)  # disks may have failed or returned during the preparation
+                if new.device_id == old.device_id:
+                    raise CommandRefused(
+                        "InvalidInput", f"the disk at {path} is the old disk; it will be back in use shortly"
+                    )
+                self._require_copies(old, lost)
+                self._enter({path: new}, replaced=old)
+
+    def _failed_device_at(self, path: str) -> Device:
+        """The device that is recorded for `path`. Raises CommandRefused if it works, or no other one does."""
         old = self._device_at(path)
         if self._disks.health(old.device_id).status == DEVICE_UP:
             raise CommandRefused(
@@ -144,15 +179,13 @@ class DiskChanges:
             )
         self._refuse_own_disk(path, only_working=False)
         self._require_others(old, path)
-        self._disks.check_new([path])
+        return old
+
+    def _require_copies(self, old: Device, lost: bool) -> None:
         if not lost:
             placement = self._placement()
             up = {n for n, one in placement.devices.items() if self._disks.health(one.device_id).status == DEVICE_UP}
             require_other_copies(placement, self._health(), [old], up)
-        new = self._disks.prepare(path, self.found())
-        if new.device_id == old.device_id:
-            raise CommandRefused("InvalidInput", f"the disk at {path} is the old disk; it will be back in use shortly")
-        self._enter({path: new}, replaced=old)
 
     def remove(self, path: str, lost: bool = False, force: bool = False) -> None:
         """Move everything off a disk, then stop using it; `finish_removals` does the last step. `lost`: give up what is

@@ -166,6 +166,49 @@ def test_a_disk_that_works_is_not_replaced_and_a_broken_one_is(tmp_path):
     assert "/disks/b" in machine.bay.at
 
 
+def during_next_preparation(bay, event):
+    def prepare(path, cluster_id):
+        del bay.prepare
+        event()
+        return bay.prepare(path, cluster_id)
+
+    bay.prepare = prepare
+
+
+def test_a_replacement_is_refused_if_other_disks_fail_during_the_preparation(tmp_path):
+    machine = Machine(tmp_path, 4)
+    bay = machine.bay
+    bay.lose("/disks/b")
+    others = {bay.at["/disks/c"], bay.at["/disks/d"]}
+    before = machine.writer.state(), dict(bay.at)
+    during_next_preparation(bay, lambda: bay.broken.update(others))
+    with pytest.raises(CommandRefused, match="would become unreadable"):
+        machine.changes.replace("/disks/b")
+    assert (machine.writer.state(), bay.at) == before
+    bay.broken -= others
+    machine.changes.replace("/disks/b")
+    assert bay.at["/disks/b"] == bay.mounted["/disks/b"]
+
+
+@pytest.mark.parametrize(
+    ("command", "arguments"), [("add", {"paths": ["/disks/new"]}), ("replace", {"path": "/disks/b", "lost": True})]
+)
+def test_a_slow_preparation_blocks_only_commands_for_the_same_path(tmp_path, command, arguments):
+    machine = Machine(tmp_path, 4)
+    machine.bay.lose("/disks/b")
+    change = partial(getattr(machine.changes, command), **arguments)
+
+    def repeat():
+        for _ in range(2):
+            with pytest.raises(Conflict, match="still preparing"):
+                change()
+        machine.changes.add(["/disks/other"])
+
+    during_next_preparation(machine.bay, repeat)
+    change()
+    assert len(machine.writer.state().placement.devices) == 6
+
+
 def test_an_empty_mount_point_does_not_replace_a_disk(tmp_path):
     machine = Machine(tmp_path, 4)
     machine.bay.lose("/disks/b")
