@@ -146,6 +146,9 @@ class AdminClient:
                 return content
         except urllib.error.HTTPError as error:
             self._raise_refused(error, f"{method} {path.partition('?')[0]}")
+        except TimeoutError as error:  # before the request is sent, a timeout arrives as URLError
+            advice = "" if method == "GET" else "; the command may still complete, so check before you repeat it"
+            raise ServerUnavailable(f"{self._endpoint} did not respond within {_SECONDS_MAX} s{advice}") from error
         except HTTPException as error:
             raise Absent(
                 f"{self._endpoint} closed the connection or is not an HTTP server: {type(error).__name__}"

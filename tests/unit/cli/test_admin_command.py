@@ -349,3 +349,13 @@ def test_a_terminal_is_shown_a_bar_that_stays_on_its_line(capsys):
     steps.show(0.5, "5 remaining")
     steps.close()
     assert terminal.text == f"\rdrain  [{'#' * 15}{'.' * 15}]  50 %  5 remaining\033[K\n"
+
+
+@pytest.mark.parametrize(("command", "is_change"), [(["add", "/disks/e"], True), (["status"], False)])
+def test_a_timeout_reports_that_a_change_may_still_complete(monkeypatch, capsys, command, is_change):
+    monkeypatch.setattr("app.cli.admin.client._SECONDS_MAX", 0.2)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        assert main(["admin", "disk", *command, "--dev", "--endpoint", f"127.0.0.1:{listener.getsockname()[1]}"]) == 3
+    message = capsys.readouterr().err
+    assert "did not respond within 0.2 s" in message
+    assert ("may still complete" in message) == is_change
