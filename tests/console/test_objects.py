@@ -203,6 +203,19 @@ def test_an_undelete_or_move_that_does_harm_is_repeated_with_consent(person: Per
     wait_until(lambda: s3.list_object_versions(Bucket=bucket).get("DeleteMarkers") != before)
 
 
+def test_consent_repeats_a_move_only_for_the_remaining_keys(person: Person, s3, bucket: str):
+    put(s3, bucket, "in/safe", "in/tmp")
+    rule = {"Status": "Enabled", "Filter": {"Prefix": "out/tmp"}, "Expiration": {"Date": "2020-01-01T00:00:00Z"}}
+    s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [rule]})
+    form = {"prefix": "in/", "key": ["safe", "tmp"], "to": "out", "do": "move"}
+    completed = re.findall(r'name="completed" value="(.*?)"', person.fill(f"{bucket}/copy/start", **form).text)
+    assert len(completed) == 1
+    s3.delete_bucket_lifecycle(Bucket=bucket)
+    page = person.fill(f"{bucket}/copy/start", allow="expired", completed=completed, **form).text
+    assert "NoSuchKey" not in page
+    assert keys_in(s3, bucket) == ["out/safe", "out/tmp"]
+
+
 def test_a_deletion_that_is_no_longer_restorable_is_confirmed_again(person: Person, s3, bucket: str):
     put(s3, bucket, "old")
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})

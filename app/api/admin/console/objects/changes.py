@@ -199,9 +199,13 @@ def _selected(selection: Selection) -> dict[str, Any]:
 def _run(console: ConsoleContext, selection: Selection, action: str, **options: object) -> Any:
     if allowed := request.form.getlist("allow"):  # gateways of 0.3.0 reject the field
         options["allow"] = allowed
-    job = jobs.start(console, action, _selected(selection) | options)
+    # These keys stay in the selection, because its size decides whether a destination is a name or a folder.
+    completed = {names.received(name) for name in request.form.getlist("completed")}
+    remaining = selection._replace(keys=[key for key in selection.keys if key not in completed])
+    job = jobs.start(console, action, _selected(remaining) | options)
     if not all(each["allowed"] for each in job.harm):
         kept = [(name, value) for name in _REPEATED_FIELDS for value in request.form.getlist(name)]
+        kept += [("completed", names.sent(key)) for key in sorted(completed.union(job.completed(remaining.keys)))]
         report = _job_address(job, selection.prefix)
         return _confirmation(console, "objects/consent.html", selection, job=job, kept=kept, report=report)
     is_done = job.ended and not job.failed and not job.error

@@ -27,7 +27,7 @@ class JobView(NamedTuple):
     """A job as the console displays it.
 
     `action`: its texts are objects.jobs.<action>. `done` counts the objects that failed too.
-    `error`: why it ended before all was done, or is waiting.
+    `error`: why it ended before all was done, or is waiting. `problems`: the first keys that were skipped or failed.
     """
 
     id: str
@@ -38,6 +38,7 @@ class JobView(NamedTuple):
     error: str
     ended: bool
     harm: Sequence[Mapping[str, Any]]
+    problems: Sequence[str]
 
     @classmethod
     def of(cls, job: Mapping[str, Any]) -> "JobView":
@@ -51,7 +52,13 @@ class JobView(NamedTuple):
             say("jobs.stopped") if job["state"] == "cancelled" else job["error"],
             bool(job["finished"]),
             job.get("harm", ()),
+            [each["key"] for each in job.get("problems", ())],
         )
+
+    def completed(self, keys: Sequence[str]) -> list[str]:
+        """Those of the job's keys that are known to need no repetition."""
+        is_known = self.ended and not self.error and len(self.problems) == self.failed
+        return [key for key in keys if key not in self.problems] if is_known else []
 
     @property
     def succeeded(self) -> int:
