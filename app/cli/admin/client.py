@@ -146,9 +146,11 @@ class AdminClient:
                 return content
         except urllib.error.HTTPError as error:
             self._raise_refused(error, f"{method} {path.partition('?')[0]}")
-        except TimeoutError as error:  # before the request is sent, a timeout arrives as URLError
-            advice = "" if method == "GET" else "; the command may still complete, so check before you repeat it"
-            raise ServerUnavailable(f"{self._endpoint} did not respond within {_SECONDS_MAX} s{advice}") from error
+        except (TimeoutError, ConnectionError) as error:  # until the request is sent, these arrive as URLError
+            is_late = isinstance(error, TimeoutError)
+            cause = f"did not respond within {_SECONDS_MAX} s" if is_late else "closed the connection"
+            advice = "" if method == "GET" else "; the command may still take effect, so check before you repeat it"
+            raise ServerUnavailable(f"{self._endpoint} {cause}{advice}") from error
         except HTTPException as error:
             raise Absent(
                 f"{self._endpoint} closed the connection or is not an HTTP server: {type(error).__name__}"

@@ -358,4 +358,15 @@ def test_a_timeout_reports_that_a_change_may_still_complete(monkeypatch, capsys,
         assert main(["admin", "disk", *command, "--dev", "--endpoint", f"127.0.0.1:{listener.getsockname()[1]}"]) == 3
     message = capsys.readouterr().err
     assert "did not respond within 0.2 s" in message
-    assert ("may still complete" in message) == is_change
+    assert ("may still take effect" in message) == is_change
+
+
+def test_a_closed_connection_reports_that_a_change_may_take_effect(listener, capsys):
+    def close_after_request():
+        with listener.accept()[0] as connection:
+            while connection.recv(1) not in (b"}", b""):
+                pass
+
+    Thread(target=close_after_request, daemon=True).start()
+    assert main(["admin", "disk", "add", "/disks/e", "--dev", "--endpoint", address(listener)]) == 3
+    assert "closed the connection; the command may still take effect" in capsys.readouterr().err
