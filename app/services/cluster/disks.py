@@ -123,12 +123,18 @@ class DiskChanges:
                 raise CommandRefused("InvalidInput", f"{path} is already a disk of this server")
             self._refuse_own_disk(path, only_working=True)
         with self._reserved(paths):
-            self._disks.check_new([path for path in paths if path not in known])
-            cluster_id = self.found()
+            new = [path for path in paths if path not in known]
+            self._disks.check_new(new)
             opened = {path: PreparedDisk(known[path], self._disks.size(path)) for path in paths if path in known}
-            prepared = {path: opened.get(path) or self._disks.prepare(path, cluster_id) for path in paths}
+            prepared = opened | self._prepare(new)
             with self._membership:
                 self._enter(prepared)
+
+    def _prepare(self, paths: Sequence[str]) -> dict[str, PreparedDisk]:
+        cluster_id = self.found()
+        prepared = {path: self._disks.prepare(path, cluster_id) for path in paths}
+        self._disks.check_new(paths)  # the operator may have unmounted a disk that did not respond
+        return prepared
 
     @contextmanager
     def _reserved(self, paths: Sequence[str]) -> Iterator[None]:
@@ -158,7 +164,7 @@ class DiskChanges:
             old = self._failed_device_at(path)
             self._disks.check_new([path])
             self._require_copies(old, lost)
-            new = self._disks.prepare(path, self.found())
+            new = self._prepare([path])[path]
             with self._membership:
                 old = self._failed_device_at(path)  # disks may have failed or returned during the preparation
                 if new.device_id == old.device_id:

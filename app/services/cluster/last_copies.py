@@ -52,7 +52,7 @@ def risk_of_loss(placement: Placement, health: Health, leaving: Sequence[Device]
         if profile.width - count < profile.needed:
             return (
                 f"objects of {profile.storage_class} (profile {profile.number}) may be lost, because the remaining "
-                "working devices do not have enough copies or fragments of them"
+                f"working devices {'may' if placement.previous else 'do'} not have enough copies or fragments of them"
             )
     remaining = placement.devices.keys() - absent
     records = [each for one in health.values() for each in one.degraded_writes]

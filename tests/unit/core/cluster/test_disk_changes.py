@@ -209,6 +209,17 @@ def test_a_slow_preparation_blocks_only_commands_for_the_same_path(tmp_path, com
     assert len(machine.writer.state().placement.devices) == 6
 
 
+@pytest.mark.parametrize(("command", "argument"), [("add", ["/disks/new"]), ("replace", "/disks/b")])
+def test_a_disk_that_is_unmounted_during_its_preparation_is_not_used(tmp_path, command, argument):
+    machine = Machine(tmp_path, 4)
+    machine.bay.lose("/disks/b")
+    before = machine.writer.state(), dict(machine.bay.at)
+    during_next_preparation(machine.bay, lambda: machine.bay.unmounted.update(("/disks/new", "/disks/b")))
+    with pytest.raises(Conflict, match="mount it first"):
+        getattr(machine.changes, command)(argument)
+    assert (machine.writer.state(), machine.bay.at) == before
+
+
 def test_an_empty_mount_point_does_not_replace_a_disk(tmp_path):
     machine = Machine(tmp_path, 4)
     machine.bay.lose("/disks/b")
