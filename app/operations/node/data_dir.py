@@ -408,7 +408,13 @@ def take_lock(root: Path) -> int:
         # The holder is dead; the kernel is still ending its child processes.
         time.sleep(_LEFTOVER_SECONDS / _LEFTOVER_TRIES)
     os.close(fd)
-    raise DataDirInUse(f"data directory {root} is in use by another server (process {holder or 'unknown'})")
+    message = f"data directory {root} is in use by another server (process {holder or 'unknown'})"
+    if not Path("/proc", holder).exists():
+        message += (
+            ". That process is in another container, or has exited and left a worker that waits for a disk. "
+            f"`fuser -v {root / LOCK}` lists the processes"
+        )
+    raise DataDirInUse(message)
 
 
 def _locked(fd: int) -> bool:

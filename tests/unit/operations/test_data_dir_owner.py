@@ -27,3 +27,13 @@ def test_server_directory_is_rejected_for_cluster_node(tmp_path: Path) -> None:
     with pytest.raises(CannotStart, match="belongs to a `zapfs server`, not to manager m1"):
         claimed(tmp_path, "manager m1")
     claimed(tmp_path, "", "cd" * 16)
+
+
+@pytest.mark.parametrize("is_alive", [True, False])
+def test_a_lock_that_outlives_its_server_is_explained(tmp_path: Path, monkeypatch, is_alive: bool) -> None:
+    monkeypatch.setattr(data_dir, "_LEFTOVER_SECONDS", 0)
+    with os.fdopen(data_dir.take_lock(tmp_path)):
+        (tmp_path / data_dir.LOCK).write_text(str(os.getpid() if is_alive else 1 << 30))
+        with pytest.raises(CannotStart, match="in use by another server") as refused:
+            data_dir.take_lock(tmp_path)
+    assert ("waits for a disk" in str(refused.value)) != is_alive
