@@ -135,7 +135,7 @@ class Scenario:
         for unit in self._some_running(1):
             self.note(f"another program fills {unit}")
             self.guarded(lambda unit=unit: self.site.fill(unit))
-            is_reported = self._wait_for(lambda claims: claims.state not in ("healthy", "unknown"))
+            is_reported = self._wait_for(_warns_of_full_disk)
             self.require(
                 is_reported or self.site.states().get(unit) != "in", TRUTHFUL, f"no warning, but {unit} is full"
             )
@@ -268,3 +268,8 @@ class Scenario:
         units = [unit for unit, state in self.site.states().items() if state in ("in", "draining")]
         units = [unit for unit in units if unit not in self.site.stopped]
         return self.chance.sample(sorted(units), max(0, min(count, len(units) - 1)))
+
+
+def _warns_of_full_disk(claims: Claims) -> bool:
+    """While data is moving, the state `unknown` takes precedence over a warning."""
+    return claims.state not in ("healthy", "unknown") or any(each["code"] == "disk_full" for each in claims.conditions)
