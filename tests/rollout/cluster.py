@@ -87,6 +87,12 @@ def wait_until_synced(host: Host) -> None:
     host.ssh(f"{_DATABASE} members --wait 600")
 
 
+def is_any_member_synced(host: Host) -> bool:
+    rows = [line.split() for line in host.ssh(f"{_DATABASE} members", check=False).splitlines()]
+    assert ["MEMBER", "STATE"] in [row[:2] for row in rows], rows
+    return any(row[1:2] == ["synced"] for row in rows)
+
+
 def ask(host: Host, command: str) -> Mapping[str, Any]:
     """The response to `zapfs admin cluster`, as root on a manager gets it."""
     settings = "ZAPFS_CONFIG=/etc/zapfs/manager.toml ZAPFS_IAM_MASTER_KEY_FILE=/etc/zapfs/credentials/iam_master_key"

@@ -9,7 +9,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.rollout.cluster import VIRTUAL_ADDRESS, ask, clients, everywhere, wait_until_synced, wheelhouse
+from tests.rollout.cluster import (
+    VIRTUAL_ADDRESS,
+    ask,
+    clients,
+    everywhere,
+    is_any_member_synced,
+    wait_until_synced,
+    wheelhouse,
+)
 from tests.rollout.hosts import Host, Run
 from tests.rollout.playbooks import Inventory
 from tests.support.waiting import wait_until
@@ -188,6 +196,7 @@ def test_one_member_continues_without_the_others(cluster: Inventory, tmp_path: P
     for host in lost:
         host.ssh("systemctl kill --signal=KILL zapfs-database; systemctl stop zapfs-database")
         host.ssh("rm -r /var/lib/zapfs-database")
+    wait_until(lambda: not is_any_member_synced(survivor), RECOVERY_SECONDS_MAX, interval_s=1)
     cluster.play("continue_without.yml", "-e", f"lost={','.join(host.name for host in lost)}")
     upload(cluster, tmp_path, f"only-{survivor.name}")
     cluster.play("site.yml")

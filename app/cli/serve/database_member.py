@@ -232,7 +232,10 @@ def _member_named(word: str, names: Sequence[str]) -> str:
 
 def _require_reason_to_continue(names: Sequence[str], without: Sequence[str], reports: Reports) -> None:
     if _count_synced(reports):
-        raise CannotStart("the database is running, so nothing was changed. A member with an empty directory joins it")
+        raise CannotStart(
+            "the database is running, so nothing was changed. A member with an empty directory joins it. If most "
+            "members have just failed, the others may not have detected it yet: repeat the command in a minute"
+        )
     if set(names) <= set(without):
         raise CannotStart("at least one member must remain")
     has_copy = any(report.data is Data.INTACT for report in reports.values())
