@@ -109,7 +109,8 @@ def compare_standby(database: Path, target: Path) -> str:
         one = _Pages(_open(files, database), [_Log(own.fd, own.heads[:common])])
         other = _Pages(_open(files, directory / DATABASE), theirs)
         ignored = {*one.free_pages(), _UNUSED_PAGE, *(page for page, _ in own.heads[common:])}
-        checked = {page for page in suspects | one.newest.keys() | other.newest.keys() if page <= one.count}
+        count = min(one.count, own.heads[-1][1]) if own.heads else one.count  # the last commit may shrink the file
+        checked = {page for page in suspects | one.newest.keys() | other.newest.keys() if page <= count}
         different = sum(one.read(page) != other.read(page) for page in checked - ignored)
     return f"differs from the database in {different} of its pages" if different else ""
 

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Final
 
 from app.adapters.standby.page_sums import CLEAN, Entry, PageSums, SumsHead
-from app.adapters.standby.wal_frames import PAGE_BYTES, frame_heads, page_checksum, page_offset
-from app.adapters.standby.wal_index import Committed, read_index
+from app.adapters.standby.wal_frames import PAGE_BYTES, frame_heads, log_salts, page_checksum, page_offset
+from app.adapters.standby.wal_index import Committed, read_index, read_valid_index
 from app.adapters.standby.writeback import read_from_disk
 from app.core.errors import Corrupt
 
@@ -60,9 +60,9 @@ class PageScrub:
             suspects = self._mismatches(self._sums.entries(step), read_index(self._path))
             if suspects:
                 with self._lock():
-                    committed, entries = read_index(self._path), self._sums.entries(step)
+                    committed, entries = self._committed(), self._sums.entries(step)
                     confirmed = self._mismatches({page: entries[page] for page in suspects & entries.keys()}, committed)
-                    found += sorted(confirmed - self._unrecorded(committed))
+                    found += sorted(self._without_unrecorded(confirmed))
         return found
 
     def is_known(self) -> bool:
@@ -83,12 +83,12 @@ class PageScrub:
             if unknown and in_log is None:  # before the file is read: a checkpoint may copy these pages at any time
                 with self._lock():
                     self._sums.reserve(pages.stop - 1)
-                in_log = set(self._pages_in_log())
+                in_log = {page for page, _ in self._read_log()[1]}
             checksums = dict(self._checksums(unknown - (in_log or set())))
             if checksums:
                 with self._lock():
                     head = self._head()
-                    if head.recorded(committed := read_index(self._path)) >= committed.frames:
+                    if head.recorded(committed := self._committed()) >= committed.frames:
                         new = checksums.keys() - self._sums.entries(step).keys()
                         self._sums.put({page: checksums[page] for page in new if page <= head.pages})
 
@@ -125,14 +125,25 @@ class PageScrub:
             if (end := (page - first + 1) * PAGE_BYTES) <= len(data):
                 yield page, page_checksum(data[end - PAGE_BYTES : end])
 
-    def _unrecorded(self, committed: Committed) -> set[int]:
-        """The pages of a commit whose process was killed before it recorded them."""
-        head = self._head()
-        is_behind = head.recorded(committed) < committed.frames
-        return set(self._pages_in_log()[head.recorded(committed) :] if is_behind else ())
+    def _committed(self) -> Committed:
+        """The state of the log, from the log itself if it has no valid index. The caller holds the lock."""
+        if committed := read_valid_index(self._path):
+            return committed
+        salts, heads = self._read_log()
+        return Committed(len(heads), salts)
 
-    def _pages_in_log(self) -> list[int]:
-        """The page of each frame. The log is opened each time: SQLite creates and deletes it."""
+    def _without_unrecorded(self, pages: set[int]) -> set[int]:
+        """Omit the pages that a commit changed or truncated if its process was killed before it recorded them."""
+        committed = self._committed()
+        recorded = self._head().recorded(committed)
+        heads = self._read_log()[1][recorded:] if recorded < committed.frames else []
+        if not heads:
+            return pages
+        _, size = heads[-1]
+        return {page for page in pages if page <= size} - {page for page, _ in heads}
+
+    def _read_log(self) -> tuple[int, list[tuple[int, int]]]:
+        """The salts and `frame_heads` of the log. It is opened each time: SQLite creates and deletes it."""
         with suppress(FileNotFoundError), open(f"{self._path}-wal", "rb", buffering=0) as log:
-            return [page for page, _ in frame_heads(log.fileno())]
-        return []
+            return log_salts(log.fileno()), frame_heads(log.fileno())
+        return 0, []

@@ -11,6 +11,8 @@ from app.runtime.cached_io import CachedReader
 
 _HEAD: Final = struct.Struct("=12xB3xI12x8s56xI28xI")  # isInit, mxFrame, aSalt, nBackfill, nBackfillAttempted
 _PAGES: Final = struct.Struct("=20xI")  # nPage
+_FIRST_COPY: Final = slice(0, 48)  # of the header, which SQLite writes twice
+_SECOND_COPY: Final = slice(48, 96)
 _descriptors: dict[tuple[int, int], int] = {}
 """By device and inode. They are never closed: that would drop the locks that SQLite holds on the file."""
 
@@ -67,12 +69,24 @@ def read_index(database: str | os.PathLike[str]) -> Committed:
     """As WalIndex.committed; no frames without an index, or with one whose log is gone. Drops the locks of this
     process's connections, so it is for processes that have none, or that are alone with the database. Raises OSError.
     """
+    return _decode(_read_head(database))
+
+
+def read_valid_index(database: str | os.PathLike[str]) -> Committed | None:
+    """As `read_index`, but None if the index says nothing about the log: it is absent, or SQLite must rebuild it. The
+    first connection does that without the commit lock."""
+    data = _read_head(database)
+    is_valid = len(data) == _HEAD.size and _HEAD.unpack(data)[0] and data[_FIRST_COPY] == data[_SECOND_COPY]
+    return _decode(data) if is_valid else None
+
+
+def _read_head(database: str | os.PathLike[str]) -> bytes:
     try:
         os.stat(f"{os.fspath(database)}-wal")
         with open(f"{os.fspath(database)}-shm", "rb", buffering=0) as file:
-            return _decode(file.read(_HEAD.size))
+            return file.read(_HEAD.size)
     except FileNotFoundError:
-        return Committed()
+        return b""
 
 
 def _decode(data: bytes | memoryview) -> Committed:
