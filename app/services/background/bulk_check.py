@@ -94,7 +94,7 @@ class BulkCheck:
             self.run(chunks.former)
             self.run(chunks.placed)
         elif isinstance(chunks, ClusterChunkStore):
-            for _ in bulk.overlapped(self._batches(chunks.deps), partial(self._judge, chunks.deps)):
+            for _ in bulk.pipeline(self._batches(chunks.deps), partial(self._judge, chunks.deps)):
                 pass
         elif isinstance(chunks, CompressedDisk) and isinstance(chunks.disk, OrderedDevice):
             self._check_disk(chunks.disk)
@@ -113,7 +113,7 @@ class BulkCheck:
                 for row, data in zip(portion, found, strict=True):
                     self._record(row, data is not None and len(data) == row.length and _has_content(row, [data]))
 
-    def _batches(self, deps: PlacementDeps) -> Iterator[Callable[[], tuple[list[_Chunk], Mapping[BlobId, memoryview]]]]:
+    def _batches(self, deps: PlacementDeps) -> Iterator[tuple[list[_Chunk], Mapping[BlobId, memoryview]]]:
         placement = deps.placement()
         members = member_devices(placement)
         groups = [homes for each in placement.current.maps.values() for homes in each]
@@ -125,7 +125,7 @@ class BulkCheck:
                     for batch in in_portions(
                         chunks, lambda one: one.length * one.profile.width, limits.BULK_MEMORY_BYTES
                     ):
-                        yield partial(_read, deps, batch)
+                        yield _read(deps, batch)
 
     def _chunks(self, deps: PlacementDeps, fragments: Iterable[StoredFragment]) -> list[_Chunk]:
         """The chunks to read. Those of an earlier check are skipped only if all their fragments still exist."""

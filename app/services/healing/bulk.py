@@ -8,7 +8,8 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from itertools import islice
+from typing import Any, Final, TypeVar
 
 import gevent
 
@@ -151,14 +152,21 @@ def put_fragment(device: DeviceStore, name: BlobName, data: memoryview) -> None:
         raise error
 
 
-def overlapped(batches: Iterable[Callable[[], T]], consume: Callable[[T], object]) -> Iterator[None]:
-    """Produce each batch while the previous one is consumed. Yields after each; nothing runs in the meantime."""
-    produced = (partial(consume, produce()) for produce in batches)
-    waiting = next(produced, None)
-    while waiting is not None:
-        consuming = run_beside(waiting)
+def pipeline(batches: Iterator[Any], *stages: Callable[[Any], object]) -> Iterator[None]:
+    """Pass each batch through the stages, which work on consecutive batches while the next one is produced.
+
+    Yields after each finished batch; nothing runs in the meantime.
+    """
+    waiting: dict[int, object] = {}  # the input of each stage
+    while True:
+        running = {at: run_beside(stages[at], waiting.pop(at)) for at in list(waiting)}
         try:
-            waiting = next(produced, None)
+            waiting = dict(enumerate(islice(batches, 1)))
         finally:
-            consuming.get()
-        yield
+            gevent.wait(list(running.values()))
+            waiting |= {at + 1: each.get() for at, each in running.items()}
+        if len(stages) in waiting:
+            del waiting[len(stages)]
+            yield
+        if not waiting:
+            return

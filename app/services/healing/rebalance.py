@@ -157,11 +157,11 @@ class Rebalancer:
         """Needs no stored position: fragments that were moved are no longer listed."""
         for _ in range(2):  # again for those that were copied before they could be deleted
             was_settled = self._is_placement_settled(self._cluster.view())
-            yield from bulk.overlapped(self._batches_of(number, batch_bytes), partial(self._finish_moves, number))
+            yield from bulk.pipeline(self._batches_of(number, batch_bytes), partial(self._finish_moves, number))
             if was_settled or not self._is_placement_settled(self._cluster.view()):
                 return
 
-    def _batches_of(self, number: int, batch_bytes: int) -> Iterator[Callable[[], _Moves]]:
+    def _batches_of(self, number: int, batch_bytes: int) -> Iterator[_Moves]:
         position: DiskPosition | None = DiskPosition()
         while position is not None:
             try:
@@ -173,7 +173,7 @@ class Rebalancer:
             homes = {one for one in view.up - {number} if self._takes_bulk(view, one)}
             strays = [each for each in page if view.home(each.name.blob_id) in homes]
             batches = list(in_portions(strays, lambda each: each.length, self._throttle.step_bytes(batch_bytes)))
-            yield from (partial(self._read_strays, view, number, batch) for batch in batches or [[]])
+            yield from (self._read_strays(view, number, batch) for batch in batches or [[]])
 
     def _takes_bulk(self, view: ClusterView, number: int) -> bool:
         """False for a host of 0.3.0 or earlier, which cannot verify a whole batch."""

@@ -38,6 +38,7 @@ from app.services.placement.fragments import reconstruct
 
 _WHOLE_PERCENT: Final = 99  # of a group's blobs; writes in progress make the counts of healthy devices differ
 _Digests = Mapping[GroupKey, Mapping[int, GroupDigests]]
+_Reads = Mapping[BlobId, memoryview]
 _Writes = dict[int, list[tuple[BlobName, memoryview]]]
 
 
@@ -147,18 +148,19 @@ class BulkRebuild:
 
     def _rebuild(self, view: ClusterView, groups: Mapping[GroupKey, _Shortage]) -> Iterator[None]:
         drivers = bulk.covering_devices(one.holders for one in groups.values())
+        stages = self._read, partial(self._data.offload.call, self._reconstruct), partial(self._write, view)
         for at, number in enumerate(drivers):
-            yield from bulk.overlapped(self._batches(view, groups, drivers[at:]), partial(self._write, view))
+            yield from bulk.pipeline(self._batches(view, groups, drivers[at:], len(stages)), *stages)
             groups = {key: one for key, one in groups.items() if number not in one.holders}
 
     def _batches(
-        self, view: ClusterView, groups: Mapping[GroupKey, _Shortage], drivers: Sequence[int]
-    ) -> Iterator[Callable[[], tuple[Sequence[_Job], _Writes]]]:
-        """The reads for the blobs of the first driver, and for their neighbors on the others. At least one for each
-        page, so that a step is bounded."""
+        self, view: ClusterView, groups: Mapping[GroupKey, _Shortage], drivers: Sequence[int], stages: int
+    ) -> Iterator[Sequence[_Job]]:
+        """The jobs for the blobs of the first driver, and for their neighbors on the others. At least one batch for
+        each page, so that a step is bounded."""
         position: DiskPosition | None = DiskPosition()
-        unwritten: set[BlobId] = set()  # the last batch is written while the next page is listed
-        rest: list[_Job] = []  # joins the next page: after a short batch, one side would wait for the other
+        in_progress: deque[Sequence[_Job]] = deque(maxlen=stages)
+        rest: list[_Job] = []  # joins the next page: after a short batch, the stages would wait for each other
         while position is not None:
             start: DiskPosition = position
             try:
@@ -167,11 +169,13 @@ class BulkRebuild:
                 page, position = [], DiskPosition(start.segment_id + 1) if isinstance(error, DiskError) else start
                 self._wait()
             jobs = self._jobs(view, groups, bulk.with_neighbors(self._data.device, view.placement, page, drivers[1:]))
+            unwritten = {job.blob.blob_id for batch in (*in_progress, rest) for job in batch}
             jobs = [job for job in jobs if job.blob.blob_id not in unwritten]
-            unwritten = {job.blob.blob_id for job in rest + jobs}
             batches = list(in_portions(rest + jobs, _memory_bytes, self._throttle.step_bytes(limits.BULK_MEMORY_BYTES)))
             rest = batches.pop() if len(batches) > 1 and position is not None else []
-            yield from (partial(self._read, batch) for batch in batches or [[]])
+            for batch in batches or [[]]:
+                in_progress.append(batch)
+                yield batch
 
     def _jobs(
         self, view: ClusterView, groups: Mapping[GroupKey, _Shortage], fragments: Iterable[StoredFragment]
@@ -201,16 +205,17 @@ class BulkRebuild:
         if not all(bulk.run_all(partial(query_device, self._data.device, *each) for each in wanted.items())):
             self._wait()
 
-    def _read(self, jobs: Sequence[_Job]) -> tuple[Sequence[_Job], _Writes]:
+    def _read(self, jobs: Sequence[_Job]) -> tuple[Sequence[_Job], _Reads]:
         wanted: dict[int, dict[BlobId, int]] = defaultdict(dict)
         for job in jobs:
             for index, number in job.sources:
                 wanted[number][fragment_id(job.blob.blob_id, index)] = job.length
         found = bulk.read_fragments(self._data.device, wanted)
         self._throttle.spend(sum(map(len, found.values())))
-        return jobs, self._data.offload.call(self._reconstruct, jobs, found)
+        return jobs, found
 
-    def _reconstruct(self, jobs: Sequence[_Job], found: Mapping[BlobId, memoryview]) -> _Writes:
+    def _reconstruct(self, batch: tuple[Sequence[_Job], _Reads]) -> tuple[Sequence[_Job], _Writes]:
+        jobs, found = batch
         writes: _Writes = defaultdict(list)
         for _, profile, blob, _, sources, targets in jobs:
             have = {index: data for index, _ in sources if (data := found.get(fragment_id(blob.blob_id, index)))}
@@ -220,7 +225,7 @@ class BulkRebuild:
                     made = reconstruct(profile, codec, have, [index for index, _ in targets])
                     for index, number in targets:
                         writes[number].append((blob.fragment(index), made[index]))
-        return writes
+        return jobs, writes
 
     def _write(self, view: ClusterView, batch: tuple[Sequence[_Job], _Writes]) -> None:
         """Fragments with a new home are read back later, in one pass, so that redundancy returns twice as fast."""
