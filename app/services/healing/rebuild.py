@@ -148,7 +148,7 @@ class BulkRebuild:
 
     def _rebuild(self, view: ClusterView, groups: Mapping[GroupKey, _Shortage]) -> Iterator[None]:
         drivers = bulk.covering_devices(one.holders for one in groups.values())
-        stages = self._read, partial(self._data.offload.call, self._reconstruct), partial(self._write, view)
+        stages = self._read, self._decode, partial(self._write, view)
         for at, number in enumerate(drivers):
             yield from bulk.pipeline(self._batches(view, groups, drivers[at:], len(stages)), *stages)
             groups = {key: one for key, one in groups.items() if number not in one.holders}
@@ -214,8 +214,11 @@ class BulkRebuild:
         self._throttle.spend(sum(map(len, found.values())))
         return jobs, found
 
-    def _reconstruct(self, batch: tuple[Sequence[_Job], _Reads]) -> tuple[Sequence[_Job], _Writes]:
+    def _decode(self, batch: tuple[Sequence[_Job], _Reads]) -> tuple[Sequence[_Job], _Writes]:
         jobs, found = batch
+        return jobs, self._data.offload.call(self._reconstruct, jobs, found)
+
+    def _reconstruct(self, jobs: Sequence[_Job], found: _Reads) -> _Writes:
         writes: _Writes = defaultdict(list)
         for _, profile, blob, _, sources, targets in jobs:
             have = {index: data for index, _ in sources if (data := found.get(fragment_id(blob.blob_id, index)))}
@@ -225,7 +228,7 @@ class BulkRebuild:
                     made = reconstruct(profile, codec, have, [index for index, _ in targets])
                     for index, number in targets:
                         writes[number].append((blob.fragment(index), made[index]))
-        return jobs, writes
+        return writes
 
     def _write(self, view: ClusterView, batch: tuple[Sequence[_Job], _Writes]) -> None:
         """Fragments with a new home are read back later, in one pass, so that redundancy returns twice as fast."""
