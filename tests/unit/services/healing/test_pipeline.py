@@ -29,7 +29,7 @@ def test_an_error_is_raised_after_the_other_stages_have_ended():
     finished = []
 
     def write(batch):
-        gevent.sleep(0.001)
+        gevent.idle()
         finished.append(batch)
 
     with pytest.raises(ValueError, match="invalid"):
