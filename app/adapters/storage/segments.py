@@ -48,6 +48,7 @@ KEY_BYTES = 16
 OFFSET_MAX = 1 << 62  # system calls refuse larger offsets, which only a damaged entry has
 
 _AHEAD_DIVISOR = 16  # of the free space
+_ZEROS_BYTES = 32 * PAGE  # of one readahead; the kernel may shorten a larger one
 _SEAL_BYTES = 16
 _RECORD = struct.Struct(">4sHHII4x16s32s16s8s20x")
 _SEGMENT = struct.Struct(f">8sHHQ{KEY_BYTES}s")
@@ -600,14 +601,20 @@ def payload_matches(fd: int, offset: int, head: RecordHead) -> bool:
 
 
 def _next_data(fd: int, offset: int, stop: int) -> int:
-    """The next page after `offset` that may hold data. A hole is skipped in one step."""
+    """The next page after `offset` that may hold data. A hole is skipped in one step; written zeros are read ahead.
+
+    Allocated but unwritten pages count as data once they are cached, so the search begins after the page that was just
+    read, and the readahead ends at the next hole.
+    """
     try:
-        data = os.lseek(fd, offset, os.SEEK_DATA)
+        data = os.lseek(fd, offset + PAGE, os.SEEK_DATA) // PAGE * PAGE
+        if data == offset + PAGE and (written := os.lseek(fd, data, os.SEEK_HOLE) - data):
+            os.posix_fadvise(fd, data, min(written, _ZEROS_BYTES - data % _ZEROS_BYTES), os.POSIX_FADV_WILLNEED)
     except OSError as error:
         if error.errno == errno.ENXIO:
             return stop
         raise
-    return max(offset + PAGE, data // PAGE * PAGE)
+    return max(offset + PAGE, data)
 
 
 # The format of records and segments, as pure functions.
