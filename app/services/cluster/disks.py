@@ -21,7 +21,7 @@ from app.core.cluster.commands import (
     SetDeviceState,
 )
 from app.core.cluster.state import FORMATS
-from app.core.errors import CommandRefused, Conflict, StoreError
+from app.core.errors import CommandRefused, Conflict, StoreError, Unavailable
 from app.core.metadata_copies import MetadataCopies
 from app.core.placement.cluster_map import (
     DRAINING,
@@ -164,13 +164,15 @@ class DiskChanges:
             old = self._failed_device_at(path)
             self._disks.check_new([path])
             self._require_copies(old, lost)
-            new = self._prepare([path])[path]
+            try:
+                new = self._prepare([path])[path]
+            except Unavailable:
+                self._failed_device_at(path)  # if the old disk has returned, this server holds its lock
+                raise
             with self._membership:
                 old = self._failed_device_at(path)  # disks may have failed or returned during the preparation
                 if new.device_id == old.device_id:
-                    raise CommandRefused(
-                        "InvalidInput", f"the disk at {path} is the old disk; it will be back in use shortly"
-                    )
+                    raise _old_disk_error(path)
                 self._require_copies(old, lost)
                 self._enter({path: new}, replaced=old)
 
@@ -183,6 +185,8 @@ class DiskChanges:
                 f"the disk at {path} is still working. Unmount it, mount the new disk at that path, and repeat "
                 "this command",
             )
+        if self._disks.identify(path) == old.device_id:
+            raise _old_disk_error(path)
         self._refuse_own_disk(path, only_working=False)
         self._require_others(old, path)
         return old
@@ -336,3 +340,11 @@ class DiskWatch:
 
 def _in_use(placement: Placement) -> list[Device]:
     return [device for device in placement.devices.values() if device.state == IN]
+
+
+def _old_disk_error(path: str) -> CommandRefused:
+    return CommandRefused(
+        "InvalidInput",
+        f"the disk at {path} is the old disk. If it works, it returns to service automatically; check `zapfs admin "
+        "disk status`. To replace it, mount an empty disk at that path and repeat this command",
+    )

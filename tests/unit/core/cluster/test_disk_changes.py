@@ -9,7 +9,7 @@ import pytest
 
 from app.adapters.cluster.local import StateFileWriter
 from app.core.cluster.commands import GroupsMoved
-from app.core.errors import CommandRefused, Conflict
+from app.core.errors import CommandRefused, Conflict, Unavailable
 from app.core.metadata_copies import CURRENT, MetadataCopies, Standby
 from app.core.placement.cluster_map import DRAINING, IN, OUT, DeviceReport, NodeHealth, NodeReport
 from app.core.placement.local_disks import profile_for_disks
@@ -218,6 +218,24 @@ def test_a_disk_that_is_unmounted_during_its_preparation_is_not_used(tmp_path, c
     with pytest.raises(Conflict, match="mount it first"):
         getattr(machine.changes, command)(argument)
     assert (machine.writer.state(), machine.bay.at) == before
+
+
+@pytest.mark.parametrize(("has_returned", "message"), [(True, "is the old disk"), (False, "another process")])
+def test_a_locked_disk_is_reported_as_the_old_disk_if_that_has_returned(tmp_path, has_returned, message):
+    machine = Machine(tmp_path, 4)
+    bay = machine.bay
+    bay.lose("/disks/b")
+    before = machine.writer.state(), dict(bay.at)
+
+    def fail_to_lock():
+        if has_returned:
+            bay.mounted["/disks/b"] = bay.at["/disks/b"]
+        raise Unavailable("another process uses /disks/b")
+
+    during_next_preparation(bay, fail_to_lock)
+    with pytest.raises((CommandRefused, Unavailable), match=message):
+        machine.changes.replace("/disks/b")
+    assert (machine.writer.state(), bay.at) == before
 
 
 def test_an_empty_mount_point_does_not_replace_a_disk(tmp_path):
