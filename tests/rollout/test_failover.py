@@ -179,11 +179,12 @@ def test_the_database_is_restored_from_a_scheduled_backup(cluster: Inventory, tm
 
 def test_a_new_host_replaces_a_dead_one(cluster: Inventory, tmp_path: Path) -> None:
     dead, *others = cluster.run.hosts
-    dead.remove()
-    hosts = [*others, *cluster.run.boot(1, disks=1)]
-    cluster.write(everywhere(*hosts))
-    upload(cluster, tmp_path, "before-replacement")  # the virtual address can move before the failover ends
     with clients(cluster, ENDPOINT, outage=True):
+        dead.remove()
+        hosts = [*others, *cluster.run.boot(1, disks=1)]
+        cluster.write(everywhere(*hosts))
+        wait_until(lambda: holders(others))
+        upload(cluster, tmp_path, "before-replacement")
         cluster.play("replace.yml", "-e", f"lost={dead.name}")
     wait_until_recovered(hosts)
     assert_stored(cluster, tmp_path)
