@@ -42,6 +42,8 @@
 
 - name: New hosts and disks
   ansible.builtin.import_playbook: site.yml
+  vars:
+    manager_replacing: true
 
 - name: Lost devices
   hosts: zapfs_begun[0]

@@ -133,6 +133,21 @@
   roles:
     - role: server
 
+- name: Lost devices that block restarts
+  hosts: managers[0]
+  become: true
+  gather_facts: false
+  any_errors_fatal: true
+  max_fail_percentage: 0
+  tasks:
+    - name: Unblock the move of data
+      ansible.builtin.include_role:
+        name: manager
+        tasks_from: unblock_move
+      vars:
+        manager_lost: "{{ lost }}"
+      when: manager_replacing | default(false) and not ansible_check_mode
+
 - name: Services with new settings
   ansible.builtin.import_playbook: restart.yml
 

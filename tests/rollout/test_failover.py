@@ -30,7 +30,11 @@ RECOVERY_SECONDS_MAX = 600
 def deploy(run: Run) -> Inventory:
     wheelhouse()
     inventory = Inventory(
-        run, everywhere(*run.boot(3, disks=1)), zapfs_virtual_address=VIRTUAL_ADDRESS, zapfs_redundancy=3
+        run,
+        everywhere(*run.boot(3, disks=1)),
+        zapfs_virtual_address=VIRTUAL_ADDRESS,
+        zapfs_redundancy=3,
+        zapfs_manager_settings={"node_out_after_s": 0},  # a playbook must not depend on this timeout
     )
     inventory.play("site.yml")
     inventory.aws("s3", "mb", "s3://load", endpoint=ENDPOINT)
