@@ -35,7 +35,7 @@ def check_new_disks(new: Sequence[Path], known: Sequence[Path], fstab: Path | No
         if elsewhere and path not in elsewhere:
             raise Conflict(
                 f"{path} is on the root file system, but {elsewhere[0]} is on a separate one. Mount the intended disk "
-                f"at {path}, or omit that path"
+                f"at {path}"
             )
 
 

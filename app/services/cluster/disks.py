@@ -36,6 +36,7 @@ from app.core.placement.cluster_map import (
 )
 from app.core.placement.local_disks import NODE_ID, profile_after_change
 from app.ports.storage import DEVICE_UP, DiskDirectories, PreparedDisk
+from app.services.cluster.conditions import disk_down
 from app.services.cluster.last_copies import Health, require_other_copies
 from app.services.cluster.moves import require_space
 from app.services.context import CommandSubmitter
@@ -298,6 +299,7 @@ class DiskWatch:
         self._monotonic = monotonic
         self._out_after_s = out_after_s
         self._down_since: dict[int, float] = {}
+        self._reported: set[int] = set()
 
     def step(self) -> list[str]:
         """To be called about every second; a line for each change."""
@@ -307,10 +309,17 @@ class DiskWatch:
             path = paths.get(device.device_id, device.device_id)
             if self._is_up(device):
                 self._down_since.pop(number, None)
-                if device.state == OUT and device.silent and self._set_state(number, IN, silent=False):
+                is_restored = device.state == OUT and device.silent and self._set_state(number, IN, silent=False)
+                if is_restored or (device.state != OUT and number in self._reported):
+                    self._reported.discard(number)
                     lines.append(f"disk {path} is available again")
                 continue
-            if self._disks.health(device.device_id).recovering:
+            health = self._disks.health(device.device_id)
+            # Not at the first step, in which the disk may not have been opened yet.
+            if device.state in (IN, DRAINING) and number in self._down_since.keys() - self._reported:
+                self._reported.add(number)
+                lines.append(disk_down(path, health.status, health.why).message)
+            if health.recovering:
                 self._down_since[number] = now
             since = self._down_since.setdefault(number, now)
             others = any(one.number != number and self._is_up(one) for one in _in_use(placement))

@@ -280,7 +280,7 @@ def test_disk_down_for_long_is_marked_out_and_readmitted_automatically(tmp_path)
     machine.bay.broken.add(broken)
     assert watch.step() == []
     clock[0] = 899.0
-    assert watch.step() == []
+    assert watch.step() == ["disk /disks/a is down"]
     clock[0] = 900.0
     assert watch.step() == ["disk /disks/a has been down for 900 s: its data is being rebuilt on the other disks"]
     assert machine.states()["/disks/a"] == OUT
@@ -290,6 +290,16 @@ def test_disk_down_for_long_is_marked_out_and_readmitted_automatically(tmp_path)
     assert machine.states()["/disks/a"] == IN
 
 
+def test_each_short_outage_of_a_disk_is_logged_once(tmp_path):
+    machine = Machine(tmp_path, 3)
+    watch = DiskWatch(machine.commands, machine.bay, lambda: 0.0, 900)
+    for _ in range(2):
+        machine.bay.broken.add(machine.bay.at["/disks/a"])
+        assert watch.step() + watch.step() + watch.step() == ["disk /disks/a is down"]
+        machine.bay.broken.clear()
+        assert watch.step() + watch.step() == ["disk /disks/a is available again"]
+
+
 def test_disk_is_not_marked_out_while_its_recovery_advances(tmp_path, monkeypatch):
     machine = Machine(tmp_path, 3)
     watch = DiskWatch(machine.commands, machine.bay, iter([0.0, 9_000.0, 9_899.0, 9_900.0]).__next__, 900)
@@ -297,7 +307,7 @@ def test_disk_is_not_marked_out_while_its_recovery_advances(tmp_path, monkeypatc
     health = machine.bay.health
     with monkeypatch.context() as patched:
         patched.setattr(machine.bay, "health", lambda disk: DeviceHealth(health(disk).status, recovering=True))
-        assert watch.step() + watch.step() == []
+        assert watch.step() + watch.step() == ["disk /disks/a is down"]
     assert [len(watch.step()), len(watch.step())] == [0, 1]
 
 
@@ -319,7 +329,7 @@ def test_no_disk_goes_out_while_no_other_one_works(tmp_path):
     machine.bay.broken.update(machine.bay.at.values())
     watch.step()
     clock[0] = 1e6
-    assert watch.step() == []
+    assert sorted(watch.step()) == ["disk /disks/a is down", "disk /disks/b is down"]
     assert set(machine.states().values()) == {IN}
 
 
