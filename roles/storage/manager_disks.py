@@ -47,6 +47,7 @@ from app.ports.storage import DEVICE_DOWN, DEVICE_UP, ChunkStore
 from app.runtime import disk_space
 from app.runtime.tasks import Throttle
 from app.runtime.telemetry.metrics import Readings
+from app.services.background.quarantine import is_garbage
 from app.services.background.rewriting import ChunkRewriter, FormerDiskEmptier
 from app.services.census.suspects import Suspect, queue_suspects
 from app.services.cluster import census_exchange
@@ -122,7 +123,7 @@ def start(
         NodeDevices(running, NODE_ID, disks.opened, placement), disks.is_up, sources.census, degraded, cluster.state
     )
     running.run_every("report", limits.HEARTBEAT_SECONDS, own.refresh).run_now()
-    _start_healing(running, commands, disks, own)
+    _start_healing(running, commands, store, disks, own)
     sources.census.start(lambda: census_exchange.evidence_of(placement(), own.reported()))
     disks.after_change = server_places.copied_files(running.config.settings, ROOT)
     disks.is_serving = True
@@ -150,7 +151,9 @@ def start(
     return component, lambda: device_details(placement(), own.health())
 
 
-def _start_healing(running: WorkerProcess, commands: CommandSubmitter, disks: ServerDisks, own: "_OwnNode") -> None:
+def _start_healing(
+    running: WorkerProcess, commands: CommandSubmitter, store: MetadataStore, disks: ServerDisks, own: "_OwnNode"
+) -> None:
     cluster = commands.cluster
     own.devices.start_healing(
         ClusterDeps(
@@ -162,6 +165,7 @@ def _start_healing(running: WorkerProcess, commands: CommandSubmitter, disks: Se
             repair_queue=local_devices.repair_queue(running.config.settings),
         ),
         disks.device,
+        partial(is_garbage, store),
     )
 
 

@@ -20,7 +20,7 @@ from app.core.placement.cluster_map import DRAINING, DeviceReport, HealingProgre
 from app.core.placement.shared_disks import with_disks
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.storage.local_devices import index_conditions
-from app.ports.storage import DEVICE_FAILING, DEVICE_UP, DeviceStore
+from app.ports.storage import DEVICE_FAILING, DEVICE_UP, BlobName, DeviceStore
 from app.runtime import physical_disks
 from app.runtime.durable_files import write_shared
 from app.runtime.telemetry import metrics
@@ -53,13 +53,18 @@ class NodeDevices:
         self._placement = placement
         self._healing: HealingScheduler | None = None
 
-    def start_healing(self, cluster: ClusterDeps, device: Callable[[int], DeviceStore]) -> None:
-        """Start healing and maintenance. `device`: any device of the layout by its number."""
+    def start_healing(
+        self,
+        cluster: ClusterDeps,
+        device: Callable[[int], DeviceStore],
+        is_garbage: Callable[[BlobName], bool] | None = None,
+    ) -> None:
+        """Start healing and maintenance. For `device` and `is_garbage`, see DataDeps."""
         running, settings = self._running, self._running.config.settings
-        documents = (ProgressFile(settings.data_dir / name) for name in ("scrub", "damaged", "moved"))
+        scrub, damaged, moved = (ProgressFile(settings.data_dir / name) for name in ("scrub", "damaged", "moved"))
         healing = self._healing = HealingScheduler(
             cluster,
-            DataDeps(device, codecs.codec_for, running.offload, *documents),
+            DataDeps(device, codecs.codec_for, running.offload, scrub, damaged, moved, is_garbage),
             CLOCKS,
             HealingDefaults(settings.heal_bytes_per_s, settings.scrub_days, scrub_time(settings)),
         )

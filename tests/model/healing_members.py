@@ -66,7 +66,7 @@ class Member:
         self.suspects = Reports()
         self.start()
 
-    def start(self):
+    def start(self, is_garbage=None):
         world = self.world
         self.healing = HealingScheduler(
             ClusterDeps(
@@ -77,7 +77,7 @@ class Member:
                 lambda command: world.submit(self, command),
                 self.suspects,
             ),
-            DataDeps(lambda number: world.reach(self, number), codec_for, Inline(), *self.documents),
+            DataDeps(lambda number: world.reach(self, number), codec_for, Inline(), *self.documents, is_garbage),
             TimeDeps(
                 ClockAndIds(lambda: world.now_ms() + self.off_ms, world.fresh_id), lambda: world.now_s, world.pause
             ),

@@ -13,7 +13,7 @@ from botocore.exceptions import ClientError
 
 from tests.support.archive import unpack_archive
 from tests.support.chunk_stores import flip
-from tests.support.disk_server import fill, read, remove_in_use, server_with
+from tests.support.disk_server import fill, read, remove_in_use, server_with, wait_for_sweep_after_failure
 from tests.support.server import ROOT, Server, ServerFailed
 from tests.support.waiting import eventually
 
@@ -62,6 +62,32 @@ def test_any_disk_may_be_lost_and_is_caught_up_or_replaced(tmp_path):
         assert read(server, "second", second) == second
         remove_in_use(tmp_path / "b")
         assert eventually(lambda: status(server)["redundancy"] == "lost")
+
+
+def test_fragments_that_a_deletion_missed_do_not_prevent_the_replacement_of_another_disk(tmp_path):
+    with server_with(tmp_path, "a", "b", "c", "d") as server:
+        deleted, kept = fill(server, "deleted"), fill(server, "kept")
+        assert eventually(lambda: fragments(server) == 4 * 2 * 3)
+        server.stop()
+        subprocess.run(["cp", "-a", tmp_path / "d", tmp_path / "earlier"], check=True)
+        server.start()
+        for key in deleted:
+            server.client().delete_object(Bucket="deleted", Key=key)
+        assert eventually(lambda: server.admin("gc", "run") and fragments(server) == 4 * 3, 60)
+        server.stop()
+        remove_in_use(tmp_path / "d")
+        (tmp_path / "earlier").rename(tmp_path / "d")
+        server.start()
+        assert eventually(lambda: fragments(server) == 4 * 3 + 3)
+
+        remove_in_use(tmp_path / "c")
+        (tmp_path / "c").mkdir()
+        profiles = ("cluster", "status", "--json")
+        assert eventually(lambda: json.loads(server.admin(*profiles))["profiles"][-1]["reduced"] == 3, 90)
+        wait_for_sweep_after_failure(server)
+        assert status(server)["redundancy"] == "reduced"
+        server.admin("disk", "replace", str(tmp_path / "c"))
+        assert read(server, "kept", kept) == kept
 
 
 def test_status_and_fsck_follow_the_fragments_that_exist(tmp_path):

@@ -9,11 +9,13 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from app.core import limits
-from app.core.errors import Missing
+from app.core.backup.holds import HELD_MS
+from app.core.errors import Missing, StoreError
 from app.core.garbage_collection import ExpiredBlob, QuarantinedBlob, are_too_many_orphans
 from app.core.model import BlobId, ChunkId, FoundBlob
 from app.ports.metadata import MetadataStore
-from app.ports.storage import ChunkStore
+from app.ports.storage import BlobName, ChunkStore
+from app.services.background.pauses import read_pause
 
 _SUMMARY_NOTE: Final = "gc/quarantine"
 _CONFIRMED_NOTE: Final = "gc/orphans-confirmed"
@@ -34,6 +36,27 @@ class QuarantineSummary(NamedTuple):
     too_many: bool = False
 
 
+def _read_summary(store: MetadataStore) -> QuarantineSummary:
+    try:
+        blobs, stored_bytes, too_many = json.loads(store.note_get(_SUMMARY_NOTE))
+        return QuarantineSummary(int(blobs), int(stored_bytes), bool(too_many))
+    except (Missing, ValueError, TypeError):  # no deletion depends on it: `assess` counts again first
+        return QuarantineSummary()
+
+
+def is_garbage(store: MetadataStore, name: BlobName) -> bool:
+    """Whether no object and no backup hold needs a blob. For reports only: nothing is locked. False if the database
+    cannot be read, or does not know the blob and may be outdated."""
+    try:
+        if store.chunks_live([name.chunk_id]).get(name.chunk_id) == name.blob_id:
+            return False
+        if (due_ms := store.blobs_queued([name.blob_id]).get(name.blob_id)) is not None:
+            return due_ms < HELD_MS
+        return read_pause(store) is None and not _read_summary(store).too_many
+    except StoreError:
+        return False
+
+
 class Quarantine:
     """Holds orphaned blobs for a period before they are deleted.
 
@@ -48,11 +71,7 @@ class Quarantine:
 
     def summary(self) -> QuarantineSummary:
         """The counts as of the last `assess`, on any node."""
-        try:
-            blobs, stored_bytes, too_many = json.loads(self._store.note_get(_SUMMARY_NOTE))
-            return QuarantineSummary(int(blobs), int(stored_bytes), bool(too_many))
-        except (Missing, ValueError, TypeError):  # no deletion depends on it: `assess` counts again first
-            return QuarantineSummary()
+        return _read_summary(self._store)
 
     def admit(self, blobs: Sequence[FoundBlob], now_ms: int) -> tuple[int, list[FoundBlob]]:
         """Quarantine the orphans among these blobs, and release those that are in use again.

@@ -43,7 +43,10 @@ def risk_of_loss(placement: Placement, health: Health, leaving: Sequence[Device]
         return ""
     reports = [one.report for one in health.values() if one.up and one.report and one.node_id in placement.nodes]
     if missing := sum(counts.lost + counts.unreadable for report in reports for counts in report.ledger.values()):
-        return f"{missing} chunks cannot be read and may exist only on devices that are down"
+        return (
+            f"{missing} chunks cannot be read and may exist only on devices that are down; "
+            "`zapfs fsck` shows whether any object needs them"
+        )
     if up is None:
         up = {device.number for report in reports for device in report.devices if device.status == DEVICE_UP}
     absent = numbers | {n for n, device in placement.devices.items() if n not in up or is_given_up(device)}

@@ -158,11 +158,12 @@ class FragmentLocations:
     """A blob, and the devices on which its fragments were found.
 
     `name`: that of fragment 0. `where`: numbers of devices by fragment index. `moved`: a fragment was no longer where
-    it had been found, perhaps because its node moved it home."""
+    it had been found, perhaps because its node moved it home. `is_garbage`: see DataDeps."""
 
     name: BlobName
     where: dict[int, set[int]] = field(default_factory=dict)
     moved: bool = False
+    is_garbage: bool = False
 
     @property
     def blob_id(self) -> BlobId:
@@ -363,7 +364,8 @@ class DataDeps:
 
     `device` returns any device by its number, and may raise Unavailable. `codec` returns the codec of (k, m). `cursor`:
     the document with the progress of scrubbing. `damage`: the one with the blobs that could not be repaired. `moved`:
-    the one with the progress of verifying moved fragments."""
+    the one with the progress of verifying moved fragments. `is_garbage`: whether nothing needs a blob; None on a node
+    without the database. It affects only the counts, never a repair or a deletion."""
 
     device: Callable[[int], DeviceStore]
     codec: Callable[[int, int], ErasureCodec]
@@ -371,6 +373,7 @@ class DataDeps:
     cursor: CursorStore
     damage: CursorStore
     moved: CursorStore
+    is_garbage: Callable[[BlobName], bool] | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -55,7 +55,7 @@ from app.services.healing.redundancy import (
 from app.services.healing.repair import FragmentRepairer
 
 _DIGEST_TRIES: Final = 4
-_DIGEST_PAUSE_SECONDS: Final = 0.05  # about the time of a write to hard disks
+_WRITE_SECONDS: Final = 0.05  # about the time of a write to hard disks
 
 GroupSignature = tuple[object, ...]
 """Everything that the counts of a group depend on, besides its blobs."""
@@ -240,9 +240,11 @@ ProfileAndBlob = tuple[Profile, FragmentLocations]
 @dataclass(slots=True)
 class WalkResult:
     """The result of a walk so far. `has_work`: a later walk may repair more. `is_complete`: nothing found so far
-    keeps the group from being complete. `has_young`: an incomplete blob was too young to count."""
+    keeps the group from being complete. `has_young`: an incomplete blob was too young to count. `has_loss`: an
+    unreadable blob may be needed."""
 
     counts: GroupCounts = field(default_factory=GroupCounts)
+    has_loss: bool = False
     has_young: bool = False
     lacks_fragments: bool = False
     has_work: bool = False
@@ -357,7 +359,7 @@ class GroupSweeper:
             was_healthy = not walk.state.counts.not_full and all(held.get(home) for home in walk.homes)
             if full is not None or not (is_large and was_healthy):
                 return full
-            self._pause(_DIGEST_PAUSE_SECONDS)
+            self._pause(_WRITE_SECONDS)
         return None
 
     def check_blob(self, view: ClusterView, blob_id: BlobId, now_ms: int) -> bool:
@@ -395,7 +397,7 @@ class GroupSweeper:
 
     def _judge_batch(self, walk: GroupWalk, batch: BlobBatch, found: WalkResult) -> None:
         """Count the blobs of a page, and repair incomplete ones, several at once, when the walk repairs."""
-        full, short = list[ProfileAndBlob](), list[ProfileAndBlob]()
+        full, short, young = list[ProfileAndBlob](), list[ProfileAndBlob](), list[ProfileAndBlob]()
         for blob in batch.blobs:
             profile = walk.view.placement.profiles.get(profile_number_of(blob.blob_id))
             if profile is None or profile.width != walk.key[0]:
@@ -406,8 +408,10 @@ class GroupSweeper:
             elif not self._is_too_young(walk, blob, found):
                 short.append((profile, blob))
             elif walk.is_moving() and blob.distinct_fragments >= profile.needed:  # its disk may have been replaced
-                found.counts.add_margin(profile.number, margin_of(walk.view.placement, profile, blob.where))
+                young.append((profile, blob))
+        self._add_young_margins(walk, young, found)
         answered = bool(short) and self._ask_other_devices(walk, batch, [blob for _, blob in short])
+        self._mark_garbage(short, found)
         if not walk.repairs:
             for profile, blobs in _alike(walk, short):
                 level = redundancy_level(profile, walk.homes, blobs[0], all_responded=answered)
@@ -422,6 +426,23 @@ class GroupSweeper:
                 partial(self._verify_moved, walk, pair, found) for pair in self._verify_small(walk, full + restored)
             ]
         run_concurrently(jobs)
+
+    def _add_young_margins(self, walk: GroupWalk, young: Sequence[ProfileAndBlob], found: WalkResult) -> None:
+        """Devices are listed one after another, so a blob that was written meanwhile is missing from some lists."""
+        if scarce := [blob for profile, blob in young if blob.distinct_fragments == profile.needed]:
+            self._pause(_WRITE_SECONDS)
+            for number in walk.devices_to_ask():
+                query_device(self._data.device, number, every_fragment(scarce, walk.key[0]))
+        for profile, blob in young:
+            found.counts.add_margin(profile.number, margin_of(walk.view.placement, profile, blob.where))
+
+    def _mark_garbage(self, short: Sequence[ProfileAndBlob], found: WalkResult) -> None:
+        """A deletion leaves fragments on a device that is down or being rebuilt. These are no loss. After the first
+        blob that may be needed, the rest of the group is not looked up: an outage makes millions unreadable."""
+        for profile, blob in short:
+            if self._data.is_garbage and not found.has_loss and blob.distinct_fragments < profile.needed:
+                blob.is_garbage = self._data.is_garbage(blob.name)
+                found.has_loss = not blob.is_garbage
 
     def _restore_small(
         self, walk: GroupWalk, batch: BlobBatch, short: Sequence[ProfileAndBlob], answered: bool
@@ -522,7 +543,7 @@ class GroupSweeper:
     def _count(self, walk: GroupWalk, pair: ProfileAndBlob, level: str, found: WalkResult, count: int = 1) -> None:
         """Count a blob, or `count` that are alike."""
         profile, blob = pair
-        if level != LOST or not is_abandoned_write(blob.blob_id, walk.date_ms):
+        if not blob.is_garbage and (level != LOST or not is_abandoned_write(blob.blob_id, walk.date_ms)):
             found.counts.add(profile.number, level, count)
             if level != FULL:
                 found.counts.add_margin(profile.number, margin_of(walk.view.placement, profile, blob.where))
@@ -589,7 +610,7 @@ def _alike(walk: GroupWalk, pairs: Iterable[ProfileAndBlob]) -> Iterable[tuple[P
     groups: dict[object, tuple[Profile, list[FragmentLocations]]] = {}
     for profile, blob in pairs:
         where = tuple([(index, *numbers) for index, numbers in blob.where.items()])
-        key = profile.number, where, blob.moved, is_abandoned_write(blob.blob_id, walk.date_ms)
+        key = profile.number, where, blob.moved, blob.is_garbage, is_abandoned_write(blob.blob_id, walk.date_ms)
         groups.setdefault(key, (profile, []))[1].append(blob)
     return groups.values()
 

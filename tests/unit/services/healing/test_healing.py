@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from app.core import limits
-from app.core.cluster.commands import PutHealSettings, RemoveDevices
+from app.core.cluster.commands import PutHealSettings, RemoveDevices, SetDeviceState
 from app.core.placement.cluster_map import (
     DRAINING,
     OUT,
@@ -63,6 +63,37 @@ def test_blob_with_too_few_fragments_is_not_lost_while_node_is_down():
     world.hear()
     heal(world)
     assert ledger(world) == (0, 0, 1, 0)
+
+
+@pytest.mark.parametrize("turns", [("compare",), ("compare", "repair")])
+def test_leftover_fragments_are_kept_but_only_needed_blobs_count_as_lost(turns):
+    world = calm_world()
+    *deleted, needed = sorted((written(world) for _ in range(40)), key=lambda blob: blob.name.blob_id)
+    for blob in (*deleted, needed):
+        lose(world, blob, *homes(world, blob)[1:])
+    for member in world.members.values():
+        member.start(lambda name: name != needed.name)
+    world.tick(limits.HEAL_ABANDONED_WRITE_SECONDS)
+    world.hear()
+    heal(world, turns)
+    assert ledger(world) == (0, 0, 0, 1)
+    assert all(holds(world, blob, homes(world, blob)[0]) for blob in deleted)
+
+
+@pytest.mark.parametrize("is_written", [True, False])
+def test_a_write_during_the_listing_of_a_moving_group_does_not_exhaust_the_margin(monkeypatch, is_written):
+    world = calm_world()
+    world.write()
+    (blob,) = world.live.values()
+    *late, (_, leaving) = homes(world, blob)[:3]
+    for _, number in late:
+        monkeypatch.setattr(world.devices[number], "list_fragments", lambda *_: [])
+    lose(world, blob, *([] if is_written else late))
+    world.command(SetDeviceState("", (leaving,), DRAINING))
+    world.hear()
+    heal(world, ("compare",))
+    margins = {one.hosts_survived for member in world.members.values() for one in member.healing.ledger().values()}
+    assert margins - {None} == {2 if is_written else 0}
 
 
 def test_fragments_of_abandoned_write_are_not_counted_as_lost():
