@@ -9,12 +9,12 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from app.core import limits
-from app.core.backup.holds import HELD_MS
 from app.core.errors import Missing, StoreError
 from app.core.garbage_collection import ExpiredBlob, QuarantinedBlob, are_too_many_orphans
 from app.core.model import BlobId, ChunkId, FoundBlob
 from app.ports.metadata import MetadataStore
 from app.ports.storage import BlobName, ChunkStore
+from app.services.background.holds import read_holds
 from app.services.background.pauses import read_pause
 
 _SUMMARY_NOTE: Final = "gc/quarantine"
@@ -45,14 +45,18 @@ def _read_summary(store: MetadataStore) -> QuarantineSummary:
 
 
 def is_garbage(store: MetadataStore, name: BlobName) -> bool:
-    """Whether no object and no backup hold needs a blob. For reports only: nothing is locked. False if the database
-    cannot be read, or does not know the blob and may be outdated."""
+    """Whether nothing needs a blob, for the redundancy counts and so for the guard of `disk replace`.
+
+    False if the database is unreadable or may be outdated, and while a pause or a backup keeps deleted data. The queue
+    cannot tell which blobs those are: it records a hold only after the grace period.
+    """
     try:
-        if store.chunks_live([name.chunk_id]).get(name.chunk_id) == name.blob_id:
-            return False
-        if (due_ms := store.blobs_queued([name.blob_id]).get(name.blob_id)) is not None:
-            return due_ms < HELD_MS
-        return read_pause(store) is None and not _read_summary(store).too_many
+        return not (
+            store.chunks_live([name.chunk_id]).get(name.chunk_id) == name.blob_id
+            or any(hold.keeps_blobs for hold in read_holds(store))
+            or read_pause(store)
+            or _read_summary(store).too_many
+        )
     except StoreError:
         return False
 

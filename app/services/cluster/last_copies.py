@@ -45,7 +45,7 @@ def risk_of_loss(placement: Placement, health: Health, leaving: Sequence[Device]
     if missing := sum(counts.lost + counts.unreadable for report in reports for counts in report.ledger.values()):
         return (
             f"{missing} chunks cannot be read and may exist only on devices that are down; "
-            "`zapfs fsck` shows whether any object needs them"
+            "`zapfs fsck` shows whether any object needs them, but does not check metadata-only backups"
         )
     if up is None:
         up = {device.number for report in reports for device in report.devices if device.status == DEVICE_UP}

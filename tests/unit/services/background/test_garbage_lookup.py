@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from app.adapters.metadata.store import SqliteStore
-from app.core.backup.holds import BLOB_QUEUE
+from app.core.backup.holds import Hold
 from app.core.errors import Unavailable
 from app.core.garbage_collection import Pause
 from app.core.model import ChunkEntry, FoundBlob
@@ -32,23 +32,20 @@ def test_the_blob_of_an_object_is_not_garbage(store):
     assert not is_garbage(store, NAME)
 
 
-def test_a_queued_blob_is_garbage_until_a_backup_holds_it(store):
-    assert store.blobs_queue_orphans([FoundBlob(NAME.blob_id, NAME.chunk_id, NAME.ref_id)], 1) == 1
-    assert is_garbage(store, NAME)
-    store.deletions_hold(BLOB_QUEUE, 1, {NAME.blob_id: 1})
-    assert not is_garbage(store, NAME)
-
-
+@pytest.mark.parametrize("is_queued", [False, True])
 @pytest.mark.parametrize(
     "cause_doubt",
     [
+        lambda store: store.note_put("backup/hold/1", Hold("/backups", "place", 1, 0, needs_blobs=True).encode()),
         lambda store: add_pause(store, Pause(reason="restored", since_ms=1, lifecycle=True)),
         lambda store: store.note_put("gc/quarantine", b"[500, 500, true]"),
         lambda store: setattr(store, "chunks_live", Mock(side_effect=Unavailable("the database is damaged"))),
     ],
-    ids=["restored", "too many orphans", "unreadable"],
+    ids=["backup", "restored", "too many orphans", "unreadable"],
 )
-def test_an_unknown_blob_is_garbage_only_if_the_database_can_be_trusted(store, cause_doubt):
+def test_an_unreferenced_blob_is_not_garbage_while_another_database_may_need_it(store, cause_doubt, is_queued):
+    if is_queued:
+        assert store.blobs_queue_orphans([FoundBlob(NAME.blob_id, NAME.chunk_id, NAME.ref_id)], 1) == 1
     assert is_garbage(store, NAME)
     cause_doubt(store)
     assert not is_garbage(store, NAME)
