@@ -13,12 +13,12 @@ from app.adapters.kms.local import Sealer, SessionTokens
 from app.adapters.node_http import KeptConnections
 from app.adapters.s3_client import S3Clients
 from app.api.admin.app import AdminAuthenticator
-from app.api.admin.console.context import ConsoleParts, MayCall
-from app.api.admin.console.provider_sign_in import ProviderSignIn
-from app.api.admin.console.sessions import CookieSeal
-from app.api.admin.console.sign_in import SignIn, SignInOptions
-from app.api.admin.console.site import Authenticators, add_console
 from app.api.admin.endpoints import SYSTEM_SCOPE, Endpoint
+from app.api.console.context import ConsoleParts, MayCall
+from app.api.console.provider_sign_in import ProviderSignIn
+from app.api.console.sessions import CookieSeal
+from app.api.console.sign_in import SignIn, SignInOptions
+from app.api.console.site import Authenticators, add_console
 from app.config.settings import DEV_ACCESS_KEY, DEV_SECRET_KEY
 from app.config.values import Bind
 from app.core.errors import CommandRefused, S3Error

@@ -12,7 +12,7 @@ from urllib.parse import quote
 import pytest
 from botocore.exceptions import ClientError, ParamValidationError
 
-from app.api.admin.console.buckets.bucket_kinds import BY_NAME, SETTINGS
+from app.api.console.buckets.bucket_kinds import BY_NAME, SETTINGS
 from app.core.auth import sigv4
 from app.core.sizes import parse_size
 from tests.console.configurations import KINDS, tags

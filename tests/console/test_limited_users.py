@@ -8,7 +8,7 @@ import pytest
 import requests
 from playwright.sync_api import expect
 
-from app.api.admin.console.objects import names
+from app.api.console.objects import names
 from app.core.auth import sigv4
 from tests.console.browsing import sign_in
 from tests.support.console_user import Person

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from app.api.admin.console.context import ApiError
-from app.api.admin.console.objects import copies
+from app.api.console.context import ApiError
+from app.api.console.objects import copies
 from app.cli.admin.client import AdminClient, AdminCredentials
 from app.core.s3.inheritance import CONSOLE_MOVE, Rule
 from tests.support.console_user import Person

@@ -5,7 +5,7 @@ import re
 import pytest
 from playwright.sync_api import expect
 
-from app.api.admin.console.people.bucket_access import bucket_access
+from app.api.console.people.bucket_access import bucket_access
 from tests.console.browsing import press, sign_in
 from tests.console.crawler import crawl
 from tests.support.console_user import Person

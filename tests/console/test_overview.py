@@ -8,10 +8,10 @@ import pytest
 from gevent.event import Event
 from playwright.sync_api import Page, expect
 
-from app.api.admin.console.backups.index import with_attempts
-from app.api.admin.console.health import Banner
-from app.api.admin.console.machines import headline
-from app.api.admin.console.operations.replication import routes_of
+from app.api.console.backups.index import with_attempts
+from app.api.console.health import Banner
+from app.api.console.machines import headline
+from app.api.console.operations.replication import routes_of
 from app.config.values import console_url
 from app.core.errors import Unavailable
 from app.core.health import codes

@@ -7,7 +7,7 @@ import boto3
 import pytest
 from playwright.sync_api import Page, expect
 
-from app.api.admin.console.pages import PAGES
+from app.api.console.pages import PAGES
 from tests.console.browsing import sign_in
 from tests.console.http_client import FORM, Client, csrf_of
 from tests.support.server import DEVELOPMENT, Server

@@ -14,9 +14,9 @@ from flask import Flask
 from app.adapters.cluster.local import StateFileWriter
 from app.api.admin.app import AdminApi, AdminAuthenticator, admin_application
 from app.api.admin.cluster import cluster_endpoints, manager_endpoints
-from app.api.admin.console.context import ConsoleParts, SessionKey
-from app.api.admin.console.site import Authenticators, add_console
 from app.api.admin.probes import Probes
+from app.api.console.context import ConsoleParts, SessionKey
+from app.api.console.site import Authenticators, add_console
 from app.core.cluster import AccessKey, Account, Outcome, PutRoot
 from app.core.cluster.commands import FoundCluster, GroupsMoved, PutManagerAddress, RegisterNode
 from app.core.placement.cluster_map import (

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from app.adapters.cluster.seed_file import SeedFile
-from app.api.admin.console.buckets import bucket_fields
+from app.api.console.buckets import bucket_fields
 from app.cli import output
 from app.cli.admin.spec import read_json_file
 from app.config.settings import SettingsError, resolve_settings

@@ -30,7 +30,7 @@ GATEWAY = "app.cli.command, app.cli.serve.cluster_gateway, app.runtime.http1.wor
             GATEWAY,
             ("app.api.admin", "app.services.cluster.admin", "boto3", "flask", "grpc", "jwt", "ldap3", "pydantic"),
         ),
-        (f"{GATEWAY}, roles.metadata_agent", ("app.api.admin.console", "boto3", "jwt", "ldap3", "pysyncobj")),
+        (f"{GATEWAY}, roles.metadata_agent", ("app.api.console", "boto3", "jwt", "ldap3", "pysyncobj")),
         ("app.cli.serve.cluster_manager, roles.manager_core", ("app.api.s3", "boto3", "flask", "pydantic", "pymysql")),
     ],
     ids=["file host worker", "file host agent", "gateway worker", "gateway agent", "manager core"],
