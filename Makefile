@@ -59,7 +59,7 @@ test-system: needs $(TEST) ## run all other tests: MariaDB, browser, application
 	@echo "make: the tests download MinIO, mc, Helm, actionlint and AWS CLI v2 from conda-forge into $$($(BIN)/python deploy/needs.py cache)"
 	$(BIN)/python -m pytest -n $(WORKERS) --clusters $(CLUSTERS) --suite system --no-loadscope-reorder --durations=30
 
-repeat: $(QUICK) ## run tests ten times while every core is busy: make repeat TESTS='tests/system/test_tls.py'
+repeat: $(QUICK) ## run tests ten times while every core is busy: make repeat TESTS='tests/system/http/test_tls.py'
 	$(if $(TESTS),,$(error name the tests: make repeat TESTS=path))
 	$(BIN)/python -m tests.support.repeat $(TIMES) $(TESTS)
 
@@ -115,7 +115,7 @@ providers: needs $(TEST) ## test single sign-on with Keycloak (downloads it)
 	$(BIN)/python -m pytest -n 0 tests/providers
 
 sdks: $(TEST) ## test MinIO's SDKs and OpenTofu (downloads them); needs Node.js 20, Go 1.25, a JDK and Maven
-	$(BIN)/python -m pytest -n 0 tests/sdks tests/system/test_minio_requests.py
+	$(BIN)/python -m pytest -n 0 tests/sdks tests/system/minio/test_minio_requests.py
 
 kubernetes: $(TEST) ## test the Helm chart on a Kubernetes control plane (downloads it)
 	$(BIN)/python -m pytest -n 0 tests/kubernetes
@@ -123,7 +123,7 @@ kubernetes: $(TEST) ## test the Helm chart on a Kubernetes control plane (downlo
 mysql: $(TEST) ## test the metadata store on MySQL (downloads it): make mysql MYSQL=8.4.2
 	for version in $(MYSQL); do \
 		ZAPFS_TESTS_ON=mysql-$$version $(BIN)/python -m pytest -n 0 -k mysql \
-			tests/contract tests/system/test_sql_server.py || exit; done
+			tests/contract tests/system/server/test_sql_server.py || exit; done
 
 vitess: $(TEST) ## test the metadata store on Vitess; needs vtcombo in PATH (downloads MySQL)
 	ZAPFS_TESTS_ON=vitess $(BIN)/python -m pytest -n 0 -k 'vitess or test_mysql_locks' tests/contract

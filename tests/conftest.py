@@ -19,7 +19,7 @@ from packaging.utils import canonicalize_name
 from tests.support import environment, failures, namespaces, precompiling
 from tests.support.scheduling import BySharing
 
-pytest.register_assert_rewrite("tests.system.http1_cases", "tests.support.takeover")
+pytest.register_assert_rewrite("tests.system.http.http1_cases", "tests.support.takeover")
 
 # Every run tries the same examples, and a busy machine fails none of them. `--hypothesis-profile=default` tries others.
 settings.register_profile(
@@ -133,7 +133,8 @@ def pytest_collection(session: pytest.Session) -> None:
     if suite := session.config.getoption("suite"):
         modules = sorted(Path(__file__).parent.rglob("test_*.py"))
         ignored = _SYSTEM_FOLDERS if suite == "quick" else []
-        precompiling.compile_share(session.config, [each for each in modules if each.parent not in ignored])
+        modules = [module for module in modules if not any(map(module.is_relative_to, ignored))]
+        precompiling.compile_share(session.config, modules)
 
 
 def pytest_collection_finish() -> None:

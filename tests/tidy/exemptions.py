@@ -42,6 +42,6 @@ CLOCKS: dict[str, tuple[frozenset[str], str]] = {
 """path -> what it may reach for although it is below roles/, and why"""
 
 SKIPS: dict[str, str] = {
-    "tests/system/test_applications.py": "s3fs needs FUSE, which containers lack; CI has it, and fails on skips",
+    "tests/system/clients/test_applications.py": "s3fs needs FUSE, which containers lack; CI fails on skips",
 }
 """path of a test file -> reason"""

@@ -8,7 +8,7 @@ import pytest
 
 from tests.integration.wire import IMPATIENT, PATIENT, Gunicorn, hear, request
 from tests.support.certificates import Authority
-from tests.system.http1_cases import BodiesCases, KeepAliveCases, ResponseCases, SlowClientsCases, put
+from tests.system.http.http1_cases import BodiesCases, KeepAliveCases, ResponseCases, SlowClientsCases, put
 
 
 class _Client(ssl.SSLSocket):

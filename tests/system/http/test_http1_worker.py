@@ -9,7 +9,7 @@ import time
 import pytest
 
 from tests.integration.wire import IMPATIENT, PATIENT, Gunicorn, hear, request
-from tests.system.http1_cases import BodiesCases, KeepAliveCases, ResponseCases, SlowClientsCases, put
+from tests.system.http.http1_cases import BodiesCases, KeepAliveCases, ResponseCases, SlowClientsCases, put
 
 
 @pytest.fixture(scope="module")

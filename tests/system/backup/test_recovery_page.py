@@ -125,8 +125,8 @@ def site(programs: Path) -> Iterator[Callable[..., Site]]:
 
 
 def test_every_scenario_of_the_page_is_run_by_a_test():
-    folder = Path(__file__).parent
-    tests = "".join(text for path in folder.glob("test_*.py") if "SCENARIOS" in (text := path.read_text()))
+    folder = Path(__file__).parents[1]
+    tests = "".join(text for path in folder.rglob("test_*.py") if "SCENARIOS" in (text := path.read_text()))
     assert [name for name in SCENARIOS if f'recover("{name}")' not in tests and f'["{name}"]' not in tests] == []
 
 

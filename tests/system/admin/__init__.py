@@ -1,0 +1,1 @@
+"""The admin API, health checks, monitoring and the audit log."""

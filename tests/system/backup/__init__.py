@@ -1,0 +1,1 @@
+"""Backups, checkpoints and disaster recovery."""

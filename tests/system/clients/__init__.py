@@ -1,0 +1,1 @@
+"""Client programs, libraries and applications."""

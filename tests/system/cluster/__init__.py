@@ -1,0 +1,1 @@
+"""Managers, file hosts and the database of a cluster."""

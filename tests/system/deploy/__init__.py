@@ -1,0 +1,1 @@
+"""Installation with pip, Ansible and Helm, and the manual's examples."""

@@ -1,0 +1,1 @@
+"""The HTTP worker, TLS and reverse proxies."""

@@ -1,0 +1,1 @@
+"""Users, policies, temporary credentials and single sign-on."""

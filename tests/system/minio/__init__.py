@@ -1,0 +1,1 @@
+"""Compatibility with MinIO, and moving from it."""

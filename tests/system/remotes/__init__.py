@@ -1,0 +1,1 @@
+"""Replication, tiers, bucket migration and event brokers."""

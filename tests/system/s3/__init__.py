@@ -1,0 +1,1 @@
+"""S3 features on a real server."""

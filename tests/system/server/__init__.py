@@ -1,0 +1,1 @@
+"""A single server: its command, disks and database."""
