@@ -19,7 +19,7 @@ from packaging.utils import canonicalize_name
 from tests.support import environment, failures, namespaces, precompiling
 from tests.support.scheduling import BySharing
 
-pytest.register_assert_rewrite("tests.system.http.http1_cases", "tests.support.takeover")
+pytest.register_assert_rewrite("tests.system.http.http1_cases", "tests.support.minio.takeover")
 
 # Every run tries the same examples, and a busy machine fails none of them. `--hypothesis-profile=default` tries others.
 settings.register_profile(

@@ -21,7 +21,7 @@ from typing import Any
 
 from roles.node.inherited_config import GATEWAY_AGENT, MANAGER
 from tests.bench.backup import BUCKET, CHUNK_BYTES, KEYS, anonymous_mib, content, plan_sizes
-from tests.support.backup_cluster import cluster_at
+from tests.support.backup.backup_cluster import cluster_at
 from tests.support.server import ROOT, ZAPFS, Server, clean_environment, temporary_directory
 from tests.support.shell import Shell
 from tests.support.waiting import wait_until

@@ -14,9 +14,9 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from tests.bench.machine import cpu_seconds, load_average, processor
-from tests.support.iam_users import iam_client, web_sign_in
-from tests.support.identities import allow
-from tests.support.oidc_issuer import Issuer
+from tests.support.identity.iam_users import iam_client, web_sign_in
+from tests.support.identity.identities import allow
+from tests.support.identity.oidc_issuer import Issuer
 from tests.support.server import Server, sdk_client
 
 ROUNDS = 5

@@ -22,9 +22,9 @@ from urllib.parse import quote
 
 from app.cli.admin.client import AdminClient, AdminCredentials
 from app.core.auth import sigv4
-from tests.support import minio_volume
-from tests.support.minio_server import ALIAS, ROOT_KEYS, MinioServer
-from tests.support.minio_volume import MIB, NO_KMS, USERS
+from tests.support.minio import minio_volume
+from tests.support.minio.minio_server import ALIAS, ROOT_KEYS, MinioServer
+from tests.support.minio.minio_volume import MIB, NO_KMS, USERS
 from tests.support.server import Server
 
 _BULK = ("flat", "nested")

@@ -24,7 +24,7 @@ from typing import Any
 
 from tests.bench.crew import Shot, measure
 from tests.support.admin_api import ask
-from tests.support.iam_users import user_with_policy
+from tests.support.identity.iam_users import user_with_policy
 from tests.support.server import Server, temporary_directory
 from tests.support.shell import Shell
 from tests.support.waiting import wait_until

@@ -13,7 +13,7 @@ import gevent
 from app.adapters.storage.store import SegmentStore
 from app.core.errors import Missing
 from app.runtime.tasks import ThreadPool
-from tests.support.chunk_stores import device_at, name_of, payload_of, read_all
+from tests.support.storage.chunk_stores import device_at, name_of, payload_of, read_all
 
 
 def say(text: str) -> None:

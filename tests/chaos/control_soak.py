@@ -19,7 +19,7 @@ from pathlib import Path
 from app.adapters.cluster.client import ManagerAccess, RemoteCluster
 from app.cli.admin.client import AdminClient, AdminCredentials, RequestRefused
 from app.config.settings import DEV_ACCESS_KEY, DEV_SECRET_KEY
-from tests.support.manager_processes import SECRET, Manager, Managers, managers
+from tests.support.cluster.manager_processes import SECRET, Manager, Managers, managers
 from tests.support.server import parents_of
 from tests.support.waiting import eventually
 

@@ -18,9 +18,9 @@ from app.operations.database.member_space import MemberSpace
 from app.operations.node.data_dir import DataDir
 from app.operations.storage import stores
 from tests.chaos.accidents.sandbox import run_in_sandbox
-from tests.support.galera import running_galera
-from tests.support.loop_disk import LoopDisk
+from tests.support.cluster.galera import running_galera
 from tests.support.server import temporary_directory
+from tests.support.storage.loop_disk import LoopDisk
 from tests.support.waiting import wait_until
 
 

@@ -30,9 +30,9 @@ from app.core.checksums import block_checksums
 from app.ports.storage import BlobName, FragmentDigest, fragment_checksum
 from app.runtime.durable_files import sync_file_system
 from tests.chaos.accidents.sandbox import run_in_sandbox
-from tests.support.chunk_stores import device_at, opened, read_all
-from tests.support.loop_disk import LoopDisk
 from tests.support.server import temporary_directory
+from tests.support.storage.chunk_stores import device_at, opened, read_all
+from tests.support.storage.loop_disk import LoopDisk
 
 PHASES = ("write", "delete", "compact", "recover", "rebuild")
 _CALLS = ("fsync", "fdatasync", "unlink", "rename", "replace", "ftruncate", "pwritev", "pwrite")

@@ -16,7 +16,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from app.cli.admin.client import AdminClient, AdminCredentials
-from tests.support.local_cluster import running
+from tests.support.cluster.local_cluster import running
 from tests.support.server import Server
 from tests.support.wire.connection import Connection, RawClient
 from tests.support.wire.signer import Credentials

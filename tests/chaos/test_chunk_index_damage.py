@@ -17,8 +17,8 @@ from app.adapters.storage.index_watch import IndexDamaged
 from app.adapters.storage.segments import IndexEntry
 from app.core.errors import Corrupt
 from app.ports.storage import DiskPosition
-from tests.support.chunk_stores import device_at, flip, name_of, opened, payload_of, read_all, recovered_blobs
 from tests.support.server import Server
+from tests.support.storage.chunk_stores import device_at, flip, name_of, opened, payload_of, read_all, recovered_blobs
 from tests.support.waiting import eventually
 
 PAGE = os.sysconf("SC_PAGE_SIZE")

@@ -14,7 +14,7 @@ from app.adapters.storage.store import SegmentStore
 from app.core.errors import Missing
 from tests.chaos.chunk_processes import started
 from tests.chaos.chunk_worker import length_of
-from tests.support.chunk_stores import device_at, name_of, opened, payload_of, recovered_blobs
+from tests.support.storage.chunk_stores import device_at, name_of, opened, payload_of, recovered_blobs
 
 pytestmark = pytest.mark.real_disk
 

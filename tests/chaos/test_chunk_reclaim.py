@@ -19,7 +19,15 @@ from app.core.errors import Full, Missing
 from app.core.limits import BLOCK_BYTES, MIB
 from tests.chaos.chunk_processes import started
 from tests.chaos.chunk_worker import length_of
-from tests.support.chunk_stores import device_at, name_of, opened, payload_of, read_all, recovered_blobs, segment_files
+from tests.support.storage.chunk_stores import (
+    device_at,
+    name_of,
+    opened,
+    payload_of,
+    read_all,
+    recovered_blobs,
+    segment_files,
+)
 
 pytestmark = pytest.mark.real_disk
 

@@ -24,7 +24,7 @@ from app.core.errors import Corrupt, Missing, StoreError, Unavailable
 from app.core.limits import BLOCK_BYTES
 from app.runtime import disk_space
 from app.runtime.tasks import ThreadPool
-from tests.support.chunk_stores import (
+from tests.support.storage.chunk_stores import (
     device_at,
     drop_contents,
     flip,

@@ -11,7 +11,7 @@ import pytest
 from app.adapters.storage import segments
 from app.adapters.storage.recovery import recover
 from app.adapters.storage.segments import CREATING_SUFFIX, MERGING_SUFFIX, DeviceFiles, OpenSegment
-from tests.support.chunk_stores import device_at, name_of, opened, payload_of, recovered_blobs
+from tests.support.storage.chunk_stores import device_at, name_of, opened, payload_of, recovered_blobs
 
 pytestmark = pytest.mark.real_disk
 

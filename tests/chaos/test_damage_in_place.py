@@ -9,9 +9,9 @@ import pytest
 
 from app.core.errors import Corrupt
 from app.core.limits import MIB
-from tests.support.chunk_stores import device_at, flip, name_of, opened, payload_of, read_all, segment_files
 from tests.support.disk_server import fill, read, server_with
 from tests.support.server import ServerFailed
+from tests.support.storage.chunk_stores import device_at, flip, name_of, opened, payload_of, read_all, segment_files
 
 
 def flip_and_restore_times(segment: Path) -> None:

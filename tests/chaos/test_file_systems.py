@@ -21,10 +21,10 @@ from app.runtime.durable_files import sync_file_system
 from app.runtime.process import excusing_disk_waits
 from tests.released.stores import RELEASES, unpack
 from tests.support.disk_server import server_with
-from tests.support.loop_disk import LoopDisk
 from tests.support.payloads import MIB, noise
 from tests.support.server import Server
 from tests.support.stopped_server import Machine
+from tests.support.storage.loop_disk import LoopDisk
 from tests.support.waiting import wait_until
 
 OBJECTS = {f"/full/{number}": noise(size, number) for number, size in enumerate([9_000, 300_000] * 6)}

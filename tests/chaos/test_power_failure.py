@@ -6,8 +6,8 @@ from dataclasses import replace
 
 from tests.chaos.accidents.sandbox import run_in_sandbox
 from tests.chaos.power_failure import PHASES, survive
-from tests.support.chunk_stores import device_at, name_of, opened, read_all
-from tests.support.loop_disk import LoopDisk
+from tests.support.storage.chunk_stores import device_at, name_of, opened, read_all
+from tests.support.storage.loop_disk import LoopDisk
 
 
 def test_power_failure_in_each_phase_keeps_acknowledged_changes(tmp_path):

@@ -13,9 +13,9 @@ from app.core import limits
 from app.runtime.prewritten import SyncHistory
 from tests.bench.latency.disk import simulated_disk
 from tests.bench.layouts import servers
-from tests.support.chunk_stores import device_at, name_of, opened, payload_of, recovered_blobs, segment_files
-from tests.support.loop_disk import LoopDisk
 from tests.support.payloads import MIB, noise
+from tests.support.storage.chunk_stores import device_at, name_of, opened, payload_of, recovered_blobs, segment_files
+from tests.support.storage.loop_disk import LoopDisk
 
 
 def clock_with_steps_of(seconds):

@@ -10,7 +10,7 @@ from playwright.sync_api import Browser, Page
 from tests.console.browsing import ROLES, sign_in
 from tests.console.chromium import actions_wait_for_scripts, browser  # noqa: F401 -- fixtures
 from tests.console.http_client import FORM, Client
-from tests.support.oidc_issuer import Issuer
+from tests.support.identity.oidc_issuer import Issuer
 from tests.support.server import Server
 
 

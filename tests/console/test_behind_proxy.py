@@ -9,7 +9,7 @@ import pytest
 import requests
 from requests.adapters import HTTPAdapter
 
-from tests.support.iam_users import user_with_policy
+from tests.support.identity.iam_users import user_with_policy
 from tests.support.proxies import PAGE, running
 from tests.support.server import DEVELOPMENT, Server
 from tests.support.waiting import wait_until

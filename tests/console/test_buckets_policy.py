@@ -7,8 +7,8 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from tests.console.browsing import sign_in
-from tests.support.iam_users import iam_client
-from tests.support.identities import text
+from tests.support.identity.iam_users import iam_client
+from tests.support.identity.identities import text
 from tests.support.server import Server
 
 BUCKET = "policy-bucket"

@@ -17,7 +17,7 @@ from app.core.auth import sigv4
 from app.core.sizes import parse_size
 from tests.console.configurations import KINDS, tags
 from tests.support.console_user import Person, form_in
-from tests.support.iam_users import iam_client
+from tests.support.identity.iam_users import iam_client
 from tests.support.server import DEVELOPMENT
 
 SEEDS = 12

@@ -12,7 +12,7 @@ from app.api.console.objects import names
 from app.core.auth import sigv4
 from tests.console.browsing import sign_in
 from tests.support.console_user import Person
-from tests.support.iam_users import user_with_policy
+from tests.support.identity.iam_users import user_with_policy
 from tests.support.server import DEVELOPMENT
 from tests.support.waiting import wait_until
 

@@ -12,7 +12,7 @@ from app.api.console.objects import copies
 from app.cli.admin.client import AdminClient, AdminCredentials
 from app.core.s3.inheritance import CONSOLE_MOVE, Rule
 from tests.support.console_user import Person
-from tests.support.iam_users import user_with_policy
+from tests.support.identity.iam_users import user_with_policy
 
 CONTEXT = base64.b64encode(b'{"team":"a"}').decode()
 UNTIL = (datetime.now(UTC) + timedelta(days=2)).replace(microsecond=0)

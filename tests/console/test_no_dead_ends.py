@@ -9,7 +9,7 @@ from app.api.console.people.bucket_access import bucket_access
 from tests.console.browsing import press, sign_in
 from tests.console.crawler import crawl
 from tests.support.console_user import Person
-from tests.support.iam_users import user_with_policy
+from tests.support.identity.iam_users import user_with_policy
 from tests.support.server import Server
 from tests.support.waiting import wait_until
 from tests.support.wire.signer import Credentials

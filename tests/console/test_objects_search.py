@@ -8,7 +8,7 @@ from playwright.sync_api import Page, Route, expect
 
 from tests.console.browsing import sign_in
 from tests.support.console_user import Person
-from tests.support.iam_users import user_with_policy
+from tests.support.identity.iam_users import user_with_policy
 from tests.support.server import Server
 
 MANY = 205

@@ -7,8 +7,8 @@ from tests.console.browsing import press, sign_in
 from tests.console.crawler import crawl
 from tests.console.http_client import csrf_of
 from tests.support.console_user import Person
-from tests.support.iam_users import iam_client, user_with_policy
-from tests.support.minio_server import ALIAS, ROOT_KEYS, MinioServer
+from tests.support.identity.iam_users import iam_client, user_with_policy
+from tests.support.minio.minio_server import ALIAS, ROOT_KEYS, MinioServer
 from tests.support.server import Server
 from tests.support.waiting import wait_until
 

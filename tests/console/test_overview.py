@@ -17,7 +17,7 @@ from app.core.errors import Unavailable
 from app.core.health import codes
 from app.core.health.verdict import judge
 from tests.console.browsing import sign_in
-from tests.support.iam_users import user_with_policy
+from tests.support.identity.iam_users import user_with_policy
 from tests.support.server import DEVELOPMENT, Server
 from tests.support.shell import Shell
 from tests.support.waiting import wait_until

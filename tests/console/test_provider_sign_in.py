@@ -16,8 +16,8 @@ from tests.console.http_client import Client
 from tests.console.teams import create_key
 from tests.console.users import allowed
 from tests.support.console_user import Person
-from tests.support.iam_users import iam_client
-from tests.support.oidc_issuer import Issuer
+from tests.support.identity.iam_users import iam_client
+from tests.support.identity.oidc_issuer import Issuer
 from tests.support.server import Server
 from tests.support.waiting import wait_until
 

@@ -9,7 +9,7 @@ from playwright.sync_api import Browser, Page, Route, expect
 from app.cli.admin.client import AdminClient, AdminCredentials
 from tests.console.browsing import press, sign_in
 from tests.support.console_user import Person
-from tests.support.iam_users import user_with_policy
+from tests.support.identity.iam_users import user_with_policy
 from tests.support.server import DEVELOPMENT, Server
 from tests.support.waiting import wait_until
 

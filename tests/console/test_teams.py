@@ -9,9 +9,9 @@ from playwright.sync_api import Page, expect
 from tests.console.browsing import press
 from tests.console.teams import TEAMS, create_key, set_up_team, upload_to_both_teams
 from tests.console.users import allowed
-from tests.support import local_cluster
+from tests.support.cluster import local_cluster
+from tests.support.identity.slapd import Slapd, group_dn, password_of
 from tests.support.server import DEVELOPMENT, Server
-from tests.support.slapd import Slapd, group_dn, password_of
 from tests.support.waiting import wait_until
 
 

@@ -20,9 +20,9 @@ from app.core.limits import BLOCK_BYTES, CHUNK_BYTES_MAX
 from app.core.placement.cluster_map import ZSTD, Profile, erasure_coded_profile, replicated_profile
 from app.ports.storage import BlobName
 from app.services.placement.store import ClusterChunkStore
-from tests.support.chunk_stores import device_at, name_of, opened, payload_of
-from tests.support.memory_chunk_store import MemoryStore
-from tests.support.memory_cluster import placed, placed_name
+from tests.support.storage.chunk_stores import device_at, name_of, opened, payload_of
+from tests.support.storage.memory_chunk_store import MemoryStore
+from tests.support.storage.memory_cluster import placed, placed_name
 
 LENGTHS = [1, 4095, 4096, 4097, BLOCK_BYTES - 1, BLOCK_BYTES, BLOCK_BYTES + 1, 5 * BLOCK_BYTES + 77, CHUNK_BYTES_MAX]
 

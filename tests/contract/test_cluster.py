@@ -23,7 +23,7 @@ from app.core.cluster import (
     find_access_key_holder,
 )
 from app.core.errors import Corrupt, Full, LaterRelease, Missing, Unavailable
-from tests.support.control_states import TAKEN, account, full_state
+from tests.support.cluster.control_states import TAKEN, account, full_state
 
 
 @pytest.fixture
@@ -160,7 +160,7 @@ def test_acknowledged_commands_survive_kill(tmp_path):
     program = """
 import sys
 from pathlib import Path
-from tests.support.control_states import account
+from tests.support.cluster.control_states import account
 from app.adapters.cluster.local import StateFileWriter as Writer
 from app.core.cluster import CreateAccount
 writer = Writer(Path(sys.argv[1]), create=True)

@@ -22,7 +22,7 @@ from app.core.placement.cluster_map import (
     erasure_coded_profile,
     replicated_profile,
 )
-from tests.support.control_states import full_state
+from tests.support.cluster.control_states import full_state
 
 _DATA = Path(__file__).parent / "data"
 

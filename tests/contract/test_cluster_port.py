@@ -8,8 +8,8 @@ from app.adapters.cluster.local import StateFileWriter
 from app.core.cluster import CreateAccount, DeleteAccount, Outcome
 from app.core.errors import Unavailable
 from app.ports.cluster import Cluster
-from tests.support.control_states import TAKEN, account
-from tests.support.grpc_manager import Manager, follower
+from tests.support.cluster.control_states import TAKEN, account
+from tests.support.cluster.grpc_manager import Manager, follower
 
 
 @pytest.fixture(params=["file", "managers"])

@@ -20,8 +20,8 @@ from app.ports.cluster import ManagerNode
 from app.proto import control
 from app.proto import control_pb2 as pb
 from app.services.cluster.control_plane import ManagerMember
-from tests.support.control_states import account
-from tests.support.grpc_manager import SECRET, Manager, follower
+from tests.support.cluster.control_states import account
+from tests.support.cluster.grpc_manager import SECRET, Manager, follower
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.system

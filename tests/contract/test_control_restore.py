@@ -37,8 +37,8 @@ from app.core.limits import CONTROL_COMMAND_BYTES_MAX
 from app.core.placement.cluster_map import IN
 from app.services.cluster.backups import BackupCodec, Backups, begin_restore_command, split_into_pieces
 from app.services.context import ClockAndIds, CommandSubmitter, CredentialGenerator
-from tests.support.control_states import account
-from tests.support.grpc_manager import Manager, follower
+from tests.support.cluster.control_states import account
+from tests.support.cluster.grpc_manager import Manager, follower
 from tests.support.waiting import eventually
 
 LOST, FRESH, DATABASE = "ab" * 16, "cd" * 16, "ef" * 16

@@ -11,7 +11,7 @@ from app.core import limits
 from app.core.cluster.commands import PutManagerAddress
 from app.core.errors import Unavailable
 from app.core.placement.cluster_map import NodeReport
-from tests.support.grpc_manager import SECRET, Manager
+from tests.support.cluster.grpc_manager import SECRET, Manager
 
 pytestmark = pytest.mark.system
 

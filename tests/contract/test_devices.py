@@ -20,9 +20,9 @@ from app.core.limits import (
 from app.core.placement.cluster_map import fragment_id, group_range
 from app.ports.storage import BlobName, DiskPosition, FragmentDigest, fragment_checksum
 from app.runtime.tasks import ThreadPool
-from tests.support.chunk_stores import device_at, flip, name_of, payload_of, segment_files
-from tests.support.file_host import guarded_at, hosting
-from tests.support.memory_cluster import FaultyDevice, placed_name
+from tests.support.storage.chunk_stores import device_at, flip, name_of, payload_of, segment_files
+from tests.support.storage.file_host import guarded_at, hosting
+from tests.support.storage.memory_cluster import FaultyDevice, placed_name
 
 LENGTHS = [1, 4095, 4097, BLOCK_BYTES - 1, BLOCK_BYTES, BLOCK_BYTES + 1, 5 * BLOCK_BYTES + 77, FRAGMENT_BYTES_MAX]
 

@@ -13,8 +13,8 @@ from app.core.blob_protocol import PATH_PREFIX
 from app.core.errors import Conflict, Corrupt, Missing, Unavailable, result_or_error
 from app.runtime.batches import BatchLimits, BatchQueue
 from app.runtime.tasks import ThreadPool
-from tests.support.chunk_stores import flip, name_of, payload_of
-from tests.support.file_host import hosting
+from tests.support.storage.chunk_stores import flip, name_of, payload_of
+from tests.support.storage.file_host import hosting
 
 SIZE = 25_000
 NUMBERS = range(1, 9)

@@ -14,9 +14,9 @@ from app.core.limits import BLOCK_BYTES, MIB
 from app.core.placement.cluster_map import Profile, erasure_coded_profile, replicated_profile
 from app.runtime import reused_memory
 from app.runtime.tasks import ThreadPool
-from tests.support.chunk_stores import flip, name_of, payload_of
-from tests.support.file_host import InProcessFileHost, hosting
-from tests.support.memory_cluster import placed
+from tests.support.storage.chunk_stores import flip, name_of, payload_of
+from tests.support.storage.file_host import InProcessFileHost, hosting
+from tests.support.storage.memory_cluster import placed
 from tests.support.waiting import until
 
 LENGTH = 3 * MIB + 77

@@ -11,8 +11,8 @@ from app.adapters.storage.device import SegmentDevice
 from app.core import limits
 from app.core.limits import MIB
 from app.core.placement.cluster_map import erasure_coded_profile, fragment_id
-from tests.support.chunk_stores import device_at, flip, opened, segment_files
-from tests.support.memory_cluster import placed
+from tests.support.storage.chunk_stores import device_at, flip, opened, segment_files
+from tests.support.storage.memory_cluster import placed
 from tests.support.waiting import until
 
 SIZE = 2 * MIB + 1

@@ -15,7 +15,7 @@ from app.adapters.cluster import local
 from app.adapters.cluster.local import StateFileFollower, StateFileWriter
 from app.core.cluster import CreateAccount, DeleteAccount
 from app.core.errors import Unavailable
-from tests.support.control_states import TAKEN, account
+from tests.support.cluster.control_states import TAKEN, account
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import Authorizer
 from app.services.search import SCANS_MAX, ScanLimits, Search, SearchQuery
 from tests.support import version_stacks
-from tests.support.authorization import OPERATOR, OTHER, OWNER, Accounts, call, statement, user
+from tests.support.identity.authorization import OPERATOR, OTHER, OWNER, Accounts, call, statement, user
 from tests.support.metadata_values import BUCKET, bucket, inline
 
 NAMES = ("a.jpg", "B.JPG", "100%_x", "it's\\", 'q"?*[1]', "größe", "写真.jpg", "", "nul\0.jpg")

@@ -16,7 +16,7 @@ from app.adapters.cluster.local import StateFileFollower, StateFileMirror, State
 from app.adapters.cluster.state_journal import STATE_FILE, journal_path
 from app.core.cluster import AddKey, ClusterState, Create, CreateAccount, Holder, User, apply
 from app.core.errors import Corrupt, Unavailable
-from tests.support.control_states import account
+from tests.support.cluster.control_states import account
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from app.adapters.cluster import state_file, state_journal
 from app.adapters.cluster.local import StateFileFollower, StateFileMirror
 from app.adapters.cluster.state_journal import STATE_FILE, JournaledStateWriter, JournalEntry
 from app.core.cluster import ClusterState, CreateAccount, apply
-from tests.support.control_states import account
+from tests.support.cluster.control_states import account
 from tests.support.waiting import wait_until
 
 

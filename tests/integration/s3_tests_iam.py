@@ -13,7 +13,7 @@ from xml.etree import ElementTree
 from tests.integration.s3_tests import IDENTITIES, RUN_SECONDS_MAX, environment
 from tests.integration.s3_tests_selection import LEFT_OUT
 from tests.integration.s3_tests_sts import ACCOUNT_IDS, IAM_ACCOUNT, configuration, seed, translated
-from tests.support.oidc_issuer import Issuer
+from tests.support.identity.oidc_issuer import Issuer
 from tests.support.server import Server, clean_environment, temporary_directory
 
 TEST = "s3tests/functional/test_iam.py"

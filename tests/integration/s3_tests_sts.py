@@ -3,7 +3,7 @@
 The suite speaks to its reference server, which has no ids of accounts in ARNs, users named by canonical ids, identity
 policies with principals, providers without audiences, and a name of its own for the audience of a token. So what is run
 is a copy in which these are written as AWS has them; nothing of what a test does or expects is changed. The tests that
-want Keycloak run against tests/support/oidc_issuer.py, which plays it; they are counted apart. One test waits
+want Keycloak run against tests/support/identity/oidc_issuer.py, which plays it; they are counted apart. One test waits
 fifteen minutes for a session to end: it runs with --all.
 """
 
@@ -18,7 +18,7 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 from tests.integration.s3_tests import IDENTITIES, RUN_SECONDS_MAX, environment
-from tests.support.oidc_issuer import Issuer
+from tests.support.identity.oidc_issuer import Issuer
 from tests.support.server import Server, clean_environment, temporary_directory
 
 TEST = "s3tests/functional/test_sts.py"

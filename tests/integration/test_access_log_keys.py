@@ -4,7 +4,7 @@ import shlex
 
 import urllib3
 
-from tests.support.identities import text
+from tests.support.identity.identities import text
 from tests.support.server import Server
 from tests.support.waiting import wait_until
 

@@ -20,8 +20,8 @@ from app.core.errors import Corrupt, Full, Unavailable
 from app.core.limits import FRAGMENT_BYTES_MAX, INTERNAL_SKEW_MS, MIB
 from app.runtime.tasks import ThreadPool
 from tests.integration import smuggling_corpus as corpus
-from tests.support.chunk_stores import flip, name_of, payload_of
-from tests.support.file_host import KEY, InProcessFileHost, guarded_at, hosting, now_ms
+from tests.support.storage.chunk_stores import flip, name_of, payload_of
+from tests.support.storage.file_host import KEY, InProcessFileHost, guarded_at, hosting, now_ms
 
 NAME = name_of(1)
 BODY = payload_of(1, 5000)

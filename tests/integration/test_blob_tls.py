@@ -21,7 +21,7 @@ from app.core.errors import Unavailable
 from app.ports.storage import BlobName
 from app.runtime.tasks import ThreadPool
 from roles.storage.node_credentials import node_identity, tls_context
-from tests.support.file_host import InProcessFileHost, hosting
+from tests.support.storage.file_host import InProcessFileHost, hosting
 
 OLD, NEW = b"o" * 32, b"n" * 32
 ROTATION = [(OLD, b""), (OLD, NEW), (NEW, OLD), (NEW, b"")]

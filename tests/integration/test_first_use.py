@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.local_cluster import running
+from tests.support.cluster.local_cluster import running
 from tests.support.server import Server
 from tests.support.shell import Shell, tree_digests
 from tests.support.wire.signer import Credentials

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 import pytest
 
 from tests.support.admin_api import ask
-from tests.support.iam_users import user_with_policy
+from tests.support.identity.iam_users import user_with_policy
 from tests.support.server import ROOT, ServerFailed
 from tests.support.waiting import wait_until
 

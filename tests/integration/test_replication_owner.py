@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from tests.support.refusals import refusal
-from tests.support.replication_rules import rules
+from tests.support.remotes.replication_rules import rules
 from tests.support.waiting import wait_until
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from app.core.s3.buckets import REPLICATION_GRAMMAR
 from app.core.s3.replication import rules_of
-from tests.support.iam_users import user_with_policy
+from tests.support.identity.iam_users import user_with_policy
 from tests.support.refusals import refusal
 
 _numbers = itertools.count()

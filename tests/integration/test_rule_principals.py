@@ -6,9 +6,9 @@ import pytest
 import urllib3
 
 from tests.support.admin_api import ask
-from tests.support.backups import server_at, zapfs
-from tests.support.iam_users import iam_client, user_with_policy
-from tests.support.replication_rules import rules
+from tests.support.backup.backups import server_at, zapfs
+from tests.support.identity.iam_users import iam_client, user_with_policy
+from tests.support.remotes.replication_rules import rules
 from tests.support.server import Server
 from tests.support.waiting import wait_until
 

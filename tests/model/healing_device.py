@@ -7,7 +7,7 @@ from functools import partial
 
 from app.core.errors import Conflict, Corrupt, Missing, Unavailable, result_or_error
 from app.ports.storage import ChunkStoreStats, StoredFragment
-from tests.support.memory_order import MemoryOrder
+from tests.support.storage.memory_order import MemoryOrder
 
 
 class WorldDevice(MemoryOrder):

@@ -21,8 +21,8 @@ from app.services.cluster.last_copies import risk_of_loss
 from app.services.placement.fragments import home_devices
 from tests.model.healing import settle
 from tests.model.healing_world import World
-from tests.support.healing import SETTLED_S, heal
 from tests.support.seeds import seeds
+from tests.support.storage.healing import SETTLED_S, heal
 
 PROFILES = [
     replicated_profile(0, "STANDARD", 1),

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.keycloak import Keycloak
+from tests.support.identity.keycloak import Keycloak
 
 
 def pytest_ignore_collect(collection_path, config):

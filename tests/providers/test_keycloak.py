@@ -5,8 +5,8 @@ import re
 
 import pytest
 
-from tests.support.keycloak import CLIENT_SECRET
-from tests.support.teams import BLOCKS, settings_of, site
+from tests.support.identity.keycloak import CLIENT_SECRET
+from tests.support.identity.teams import BLOCKS, settings_of, site
 
 pytestmark = pytest.mark.timeout(1200)
 TOKEN = "zapfs login --issuer https://id.example.com/realms/company --client-id zapfs-cli --print-token > token"

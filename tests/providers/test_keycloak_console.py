@@ -6,8 +6,8 @@ from tests.console.browsing import press, sign_in
 from tests.console.chromium import actions_wait_for_scripts, browser  # noqa: F401 -- fixtures
 from tests.console.teams import TEAMS, create_key, set_up_team, upload_to_both_teams
 from tests.console.users import allowed
+from tests.support.identity.slapd import password_of
 from tests.support.server import Server
-from tests.support.slapd import password_of
 from tests.support.waiting import wait_until
 
 

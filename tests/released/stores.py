@@ -12,8 +12,8 @@ from typing import Any, NamedTuple
 
 from app.cli.serve.local_cluster import ClusterProcess
 from app.cli.serve.local_database import database_command
-from tests.support.backups import zapfs
-from tests.support.local_cluster import running
+from tests.support.backup.backups import zapfs
+from tests.support.cluster.local_cluster import running
 from tests.support.server import Server
 from tests.support.waiting import wait_until
 from tests.support.wire.signer import Credentials

@@ -16,7 +16,7 @@ from app.adapters.cluster.state_machine import ControlStateMachine
 from app.core.cluster import Create, User, apply
 from tests.released.stores import METRICS_TOKEN, RELEASES, Stored, all_stored, recorded, serving, unpack
 from tests.support.admin_api import ask
-from tests.support.backups import zapfs
+from tests.support.backup.backups import zapfs
 from tests.support.server import Server
 from tests.support.waiting import eventually
 

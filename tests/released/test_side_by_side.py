@@ -38,7 +38,7 @@ from app.core.model import Attributes, Checksum, ObjectLock, Part
 from app.core.policy.document import BUCKET_POLICY, parse_policy
 from app.services.auth.principals import PrincipalTranslator
 from tests.chaos.upgrade import releases
-from tests.support.control_states import account
+from tests.support.cluster.control_states import account
 
 pytestmark = pytest.mark.system
 

@@ -12,7 +12,7 @@ import pytest
 from tests.rollout.engine import BIN, DOCKER, Engine, until
 from tests.rollout.hosts import Run
 from tests.support import helm
-from tests.support.minio_server import mc_program
+from tests.support.minio.minio_server import mc_program
 from tests.support.server import ROOT
 
 pytestmark = pytest.mark.timeout(3600)  # building takes minutes

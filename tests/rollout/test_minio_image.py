@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from tests.rollout.engine import Engine, until
-from tests.support.minio_server import ROOT_KEYS, MinioServer
+from tests.support.minio.minio_server import ROOT_KEYS, MinioServer
 from tests.support.server import ROOT
 
 pytestmark = pytest.mark.timeout(3600)  # building takes minutes

@@ -3,7 +3,7 @@
 python -m tests.scale.healing [--blobs 5000] [--disks 5] [--data 2] [--parity 2] [--fragment-kib 100]
 
 Exits with 1 if a goal is missed. The counts hold on a busy machine; the rates need an idle one. The model of the disks
-and of the clients is in tests/support/hard_disks.py.
+and of the clients is in tests/support/storage/hard_disks.py.
 """
 
 import argparse
@@ -41,10 +41,10 @@ from app.services.placement.fragments import PlacementDeps
 from app.services.placement.store import ClusterChunkStore
 from migrations.run import migrate_sqlite
 from tests.model.healing_members import Memo, Reports
-from tests.support.file_host import guarded_at
-from tests.support.hard_disks import BYTES_PER_S, HardDisks
-from tests.support.memory_cluster import Reported, placed_name, placement_of
 from tests.support.metadata_values import bucket, chunked
+from tests.support.storage.file_host import guarded_at
+from tests.support.storage.hard_disks import BYTES_PER_S, HardDisks
+from tests.support.storage.memory_cluster import Reported, placed_name, placement_of
 
 RATE_PERCENT_MIN = 60
 SEEKS_MAX = 0.2

@@ -31,8 +31,8 @@ from tests.bench.rebuild import FourDisks, SixHosts, wait_for
 from tests.bench.rebuild_fill import BUCKET, Dataset, chunk_of
 from tests.chaos.accidents.sandbox import call, run_in_sandbox
 from tests.scale.database_fill import fill_database
-from tests.support.loop_disk import DiskCounts, LoopDisk
 from tests.support.server import ZAPFS, parents_of, temporary_directory
+from tests.support.storage.loop_disk import DiskCounts, LoopDisk
 from tests.support.wire.connection import Closed
 
 LAYOUTS = {"server": FourDisks, "cluster": SixHosts}

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from tests.support.environment import user_proxies
-from tests.support.minio_server import ROOT_KEYS
+from tests.support.minio.minio_server import ROOT_KEYS
+from tests.support.minio.parity import assert_same_outcomes, running_pair
 from tests.support.namespaces import outer_network
-from tests.support.parity import assert_same_outcomes, running_pair
 
 pytestmark = pytest.mark.timeout(1200)
 SDKS = {

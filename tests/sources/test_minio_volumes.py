@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.support.minio_server import RELEASES
-from tests.support.takeover import check_takeover
+from tests.support.minio.minio_server import RELEASES
+from tests.support.minio.takeover import check_takeover
 
 
 @pytest.mark.parametrize("release", RELEASES)

@@ -16,7 +16,7 @@ from app.cli.admin.client import RequestRefused
 from app.core.limits import MIB
 from tests.bench import stores
 from tests.support.fetched import fetch_from_conda_forge
-from tests.support.migrating import Operator, upload_parts
+from tests.support.remotes.migrating import Operator, upload_parts
 from tests.support.server import Server
 
 GARAGE = "garage ==2.2.0"

@@ -36,7 +36,7 @@ from app.services.storage.reader import ObjectReader
 from app.services.storage.writer import ObjectWriter
 from app.services.tiering.check import TierCheck
 from tests.support.empty_database import ensure_database
-from tests.support.memory_chunk_store import MemoryStore
+from tests.support.storage.memory_chunk_store import MemoryStore
 
 MIB = limits.MIB
 OWNER = Caller("111111111111", "a" * 64, "owner", "AK")

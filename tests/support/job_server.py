@@ -28,11 +28,11 @@ from app.services.s3.buckets import NewBucket
 from app.services.s3.multipart import UploadTarget
 from app.services.s3.objects import WHOLE_OBJECT
 from app.services.snapshots.admin import Snapshots
-from tests.support.identities import text
+from tests.support.identity.identities import text
 from tests.support.in_process_server import OTHER, OWNER, BytesBody
-from tests.support.memory_remote import MemoryRemote
 from tests.support.metadata_values import drain, sweep
-from tests.support.tiered_server import Tiers
+from tests.support.remotes.memory_remote import MemoryRemote
+from tests.support.remotes.tiered_server import Tiers
 
 SSE_S3 = {"x-amz-server-side-encryption": "AES256"}
 SSE_KMS = {"x-amz-server-side-encryption": "aws:kms", "x-amz-server-side-encryption-aws-kms-key-id": "named"}

@@ -18,7 +18,7 @@ from app.cli.serve.local_cluster import FILE_HOST, GATEWAY
 from app.core.errors import Corrupt, Missing
 from app.core.placement.cluster_map import blob_id_of
 from tests.chaos.cluster.under_test import ClusterUnderTest
-from tests.support.chunk_stores import opened
+from tests.support.storage.chunk_stores import opened
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,7 +14,7 @@ import pymysql
 
 from app.cli.serve.local_cluster import ClusterProcess
 from tests.chaos.mounted_disks import call
-from tests.support.galera import signal_session
+from tests.support.cluster.galera import signal_session
 from tests.support.waiting import wait_until
 
 ADDRESSES = ("10.78.0.11", "10.78.0.12", "10.78.0.13")

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from botocore.config import Config
 
 from app.cli.admin.client import AdminClient, AdminCredentials
-from tests.support.minio_server import ROOT_KEYS, MinioServer
+from tests.support.minio.minio_server import ROOT_KEYS, MinioServer
 from tests.support.server import DEVELOPMENT, ROOT, Server
 from tests.support.wire.signer import Credentials
 

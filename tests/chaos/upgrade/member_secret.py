@@ -9,7 +9,7 @@ import os
 import shutil
 import signal
 
-from tests.support.galera import SECONDS_MAX, Galera, running_galera
+from tests.support.cluster.galera import SECONDS_MAX, Galera, running_galera
 from tests.support.server import temporary_directory
 
 

@@ -6,12 +6,12 @@ from contextlib import contextmanager
 import pytest
 import requests
 
-from tests.support import local_cluster
-from tests.support.access_paths import Paths
 from tests.support.admin_api import ask
+from tests.support.cluster import local_cluster
 from tests.support.console_user import Person
-from tests.support.iam_users import web_sign_in
-from tests.support.oidc_issuer import Issuer
+from tests.support.identity.access_paths import Paths
+from tests.support.identity.iam_users import web_sign_in
+from tests.support.identity.oidc_issuer import Issuer
 from tests.support.server import Server, sdk_client
 from tests.support.shell import Shell
 from tests.support.waiting import wait_until

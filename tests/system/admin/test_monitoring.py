@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.certificates import Authority
-from tests.support.local_cluster import running
+from tests.support.cluster.local_cluster import running
 from tests.support.server import ROOT, Server
 from tests.support.waiting import eventually
 

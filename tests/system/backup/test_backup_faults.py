@@ -14,8 +14,8 @@ import pytest
 from app.adapters.backup.snapshot import DatabaseRows, read_only_uri
 from app.adapters.standby.lineage_notes import advance_position
 from tests.support.admin_api import ask
-from tests.support.backups import BUCKET, MIB, flip_bit, metric, server_at, zapfs, zapfs_json
-from tests.support.minio_server import ROOT_KEYS, MinioServer
+from tests.support.backup.backups import BUCKET, MIB, flip_bit, metric, server_at, zapfs, zapfs_json
+from tests.support.minio.minio_server import ROOT_KEYS, MinioServer
 from tests.support.server import DEVELOPMENT
 from tests.support.waiting import wait_until
 

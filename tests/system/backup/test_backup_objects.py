@@ -6,8 +6,16 @@ from pathlib import Path
 import pytest
 
 from app.adapters.metadata import mysql
-from tests.support.backup_cluster import cluster_at
-from tests.support.backups import BUCKET, flip_bit, read_everything, server_at, store_every_kind, zapfs, zapfs_json
+from tests.support.backup.backup_cluster import cluster_at
+from tests.support.backup.backups import (
+    BUCKET,
+    flip_bit,
+    read_everything,
+    server_at,
+    store_every_kind,
+    zapfs,
+    zapfs_json,
+)
 from tests.support.waiting import wait_until
 
 

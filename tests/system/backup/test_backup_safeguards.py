@@ -9,8 +9,8 @@ import pytest
 from app.adapters.backup.repository import MARKER
 from app.core.backup.manifests import decode_document, encode_document
 from tests.support.admin_api import ask
-from tests.support.backup_cluster import cluster_at
-from tests.support.backups import BUCKET, MIB, metric, server_at, zapfs, zapfs_json
+from tests.support.backup.backup_cluster import cluster_at
+from tests.support.backup.backups import BUCKET, MIB, metric, server_at, zapfs, zapfs_json
 from tests.support.server import DEVELOPMENT
 from tests.support.waiting import wait_until
 

@@ -9,7 +9,7 @@ from contextlib import closing
 from pathlib import Path
 
 from app.adapters.standby.lineage_notes import advance_position
-from tests.support.backups import (
+from tests.support.backup.backups import (
     BUCKET,
     Objects,
     flip_bit,

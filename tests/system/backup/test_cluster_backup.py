@@ -4,8 +4,8 @@ import os
 
 import pytest
 
-from tests.support.backup_cluster import cluster_at
-from tests.support.backups import MIB, put, read_everything, server_at, store_every_kind, zapfs
+from tests.support.backup.backup_cluster import cluster_at
+from tests.support.backup.backups import MIB, put, read_everything, server_at, store_every_kind, zapfs
 from tests.support.waiting import wait_until
 
 

@@ -11,7 +11,7 @@ import pytest
 from app.adapters.metadata import mysql
 from app.cli.serve.local_cluster import ClusterSize, LocalCluster, PlanOptions, write_plan
 from app.config.settings import GATEWAY
-from tests.support.local_cluster import client
+from tests.support.cluster.local_cluster import client
 from tests.support.ports import own_ports
 from tests.support.server import ROOT, ZAPFS, clean_environment
 from tests.support.waiting import wait_until

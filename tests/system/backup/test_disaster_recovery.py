@@ -12,9 +12,9 @@ from types import SimpleNamespace
 import pytest
 from botocore.config import Config
 
-from tests.support.backup_cluster import cluster_at
-from tests.support.backups import BUCKET, put, read_everything, server_at, store_every_kind, zapfs, zapfs_json
-from tests.support.minio_server import ROOT_KEYS, MinioServer
+from tests.support.backup.backup_cluster import cluster_at
+from tests.support.backup.backups import BUCKET, put, read_everything, server_at, store_every_kind, zapfs, zapfs_json
+from tests.support.minio.minio_server import ROOT_KEYS, MinioServer
 from tests.support.shell import Shell
 from tests.support.waiting import wait_until
 from tests.support.wire.signer import Credentials

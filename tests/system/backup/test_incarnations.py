@@ -22,7 +22,7 @@ from app.cli.serve.local_cluster import (
     PlanOptions,
     write_plan,
 )
-from tests.support.local_cluster import client
+from tests.support.cluster.local_cluster import client
 from tests.support.ports import own_ports
 from tests.support.server import DEVELOPMENT, ROOT, ZAPFS, Server, clean_environment
 from tests.support.waiting import wait_until

@@ -6,8 +6,8 @@ import shutil
 import pytest
 
 from tests.support import sql_server
-from tests.support.backup_cluster import cluster_at
-from tests.support.backups import BUCKET, put, read_everything, server_at, store_every_kind, zapfs, zapfs_json
+from tests.support.backup.backup_cluster import cluster_at
+from tests.support.backup.backups import BUCKET, put, read_everything, server_at, store_every_kind, zapfs, zapfs_json
 from tests.support.waiting import wait_until
 from tests.system.recovery_page import SCENARIOS, run_line
 

@@ -15,7 +15,7 @@ import pytest
 
 from tests.bench import backup as measurement
 from tests.support.admin_api import ask
-from tests.support.backups import (
+from tests.support.backup.backups import (
     BUCKET,
     MIB,
     Objects,

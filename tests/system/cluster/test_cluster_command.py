@@ -6,7 +6,7 @@ import signal
 import subprocess
 from pathlib import Path
 
-from tests.support.local_cluster import SMALL, client, members, running
+from tests.support.cluster.local_cluster import SMALL, client, members, running
 from tests.support.preloaded import preloaded
 from tests.support.server import ROOT, ZAPFS, clean_environment, pids_of_group
 from tests.support.waiting import eventually

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from app.adapters.metadata import mysql
 from tests.chaos.accidents import damage
-from tests.support.local_cluster import client, running
+from tests.support.cluster.local_cluster import client, running
 from tests.support.server import ROOT, ZAPFS, clean_environment
 from tests.support.waiting import eventually
 from tests.system.recovery_page import SCENARIOS, run_line

@@ -19,7 +19,7 @@ from app.core.limits import MIB
 from app.core.placement.cluster_map import IN, OUT, Device, Layout, Placement
 from app.operations.node.data_dir import DataDir
 from app.runtime.tasks import ThreadPool
-from tests.support.chunk_stores import name_of, payload_of
+from tests.support.storage.chunk_stores import name_of, payload_of
 from tests.system.cluster.blob_host import CLUSTER, BlobHost
 
 

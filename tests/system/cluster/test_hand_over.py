@@ -14,7 +14,7 @@ import pytest
 
 from app.cli.serve.local_cluster import is_ready
 from tests.support import sql_server
-from tests.support.backups import zapfs
+from tests.support.backup.backups import zapfs
 from tests.support.ports import free_port
 from tests.support.server import ROOT, Server, clean_environment, sdk_client
 from tests.support.waiting import eventually

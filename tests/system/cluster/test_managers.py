@@ -11,8 +11,8 @@ from app.adapters.raft.node import EXIT_DISK
 from app.core.cluster import CreateAccount
 from app.core.errors import Unavailable
 from app.core.placement.cluster_map import NodeReport
-from tests.support.control_states import account
-from tests.support.manager_processes import Manager, Managers, managers
+from tests.support.cluster.control_states import account
+from tests.support.cluster.manager_processes import Manager, Managers, managers
 from tests.support.waiting import SECONDS_MAX, eventually
 
 

@@ -17,7 +17,7 @@ from app.config.settings import Settings
 from app.core.database_members import Data, Phase, preferred_donors
 from app.core.errors import Missing, Unavailable
 from app.operations.storage import stores
-from tests.support.galera import PASSWORD, Galera, running_galera
+from tests.support.cluster.galera import PASSWORD, Galera, running_galera
 from tests.support.metadata_values import BUCKET, bucket, inline
 from tests.support.waiting import wait_until
 

@@ -24,8 +24,8 @@ from app.core.blob_protocol import PATH_PREFIX as BLOBS
 from app.core.blob_protocol import transfer_checksum
 from app.proto import control
 from app.proto import control_pb2 as pb
+from tests.support.cluster.local_cluster import running
 from tests.support.live_files import read_tree
-from tests.support.local_cluster import running
 from tests.support.server import ROOT, clean_environment
 from tests.support.waiting import wait_until
 from tests.support.wire.connection import Answer, RawClient

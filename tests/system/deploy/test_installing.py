@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.local_cluster import client, members, running
+from tests.support.cluster.local_cluster import client, members, running
 from tests.support.server import ROOT, Server, clean_environment
 
 BUILDING = ("hatchling", "packaging", "pathspec", "pluggy", "trove-classifiers")

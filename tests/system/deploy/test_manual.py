@@ -24,7 +24,7 @@ from typing import Any
 import pytest
 
 from app.cli import main
-from tests.support.local_cluster import running
+from tests.support.cluster.local_cluster import running
 from tests.support.preloaded import install_aws
 from tests.support.server import ROOT, Server, clean_environment, temporary_directory
 from tests.support.wire.signer import Credentials

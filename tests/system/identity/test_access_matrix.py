@@ -11,16 +11,16 @@ from urllib.parse import unquote
 
 import pytest
 
-from tests.support.access_paths import LIST, LISTED_KEY, PATHS, READ, WRITE, Paths
 from tests.support.admin_api import ask
-from tests.support.backups import server_at, zapfs
-from tests.support.iam_users import iam_client, web_sign_in
-from tests.support.identities import text
-from tests.support.oidc_issuer import Issuer
-from tests.support.replication_rules import rules
+from tests.support.backup.backups import server_at, zapfs
+from tests.support.identity.access_paths import LIST, LISTED_KEY, PATHS, READ, WRITE, Paths
+from tests.support.identity.iam_users import iam_client, web_sign_in
+from tests.support.identity.identities import text
+from tests.support.identity.oidc_issuer import Issuer
+from tests.support.remotes.replication_rules import rules
+from tests.support.remotes.webhook import Hook
 from tests.support.server import sdk_client
 from tests.support.waiting import wait_until
-from tests.support.webhook import Hook
 
 TARGET = "arn:aws:sqs:us-east-1:000000000000:hook"
 PHASES = ("before", "after")

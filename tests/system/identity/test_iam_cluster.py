@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.local_cluster import members, running
+from tests.support.cluster.local_cluster import members, running
 from tests.support.preloaded import preloaded
 from tests.support.waiting import eventually
 from tests.support.wire.connection import RawClient

@@ -16,8 +16,18 @@ from app.services.iam.directory_check import DirectoryCheck
 from app.services.iam.directory_login import DirectoryLogin, DirectoryRole
 from app.services.iam.sign_in_trial import SignInTest
 from app.services.iam.sts import SessionOptions
-from tests.support.identities import GET, ROLE_ARN, TEAM, Identities, allow, refused, text, trust
-from tests.support.slapd import BASE, GROUPS, PEOPLE, SERVICE, SERVICE_PASSWORD, Slapd, group_dn, password_of, person_dn
+from tests.support.identity.identities import GET, ROLE_ARN, TEAM, Identities, allow, refused, text, trust
+from tests.support.identity.slapd import (
+    BASE,
+    GROUPS,
+    PEOPLE,
+    SERVICE,
+    SERVICE_PASSWORD,
+    Slapd,
+    group_dn,
+    password_of,
+    person_dn,
+)
 
 ACCOUNT = f"arn:aws:iam::{TEAM}:root"
 STAFF_AS_TYPED = "CN=Staff, OU=groups, DC=example, DC=com"

@@ -15,8 +15,8 @@ from botocore import UNSIGNED
 from botocore.client import Config
 from botocore.exceptions import ClientError
 
-from tests.support.ldap_server import Directory
-from tests.support.oidc_issuer import Issuer
+from tests.support.identity.ldap_server import Directory
+from tests.support.identity.oidc_issuer import Issuer
 from tests.support.server import DEVELOPMENT, Server, clean_environment, sdk_client
 from tests.support.waiting import eventually
 from tests.support.wire.signer import Credentials, Signer

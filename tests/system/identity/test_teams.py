@@ -5,9 +5,9 @@ import json
 import pytest
 from botocore.exceptions import ClientError
 
+from tests.support.identity.slapd import SERVICE_PASSWORD, Slapd, group_dn, password_of
+from tests.support.identity.teams import BLOCKS, settings_of, site
 from tests.support.server import sdk_client
-from tests.support.slapd import SERVICE_PASSWORD, Slapd, group_dn, password_of
-from tests.support.teams import BLOCKS, settings_of, site
 from tests.support.waiting import wait_until
 
 STARTS_CLUSTER = True

@@ -9,11 +9,11 @@ import pytest
 import requests
 
 from app.cli.serve.local_cluster import FILE_HOST, GATEWAY, MANAGER, ClusterSize, LocalCluster, PlanOptions, write_plan
-from tests.support.backup_cluster import poll_pause
-from tests.support.iam_users import web_sign_in
-from tests.support.oidc_issuer import PATH, Issuer
+from tests.support.backup.backup_cluster import poll_pause
+from tests.support.identity.iam_users import web_sign_in
+from tests.support.identity.oidc_issuer import PATH, Issuer
+from tests.support.identity.teams import BLOCKS, Site
 from tests.support.ports import own_ports
-from tests.support.teams import BLOCKS, Site
 from tests.support.waiting import wait_until
 
 STARTS_CLUSTER = True

@@ -9,7 +9,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from app.cli import main
-from tests.support.minio_server import ROOT_KEYS, MinioServer, mc_program
+from tests.support.minio.minio_server import ROOT_KEYS, MinioServer, mc_program
 from tests.support.server import Server, clean_environment
 
 SCRIPT = """\

@@ -11,8 +11,8 @@ from botocore.exceptions import ClientError
 
 from app.cli.admin.client import RequestRefused
 from app.core.limits import MIB
-from tests.support.migrating import Operator, upload_parts
-from tests.support.minio_server import ALIAS, KMS_KEY, ROOT_KEYS, MinioServer
+from tests.support.minio.minio_server import ALIAS, KMS_KEY, ROOT_KEYS, MinioServer
+from tests.support.remotes.migrating import Operator, upload_parts
 from tests.support.server import Server
 from tests.support.waiting import eventually
 from tests.support.wire.signer import Credentials

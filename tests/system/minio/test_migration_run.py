@@ -5,9 +5,9 @@ import json
 import pytest
 
 from app.cli.admin.client import AdminClient, AdminCredentials, RequestRefused
-from tests.support import minio_volume
-from tests.support.migrating import Operator
-from tests.support.minio_server import ROOT_KEYS, MinioServer
+from tests.support.minio import minio_volume
+from tests.support.minio.minio_server import ROOT_KEYS, MinioServer
+from tests.support.remotes.migrating import Operator
 from tests.support.server import Server
 
 

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.support.minio_server import ALIAS, ROOT_KEYS, MinioServer
+from tests.support.minio.minio_server import ALIAS, ROOT_KEYS, MinioServer
 from tests.support.server import Server
 from tests.support.waiting import eventually
 from tests.support.wire.connection import Answer, Connection, RawClient

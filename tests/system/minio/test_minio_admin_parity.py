@@ -9,8 +9,8 @@ import pytest
 from botocore.exceptions import ClientError
 from minio.error import MinioAdminException
 
-from tests.support.minio_server import ROOT_KEYS
-from tests.support.parity import ALIAS, Side, running_pair
+from tests.support.minio.minio_server import ROOT_KEYS
+from tests.support.minio.parity import ALIAS, Side, running_pair
 from tests.support.waiting import eventually
 from tests.support.wire.signer import Credentials
 

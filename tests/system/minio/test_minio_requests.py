@@ -19,8 +19,8 @@ from minio.lifecycleconfig import Expiration, LifecycleConfig, Rule
 from minio.retention import Retention
 from minio.signer import post_presign_v4
 
-from tests.support.minio_server import ROOT_KEYS
-from tests.support.parity import assert_same_outcomes, running_pair
+from tests.support.minio.minio_server import ROOT_KEYS
+from tests.support.minio.parity import assert_same_outcomes, running_pair
 
 B, LOCKED = "python", "python-locked"
 

@@ -14,10 +14,10 @@ from minio.commonconfig import SnowballObject
 from minio.credentials import AssumeRoleProvider
 from minio.error import S3Error
 
-from tests.support.minio_server import ROOT_KEYS
-from tests.support.parity import running_pair
+from tests.support.minio.minio_server import ROOT_KEYS
+from tests.support.minio.parity import running_pair
+from tests.support.remotes.webhook import Hook
 from tests.support.waiting import wait_until
-from tests.support.webhook import Hook
 from tests.support.wire.signer import Credentials
 
 TARGET = "arn:minio:sqs::PRIMARY:webhook"

@@ -9,9 +9,9 @@ import pytest
 
 from app.cli import main
 from app.config.settings import DEV_ACCESS_KEY, DEV_SECRET_KEY
+from tests.support.remotes.webhook import Hook
 from tests.support.server import Server, clean_environment
 from tests.support.waiting import eventually
-from tests.support.webhook import Hook
 from tests.support.wire.signer import Credentials
 
 

@@ -1,9 +1,9 @@
 """Takes over volumes that a real MinIO has written."""
 
-from tests.support.migrating import Operator
-from tests.support.minio_server import ALIAS, RELEASES, MinioServer
-from tests.support.minio_volume import NO_KMS, files_of
-from tests.support.takeover import check_takeover, delete_minio_files, flip_bit, refusal, server_on
+from tests.support.minio.minio_server import ALIAS, RELEASES, MinioServer
+from tests.support.minio.minio_volume import NO_KMS, files_of
+from tests.support.minio.takeover import check_takeover, delete_minio_files, flip_bit, refusal, server_on
+from tests.support.remotes.migrating import Operator
 from tests.support.waiting import wait_until
 
 

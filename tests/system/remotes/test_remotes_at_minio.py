@@ -6,7 +6,7 @@ import pytest
 
 from app.cli.admin.client import RequestRefused
 from tests.chaos.sites.servers import site_of
-from tests.support.minio_server import ALIAS, ROOT_KEYS, MinioServer
+from tests.support.minio.minio_server import ALIAS, ROOT_KEYS, MinioServer
 from tests.support.server import Server
 from tests.support.waiting import eventually
 

@@ -21,7 +21,7 @@ from tests.chaos.cluster.under_test import GRACE_SECONDS, ClusterUnderTest
 from tests.chaos.replication import client_of
 from tests.support.bucket_contents import stacks
 from tests.support.refusals import refusal
-from tests.support.replication_rules import rules
+from tests.support.remotes.replication_rules import rules
 from tests.support.server import Server
 from tests.support.waiting import eventually
 

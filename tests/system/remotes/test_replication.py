@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 import pytest
 from botocore.exceptions import ClientError
 
-from tests.support.replication_rules import rules
+from tests.support.remotes.replication_rules import rules
 from tests.support.server import DEVELOPMENT, Server
 from tests.support.waiting import wait_until
 

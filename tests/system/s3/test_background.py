@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
+from tests.support.remotes.webhook import Hook
 from tests.support.server import Server
 from tests.support.waiting import wait_until
-from tests.support.webhook import Hook
 
 QUEUE = "arn:zapfs:sqs:us-east-1:000000000000:hook"
 

@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.admin_api import ask
-from tests.support.chunk_stores import payload_of
 from tests.support.console_user import Person
 from tests.support.server import Server
+from tests.support.storage.chunk_stores import payload_of
 from tests.support.waiting import wait_until
 
 SIZE = 600_000

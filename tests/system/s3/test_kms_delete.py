@@ -14,8 +14,8 @@ import pytest
 
 from app.adapters.cluster.local import StateFileWriter
 from app.core.cluster.commands import ScheduleKmsKeyDestruction, SetKmsKeyState
+from tests.support.cluster.local_cluster import client, members, running
 from tests.support.live_files import read_tree
-from tests.support.local_cluster import client, members, running
 from tests.support.preloaded import preloaded
 from tests.support.refusals import refusal
 from tests.support.server import ROOT, clean_environment

@@ -11,9 +11,9 @@ from urllib3 import encode_multipart_formdata
 
 from app.core.s3.inheritance import CONSOLE_MOVE, WRITES, Rule
 from tests.chaos.sites.servers import site_of
+from tests.support.remotes.webhook import Hook
 from tests.support.server import Server
 from tests.support.waiting import eventually
-from tests.support.webhook import Hook
 
 QUEUE = "arn:zapfs:sqs:us-east-1:000000000000:hook"
 ENABLED = {"Status": "Enabled"}

@@ -12,9 +12,9 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from tests.support.archive import unpack_archive
-from tests.support.chunk_stores import flip
 from tests.support.disk_server import fill, read, remove_in_use, server_with, wait_for_sweep_after_failure
 from tests.support.server import ROOT, Server, ServerFailed
+from tests.support.storage.chunk_stores import flip
 from tests.support.waiting import eventually
 
 RELEASED = ROOT / "tests/released/4eb2e79"

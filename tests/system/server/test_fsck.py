@@ -5,10 +5,10 @@ import os
 import subprocess
 from pathlib import Path
 
-from tests.support.chunk_stores import flip
+from tests.support.cluster.local_cluster import client, running
 from tests.support.disk_server import server_with
-from tests.support.local_cluster import client, running
 from tests.support.server import ROOT, ZAPFS, Server, clean_environment
+from tests.support.storage.chunk_stores import flip
 from tests.support.waiting import eventually
 
 BODY = os.urandom(300_000)

@@ -21,7 +21,7 @@ from app.core.backup.manifests import BackupManifest, encode_manifest
 from app.core.backup.progress import Progress
 from app.core.backup.retention import Retention, retained
 from app.core.errors import Conflict, Corrupt, Full, LaterRelease, Unavailable
-from tests.support.backup_destination import ONLY_NEWEST, Destination
+from tests.support.backup.backup_destination import ONLY_NEWEST, Destination
 
 HOUR_MS = 3_600_000
 

@@ -24,7 +24,7 @@ from app.core.backup.manifests import CheckpointManifest, DatabaseSummary
 from app.core.errors import Corrupt, Full
 from app.operations.backup import checkpoint_copies
 from migrations.run import migrate_sqlite
-from tests.support.backups import flip_bit
+from tests.support.backup.backups import flip_bit
 
 HOUR_MS = 3_600_000
 WEEK = 7 * 24

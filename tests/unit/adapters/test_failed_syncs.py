@@ -17,7 +17,7 @@ from app.core.cluster.commands import FoundCluster, RegisterNode
 from app.core.errors import Unavailable
 from app.operations.database import database_run
 from migrations.run import migrate_sqlite
-from tests.support.chunk_stores import device_at, name_of, opened, recovered_blobs
+from tests.support.storage.chunk_stores import device_at, name_of, opened, recovered_blobs
 
 
 def test_recent_index_changes_are_not_trusted_after_their_sync_failed(tmp_path, monkeypatch):

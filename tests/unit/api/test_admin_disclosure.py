@@ -10,7 +10,7 @@ from app.core.s3.event_targets import without_secrets
 from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import AuthorizationRequest, Authorizer, evaluate
 from app.services.background.lifecycle_preview import LifecycleEffect, LifecyclePreview
-from tests.support.identities import Identities, allow, text
+from tests.support.identity.identities import Identities, allow, text
 
 
 @pytest.mark.parametrize("verb", ["Create", "Update", "Delete", "Tag"])

@@ -16,7 +16,7 @@ from app.core.audit_fields import HIDDEN, RECORDED, WITHHELD, audited_parameters
 from app.runtime.telemetry.audit import AuditEntry, is_change
 from app.services.auth.origins import origin_of
 from tests.support.admin_endpoints import endpoints
-from tests.support.minio_admin import in_process_admin
+from tests.support.minio.minio_admin import in_process_admin
 from tests.support.server import ROOT
 
 QUERIES = {

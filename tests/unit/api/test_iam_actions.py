@@ -7,8 +7,8 @@ from app.core.cluster import Group
 from app.core.errors import CommandRefused, S3Error
 from app.core.policy.document import Principal
 from app.services.iam.sts import SessionOptions
-from tests.support.iam_actions import IamService
-from tests.support.identities import OTHER, TEAM, allow, assumed, text, user_arn
+from tests.support.identity.iam_actions import IamService
+from tests.support.identity.identities import OTHER, TEAM, allow, assumed, text, user_arn
 
 READ_ONLY = "arn:aws:iam::aws:policy/AmazonS3ReadOnlyAccess"
 

@@ -17,7 +17,7 @@ from app.core.errors import CommandRefused, S3Error, Unavailable
 from app.runtime.tasks import ThreadPool
 from app.services.auth.authentication import Authenticator
 from app.services.context import ANONYMOUS_CALLER
-from tests.support.identities import Identities
+from tests.support.identity.identities import Identities
 
 FORM = "application/x-www-form-urlencoded; charset=utf-8"
 VERSION = "2011-06-15"

@@ -15,7 +15,7 @@ from app.core.s3 import control
 from app.core.s3.operations import parse_operation
 from app.services.context import Caller
 from app.services.s3.buckets import BucketResource, BucketTags, NewBucket
-from tests.support.authorization import statement, user
+from tests.support.identity.authorization import statement, user
 from tests.support.in_process_server import OTHER, OWNER, InProcessServer
 
 HEADERS = {"host": "111111111111.s3.test", "x-amz-account-id": "111111111111"}

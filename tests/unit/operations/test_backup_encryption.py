@@ -18,8 +18,8 @@ from app.core.backup.progress import Progress
 from app.core.errors import Conflict, LaterRelease, Unavailable
 from app.operations.backup import destination_keys
 from migrations.run import migrate_sqlite
-from tests.support.backup_destination import Destination
-from tests.support.backups import flip_bit
+from tests.support.backup.backup_destination import Destination
+from tests.support.backup.backups import flip_bit
 
 OLD_KEY, NEW_KEY = b"o" * 32, b"n" * 32
 OLD, NEW = Sealer(OLD_KEY, os.urandom), Sealer(NEW_KEY, os.urandom)

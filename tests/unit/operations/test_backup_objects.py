@@ -20,8 +20,8 @@ from app.services.census.register import UNREADABLE, LossRegister, LostVersion
 from app.services.census.suspects import VersionAddress
 from app.services.s3.buckets import NewBucket
 from app.services.storage.storage_classes import ContentOptions
-from tests.support.backed_up_server import BackedUpServer
-from tests.support.backups import flip_bit
+from tests.support.backup.backed_up_server import BackedUpServer
+from tests.support.backup.backups import flip_bit
 from tests.support.in_process_server import OTHER, OWNER
 from tests.support.job_server import SSE_C, SSE_KMS, SSE_S3
 

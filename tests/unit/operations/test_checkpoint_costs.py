@@ -11,7 +11,7 @@ from app.operations.backup import checkpoints
 from app.operations.backup.checkpoints import Checkpoints
 from app.operations.clock import now_ms
 from tests.scale.checkpoints import MB, costs_at, finish, machine_at, measure, missed_counts, source_of
-from tests.support.backups import flip_bit
+from tests.support.backup.backups import flip_bit
 
 pytestmark = pytest.mark.system
 

@@ -17,8 +17,8 @@ from app.core.placement.cluster_map import (
 from app.operations.storage.degraded_writes import NOTE, DegradedWrites
 from app.services.cluster.last_copies import risk_of_loss
 from tests.support.empty_database import ensure_database
-from tests.support.memory_cluster import placement_of
 from tests.support.metadata_values import bucket, chunked, entry
+from tests.support.storage.memory_cluster import placement_of
 
 PLACEMENT = placement_of(erasure_coded_profile(1, "STANDARD", 2, 2), 4)
 ALL = frozenset(PLACEMENT.devices)

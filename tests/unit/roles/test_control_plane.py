@@ -7,7 +7,7 @@ from app.adapters.cluster.state_journal import STATE_FILE
 from app.core.cluster import DEFAULT_KMS_ALIAS, SSE_S3_KEY
 from app.operations.node.data_dir import CannotStart, DataDir
 from tests.support import server
-from tests.support.control_plane import OTHER, ROOT, SEALER, backed_up, begin, start
+from tests.support.cluster.control_plane import OTHER, ROOT, SEALER, backed_up, begin, start
 
 FIRST_RELEASE = server.ROOT / "tests/contract/data/cluster-state-1"
 

@@ -14,7 +14,7 @@ from app.operations.node import credentials
 from app.operations.node.credentials import HISTORY_FILE, RootCredentials, root_account
 from app.operations.node.data_dir import DataDir
 from roles.control import root_keys
-from tests.support.control_plane import NOW_MS, OTHER, ROOT, SEALER, backed_up, begin
+from tests.support.cluster.control_plane import NOW_MS, OTHER, ROOT, SEALER, backed_up, begin
 
 DEVELOPMENT = RootCredentials(DEV_ACCESS_KEY, DEV_SECRET_KEY)
 DEV: dict[str, Any] = {"given": None, "dev": True}

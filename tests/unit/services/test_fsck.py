@@ -16,8 +16,8 @@ from app.ports.metadata import Append
 from app.services.context import ClockAndIds
 from app.services.fsck import CheckReport, ConsistencyCheck
 from migrations.run import migrate_sqlite
-from tests.support.memory_chunk_store import MemoryReader, MemoryStore
 from tests.support.metadata_values import BUCKET, bucket, chunked, entry, inline, marker, new_id, version
+from tests.support.storage.memory_chunk_store import MemoryReader, MemoryStore
 
 SEALED = Attributes(encryption=Encryption("AES256", b"wrapped"))
 

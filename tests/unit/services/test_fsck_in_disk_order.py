@@ -14,8 +14,8 @@ from app.operations.storage.check_journal import JournalFile
 from app.ports.storage import BlobName
 from app.services.fsck import ConsistencyCheck
 from migrations.run import migrate_sqlite
-from tests.support.memory_cluster import placed
 from tests.support.metadata_values import bucket, chunked
+from tests.support.storage.memory_cluster import placed
 
 PROFILES = [
     replicated_profile(1, "COPIES", 3),

@@ -28,7 +28,7 @@ from app.ports.key_services import CredentialsRefused, KeyRefused
 from app.services.context import ClockAndIds, CommandSubmitter, CredentialGenerator
 from app.services.kms import Keyring, KmsKeys, MaterialHolder, held_materials
 from roles.control.control_plane import master_key_rotation
-from tests.support.identities import TEAM
+from tests.support.identity.identities import TEAM
 
 OLD, NEW = b"o" * 32, b"n" * 32
 

@@ -15,7 +15,7 @@ from app.services.context import ClockAndIds, CommandSubmitter, CredentialGenera
 from app.services.iam.iam import DryRunCluster
 from app.services.remotes import RemoteOptions, RemoteSettings, window_of, window_text
 from app.services.tiering.admin import try_changed_remote
-from tests.support.memory_remote import MemoryRemote
+from tests.support.remotes.memory_remote import MemoryRemote
 
 SITE = Remote("site-b", "http://10.0.0.1:9000", "us-east-1", "AK", b"sealed", 5)
 COLD = Tier("GLACIER", "site-b", "cold", "", archive=True, created_ms=6)

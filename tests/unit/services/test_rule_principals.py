@@ -18,7 +18,7 @@ from app.services.deferred.principals import RuleDenied, RulePrincipals, princip
 from app.services.deferred.stopped import StoppedRules
 from app.services.events import DeliverySettings, EventDelivery, EventTarget
 from app.services.kms import Keyring
-from tests.support.identities import Identities, allow, assumed, refused, text
+from tests.support.identity.identities import Identities, allow, assumed, refused, text
 from tests.support.in_process_server import OTHER, OWNER, InProcessServer
 
 ARN = "arn:aws:sqs:::hook"

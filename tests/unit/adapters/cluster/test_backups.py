@@ -20,7 +20,7 @@ from app.adapters.node_http import KeptConnections
 from app.core.errors import Corrupt, Unavailable
 from app.ports.cluster import BackupFile
 from app.services.cluster.backups import BackupSchedule, KeptBackup, ScheduledBackups, backup_name, expired_backups
-from tests.support.control_states import full_state
+from tests.support.cluster.control_states import full_state
 
 KEY, OTHER = bytes(range(32)), bytes(32)
 DAY, NOW = 86_400_000, 1_800_000_000_000

@@ -10,7 +10,7 @@ from app.adapters import node_tls
 from app.adapters.cluster.client import Channels
 from app.proto import control
 from app.proto import control_pb2 as pb
-from tests.support.grpc_manager import SECRET
+from tests.support.cluster.grpc_manager import SECRET
 
 
 def test_a_slow_handshake_is_not_abandoned_after_the_first_retry_interval():

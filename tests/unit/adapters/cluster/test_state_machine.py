@@ -9,8 +9,8 @@ from app.core.cluster.commands import RaiseFormats
 from app.core.cluster.state import FORMATS
 from app.core.errors import Corrupt
 from app.core.limits import CONTROL_DELTAS_KEPT
-from tests.support.control_states import account
-from tests.support.grpc_manager import no_halt
+from tests.support.cluster.control_states import account
+from tests.support.cluster.grpc_manager import no_halt
 
 
 class Halted(Exception): ...

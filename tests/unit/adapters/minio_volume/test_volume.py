@@ -26,7 +26,7 @@ from app.core.errors import CommandRefused, RemoteUnavailable
 from app.core.s3.migration import VOLUME_REMOTE
 from app.services.bucket_migration.admin import MigrationRequest
 from app.services.bucket_migration.source import SourceBucket
-from tests.support.migrated_bucket import NAME, Move, migrations_of
+from tests.support.remotes.migrated_bucket import NAME, Move, migrations_of
 
 DATA = Random(0).randbytes(2500)
 BLOCKS = b"".join(highway_hash(_BLOCK_KEY, DATA[at : at + 1024]) + DATA[at : at + 1024] for at in (0, 1024, 2048))

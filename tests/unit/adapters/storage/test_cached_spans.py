@@ -9,7 +9,7 @@ from app.adapters.storage import store as module
 from app.core.errors import Corrupt
 from app.core.limits import BLOCK_BYTES
 from app.ports.storage import BlobRange
-from tests.support.chunk_stores import device_at, flip, name_of, opened, payload_of, segment_files
+from tests.support.storage.chunk_stores import device_at, flip, name_of, opened, payload_of, segment_files
 
 SIZE = 16 * BLOCK_BYTES
 

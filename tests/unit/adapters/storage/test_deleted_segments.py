@@ -2,7 +2,7 @@
 
 import itertools
 
-from tests.support.chunk_stores import device_at, name_of, opened, read_all, segment_files
+from tests.support.storage.chunk_stores import device_at, name_of, opened, read_all, segment_files
 
 
 def test_opening_a_segment_closes_those_that_another_process_deleted(tmp_path):

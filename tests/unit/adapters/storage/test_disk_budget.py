@@ -10,8 +10,8 @@ from app.adapters.storage import disk_budget
 from app.adapters.storage.disk_budget import DiskBudget
 from app.core import limits
 from app.ports.storage import DiskPosition
-from tests.support.chunk_stores import name_of
-from tests.support.file_host import guarded_at
+from tests.support.storage.chunk_stores import name_of
+from tests.support.storage.file_host import guarded_at
 from tests.support.waiting import until
 
 

@@ -12,7 +12,7 @@ import pytest
 from app.adapters.storage.segments import PAGE
 from app.core.placement.cluster_map import group_of, group_range
 from app.ports.storage import BlobName, DiskError, DiskPosition, FragmentDigest, fragment_checksum
-from tests.support.chunk_stores import device_at, drop_contents, flip, opened, records_end, segment_files
+from tests.support.storage.chunk_stores import device_at, drop_contents, flip, opened, records_end, segment_files
 
 NAMES = [BlobName(random.Random(n).randbytes(14) + bytes((n % 2, 1)), bytes(32), bytes(16)) for n in range(60)]
 DATA = memoryview(b"x" * 5_000)

@@ -15,8 +15,8 @@ from app.adapters.storage.device import IsolatedDevice
 from app.core import limits
 from app.core.errors import Conflict, Unavailable
 from app.ports.storage import DEVICE_DOWN, DEVICE_FAILING, DEVICE_UP, DeviceTimeout
-from tests.support.chunk_stores import device_at, name_of, opened, payload_of
-from tests.support.file_host import CLUSTER, guarded_at
+from tests.support.storage.chunk_stores import device_at, name_of, opened, payload_of
+from tests.support.storage.file_host import CLUSTER, guarded_at
 
 _NativeEvent = monkey.get_original("threading", "Event")
 DATA = memoryview(payload_of(1, 5000))

@@ -20,7 +20,7 @@ from app.core.errors import Full, Unavailable
 from app.operations.storage import parallel_recovery
 from app.operations.storage.local_devices import index_conditions
 from app.ports.storage import DEVICE_UP
-from tests.support.chunk_stores import device_at, drop_contents, name_of, opened, recovered_blobs
+from tests.support.storage.chunk_stores import device_at, drop_contents, name_of, opened, recovered_blobs
 from tests.support.waiting import eventually
 
 DATA = b"x" * 100

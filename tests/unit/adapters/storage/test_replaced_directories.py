@@ -11,7 +11,7 @@ from app.adapters.raft.log import DirectoryDisk
 from app.adapters.storage.index_layers import LOCK_FILES
 from app.adapters.storage.store import SegmentStore
 from app.core.errors import StoreError, Unavailable
-from tests.support.chunk_stores import device_at, name_of, opened, payload_of, read_all
+from tests.support.storage.chunk_stores import device_at, name_of, opened, payload_of, read_all
 
 
 def removed(path: Path) -> None:

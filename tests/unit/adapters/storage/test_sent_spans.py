@@ -9,7 +9,7 @@ import pytest
 
 from app.runtime import page_cache
 from app.runtime.page_cache import FOLIO_BYTES_MAX as FOLIO
-from tests.support.chunk_stores import device_at, name_of, opened, payload_of, segment_files
+from tests.support.storage.chunk_stores import device_at, name_of, opened, payload_of, segment_files
 
 SIZE = 3_000_000
 SENT = 30_000

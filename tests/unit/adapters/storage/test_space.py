@@ -10,7 +10,7 @@ import pytest
 from app.adapters.metadata.sqlite import Checkpointer
 from app.runtime import disk_space
 from migrations.run import migrate_sqlite
-from tests.support.chunk_stores import device_at, name_of, opened, payload_of, read_all
+from tests.support.storage.chunk_stores import device_at, name_of, opened, payload_of, read_all
 
 
 @pytest.fixture

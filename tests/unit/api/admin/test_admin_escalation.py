@@ -14,7 +14,7 @@ from app.services.auth.authentication import BearerTokens
 from app.services.context import ClockAndIds, CommandSubmitter, CredentialGenerator
 from app.services.iam.iam import Accounts, Iam
 from app.services.kms import KmsKeys
-from tests.support.identities import TEAM, Identities, allow, text, user_arn
+from tests.support.identity.identities import TEAM, Identities, allow, text, user_arn
 
 BOUND = f"arn:aws:iam::{TEAM}:policy/bound"
 EVERYTHING = {"Effect": "Allow", "Action": "*", "Resource": "*"}

@@ -15,8 +15,8 @@ from app.api.admin.probes import Probes
 from app.core.cluster import AccessKey, Account, PutRoot
 from app.operations.clock import CLOCK_AND_IDS
 from app.services.auth.authentication import CredentialStore
-from tests.support.memory_cluster import placed
-from tests.support.profiles import COLD, Cluster
+from tests.support.storage.memory_cluster import placed
+from tests.support.storage.profiles import COLD, Cluster
 from tests.support.wire.signer import Credentials, Signer
 
 ROOT = Credentials("AKROOTROOTROOTROOT", "a-secret-of-the-operator")

@@ -1,6 +1,6 @@
 import pytest
 
-from tests.support.minio_admin import in_process_admin
+from tests.support.minio.minio_admin import in_process_admin
 
 
 @pytest.fixture

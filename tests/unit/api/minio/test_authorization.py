@@ -9,7 +9,7 @@ from app.core.cluster import Who
 from app.core.policy.minio import ADMIN_CALL_ACTIONS
 from app.runtime.telemetry.audit import AuditEntry, is_change
 from app.services.auth.authorization import AuthorizationRequest, evaluate
-from tests.support.minio_admin import ROOT, TENANT, policy_of, secret_of
+from tests.support.minio.minio_admin import ROOT, TENANT, policy_of, secret_of
 
 ALL_OF_S3 = {"Effect": "Allow", "Action": ["s3:*"], "Resource": ["arn:aws:s3:::*"]}
 REQUESTS = {

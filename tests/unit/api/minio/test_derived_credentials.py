@@ -5,8 +5,8 @@ import pytest
 from app.core.cluster import Who
 from app.core.cluster.state import ServiceTerms
 from app.services.auth.authorization import AuthorizationRequest, evaluate
-from tests.support.identities import TEAM, Identities, allow, assumed, refused
-from tests.support.minio_admin import policy_of
+from tests.support.identity.identities import TEAM, Identities, allow, assumed, refused
+from tests.support.minio.minio_admin import policy_of
 
 LATER = {"expiration": "2040-01-01T00:00:00Z"}
 NARROW = {"policy": policy_of({"Effect": "Allow", "Action": ["admin:*"]})}

@@ -14,7 +14,7 @@ from app.core.placement.cluster_map import DeviceReport, NodeHealth, NodeReport,
 from app.services.cluster.availability import Availability, only_disk_conditions, quorum_conditions
 from app.services.cluster.disk_status import single_drive
 from roles.admin.minio import cluster_devices
-from tests.support.memory_cluster import placement_of
+from tests.support.storage.memory_cluster import placement_of
 
 CHECKS = ("live", "ready", "cluster", "cluster/read", "cluster?maintenance=true")
 HEALTHY = Availability(ready=True, writable=True, readable=True, replaceable=True)

@@ -14,7 +14,7 @@ from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import AccessEvaluator, RequestedAction
 from app.services.iam.sts import SessionOptions
 from tests.support.in_process_server import OWNER
-from tests.support.minio_admin import ROOT, TENANT, policy_of, secret_of
+from tests.support.minio.minio_admin import ROOT, TENANT, policy_of, secret_of
 
 ATTACH, DETACH = "POST idp/builtin/policy/attach", "POST idp/builtin/policy/detach"
 READ, WRITE = "s3:GetObject", "s3:PutObject"

@@ -5,8 +5,8 @@ import json
 import pytest
 
 from app.api.iam.sts import StsActions
-from tests.support.iam_actions import IamService
-from tests.support.identities import ROLE_ARN, allow, refused, trust, user_arn
+from tests.support.identity.iam_actions import IamService
+from tests.support.identity.identities import ROLE_ARN, allow, refused, trust, user_arn
 
 AKS = f"eastus.oic.prod-aks.azure.com/{'a' * 36}/{'b' * 36}/"
 ODD = "a_+=,.@-Z9"

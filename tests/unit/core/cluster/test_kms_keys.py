@@ -6,7 +6,7 @@ from app.core.cluster import Account, SetKmsKeyState, apply, build_state
 from app.core.errors import CommandRefused
 from app.services.context import ClockAndIds, CommandSubmitter, CredentialGenerator
 from app.services.kms import KmsKeys
-from tests.support.identities import TEAM
+from tests.support.identity.identities import TEAM
 
 
 class Keyring:

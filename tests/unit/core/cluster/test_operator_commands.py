@@ -34,7 +34,7 @@ from app.core.cluster import (
     apply,
     find_access_key_holder,
 )
-from tests.support.control_commands import MIA, TAKEN, Plane
+from tests.support.cluster.control_commands import MIA, TAKEN, Plane
 
 ONE = Scope("account", "one")
 ISSUER = Who("one", "oidc-provider", "id.example")

@@ -44,7 +44,7 @@ from app.core.cluster import (
     find_access_key_holder,
     principal_of_user,
 )
-from tests.support.control_commands import MIA, TAKEN, TEXT, Plane, account
+from tests.support.cluster.control_commands import MIA, TAKEN, TEXT, Plane, account
 from tests.support.work import lines_executed
 
 READ_ONLY = "arn:aws:iam::aws:policy/AmazonS3ReadOnlyAccess"

@@ -5,7 +5,7 @@ import pytest
 from app.cli.admin.policy_warnings import policy_warnings
 from app.core.policy.absent_keys import absent_keys
 from app.core.policy.claims import normal_ldap_value
-from tests.support.identities import allow, trust
+from tests.support.identity.identities import allow, trust
 
 ISSUERS = ["id.example.com/realms/Company"]
 

@@ -2,7 +2,7 @@
 
 from app.core.policy.document import account_root
 from app.services.context import RequestFacts
-from tests.support.policies import ALICE_ARN, ALLOW, BUCKET_ARN, OTHER, OWN, decision, documented, text, user
+from tests.support.identity.policies import ALICE_ARN, ALLOW, BUCKET_ARN, OTHER, OWN, decision, documented, text, user
 
 STRANGER = user([ALLOW], account=OTHER)
 

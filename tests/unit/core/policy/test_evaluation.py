@@ -4,7 +4,7 @@ import pytest
 
 from app.core.policy.document import ANONYMOUS, BUCKET_POLICY, SERVICE, Principal, account_root, parse_policy
 from app.core.policy.evaluation import Effect
-from tests.support.policies import (
+from tests.support.identity.policies import (
     ALICE_ARN,
     ALLOW,
     DENY,

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from app.core.policy.document import ANONYMOUS, SERVICE, AttachedPolicy, Principal, account_root
 from app.core.policy.evaluation import Effect
 from app.services.context import RequestFacts
-from tests.support.policies import DENY, OTHER, OWN, bucket_policy, decision, documented, role, text, user
+from tests.support.identity.policies import DENY, OTHER, OWN, bucket_policy, decision, documented, role, text, user
 from tests.support.work import lines_executed
 
 _STATEMENTS = st.fixed_dictionaries(

@@ -6,7 +6,7 @@ from app.core.errors import S3Error
 from app.core.s3.acl import BUCKET_OWNER_ENFORCED, BUCKET_OWNER_PREFERRED, OBJECT_WRITER, parse_acl_headers
 from app.services.auth.acls import AclResolver
 from app.services.auth.authentication import AccountDirectory
-from tests.support.authorization import OTHER, OWNER, Accounts, bucket, call
+from tests.support.identity.authorization import OTHER, OWNER, Accounts, bucket, call
 
 OWNERSHIP = AclResolver(AccountDirectory(Accounts()))
 

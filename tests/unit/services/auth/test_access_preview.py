@@ -10,7 +10,7 @@ from app.core.s3.acl import POLICY_CONFIG
 from app.services.auth.access_preview import Access, AccessPreview, AccessPreviewer, Extent
 from app.services.auth.simulator import caller_of_arn
 from app.services.context import RequestContext, RequestFacts, RequestTrace
-from tests.support.policy_simulator import NOW_MS, OTHER, TEAM, World
+from tests.support.identity.policy_simulator import NOW_MS, OTHER, TEAM, World
 
 NOTHING = dict.fromkeys(("list", "read", "write", "delete"), Extent("none"))
 EVERYTHING = dict.fromkeys(("list", "read", "write", "delete"), Extent("all"))

@@ -10,7 +10,7 @@ from app.core.s3.acl import BUCKET_OWNER_ENFORCED, BUCKET_OWNER_PREFERRED, OBJEC
 from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import Authorizer
 from app.services.context import ANONYMOUS_CALLER, SYSTEM
-from tests.support.authorization import OPERATOR, OTHER, OWNER, Accounts, bucket, call, statement, user
+from tests.support.identity.authorization import OPERATOR, OTHER, OWNER, Accounts, bucket, call, statement, user
 
 
 class OneBucket:

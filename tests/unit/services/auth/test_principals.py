@@ -10,8 +10,8 @@ from app.core.errors import CommandRefused, S3Error
 from app.core.policy.document import BUCKET_POLICY, PolicyRequest, parse_policy
 from app.core.policy.evaluation import decide
 from app.services.auth.principals import PrincipalTranslator
-from tests.support.iam_actions import IamService
-from tests.support.identities import OTHER, ROLE_ARN, TEAM, assumed, refused, text, trust, user_arn
+from tests.support.identity.iam_actions import IamService
+from tests.support.identity.identities import OTHER, ROLE_ARN, TEAM, assumed, refused, text, trust, user_arn
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from app.services.auth.authentication import AccountDirectory, CredentialStore
 from app.services.auth.authorization import Authorizer
 from app.services.auth.simulator import ANONYMOUS_PRINCIPAL, SimulationRequest
 from app.services.context import ANONYMOUS_CALLER, RequestContext, RequestFacts, RequestTrace
-from tests.support.policy_simulator import NOW_MS, OPERATOR, OTHER, TEAM, World, text
+from tests.support.identity.policy_simulator import NOW_MS, OPERATOR, OTHER, TEAM, World, text
 
 POLICIES = {
     "none": None,

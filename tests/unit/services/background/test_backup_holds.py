@@ -13,9 +13,9 @@ from app.ports.storage import BlobName
 from app.services.background.holds import BackupHold, blob_written_ms, drop_pruned, held_data, read_holds
 from app.services.s3.buckets import NewBucket
 from tests.support.in_process_server import InProcessServer, noise
-from tests.support.memory_chunk_store import MemoryStore
-from tests.support.memory_remote import MemoryRemote
-from tests.support.tiered_server import Tiers
+from tests.support.remotes.memory_remote import MemoryRemote
+from tests.support.remotes.tiered_server import Tiers
+from tests.support.storage.memory_chunk_store import MemoryStore
 
 SIZE, HOUR_S, DAY_S = 20_000, 3_600, 86_400
 OLD = noise(SIZE)

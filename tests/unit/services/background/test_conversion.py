@@ -32,9 +32,9 @@ from app.services.census.relinking import ChunkRelinker
 from app.services.cluster.moves import conversion_conditions
 from app.services.healing.redundancy import ClusterView
 from app.services.leases import Lease
-from tests.support.chunk_stores import payload_of
-from tests.support.memory_cluster import FaultyDevice, placed
-from tests.support.profiles import COLD, LENGTH, STANDARD, Cluster
+from tests.support.storage.chunk_stores import payload_of
+from tests.support.storage.memory_cluster import FaultyDevice, placed
+from tests.support.storage.profiles import COLD, LENGTH, STANDARD, Cluster
 
 BODIES = {b"k%d" % number: payload_of(number, LENGTH) for number in range(3)}
 

@@ -13,8 +13,8 @@ from app.core.model import ChunkEntry, FoundBlob
 from app.services.background.pauses import add_pause
 from app.services.background.quarantine import is_garbage
 from migrations.run import migrate_sqlite
-from tests.support.chunk_stores import name_of
 from tests.support.metadata_values import bucket, chunked
+from tests.support.storage.chunk_stores import name_of
 
 NAME = name_of(1)
 

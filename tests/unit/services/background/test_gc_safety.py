@@ -17,7 +17,7 @@ from app.core.s3.lifecycle import DAY_MS
 from app.ports.storage import BlobFootprint, BlobName
 from app.services.s3.buckets import NewBucket
 from tests.support.in_process_server import QUARANTINE_S, InProcessServer, noise
-from tests.support.memory_chunk_store import MemoryStore
+from tests.support.storage.memory_chunk_store import MemoryStore
 
 SIZE = 20_000
 HOURS_S = 2 * limits.ORPHAN_SECONDS_MIN

@@ -21,11 +21,11 @@ from app.services.background.lifecycle import StorageClassTransitions
 from app.services.background.rewriting import ChunkRewriter, FormerDiskEmptier
 from app.services.context import ObjectRef, UploadBody
 from app.services.s3.multipart import UploadTarget
-from tests.support.chunk_stores import payload_of
 from tests.support.in_process_server import QUARANTINE_S, BytesBody
-from tests.support.memory_cluster import placed
 from tests.support.metadata_values import snapshot
-from tests.support.profiles import COLD, LENGTH, Cluster
+from tests.support.storage.chunk_stores import payload_of
+from tests.support.storage.memory_cluster import placed
+from tests.support.storage.profiles import COLD, LENGTH, Cluster
 
 GRACE_MS = 300_000
 

@@ -23,8 +23,8 @@ from app.services.context import ObjectRef
 from app.services.s3.copy import CopyRequest
 from app.services.s3.objects import ReadSelection
 from tests.support.in_process_server import InProcessServer
-from tests.support.migrated_bucket import NAME, Move
-from tests.support.migration_source import GONE, OtherStore, fail
+from tests.support.remotes.migrated_bucket import NAME, Move
+from tests.support.remotes.migration_source import GONE, OtherStore, fail
 
 
 @pytest.fixture

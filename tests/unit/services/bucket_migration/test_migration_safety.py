@@ -36,8 +36,8 @@ from app.services.context import ObjectRef, UploadBody
 from app.services.s3.copy import CopyRequest, ObjectAppender
 from app.services.s3.objects import ReadSelection
 from tests.support.in_process_server import BytesBody, InProcessServer
-from tests.support.migrated_bucket import NAME, TARGET, Move, migrations_of
-from tests.support.migration_source import ABSENT, GONE, OtherStore, Stored, fail
+from tests.support.remotes.migrated_bucket import NAME, TARGET, Move, migrations_of
+from tests.support.remotes.migration_source import ABSENT, GONE, OtherStore, Stored, fail
 
 pytestmark = pytest.mark.system
 

@@ -33,8 +33,8 @@ from app.services.context import ObjectRef, UploadBody
 from app.services.fsck import ConsistencyCheck
 from app.services.storage.reader import ObjectReader
 from tests.support.in_process_server import OWNER, BytesBody, InProcessServer
-from tests.support.memory_cluster import placed, placement_of
 from tests.support.metadata_values import BUCKET, bucket, chunked, part, upload, version
+from tests.support.storage.memory_cluster import placed, placement_of
 
 DAY_S = 86_400
 

@@ -16,7 +16,7 @@ from app.core.placement.cluster_map import (
 )
 from app.core.placement.group_assignment import next_epoch
 from app.services.cluster.last_copies import classes_on_silent_devices, risk_of_loss
-from tests.support.memory_cluster import placement_of
+from tests.support.storage.memory_cluster import placement_of
 
 
 def marked_out(placement: Placement, numbers: set[int]) -> Placement:

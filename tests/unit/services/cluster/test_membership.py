@@ -8,7 +8,7 @@ from app.core.errors import Conflict, Missing, Unavailable
 from app.core.placement.cluster_map import DEFAULT_GROUP_COUNT
 from app.ports.cluster import ManagerNode, QuorumStatus
 from app.services.cluster.control_plane import ControlPlane, ManagerMember, ManagerMembership
-from tests.support.grpc_manager import ENTRIES, OwnLog, no_halt
+from tests.support.cluster.grpc_manager import ENTRIES, OwnLog, no_halt
 
 
 class Cut(Unavailable): ...

@@ -10,8 +10,8 @@ from app.core.model import ChunkEntry
 from app.ports.metadata import Completion
 from app.services.healing.redundancy import BucketRedundancyChecker
 from migrations.run import migrate_sqlite
-from tests.support.healing import calm_world, homes, lose, written
 from tests.support.metadata_values import bucket, chunked, inline, part, snapshot, upload, version
+from tests.support.storage.healing import calm_world, homes, lose, written
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from app.core.placement.cluster_map import (
 )
 from tests.model.healing import problems
 from tests.scale.healing import Server, Shape, missed_counts, without_clients
-from tests.support.healing import CODED, SETTLED_S, calm_world, heal, holds, homes, lose
+from tests.support.storage.healing import CODED, SETTLED_S, calm_world, heal, holds, homes, lose
 
 
 @pytest.fixture(autouse=True)

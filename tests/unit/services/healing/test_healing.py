@@ -23,7 +23,7 @@ from app.ports.storage import ChunkStoreStats, DeviceHealth
 from app.services.healing.redundancy import CRITICAL, FULL, LOST, REDUCED
 from roles.storage.node_devices import NodeDevices
 from tests.model.healing import problems
-from tests.support.healing import SETTLED_S, calm_world, heal, holds, homes, lose, written
+from tests.support.storage.healing import SETTLED_S, calm_world, heal, holds, homes, lose, written
 
 
 def ledger(world):

@@ -6,7 +6,7 @@ import pytest
 from app.core import limits
 from app.core.cluster.commands import PutHealSettings
 from app.core.placement.cluster_map import SCRUB, HealSettings, fragment_id
-from tests.support.healing import calm_world, heal, holds, homes, lose, written
+from tests.support.storage.healing import calm_world, heal, holds, homes, lose, written
 
 
 def set_dates(world, off_ms):

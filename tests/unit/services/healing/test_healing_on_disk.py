@@ -16,9 +16,9 @@ from app.services.context import ClockAndIds
 from app.services.healing.redundancy import ClusterDeps, DataDeps, TimeDeps, fragment_homes
 from app.services.healing.scheduler import HealingDefaults, HealingScheduler
 from tests.model.healing_members import Memo, Reports
-from tests.support.chunk_stores import device_at, flip, payload_of, recovered_blobs, segment_files
-from tests.support.file_host import guarded_at
-from tests.support.memory_cluster import placement_of
+from tests.support.storage.chunk_stores import device_at, flip, payload_of, recovered_blobs, segment_files
+from tests.support.storage.file_host import guarded_at
+from tests.support.storage.memory_cluster import placement_of
 
 LENGTH = 300_000
 NOW_MS = 1_800_000_000_000

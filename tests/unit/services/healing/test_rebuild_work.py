@@ -21,9 +21,9 @@ from app.services.healing.redundancy import ClusterDeps, DataDeps, TimeDeps
 from app.services.healing.scheduler import HealingDefaults, HealingScheduler
 from roles.storage.node_devices import run_without_pause
 from tests.model.healing_members import Inline, Memo, Reports
-from tests.support.chunk_stores import name_of, payload_of
-from tests.support.file_host import guarded_at
-from tests.support.memory_cluster import FaultyDevice, placement_of
+from tests.support.storage.chunk_stores import name_of, payload_of
+from tests.support.storage.file_host import guarded_at
+from tests.support.storage.memory_cluster import FaultyDevice, placement_of
 
 NOW_MS = 1_800_000_000_000
 CODED = erasure_coded_profile(1, "CODED", 2, 2)

@@ -15,7 +15,7 @@ from app.services.healing.redundancy import TimeDeps
 from app.services.healing.scrub import DAY_MS, Scrubber, ScrubSettings
 from app.services.healing.scrub_targets import SingleDevice
 from tests.model.healing_members import Memo
-from tests.support.memory_cluster import FaultyDevice, placed_name
+from tests.support.storage.memory_cluster import FaultyDevice, placed_name
 
 NAMES = [placed_name(1, number) for number in range(100)]
 

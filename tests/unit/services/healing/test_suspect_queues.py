@@ -9,8 +9,8 @@ from app.adapters.storage.repair_queue import FileRepairQueue, RemoteRepairQueue
 from app.core.limits import REPAIR_QUEUE_MAX
 from app.core.placement.cluster_map import Node, fragment_id, replicated_profile
 from app.runtime.tasks import ThreadPool
-from tests.support.file_host import KEY, hosting, now_ms
-from tests.support.memory_cluster import placed_name, placement_of
+from tests.support.storage.file_host import KEY, hosting, now_ms
+from tests.support.storage.memory_cluster import placed_name, placement_of
 
 
 def blob(number: int) -> bytes:

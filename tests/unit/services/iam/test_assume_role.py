@@ -9,7 +9,7 @@ from app.core import limits
 from app.services.auth.authorization import AuthorizationRequest, evaluate
 from app.services.context import ANONYMOUS_CALLER
 from app.services.iam.sts import SessionOptions
-from tests.support.identities import (
+from tests.support.identity.identities import (
     GET,
     NOW_MS,
     OTHER,

@@ -24,8 +24,8 @@ from app.services.iam.own_keys import OwnKeys
 from app.services.iam.sign_in_trial import SignInTest
 from app.services.iam.sts import SessionOptions
 from app.services.iam.web_login import WebIdentityLogin
-from tests.support.identities import OTHER, ROLE_ARN, TEAM, Identities, allow, refused, text, trust
-from tests.support.oidc_issuer import Issuer
+from tests.support.identity.identities import OTHER, ROLE_ARN, TEAM, Identities, allow, refused, text, trust
+from tests.support.identity.oidc_issuer import Issuer
 
 ACCOUNT = f"arn:aws:iam::{TEAM}:root"
 DAY_MS = 86_400_000

@@ -12,8 +12,8 @@ from app.services.context import ANONYMOUS_CALLER
 from app.services.iam.directory_login import DirectoryLogin, DirectoryRole
 from app.services.iam.sts import SessionOptions
 from tests.support.certificates import certificate, contexts, pem
-from tests.support.identities import ROLE_ARN, TEAM, Identities, allow, trust
-from tests.support.ldap_server import Directory
+from tests.support.identity.identities import ROLE_ARN, TEAM, Identities, allow, trust
+from tests.support.identity.ldap_server import Directory
 
 __all__ = ["contexts", "pem"]
 

@@ -5,7 +5,7 @@ from contextlib import closing
 from app.core.model import Bucket
 from app.core.s3.acl import POLICY_CONFIG
 from app.services.iam.policy_review import PolicyReview
-from tests.support.identities import Identities, allow
+from tests.support.identity.identities import Identities, allow
 from tests.support.in_process_server import InProcessServer
 
 

@@ -12,7 +12,7 @@ from app.core.errors import S3Error
 from app.services.auth.authentication import CredentialStore, SessionTokenReader
 from app.services.auth.authorization import AuthorizationRequest, evaluate
 from app.services.iam.sts import SessionOptions
-from tests.support.identities import (
+from tests.support.identity.identities import (
     GET,
     MASTER_KEY,
     NOW_MS,

@@ -15,8 +15,8 @@ from app.ports.identity import IdentityRefused
 from app.services.context import ANONYMOUS_CALLER
 from app.services.iam.sts import SessionOptions
 from app.services.iam.web_login import WebIdentityLogin
-from tests.support.identities import ROLE_ARN, TEAM, Identities, allow, trust
-from tests.support.oidc_issuer import PATH, Issuer, ec_key, edwards_key, public, rsa_key
+from tests.support.identity.identities import ROLE_ARN, TEAM, Identities, allow, trust
+from tests.support.identity.oidc_issuer import PATH, Issuer, ec_key, edwards_key, public, rsa_key
 
 
 class Clock:

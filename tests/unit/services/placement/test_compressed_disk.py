@@ -13,7 +13,7 @@ from app.core.errors import Corrupt
 from app.core.limits import CHUNK_BYTES_MAX, MIB
 from app.runtime.tasks import ThreadPool
 from app.services.placement.compressed_disk import FRAME_BYTES, CompressedDisk
-from tests.support.chunk_stores import device_at, name_of, opened, payload_of, read_all
+from tests.support.storage.chunk_stores import device_at, name_of, opened, payload_of, read_all
 
 NAME = name_of(1)
 

@@ -11,7 +11,7 @@ from app.core.errors import Missing, StoreError, Unavailable
 from app.core.placement.cluster_map import replicated_profile
 from app.runtime.buffers import MemoryBudget
 from app.services.placement.fragments import HedgeBudget, HedgeTiming, SlowDevices, first_successful
-from tests.support.memory_cluster import placed
+from tests.support.storage.memory_cluster import placed
 from tests.support.waiting import until
 
 

@@ -8,9 +8,9 @@ import pytest
 from app.core import limits
 from app.core.errors import Corrupt, Missing, Unavailable
 from app.core.placement.cluster_map import OUT, Profile, fragment_id
-from tests.support.chunk_stores import payload_of
-from tests.support.memory_cluster import MemoryCluster, placed, placement_of
-from tests.support.placement_fixtures import (
+from tests.support.storage.chunk_stores import payload_of
+from tests.support.storage.memory_cluster import MemoryCluster, placed, placement_of
+from tests.support.storage.placement_fixtures import (
     COPIES,
     EC,
     KIB,

@@ -10,9 +10,9 @@ from app.core import limits
 from app.core.errors import Conflict, Full, Missing, Unavailable
 from app.core.placement.cluster_map import DRAINING, fragment_id, replicated_profile
 from app.services.placement.store import FreeSpace
-from tests.support.chunk_stores import payload_of
-from tests.support.memory_cluster import FULL, MemoryCluster, placed, placement_of
-from tests.support.placement_fixtures import COPIES, coded, copied, env, set_state, short_waits
+from tests.support.storage.chunk_stores import payload_of
+from tests.support.storage.memory_cluster import FULL, MemoryCluster, placed, placement_of
+from tests.support.storage.placement_fixtures import COPIES, coded, copied, env, set_state, short_waits
 from tests.support.waiting import until
 
 __all__ = ["coded", "copied", "env", "short_waits"]

@@ -13,7 +13,7 @@ from app.core.placement.cluster_map import Profile, erasure_coded_profile, repli
 from app.services.placement.fragments import HedgeBudget
 from app.services.placement.read_times import ReadTimes
 from app.services.placement.reader import FragmentSources, ReadHistory
-from tests.support.memory_cluster import MemoryCluster, placed
+from tests.support.storage.memory_cluster import MemoryCluster, placed
 
 HOMES = (1, 2, 3, 4, 5, 6)
 MS = 0.001

@@ -21,9 +21,9 @@ from app.core.placement.cluster_map import (
 )
 from app.core.placement.group_assignment import host_losses_survived, next_epoch
 from app.services.cluster.admin import _layout_shortfalls
-from tests.support.chunk_stores import payload_of
-from tests.support.memory_cluster import MemoryCluster, placed
 from tests.support.server import ROOT
+from tests.support.storage.chunk_stores import payload_of
+from tests.support.storage.memory_cluster import MemoryCluster, placed
 from tests.support.waiting import until
 
 SECTION = (ROOT / "docs/cluster.md").read_text().partition("### Three to five hosts")[2].partition("\n#")[0]

@@ -9,8 +9,18 @@ from app.adapters.storage.codecs import codec_for
 from app.core.errors import Missing, Unavailable
 from app.core.placement.cluster_map import Profile, fragment_id
 from app.services.placement.fragments import FragmentHolder, collect_fragments, reconstruct
-from tests.support.memory_cluster import MemoryCluster, placed
-from tests.support.placement_fixtures import COPIES, EC, PROFILES, coded, copied, env, named, short_waits, tolerated
+from tests.support.storage.memory_cluster import MemoryCluster, placed
+from tests.support.storage.placement_fixtures import (
+    COPIES,
+    EC,
+    PROFILES,
+    coded,
+    copied,
+    env,
+    named,
+    short_waits,
+    tolerated,
+)
 
 __all__ = ["coded", "copied", "env", "short_waits"]
 

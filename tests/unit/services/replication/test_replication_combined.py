@@ -21,7 +21,7 @@ from app.services.s3.buckets import NewBucket
 from app.services.s3.copy import RenameRequest
 from app.services.s3.tags_and_locks import ObjectTags, TaggingTarget
 from tests.support.in_process_server import BytesBody
-from tests.support.replicating_server import MARKER, Sites
+from tests.support.remotes.replicating_server import MARKER, Sites
 
 EXPIRE = "<Expiration><Days>1</Days></Expiration>"
 NONCURRENT = "<NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays></NoncurrentVersionExpiration>"

@@ -14,7 +14,7 @@ from app.services.context import ObjectRef, UploadBody
 from app.services.replication.worker import LEASE_MS, Replicator
 from app.services.s3.tags_and_locks import ObjectTags, TaggingTarget
 from tests.support.in_process_server import BytesBody
-from tests.support.replicating_server import Sites
+from tests.support.remotes.replicating_server import Sites
 
 
 @pytest.fixture

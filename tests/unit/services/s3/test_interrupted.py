@@ -23,7 +23,7 @@ from app.services.s3.multipart import UploadTarget
 from app.services.s3.objects import ReadSelection
 from app.services.storage.reader import ByteStream
 from tests.support.in_process_server import MIB, QUARANTINE_S, BytesBody, InProcessServer, noise
-from tests.support.memory_chunk_store import MemoryStore
+from tests.support.storage.memory_chunk_store import MemoryStore
 from tests.support.waiting import until
 
 KEY = ObjectRef("bucket", b"key")

@@ -33,8 +33,8 @@ from app.services.auth.principals import PrincipalTranslator
 from app.services.context import ANONYMOUS_CALLER
 from app.services.iam.sts import SessionOptions
 from app.services.s3.buckets import NewBucket
-from tests.support.authorization import statement, user
-from tests.support.identities import GET, ROLE_ARN, TEAM, Identities, allow, refused, text, user_arn
+from tests.support.identity.authorization import statement, user
+from tests.support.identity.identities import GET, ROLE_ARN, TEAM, Identities, allow, refused, text, user_arn
 from tests.support.in_process_server import OWNER
 from tests.support.versioned_bucket import Versioned
 

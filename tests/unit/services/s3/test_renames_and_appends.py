@@ -17,7 +17,7 @@ from app.services.context import ObjectRef, RequestFacts, UploadBody
 from app.services.s3.buckets import NewBucket
 from app.services.s3.copy import RenameRequest
 from app.services.s3.objects import ReadSelection
-from tests.support.identities import refused, text
+from tests.support.identity.identities import refused, text
 from tests.support.in_process_server import MIB, BytesBody, InProcessServer, noise
 from tests.support.versioned_bucket import Versioned
 

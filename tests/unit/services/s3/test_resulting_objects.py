@@ -11,7 +11,7 @@ from app.services.context import ObjectRef, UploadBody
 from app.services.s3.copy import CopyRequest, RenameRequest
 from app.services.s3.multipart import UploadTarget
 from app.services.s3.objects import WHOLE_OBJECT
-from tests.support.identities import refused, text
+from tests.support.identity.identities import refused, text
 from tests.support.in_process_server import BytesBody
 from tests.support.job_server import SSE_KMS, JobServer
 

@@ -14,7 +14,7 @@ from app.services.context import ANONYMOUS_CALLER, ObjectRef, UploadBody
 from app.services.events import event_tasks
 from app.services.s3.buckets import NewBucket
 from app.services.s3.watching import Watcher
-from tests.support.authorization import statement, user
+from tests.support.identity.authorization import statement, user
 from tests.support.in_process_server import OTHER, OWNER, BytesBody
 from tests.support.versioned_bucket import Versioned
 

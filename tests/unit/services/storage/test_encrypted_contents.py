@@ -21,7 +21,7 @@ from app.services.storage.reader import ObjectReader
 from app.services.storage.writer import ObjectWriter
 from migrations.run import migrate_sqlite
 from tests.support.in_process_server import BytesBody, noise
-from tests.support.memory_chunk_store import MemoryStore
+from tests.support.storage.memory_chunk_store import MemoryStore
 
 MIB = limits.MIB
 CHUNK = limits.ENCRYPTED_CHUNK_FRAMES * FRAME_BYTES

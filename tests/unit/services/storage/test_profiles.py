@@ -20,10 +20,10 @@ from app.services.s3.copy import CopyRequest, RenameRequest
 from app.services.s3.multipart import UploadTarget
 from app.services.s3.objects import ReadSelection
 from app.services.storage.storage_classes import SINGLE_MACHINE_OPTIONS, ContentOptions, ProfileSelector
-from tests.support.chunk_stores import payload_of
 from tests.support.in_process_server import BytesBody
-from tests.support.memory_cluster import placed
-from tests.support.profiles import COLD, LENGTH, Cluster, several
+from tests.support.storage.chunk_stores import payload_of
+from tests.support.storage.memory_cluster import placed
+from tests.support.storage.profiles import COLD, LENGTH, Cluster, several
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from app.services.s3.buckets import NewBucket
 from app.services.s3.copy import CopyRequest
 from app.services.s3.objects import ReadSelection
 from tests.support.in_process_server import MIB, BytesBody, InProcessServer, noise
-from tests.support.memory_chunk_store import MemoryReader, MemoryStore
+from tests.support.storage.memory_chunk_store import MemoryReader, MemoryStore
 from tests.support.uploads import upload
 
 

@@ -9,9 +9,9 @@ from app.core.s3.tiers import OBJECT_QUEUE
 from app.services.context import ObjectRef, UploadBody
 from app.services.s3.objects import ReadSelection
 from tests.support.in_process_server import BytesBody, noise
-from tests.support.memory_remote import MemoryRemote
 from tests.support.metadata_values import snapshot
-from tests.support.tiered_server import Tiers
+from tests.support.remotes.memory_remote import MemoryRemote
+from tests.support.remotes.tiered_server import Tiers
 
 DATA = noise(40_000)
 

@@ -15,8 +15,8 @@ from app.services.fsck import ConsistencyCheck
 from app.services.tiering.admin import TierOptions
 from app.services.tiering.check import TierCheck
 from tests.support.in_process_server import noise
-from tests.support.memory_remote import MemoryRemote
-from tests.support.tiered_server import COLD, FROZEN, Tiers
+from tests.support.remotes.memory_remote import MemoryRemote
+from tests.support.remotes.tiered_server import COLD, FROZEN, Tiers
 
 DATA = noise(100_000)
 

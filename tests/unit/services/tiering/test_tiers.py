@@ -25,8 +25,8 @@ from app.services.tiering.admin import TierAdmin, TierOptions
 from app.services.tiering.check import TierCheck
 from app.services.tiering.worker import LEASE_MS
 from tests.support.in_process_server import MIB, BytesBody, noise
-from tests.support.memory_remote import REMOTE, MemoryRemote
-from tests.support.tiered_server import COLD, FROZEN, Tiers
+from tests.support.remotes.memory_remote import REMOTE, MemoryRemote
+from tests.support.remotes.tiered_server import COLD, FROZEN, Tiers
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from tests.support.minio_server import ROOT_KEYS, MinioServer, mc_program
+from tests.support.minio.minio_server import ROOT_KEYS, MinioServer, mc_program
 from tests.support.server import Server, clean_environment, sdk_client
 from tests.support.wire.connection import RawClient
 from tests.support.wire.signer import Credentials

@@ -8,10 +8,18 @@ from typing import Any
 from botocore import UNSIGNED
 from botocore.config import Config
 
-from tests.support import minio_volume
-from tests.support.migrating import Operator
-from tests.support.minio_server import ROOT_KEYS, MinioServer
-from tests.support.minio_volume import MIB, NO_KMS, USERS, described_versions, files_of, listed_versions, permissions
+from tests.support.minio import minio_volume
+from tests.support.minio.minio_server import ROOT_KEYS, MinioServer
+from tests.support.minio.minio_volume import (
+    MIB,
+    NO_KMS,
+    USERS,
+    described_versions,
+    files_of,
+    listed_versions,
+    permissions,
+)
+from tests.support.remotes.migrating import Operator
 from tests.support.server import Server
 from tests.support.waiting import wait_until
 

@@ -17,7 +17,7 @@ from app.core.s3.headers import WriteOptions
 from app.services.context import ObjectRef, UploadBody
 from app.services.storage.storage_classes import BucketProfiles, ProfileSelector
 from tests.support.in_process_server import OWNER, BytesBody, InProcessServer
-from tests.support.memory_cluster import MemoryCluster, placement_of
+from tests.support.storage.memory_cluster import MemoryCluster, placement_of
 
 STANDARD, COLD, TINY = (
     replicated_profile(1, "STANDARD", 3),

@@ -25,7 +25,7 @@ from app.runtime.http1.tls import TlsConnection
 from app.runtime.http1.worker import HttpSession, Listener, TlsSession, WorkerState
 from app.runtime.tasks import ThreadPool
 from roles.storage.node_credentials import signing_key, tls_context
-from tests.support.chunk_stores import device_at
+from tests.support.storage.chunk_stores import device_at
 
 KEY = blob_protocol.derive_cluster_key(b"s" * 32, blob_protocol.KEY_PURPOSE)
 PLAIN = Settings(node_id="n1", cluster_secret=b"s" * 32)

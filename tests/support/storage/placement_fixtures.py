@@ -7,7 +7,7 @@ import pytest
 
 from app.core import limits
 from app.core.placement.cluster_map import ZSTD, Profile, erasure_coded_profile, replicated_profile
-from tests.support.memory_cluster import MemoryCluster, placed
+from tests.support.storage.memory_cluster import MemoryCluster, placed
 
 PROFILES = [
     replicated_profile(1, "ONE", 1),

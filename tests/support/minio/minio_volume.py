@@ -10,7 +10,7 @@ from typing import Any
 
 from botocore.exceptions import ClientError
 
-from tests.support.minio_server import ALIAS, ROOT_KEYS, MinioServer
+from tests.support.minio.minio_server import ALIAS, ROOT_KEYS, MinioServer
 from tests.support.wire.signer import Credentials
 
 MIB = 1 << 20

@@ -29,7 +29,7 @@ from app.services.tiering.restore import ObjectRestorer
 from app.services.tiering.worker import TierSettings as WorkerSettings
 from app.services.tiering.worker import TierStores, TierWorker
 from tests.support.in_process_server import BytesBody, InProcessServer
-from tests.support.memory_remote import REMOTE, MemoryRemote
+from tests.support.remotes.memory_remote import REMOTE, MemoryRemote
 
 COLD = Tier("COLD", "there", "cold", "p/", False, 0)
 FROZEN = Tier("FROZEN", "there", "frozen", "", True, 0, hides_size=True)

@@ -15,8 +15,8 @@ from urllib.parse import urlencode, urljoin
 
 from tests.support.certificates import Authority
 from tests.support.fetched import fetched_once
+from tests.support.identity.slapd import password_of
 from tests.support.ports import free_port
-from tests.support.slapd import password_of
 from tests.support.waiting import wait_until
 
 VERSION = "26.4.7"

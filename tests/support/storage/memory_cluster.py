@@ -22,9 +22,9 @@ from app.ports.storage import BlobName, BlobRange, ChunkStoreStats, StoredFragme
 from app.runtime.tasks import ThreadPool
 from app.services.placement.fragments import PlacementDeps
 from app.services.placement.store import ClusterChunkStore
-from tests.support.chunk_stores import payload_of
-from tests.support.memory_chunk_store import MemoryStore
-from tests.support.memory_order import MemoryOrder
+from tests.support.storage.chunk_stores import payload_of
+from tests.support.storage.memory_chunk_store import MemoryStore
+from tests.support.storage.memory_order import MemoryOrder
 
 
 class Reported:

@@ -16,8 +16,8 @@ from app.services.replication.sender import ReplicaSender
 from app.services.replication.worker import ReplicationDeps, Replicator
 from app.services.s3.buckets import NewBucket
 from app.services.storage.outgoing import OutgoingObjects
-from tests.support.memory_remote import REMOTE, MemoryRemote
-from tests.support.tiered_server import Tiers
+from tests.support.remotes.memory_remote import REMOTE, MemoryRemote
+from tests.support.remotes.tiered_server import Tiers
 
 MARKER = b"(delete marker)"
 

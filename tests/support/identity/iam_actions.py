@@ -11,7 +11,7 @@ from app.core.cluster import apply
 from app.core.errors import CommandRefused, S3Error
 from app.services.context import ClockAndIds, CommandSubmitter, CredentialGenerator
 from app.services.iam.iam import Accounts, Iam
-from tests.support.identities import Identities
+from tests.support.identity.identities import Identities
 
 
 class IamService(Identities):

@@ -6,7 +6,7 @@ import subprocess
 import tomllib
 from contextlib import contextmanager
 
-from tests.support.local_cluster import running
+from tests.support.cluster.local_cluster import running
 from tests.support.server import ROOT, Server, clean_environment
 from tests.support.shell import PROGRAMS
 from tests.support.wire.signer import Credentials

@@ -1,4 +1,4 @@
-"""A bucket of tests/support/migration_source.py that is being migrated into an in-process server."""
+"""A bucket of tests/support/remotes/migration_source.py that is being migrated into an in-process server."""
 
 from collections.abc import Callable
 from typing import Any
@@ -31,7 +31,7 @@ from app.services.s3.copy import ObjectCopier
 from app.services.s3.objects import DeleteRequest, ObjectDeleter, Objects, ReadSelection
 from app.services.storage.reader import ObjectReader
 from tests.support.in_process_server import BytesBody, InProcessServer
-from tests.support.migration_source import OtherStore
+from tests.support.remotes.migration_source import OtherStore
 
 NAME = "photos"
 TARGET = "arn:minio:sqs::hook:webhook"

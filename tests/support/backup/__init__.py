@@ -1,0 +1,1 @@
+"""Servers, clusters and destinations for tests of backups."""

@@ -1,0 +1,1 @@
+"""Control states, managers, Galera and local clusters."""

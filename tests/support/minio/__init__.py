@@ -1,0 +1,1 @@
+"""A real MinIO, its volumes, and comparisons with it."""

@@ -1,0 +1,1 @@
+"""Other S3 servers and webhooks, and servers that use them."""

@@ -1,0 +1,1 @@
+"""Disks, chunk stores and placement."""
