@@ -25,6 +25,7 @@ from app.runtime import process
 from app.runtime.side_thread import SideCall, SideThread
 from app.runtime.tasks import Throttle
 from app.runtime.telemetry.log import Log
+from app.runtime.telemetry.tolerated import send_warnings_to
 from roles.node import inherited_config
 from roles.node.inherited_config import InheritedConfig, change_working_directory
 
@@ -72,6 +73,7 @@ def main(config: InheritedConfig) -> int:
     for number in (signal.SIGTERM, signal.SIGQUIT):
         signal.signal(number, lambda *_: ending.set())
     log = Log(config.settings.log_level, now_ms)
+    send_warnings_to(log)
     jobs = [_Job(kind(config.settings, log).step, log) for kind in (StandbyUpkeep, StandbyPlacement)]
     log.write("info", "copy keeper started", role=config.role, pid=os.getpid())
     while not ending.wait(_STEP_SECONDS):

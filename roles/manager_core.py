@@ -28,6 +28,7 @@ from app.ports.cluster import ReplicatedLog
 from app.runtime import process
 from app.runtime.process import silence_grpc
 from app.runtime.telemetry.log import Log
+from app.runtime.telemetry.tolerated import send_warnings_to
 from app.services.cluster.control_plane import (
     CommandCodec,
     ControlPlane,
@@ -154,6 +155,7 @@ def main(config: InheritedConfig) -> int:
     ):  # a terminal sends these to the whole group; only the front process acts on them
         signal.signal(number, signal.SIG_IGN)
     log = Log(config.settings.log_level, now_ms)
+    send_warnings_to(log)
     threading.Thread(target=_flush_log, args=(log,), daemon=True).start()
     try:
         core = ManagerCore(config, log)

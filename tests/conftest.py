@@ -16,6 +16,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from packaging.utils import canonicalize_name
 
+from app.runtime.telemetry import tolerated
 from tests.support import environment, failures, namespaces, precompiling
 from tests.support.scheduling import BySharing
 
@@ -151,3 +152,9 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
     if os.environ.get("SKIPS_FAIL") and reporter is not None and reporter.stats.get("skipped"):
         reporter.write_line("skipped tests count as failed here (SKIPS_FAIL)", red=True)
         session.exitstatus = pytest.ExitCode.TESTS_FAILED
+
+
+@pytest.fixture(autouse=True)
+def _fresh_warnings(monkeypatch):
+    """Lets `caplog` show each test's warnings about tolerated errors, whatever earlier tests logged."""
+    monkeypatch.setattr(tolerated, "_warnings", tolerated.Warnings())

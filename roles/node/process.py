@@ -21,6 +21,7 @@ from app.runtime.crash_log import record_crashes
 from app.runtime.tasks import PeriodicTask, ThreadPool
 from app.runtime.telemetry import metrics
 from app.runtime.telemetry.log import FailureFields, Log
+from app.runtime.telemetry.tolerated import send_warnings_to
 from app.runtime.telemetry.work import TaskRecord
 from app.services.auth.viewers import ViewerSeal
 from roles.node import server_address, tls
@@ -36,6 +37,7 @@ class WorkerProcess:
         self.config = config
         record_crashes(config.settings.data_dir)
         self.log = Log(config.settings.log_level, now_ms)
+        send_warnings_to(self.log)
         self.offload = ThreadPool(threads)
         self.tasks: dict[str, TaskRecord] = {}
         self.readings: list[Callable[[], metrics.Readings]] = []  # further metrics of this process

@@ -32,6 +32,7 @@ from app.operations.node.data_dir import CannotStart, InvalidSetting
 from app.runtime import process, service_manager
 from app.runtime.new_directories import is_litter
 from app.runtime.telemetry.log import Log
+from app.runtime.telemetry.tolerated import send_warnings_to
 
 _POLL_SECONDS: Final = 1.0
 _CONTINUE_SECONDS_MAX: Final = 600.0
@@ -96,6 +97,7 @@ def _serve(settings: Settings, identity: TlsIdentity) -> int:
     process.adopt_orphans()
     process.raise_open_file_limit()
     log = Log(settings.log_level, lambda: time.time_ns() // 1_000_000)
+    send_warnings_to(log)
 
     def write_log(level: str, event: str, reason: str) -> None:
         log.write(level, event, reason=reason)

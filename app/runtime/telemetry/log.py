@@ -46,6 +46,7 @@ class FailureFields(TypedDict, total=False):
     account: str
     count: int
     logger: str
+    path: str
 
 
 class LogFields(FailureFields, total=False):
