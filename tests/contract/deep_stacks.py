@@ -4,7 +4,7 @@ import sqlite3
 from collections.abc import Callable
 from dataclasses import replace
 
-from app.adapters.metadata import buckets, objects
+from app.adapters.metadata import buckets, objects, version_reads
 from app.core.model import NULL_VERSION, NULL_VERSION_REF, Version, Versioning, VersionRef
 from app.ports.metadata import DeleteCurrent, DeleteVersion
 from tests.support.metadata_values import BUCKET, inline, marker, new_id
@@ -44,14 +44,14 @@ def suspended_put(db: sqlite3.Connection) -> None:
 
 
 OPERATIONS: dict[str, Callable[[sqlite3.Connection], object]] = {
-    "read the current version": lambda db: objects.current_with_content(db, BUCKET, K),
-    "read the newest row": lambda db: objects.newest(db, BUCKET, K),
-    "read a version in the middle": lambda db: objects.version_at_with_content(db, BUCKET, K, middle()),
-    "read the null version": lambda db: objects.version_at(db, BUCKET, K, NULL_VERSION_REF),
-    "list ten in the middle": lambda db: objects.scan_versions(db, BUCKET, K, DEPTH // 2, None, 10),
-    "list past the key": lambda db: objects.scan_versions(db, BUCKET, K, 0, None, 10),
-    "list current versions": lambda db: objects.scan_current(db, BUCKET, b"", True, None, 10),
-    "walk on from the middle": lambda db: objects.walk_versions(db, (BUCKET, K, DEPTH // 2), 10),
+    "read the current version": lambda db: version_reads.current_with_content(db, BUCKET, K),
+    "read the newest row": lambda db: version_reads.newest(db, BUCKET, K),
+    "read a version in the middle": lambda db: version_reads.version_at_with_content(db, BUCKET, K, middle()),
+    "read the null version": lambda db: version_reads.version_at(db, BUCKET, K, NULL_VERSION_REF),
+    "list ten in the middle": lambda db: version_reads.scan_versions(db, BUCKET, K, DEPTH // 2, None, 10),
+    "list past the key": lambda db: version_reads.scan_versions(db, BUCKET, K, 0, None, 10),
+    "list current versions": lambda db: version_reads.scan_current(db, BUCKET, b"", True, None, 10),
+    "walk on from the middle": lambda db: version_reads.walk_versions(db, (BUCKET, K, DEPTH // 2), 10),
     "commit on top": put,
     "commit over the null version": suspended_put,
     "remove the top": lambda db: remove(db, VersionRef(DEPTH, seq_id(DEPTH))),

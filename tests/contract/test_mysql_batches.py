@@ -7,7 +7,7 @@ from functools import partial
 import gevent
 import pytest
 
-from app.adapters.metadata import mysql, objects, references
+from app.adapters.metadata import mysql, objects, references, uploads
 from app.adapters.metadata.database import FOR_UPDATE
 from app.adapters.metadata.mysql import MysqlStore, Pipeline
 from app.adapters.metadata.mysql_batch import run_in_step
@@ -230,7 +230,7 @@ def test_a_batch_neither_reads_nor_waits_for_the_rows_of_other_keys(store, sessi
     other.begin()
     for key in (b"%d+" % number for number in range(neighbours)):
         objects.commit(other, chunked(key, entry(str(key))))
-        objects.create_upload(other, upload(key))
+        uploads.create_upload(other, upload(key))
         references.queue_blob(other, entry(str(key)).chunk_id, new_id(), 0)
     other.send()
 

@@ -7,7 +7,7 @@ from typing import Any
 import gevent
 import pytest
 
-from app.adapters.metadata import background, buckets, mysql, objects, references, snapshots, tier_moves
+from app.adapters.metadata import background, buckets, mysql, objects, references, snapshots, tier_moves, uploads
 from app.adapters.metadata.mysql import MysqlStore, Pipeline
 from app.core.errors import Conflict, Missing
 from app.core.model import NULL_VERSION, Attributes, Bucket, FoundBlob, ListedObject, Version, Versioning
@@ -168,7 +168,7 @@ class TestUploads:
         store.upload_create(begun)
         seen = seen._replace(part=replace(seen.part, upload_id=begun.upload_id))
         store.part_commit(seen)
-        first.does(objects.part_commit, part(begun.upload_id, 1, data=b"again"))
+        first.does(uploads.part_commit, part(begun.upload_id, 1, data=b"again"))
         with pytest.raises(Conflict):
             first.then(
                 store.complete_upload, Completion(version(b"key", begun.upload_id), [replace(seen.part, start=0)])
@@ -179,7 +179,7 @@ class TestUploads:
         store.upload_create(begun)
         sent = part(begun.upload_id, 1)
         store.part_commit(sent)
-        first.does(objects.complete_upload, Completion(version(b"key", begun.upload_id), [replace(sent.part, start=0)]))
+        first.does(uploads.complete_upload, Completion(version(b"key", begun.upload_id), [replace(sent.part, start=0)]))
         with pytest.raises(Missing):
             first.then(store.part_commit, part(begun.upload_id, 2))
         assert len(store.parts_scan(begun.upload_id, 0, 10)) == 1
@@ -188,7 +188,7 @@ class TestUploads:
         begun = upload()
         store.upload_create(begun)
         one, other = part(begun.upload_id, 1), part(begun.upload_id, 1)
-        first.does(objects.part_commit, one)
+        first.does(uploads.part_commit, one)
         first.then(store.part_commit, other)
         with pytest.raises(Missing):
             store.content_page(one.part.ref_id, 0)

@@ -11,7 +11,7 @@ import gevent
 import pymysql
 from gevent.event import Event
 
-from app.adapters.metadata import objects
+from app.adapters.metadata import objects, uploads
 from app.adapters.metadata.database import SeveralChanges, SqlSession
 from app.adapters.metadata.mysql_batch import BatchMember, run_in_step
 from app.adapters.metadata.mysql_merging import NotBatchable
@@ -43,7 +43,7 @@ def _with_content(group: bytes, claim: bytes | int, commit: Commit | PartCommit)
 
 FOOTPRINTS: Final[dict[Callable[..., Any], Callable[..., Footprint | None]]] = {
     objects.commit: lambda put: None if put.moved_from else _with_content(put.version.bucket_id, put.version.key, put),
-    objects.part_commit: lambda put: _with_content(put.part.upload_id, put.part.number, put),
+    uploads.part_commit: lambda put: _with_content(put.part.upload_id, put.part.number, put),
     objects.delete_current: lambda delete: Footprint(delete.marker.bucket_id, frozenset([delete.marker.key])),
     objects.delete_version: lambda bucket_id, delete: Footprint(bucket_id, frozenset([delete.key])),
 }

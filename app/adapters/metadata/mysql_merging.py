@@ -10,7 +10,7 @@ from functools import lru_cache, partial
 from operator import itemgetter
 from typing import Any, Final
 
-from app.adapters.metadata import buckets, objects, references, totals
+from app.adapters.metadata import buckets, references, totals, version_stacks
 from app.adapters.metadata.database import FOR_SHARE, VALUE_COLUMNS, Row, SqlSession
 from app.adapters.metadata.mysql_dialect import Repeated
 from app.core.limits import SQL_STATEMENTS_MAX
@@ -62,7 +62,7 @@ def execute_merged(db: SqlSession, statement: str, values: Sequence[Any]) -> Sha
 
 @lru_cache(maxsize=SQL_STATEMENTS_MAX)
 def _merge_of(statement: str) -> Merge | None:
-    special: dict[str, Merge] = {objects.STACK_QUERY: _stacks, buckets.ADD_USAGE: _usage, totals.ADD: _totals}
+    special: dict[str, Merge] = {version_stacks.STACK_QUERY: _stacks, buckets.ADD_USAGE: _usage, totals.ADD: _totals}
     if statement in special:
         return special[statement]
     if statement == references.PUBLISH:  # its total would be ambiguous. A chunk that has a row now fails the batch

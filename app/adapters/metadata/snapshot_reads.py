@@ -10,8 +10,8 @@ from operator import itemgetter
 from typing import Final, NamedTuple
 
 from app.adapters.metadata.database import SEQ_MAX, VALUE_COLUMNS, Database, Row, SqlSession, version_of
-from app.adapters.metadata.objects import first_page, listed_object
 from app.adapters.metadata.past import BY_KEY
+from app.adapters.metadata.version_reads import first_page, listed_object
 from app.core.errors import Missing
 from app.core.limits import KEY_BYTES_MAX
 from app.core.model import BucketId, ContentPage, ListedObject, Version

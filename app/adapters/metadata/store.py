@@ -1,7 +1,7 @@
 """The MetadataStore on SQL: runs each operation of the port as a change or as a read.
 
-Statements are in buckets.py, objects.py, references.py and background.py. How a database runs them is in sqlite.py and
-mysql.py. The port, app/ports/metadata.py, says what each operation promises. Manual: docs/internals/metadata.md.
+The statements are in the modules imported below. How a database runs them is in sqlite.py and mysql.py.
+The port, app/ports/metadata.py, says what each operation promises. Manual: docs/internals/metadata.md.
 """
 
 import os
@@ -21,6 +21,8 @@ from app.adapters.metadata import (
     tier_moves,
     tiers,
     totals,
+    uploads,
+    version_reads,
 )
 from app.adapters.metadata.buckets import BucketCache
 from app.adapters.metadata.database import BucketResolver, Database
@@ -162,34 +164,34 @@ class SqlStore:
 
     # --- versions
     def current(self, bucket_id: BucketId, key: bytes) -> Version:
-        return self._database.read(objects.current, bucket_id, key)
+        return self._database.read(version_reads.current, bucket_id, key)
 
     def current_with_content(self, bucket_id: BucketId, key: bytes) -> tuple[Version, ContentPage | None]:
-        return self._database.read(objects.current_with_content, bucket_id, key)
+        return self._database.read(version_reads.current_with_content, bucket_id, key)
 
     def currents_scan(
         self, bucket_id: BucketId, start: bytes, inclusive: bool, stop: bytes | None, limit: int
     ) -> list[ListedObject]:
-        return self._database.read(objects.scan_current, bucket_id, start, inclusive, stop, limit)
+        return self._database.read(version_reads.scan_current, bucket_id, start, inclusive, stop, limit)
 
     def version(self, bucket_id: BucketId, key: bytes, place: VersionRef) -> Version:
-        return self._database.read(objects.version_at, bucket_id, key, place)
+        return self._database.read(version_reads.version_at, bucket_id, key, place)
 
     def version_with_content(
         self, bucket_id: BucketId, key: bytes, place: VersionRef
     ) -> tuple[Version, ContentPage | None]:
-        return self._database.read(objects.version_at_with_content, bucket_id, key, place)
+        return self._database.read(version_reads.version_at_with_content, bucket_id, key, place)
 
     def newest(self, bucket_id: BucketId, key: bytes) -> Version:
-        return self._database.read(objects.newest, bucket_id, key)
+        return self._database.read(version_reads.newest, bucket_id, key)
 
     def versions_scan(
         self, bucket_id: BucketId, start: bytes, after_seq: int | None, stop: bytes | None, limit: int
     ) -> list[Version]:
-        return self._database.read(objects.scan_versions, bucket_id, start, after_seq, stop, limit)
+        return self._database.read(version_reads.scan_versions, bucket_id, start, after_seq, stop, limit)
 
     def content_page(self, ref_id: RefId, page: int) -> ContentPage:
-        return self._database.read(objects.content_page, ref_id, page)
+        return self._database.read(version_reads.content_page, ref_id, page)
 
     def _write_object(self, operation: Callable[..., T], *args: object) -> T:
         """Run a change of a single key or part. MysqlStore groups these; SQLite groups all changes."""
@@ -265,7 +267,7 @@ class SqlStore:
         return self._database.change(snapshots.begin_epoch, bucket_id)
 
     def current_before(self, bucket_id: BucketId, key: bytes, epoch: int) -> Version | None:
-        return self._database.read(objects.current_before, bucket_id, key, epoch)
+        return self._database.read(version_reads.current_before, bucket_id, key, epoch)
 
     def snapshots_list(self, bucket_id: BucketId) -> list[Snapshot]:
         return self._database.read(snapshots.of_bucket, bucket_id)
@@ -308,13 +310,13 @@ class SqlStore:
         return snapshot_reads.diff(self._database, old, new, start, stop, limit)
 
     def holder(self, bucket_id: BucketId, key: bytes, place: VersionRef, ref_id: RefId) -> DataHolder:
-        return self._database.read(objects.holder, bucket_id, key, place, ref_id)
+        return self._database.read(version_reads.holder, bucket_id, key, place, ref_id)
 
     def tier_amend(self, version: Version, amend: Amend, announce: Announce | None = None) -> Version:
         return self._database.change(tier_moves.tier_amend, version, amend, announce)
 
     def holders_walk(self, after: HolderCursor | None, limit: int) -> list[DataHolder]:
-        return self._database.read(objects.walk_holders, after, limit)
+        return self._database.read(version_reads.walk_holders, after, limit)
 
     def held_versions(self, bucket_id: BucketId, key: bytes) -> list[Version]:
         return self._database.read(past.held_of_key, bucket_id, key)
@@ -330,32 +332,32 @@ class SqlStore:
 
     # --- multipart uploads
     def upload_create(self, upload: Upload) -> None:
-        self._database.change(objects.create_upload, upload)
+        self._database.change(uploads.create_upload, upload)
 
     def upload_get(self, upload_id: RefId) -> Upload:
-        return self._database.read(objects.get_upload, upload_id)
+        return self._database.read(uploads.get_upload, upload_id)
 
     def uploads_scan(
         self, bucket_id: BucketId, start: bytes, after_upload: RefId, stop: bytes | None, limit: int
     ) -> list[Upload]:
-        return self._database.read(objects.scan_uploads, bucket_id, start, after_upload, stop, limit)
+        return self._database.read(uploads.scan_uploads, bucket_id, start, after_upload, stop, limit)
 
     def part_commit(self, commit: PartCommit) -> None:
-        self._write_object(objects.part_commit, commit)
+        self._write_object(uploads.part_commit, commit)
 
     def parts_scan(self, upload_id: RefId, after_number: int, limit: int) -> list[Part]:
-        return self._database.read(objects.parts_scan, upload_id, after_number, limit)
+        return self._database.read(uploads.parts_scan, upload_id, after_number, limit)
 
     def part_at(self, upload_id: RefId, offset: int) -> Part:
-        return self._database.read(objects.part_at, upload_id, offset)
+        return self._database.read(uploads.part_at, upload_id, offset)
 
     def complete_upload(self, completion: Completion) -> Version:
         many_parts = len(completion.parts) > COMMIT_PARTS_INLINE_MAX
         change = self._database.change_aside if many_parts else self._database.change
-        return change(objects.complete_upload, completion)
+        return change(uploads.complete_upload, completion)
 
     def upload_abort(self, upload_id: RefId) -> None:
-        self._database.change(objects.abort_upload, upload_id)
+        self._database.change(uploads.abort_upload, upload_id)
 
     # --- intents and chunk references
     def chunks_live(self, chunk_ids: Sequence[ChunkId]) -> dict[ChunkId, BlobId]:
@@ -460,7 +462,7 @@ class SqlStore:
 
     # --- consistency check
     def versions_walk(self, after: tuple[BucketId, bytes, int] | None, limit: int) -> list[Version]:
-        return self._database.read(objects.walk_versions, after, limit)
+        return self._database.read(version_reads.walk_versions, after, limit)
 
     def chunks_walk(self, after: ChunkId, limit: int) -> list[ReferencedBlob]:
         return self._database.read(background.chunks_walk, after, limit)

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from app.adapters.metadata import objects, past, tiers
+from app.adapters.metadata import past, tiers, version_reads, version_stacks
 from app.adapters.metadata.database import SqlSession
 from app.core.errors import Conflict, Missing
 from app.core.model import Version
@@ -33,7 +33,7 @@ def tier_change(db: SqlSession, change: TierChange) -> Version:
     if attributes.is_here and not changed.attributes.is_here:
         tiers.release_bytes(db, changed)
     if holder.is_live:  # clients were informed that a held version is gone
-        objects.queue_tasks(db, change.announce, changed)
+        version_stacks.queue_tasks(db, change.announce, changed)
     return changed
 
 
@@ -43,7 +43,7 @@ def tier_amend(db: SqlSession, version: Version, amend: Amend, announce: Announc
     found, wanted = holder.version, amend(holder.version)
     changed = found._replace(attributes=replace(found.attributes, storage_class=wanted.storage_class, tier=wanted.tier))
     _write(db, stack, holder, changed)
-    objects.queue_tasks(db, announce, changed)
+    version_stacks.queue_tasks(db, announce, changed)
     return changed
 
 
@@ -54,27 +54,27 @@ def content_return(db: SqlSession, returned: ReturnedContent) -> None:
     tiers.insert_returned(db, returned)
 
 
-def _write(db: SqlSession, stack: objects.VersionStack, holder: DataHolder, changed: Version) -> None:
+def _write(db: SqlSession, stack: version_stacks.VersionStack, holder: DataHolder, changed: Version) -> None:
     if holder.is_live:
-        objects.update_version(db, stack, holder.version, changed)
+        version_stacks.update_version(db, stack, holder.version, changed)
     else:
         past.write_held(db, changed)
         past.follow(db, holder.version, changed)
 
 
-def _locked(db: SqlSession, version: Version) -> tuple[objects.VersionStack, DataHolder]:
+def _locked(db: SqlSession, version: Version) -> tuple[version_stacks.VersionStack, DataHolder]:
     """The owner of the version's data as it is now, locked. Raises Missing, Conflict when another one has its place."""
     key, place = (version.bucket_id, version.key), version_ref_of(version)
     db.lock_keys(*key)
-    stack = objects.read_stack(db, *key)
+    stack = version_stacks.read_stack(db, *key)
     try:
-        return stack, objects.holder(db, *key, place, version.ref_id)
+        return stack, version_reads.holder(db, *key, place, version.ref_id)
     except Missing:
-        objects.version_at(db, *key, place)
+        version_reads.version_at(db, *key, place)
         raise Conflict("the version was replaced") from None
 
 
-def _locked_exactly(db: SqlSession, version: Version) -> tuple[objects.VersionStack, DataHolder]:
+def _locked_exactly(db: SqlSession, version: Version) -> tuple[version_stacks.VersionStack, DataHolder]:
     stack, holder = _locked(db, version)
     if holder.version.ref_id != version.ref_id:
         raise Conflict("the version was appended to")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from app.adapters.metadata import objects, references
+from app.adapters.metadata import references, version_reads
 from app.adapters.metadata.database import FOR_UPDATE
 from app.adapters.metadata.mysql import parse_mysql_url
 from app.adapters.metadata.mysql_dialect import literal, render_statement, translate_statement
@@ -65,7 +65,9 @@ def test_lock_clause_is_comment_in_sqlite_and_keyword_in_mysql() -> None:
 
 
 def test_the_column_key_is_quoted_and_the_word_is_not() -> None:
-    assert "v.`key` = " in render_statement(objects._AT_SEQ, {"bucket": b"", "key": b"", "seq_down": 1, "id": b""})
+    assert "v.`key` = " in render_statement(
+        version_reads._AT_SEQ, {"bucket": b"", "key": b"", "seq_down": 1, "id": b""}
+    )
     assert translate_statement("PRIMARY KEY (key)").pieces == ("PRIMARY KEY (`key`)",)
 
 
