@@ -16,7 +16,7 @@ from app.config.secret_files import read_secret_file
 from app.config.settings import Settings
 from app.core.callbacks import empty_tuple
 from app.core.cluster import AccessKey, Account, ClusterState, Command, Outcome, Who, build_state
-from app.core.cluster.transitions import why_in_use
+from app.core.cluster.restore_transitions import why_in_use
 from app.core.errors import CommandRefused, Corrupt
 from app.core.harm import UNRESTRICTED
 from app.core.placement.local_disks import NODE_ID

@@ -31,7 +31,7 @@ from app.core.cluster import (
 )
 from app.core.cluster.commands import BindDatabase, FoundCluster, PutRemote, PutTier, RegisterNode, SetDeviceState
 from app.core.cluster.remotes import RateWindow, Remote, Tier
-from app.core.cluster.transitions import RESTORED_VERSION_STEP
+from app.core.cluster.restore_transitions import RESTORED_VERSION_STEP
 from app.core.errors import CommandRefused, Unavailable
 from app.core.limits import CONTROL_COMMAND_BYTES_MAX
 from app.core.placement.cluster_map import IN

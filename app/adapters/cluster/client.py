@@ -21,7 +21,7 @@ from grpc.experimental import gevent as grpc_gevent
 from app.adapters import node_tls
 from app.adapters.cluster import state_file
 from app.core.cluster import ClusterState, Command, Outcome, apply
-from app.core.cluster.transitions import why_not_empty
+from app.core.cluster.restore_transitions import why_not_empty
 from app.core.errors import Conflict, Corrupt, StoreError, Unavailable
 from app.core.limits import (
     CONTROL_CALL_SECONDS_MAX,

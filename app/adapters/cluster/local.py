@@ -27,7 +27,7 @@ from app.adapters.cluster.state_file import file_signature
 from app.adapters.cluster.state_journal import STATE_FILE, JournaledStateReader, JournaledStateWriter, JournalEntry
 from app.core.callbacks import do_nothing
 from app.core.cluster import ClusterState, Command, Outcome, apply
-from app.core.cluster.transitions import why_not_empty
+from app.core.cluster.restore_transitions import why_not_empty
 from app.core.errors import Conflict, Corrupt, Missing, StoreError, Unavailable
 from app.core.limits import (
     CLUSTER_POLL_SECONDS,

@@ -35,9 +35,9 @@ from app.core.cluster import (
     Who,
     entity_arn,
 )
+from app.core.cluster.entity_transitions import arns_using_policy
 from app.core.cluster.people import claim_keys, member_rule
 from app.core.cluster.state import group_names, parent_user, why_not_admitted
-from app.core.cluster.transitions import arns_using_policy
 from app.core.errors import CommandRefused, S3Error
 from app.core.limits import ADMIN_PAGE, ADMIN_PAGE_MAX, BEARER_SECONDS
 from app.core.model import iso_time_or_empty

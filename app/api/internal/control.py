@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import grpc
 
-from app.core.cluster.transitions import why_not_empty
+from app.core.cluster.restore_transitions import why_not_empty
 from app.core.errors import Conflict, Corrupt, StoreError
 from app.core.limits import (
     CONTROL_CONNECTIONS_MAX,

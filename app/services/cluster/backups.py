@@ -25,8 +25,8 @@ from app.core.cluster.commands import (
 )
 from app.core.cluster.key_deletion import with_unconfirmed_deletions
 from app.core.cluster.origin import NO_ORIGIN, awaited_devices
+from app.core.cluster.restore_transitions import why_not_empty
 from app.core.cluster.state import DATABASE_POSITIONS, ENTITY_FIELDS, INCARNATIONS
-from app.core.cluster.transitions import why_not_empty
 from app.core.errors import CommandRefused, Corrupt, StoreError
 from app.core.harm import Harm, require_consent, summarize
 from app.core.health import codes

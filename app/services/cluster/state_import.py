@@ -6,8 +6,8 @@ from typing import Any
 
 from app.core.cluster import ClusterState
 from app.core.cluster.key_deletion import with_unconfirmed_deletions
+from app.core.cluster.restore_transitions import why_has_identities
 from app.core.cluster.state import INCARNATIONS
-from app.core.cluster.transitions import why_has_identities
 from app.core.errors import CommandRefused
 from app.core.placement.cluster_map import EMPTY_PLACEMENT
 from app.services.cluster.backups import submit_restore

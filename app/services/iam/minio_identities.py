@@ -24,6 +24,7 @@ from app.core.cluster import (
     Who,
     commands,
 )
+from app.core.cluster.entity_transitions import arns_using_policy
 from app.core.cluster.identity_names import digest
 from app.core.cluster.state import (
     BUILT_IN_POLICIES,
@@ -36,7 +37,6 @@ from app.core.cluster.state import (
     group_names,
     is_name_taken,
 )
-from app.core.cluster.transitions import arns_using_policy
 from app.core.errors import CommandRefused, S3Error
 from app.core.policy import minio
 from app.core.policy.document import IDENTITY_POLICY, LATEST

@@ -32,7 +32,7 @@ from app.core.cluster.commands import (
     RestoredLayout,
     RestorePiece,
 )
-from app.core.cluster.transitions import RESTORED_VERSION_STEP, why_in_use, why_not_empty
+from app.core.cluster.restore_transitions import RESTORED_VERSION_STEP, why_in_use, why_not_empty
 
 ID, OTHER = "1" * 32, "2" * 32
 LAYOUT = RestoredLayout(16, (), (), (), {}, {}, 0, -1, False, True, 0)
