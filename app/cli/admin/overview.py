@@ -3,7 +3,8 @@
 import textwrap
 from typing import Final, NamedTuple
 
-from app.cli.admin.commands import EXIT_CODES_HELP, SINGLE_COMMANDS, SUBJECTS
+from app.cli.admin.argument_help import EXIT_CODES_HELP, SUBJECTS
+from app.cli.admin.commands import SINGLE_COMMANDS
 
 _COLUMN: Final = 17
 

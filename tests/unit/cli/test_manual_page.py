@@ -4,7 +4,8 @@ import re
 import shlex
 
 from app.cli import command
-from app.cli.admin.commands import ADMIN_COMMANDS, ARGUMENTS, SINGLE_COMMANDS
+from app.cli.admin.argument_help import ARGUMENTS
+from app.cli.admin.commands import ADMIN_COMMANDS, SINGLE_COMMANDS
 from app.cli.manual_page import EXAMPLES, manual_page
 from app.config.settings import CLIENT_VARIABLES, CONFIG_VARIABLE, SETTINGS, flag_of, variable_of
 
