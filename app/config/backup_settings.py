@@ -5,10 +5,9 @@ from pathlib import Path
 from typing import Final
 
 from app.config import values as form
-from app.config.declaration import BACKUPS, GATEWAY, MANAGER, SERVER, setting
+from app.config.declaration import ADMIN_ROLES, BACKUPS, GATEWAY, MANAGER, SERVER, setting
 from app.core import limits
 
-_ADMIN: Final = (SERVER, MANAGER)
 _OF_SERVER: Final = (BACKUPS, (SERVER,))
 _OF_BOTH: Final = (BACKUPS, (SERVER, GATEWAY))
 _OF_GATEWAY: Final = (BACKUPS, (GATEWAY,))
@@ -116,10 +115,10 @@ class BackupSettings:
 
     # --- backups of the control state (accounts, policies, layout)
     backup_dir: Path | None = setting(
-        (BACKUPS, _ADMIN), form.path, None, "PATH", "Directory for scheduled control state backups."
+        (BACKUPS, ADMIN_ROLES), form.path, None, "PATH", "Directory for scheduled control state backups."
     )
     backup_bucket: str = setting(
-        (BACKUPS, _ADMIN),
+        (BACKUPS, ADMIN_ROLES),
         form.bucket_url,
         "",
         "http(s)://HOST[:PORT]/BUCKET[/PREFIX]",
@@ -136,7 +135,7 @@ class BackupSettings:
         _CREDENTIALS, form.secret, "", "text", "Secret key for backup_access_key.", secret=True
     )
     backup_interval_s: int = setting(
-        (BACKUPS, _ADMIN),
+        (BACKUPS, ADMIN_ROLES),
         form.whole_number(1, 2_678_400),
         3_600,
         "seconds",
@@ -144,7 +143,7 @@ class BackupSettings:
         rare=True,
     )
     backup_keep: int = setting(
-        (BACKUPS, _ADMIN),
+        (BACKUPS, ADMIN_ROLES),
         form.whole_number(1, 400),
         48,
         "backups",
@@ -152,7 +151,7 @@ class BackupSettings:
         rare=True,
     )
     backup_keep_days: int = setting(
-        (BACKUPS, _ADMIN),
+        (BACKUPS, ADMIN_ROLES),
         form.whole_number(0, 400),
         30,
         "days",

@@ -13,6 +13,14 @@ ROLES: Final = (SERVER, MANAGER, GATEWAY, FILE_HOST)
 DATABASE_MEMBER: Final = "database serve"
 """Reads the settings that name it, and data_dir and log_level."""
 
+S3_ROLES: Final = (SERVER, GATEWAY)
+ADMIN_ROLES: Final = (SERVER, MANAGER)
+KEY_ROLES: Final = (SERVER, MANAGER, GATEWAY)
+CLUSTER_ROLES: Final = (MANAGER, GATEWAY, FILE_HOST)
+WORKER_ROLES: Final = (SERVER, GATEWAY, FILE_HOST)
+
+BOOLEAN: Final = "true|false"
+
 ADDRESSES: Final = "Data and addresses"
 TLS: Final = "Encrypted connections (TLS)"
 CLUSTER: Final = "Cluster"

@@ -7,11 +7,9 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from app.config import values as form
-from app.config.declaration import GATEWAY, LDAP, MANAGER, OIDC, SERVER, setting
+from app.config.declaration import ADMIN_ROLES, LDAP, MANAGER, OIDC, S3_ROLES, SERVER, setting
 from app.config.member_settings import MemberSettings
 
-_S3: Final = (SERVER, GATEWAY)
-_ADMIN: Final = (SERVER, MANAGER)
 _LDAP_TLS_MODES: Final = ("starttls", "ldaps", "none")
 
 
@@ -20,7 +18,7 @@ class SignInSettings(MemberSettings):
     """The settings of external identity providers."""
 
     ldap_url: str = setting(
-        (LDAP, _S3),
+        (LDAP, S3_ROLES),
         form.ldap_url,
         "",
         "ldap(s)://HOST:PORT",
@@ -28,7 +26,7 @@ class SignInSettings(MemberSettings):
         rare=True,
     )
     ldap_tls: str = setting(
-        (LDAP, _S3),
+        (LDAP, S3_ROLES),
         form.one_of(*_LDAP_TLS_MODES),
         "starttls",
         "|".join(_LDAP_TLS_MODES),
@@ -37,7 +35,7 @@ class SignInSettings(MemberSettings):
         rare=True,
     )
     ldap_bind_dn: str = setting(
-        (LDAP, _S3),
+        (LDAP, S3_ROLES),
         form.text,
         "",
         "DN",
@@ -45,11 +43,11 @@ class SignInSettings(MemberSettings):
         rare=True,
     )
     ldap_bind_password: str = setting(
-        (LDAP, _S3), form.text, "", "text", "Password of ldap_bind_dn.", secret=True, rare=True
+        (LDAP, S3_ROLES), form.text, "", "text", "Password of ldap_bind_dn.", secret=True, rare=True
     )
-    ldap_user_base: str = setting((LDAP, _S3), form.text, "", "DN", "Base DN for user searches.", rare=True)
+    ldap_user_base: str = setting((LDAP, S3_ROLES), form.text, "", "DN", "Base DN for user searches.", rare=True)
     ldap_user_filter: str = setting(
-        (LDAP, _S3),
+        (LDAP, S3_ROLES),
         form.text,
         "(uid={user})",
         "filter",
@@ -57,10 +55,10 @@ class SignInSettings(MemberSettings):
         rare=True,
     )
     ldap_group_base: str = setting(
-        (LDAP, _S3), form.text, "", "DN", "Base DN for group searches. If unset, groups are not used.", rare=True
+        (LDAP, S3_ROLES), form.text, "", "DN", "Base DN for group searches. If unset, groups are not used.", rare=True
     )
     ldap_group_filter: str = setting(
-        (LDAP, _S3),
+        (LDAP, S3_ROLES),
         form.text,
         "(member={dn})",
         "filter",
@@ -68,7 +66,7 @@ class SignInSettings(MemberSettings):
         rare=True,
     )
     ldap_role_map: tuple[str, ...] = setting(
-        (LDAP, _S3),
+        (LDAP, S3_ROLES),
         form.ldap_roles,
         (),
         "DN ROLE_ARN;...",
@@ -77,7 +75,7 @@ class SignInSettings(MemberSettings):
         old="ldap_role_of",
     )
     ldap_check_interval_s: int = setting(
-        (LDAP, _S3),
+        (LDAP, S3_ROLES),
         form.whole_number(1, 86_400),
         300,
         "seconds",
@@ -85,7 +83,7 @@ class SignInSettings(MemberSettings):
         rare=True,
     )
     identity_ca_file: Path | None = setting(
-        (OIDC, (*_S3, MANAGER)),
+        (OIDC, (*S3_ROLES, MANAGER)),
         form.path,
         None,
         "path",
@@ -93,7 +91,7 @@ class SignInSettings(MemberSettings):
         rare=True,
     )
     oidc_policy_claim: str = setting(
-        (OIDC, _S3),
+        (OIDC, S3_ROLES),
         form.text,
         "",
         "text",
@@ -102,16 +100,18 @@ class SignInSettings(MemberSettings):
         rare=True,
     )
     oidc_issuer: str = setting(
-        (OIDC, _ADMIN),
+        (OIDC, ADMIN_ROLES),
         form.issuer_url,
         "",
         "https://HOST/PATH",
         "URL of the OIDC issuer for signing in to the web console.",
         rare=True,
     )
-    oidc_client_id: str = setting((OIDC, _ADMIN), form.text, "", "text", "Client ID of ZapFS at the issuer.", rare=True)
+    oidc_client_id: str = setting(
+        (OIDC, ADMIN_ROLES), form.text, "", "text", "Client ID of ZapFS at the issuer.", rare=True
+    )
     oidc_client_secret: str = setting(
-        (OIDC, _ADMIN),
+        (OIDC, ADMIN_ROLES),
         form.text,
         "",
         "text",
@@ -128,7 +128,7 @@ class SignInSettings(MemberSettings):
         rare=True,
     )
     oidc_roles: tuple[str, ...] = setting(
-        (OIDC, _ADMIN),
+        (OIDC, ADMIN_ROLES),
         form.role_arns,
         (),
         "ROLE_ARN,...",
@@ -137,10 +137,10 @@ class SignInSettings(MemberSettings):
         rare=True,
     )
     oidc_button: str = setting(
-        (OIDC, _ADMIN), form.text, "Single sign-on", "text", "Text of the button on the sign-in page.", rare=True
+        (OIDC, ADMIN_ROLES), form.text, "Single sign-on", "text", "Text of the button on the sign-in page.", rare=True
     )
     oidc_scopes: str = setting(
-        (OIDC, _ADMIN), form.text, "openid profile email", "text", "Scopes that ZapFS requests.", rare=True
+        (OIDC, ADMIN_ROLES), form.text, "openid profile email", "text", "Scopes that ZapFS requests.", rare=True
     )
 
 

@@ -1,6 +1,6 @@
 """Every bound of the product: its value, unit and reason.
 
-Where an operator can change a bound, it is a setting (app/config/settings.py) with its default here.
+Where an operator can change a bound, it is a setting (app/config) with its default here.
 """
 
 from typing import Final
