@@ -8,7 +8,7 @@ from typing import Final
 
 import gevent
 
-from app.adapters.storage import codecs, segments
+from app.adapters.storage import codecs, system_calls
 from app.adapters.storage.device import IsolatedDevice
 from app.config.settings import Settings
 from app.core import limits
@@ -228,5 +228,7 @@ class ProgressFile:
         try:
             write_shared(self._path, document)
         except OSError as error:
-            if not segments.is_full(error):  # on a full disk the scrub continues, and repeats a part after a restart
+            if not system_calls.is_full(
+                error
+            ):  # on a full disk the scrub continues, and repeats a part after a restart
                 raise

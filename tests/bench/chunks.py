@@ -10,8 +10,8 @@ import tempfile
 import time
 from pathlib import Path
 
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.recovery import recover
-from app.adapters.storage.segments import DeviceFiles
 from app.adapters.storage.store import SegmentStore
 from app.core.limits import MIB
 from app.ports.storage import BlobName

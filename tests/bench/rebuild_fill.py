@@ -20,9 +20,11 @@ import blake3
 from app.adapters.cluster.local import StateFileFollower
 from app.adapters.metadata.store import SqliteStore
 from app.adapters.storage import codecs, recovery
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index import Index
+from app.adapters.storage.segment_format import PAGE
 from app.adapters.storage.segment_writer import BlobWrite, SegmentWriter
-from app.adapters.storage.segments import PAGE, DeviceFiles, SegmentFile
+from app.adapters.storage.segments import SegmentFile
 from app.core.callbacks import do_nothing
 from app.core.checksums import block_checksums
 from app.core.limits import SEGMENT_BYTES_MAX

@@ -4,7 +4,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from app.adapters.storage.segments import DeviceFiles
+from app.adapters.storage.device_files import DeviceFiles
 
 
 def started(program: str, device: DeviceFiles, first: int, second: int) -> "subprocess.Popen[bytes]":

@@ -14,7 +14,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from app.adapters.storage.index_layers import FILES
 from app.adapters.storage.index_watch import IndexDamaged
-from app.adapters.storage.segments import IndexEntry
+from app.adapters.storage.segment_format import IndexEntry
 from app.core.errors import Corrupt
 from app.ports.storage import DiskPosition
 from tests.support.server import Server

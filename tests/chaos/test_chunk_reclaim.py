@@ -12,8 +12,8 @@ import gevent
 import pytest
 
 from app.adapters.storage import compaction
+from app.adapters.storage.device_files import CREATING_SUFFIX, MERGING_SUFFIX, DeviceFiles
 from app.adapters.storage.index import Index
-from app.adapters.storage.segments import CREATING_SUFFIX, MERGING_SUFFIX, DeviceFiles
 from app.adapters.storage.store import SegmentStore
 from app.core.errors import Full, Missing
 from app.core.limits import BLOCK_BYTES, MIB
@@ -222,7 +222,8 @@ def test_a_merge_cut_off_at_any_moment_loses_and_revives_nothing(tmp_path: Path,
 def cut_off(device: DeviceFiles, store: SegmentStore, moment: str) -> None:
     """Merge as upkeep would, up to the given moment, then let go of everything as a killed process does."""
     from app.adapters.storage import compaction
-    from app.adapters.storage.segments import OpenSegment, read_head
+    from app.adapters.storage.open_segment import OpenSegment
+    from app.adapters.storage.segments import read_head
 
     sources = []
     for path in segment_files(device):

@@ -7,17 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from app.adapters.storage import segments
+from app.adapters.storage import segment_format
 from app.adapters.storage.contents import seal_file
+from app.adapters.storage.device_files import CREATING_SUFFIX, MERGING_SUFFIX, DeviceFiles
+from app.adapters.storage.open_segment import OpenSegment
 from app.adapters.storage.recovery import recover
-from app.adapters.storage.segments import (
-    CREATING_SUFFIX,
-    MERGING_SUFFIX,
-    DeviceFiles,
-    OpenSegment,
-    head_page,
-    read_head,
-)
+from app.adapters.storage.segment_format import head_page
+from app.adapters.storage.segments import read_head
 from app.adapters.storage.store import SegmentStore
 from app.core.checksums import block_checksums
 from app.core.errors import Corrupt, Missing, StoreError, Unavailable
@@ -39,7 +35,7 @@ from tests.support.storage.chunk_stores import (
 
 pytestmark = pytest.mark.real_disk
 
-PAGE = segments.PAGE
+PAGE = segment_format.PAGE
 LENGTHS = [100, BLOCK_BYTES + 1, 5000, 3 * BLOCK_BYTES, 1]
 
 
@@ -59,7 +55,7 @@ def unsealed(device: DeviceFiles) -> Path:
     drop_contents(device)
     (path,) = segment_files(device)
     with path.open("r+b") as file:
-        file.seek(segments.END_OFFSET)
+        file.seek(segment_format.END_OFFSET)
         file.write(bytes(64))
     return path
 
@@ -152,7 +148,7 @@ def ends_before(cut: int) -> list[int]:
     """The numbers of `filled` whose record is wholly before `cut`."""
     at, numbers = PAGE, []
     for number in range(8):
-        at += segments.record_size(LENGTHS[number % len(LENGTHS)])
+        at += segment_format.record_size(LENGTHS[number % len(LENGTHS)])
         if at <= cut:
             numbers.append(number)
     return numbers
@@ -165,7 +161,7 @@ def test_a_torn_last_record_is_dropped_and_nothing_else(tmp_path: Path, place: s
     data = filled(device, range(4))  # the last one is three blocks
     last = name_of(3).blob_id
     path = unsealed(device)
-    start = path.stat().st_size - segments.record_size(3 * BLOCK_BYTES)
+    start = path.stat().st_size - segment_format.record_size(3 * BLOCK_BYTES)
     offset = {"head": start, "table": start + 128, "payload": start + PAGE + 70_000, "after": path.stat().st_size}
     with path.open("r+b") as file:
         file.seek(offset[place])
@@ -185,13 +181,13 @@ def test_a_damaged_head_in_the_middle_costs_one_blob_and_is_reported(tmp_path: P
     device = device_at(tmp_path)
     data = filled(device, range(8))
     (path,) = segment_files(device)
-    start = PAGE + sum(segments.record_size(LENGTHS[number]) for number in range(3))
+    start = PAGE + sum(segment_format.record_size(LENGTHS[number]) for number in range(3))
     flip(path, start + 30)
     report, blobs = recovered_blobs(with_headers_only(device))
     del data[name_of(3).blob_id]
     assert blobs == data
     assert [(damage.offset, damage.length) for damage in report.damage] == [
-        (start, segments.record_size(3 * BLOCK_BYTES))
+        (start, segment_format.record_size(3 * BLOCK_BYTES))
     ]
 
 
@@ -219,7 +215,7 @@ def test_a_span_of_damaged_bytes_is_never_handed_out(tmp_path: Path) -> None:
     device = device_at(tmp_path)
     filled(device, range(4))
     (path,) = segment_files(device)
-    start = PAGE + sum(segments.record_size(LENGTHS[number]) for number in range(3)) + PAGE
+    start = PAGE + sum(segment_format.record_size(LENGTHS[number]) for number in range(3)) + PAGE
     flip(path, start + BLOCK_BYTES + 9)
     with opened(device) as store, store.open(name_of(3).blob_id) as reader:
         assert reader.span(0, BLOCK_BYTES) is not None
@@ -245,7 +241,7 @@ def test_payload_that_resembles_records_is_not_recovered_as_a_record(tmp_path: P
         store.put(name_of(92), memoryview(crafted))
         assert store.delete_many([name_of(number).blob_id for number in (*range(4), 90)]) == [True] * 5
     (newest,) = (file for file in segment_files(device) if file != path)
-    flip(newest, PAGE + segments.record_size(len(stolen)) + 20)  # the scan must walk through the payload of 91
+    flip(newest, PAGE + segment_format.record_size(len(stolen)) + 20)  # the scan must walk through the payload of 91
     _, blobs = recovered_blobs(with_headers_only(device))
     assert set(blobs) == {name_of(92).blob_id}
 
@@ -297,10 +293,10 @@ def test_a_deletion_cut_off_before_the_index_heard_of_it_reads_as_missing(tmp_pa
     with path.open("r+b") as file:
         head = read_head(file.fileno())
         assert head is not None
-        first = segments.decode_record_head(head, PAGE, os.pread(file.fileno(), segments.HEAD_BYTES, PAGE))
+        first = segment_format.decode_record_head(head, PAGE, os.pread(file.fileno(), segment_format.HEAD_BYTES, PAGE))
         assert first is not None
-        dead = segments.RecordHead(first.name, first.length, 0, True, bytes(8))
-        os.pwrite(file.fileno(), segments.encode_record_head(head, PAGE, dead), PAGE)
+        dead = segment_format.RecordHead(first.name, first.length, 0, True, bytes(8))
+        os.pwrite(file.fileno(), segment_format.encode_record_head(head, PAGE, dead), PAGE)
     with opened(device) as store:
         with pytest.raises(Missing):
             store.open(name_of(0).blob_id)
@@ -315,8 +311,8 @@ def test_a_blob_found_in_two_places_is_kept_once(tmp_path: Path) -> None:
     again.batch = 1
     payload = data[name_of(0).blob_id]
     table = block_checksums(payload)
-    head = segments.RecordHead(name_of(0), len(payload), 1, False, segments.table_digest(table))
-    page = head_page(segments.encode_record_head(again.head, PAGE, head), table)
+    head = segment_format.RecordHead(name_of(0), len(payload), 1, False, segment_format.table_digest(table))
+    page = head_page(segment_format.encode_record_head(again.head, PAGE, head), table)
     again.append([page, payload.ljust(PAGE, b"\0")], 2 * PAGE)
     seal_file(device, again.fd, again.head, again.end, None)
     again.close()

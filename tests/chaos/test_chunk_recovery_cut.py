@@ -8,9 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from app.adapters.storage import segments
+from app.adapters.storage import segment_format
+from app.adapters.storage.device_files import CREATING_SUFFIX, MERGING_SUFFIX, DeviceFiles
+from app.adapters.storage.open_segment import OpenSegment
 from app.adapters.storage.recovery import recover
-from app.adapters.storage.segments import CREATING_SUFFIX, MERGING_SUFFIX, DeviceFiles, OpenSegment
 from tests.support.storage.chunk_stores import device_at, name_of, opened, payload_of, recovered_blobs
 
 pytestmark = pytest.mark.real_disk
@@ -34,10 +35,10 @@ def left_behind(root: Path) -> tuple[DeviceFiles, dict[bytes, bytes]]:
     del data[name_of(1).blob_id]
     last = max(Path(device.segments).iterdir(), key=lambda path: path.stat().st_mtime_ns)
     with last.open("r+b") as file:
-        file.seek(segments.END_OFFSET)
+        file.seek(segment_format.END_OFFSET)
         file.write(bytes(64))
         file.seek(0, os.SEEK_END)
-        file.write(b"half a record".ljust(2 * segments.PAGE, b"!"))
+        file.write(b"half a record".ljust(2 * segment_format.PAGE, b"!"))
     device.add_pending(77)
     Path(device.path(77, CREATING_SUFFIX)).touch()
     OpenSegment(device, (5, 6), MERGING_SUFFIX).close()

@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 import pytest
 
-from app.adapters.storage import segments
+from app.adapters.storage import segment_format, segments
 from app.core import limits
 from app.runtime.prewritten import SyncHistory
 from tests.bench.latency.disk import simulated_disk
@@ -74,18 +74,18 @@ def test_a_lone_put_on_four_slow_disks_takes_at_most_nine_flushes(tmp_path):
 @pytest.mark.parametrize("kind", ["ext4", "xfs"])
 def test_a_recovery_skips_unused_space_with_few_reads_and_finds_the_records_after_it(tmp_path, kind):
     with closing(LoopDisk(tmp_path / "disk", 1024 * MIB, kind)) as disk:
-        head = segments.SegmentHead(1, bytes(segments.KEY_BYTES), ())
-        record = segments.RecordHead(name_of(1), 1, 1, False, bytes(8))
-        offsets = [2 * segments.PAGE, limits.PREWRITE_BYTES, 32 * MIB]
+        head = segment_format.SegmentHead(1, bytes(segment_format.KEY_BYTES), ())
+        record = segment_format.RecordHead(name_of(1), 1, 1, False, bytes(8))
+        offsets = [2 * segment_format.PAGE, limits.PREWRITE_BYTES, 32 * MIB]
         with (disk.path / "segment").open("wb", buffering=0) as file:
             os.posix_fallocate(file.fileno(), 0, 64 * MIB)
             file.write(bytes(limits.PREWRITE_BYTES))
             for offset in offsets:
-                os.pwrite(file.fileno(), segments.encode_record_head(head, offset, record), offset)
+                os.pwrite(file.fileno(), segment_format.encode_record_head(head, offset, record), offset)
         disk.remount()
         with (disk.path / "segment").open("rb") as file, patch("os.pread", wraps=os.pread) as pread:
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_RANDOM)
             before = disk.counts()
             assert list(segments.walk_records(file.fileno(), head, 64 * MIB)) == [(at, record) for at in offsets]
         assert disk.counts().since(before).reads < 32
-        assert pread.call_count < 2 * limits.PREWRITE_BYTES // segments.PAGE
+        assert pread.call_count < 2 * limits.PREWRITE_BYTES // segment_format.PAGE

@@ -23,8 +23,9 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from app.adapters.storage.device_files import BOOT_ID, DeviceFiles
 from app.adapters.storage.recovery import recover
-from app.adapters.storage.segments import BOOT_ID, PAGE, DeviceFiles
+from app.adapters.storage.segment_format import PAGE
 from app.runtime.durable_files import sync_file_system
 from tests.bench import machine
 from tests.bench.rebuild import FourDisks, SixHosts, wait_for

@@ -33,7 +33,7 @@ CLOCKS: dict[str, tuple[frozenset[str], str]] = {
     ),
     "app/services/background/counting.py": (frozenset({"time.monotonic"}), "measures how long a run took"),
     "app/services/background/garbage_collection.py": (frozenset({"time.monotonic"}), "measures how long a run took"),
-    "app/adapters/storage/segments.py": (
+    "app/adapters/storage/device_files.py": (
         frozenset({"os.urandom", "time.monotonic"}),
         "the default of what is handed in",
     ),

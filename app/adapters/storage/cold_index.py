@@ -7,7 +7,7 @@ from math import inf
 from typing import Final
 
 from app.adapters.storage.index import Index
-from app.adapters.storage.segments import RecordLocation
+from app.adapters.storage.segment_format import RecordLocation
 from app.core.model import BlobId
 from app.runtime.tasks import ThreadPool
 

@@ -14,34 +14,30 @@ from contextlib import suppress
 from itertools import islice
 from typing import Final
 
-from app.adapters.storage import deletion, index_check, replay, segments
+from app.adapters.storage import deletion, device_files, index_check, replay, segment_format, segments, system_calls
 from app.adapters.storage.contents import encode_row, seal_file
 from app.adapters.storage.deletion import (
     MERGE_LOCK_BYTE,
     punch_records,
 )
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.device_state import mark_damaged
 from app.adapters.storage.index import Index
 from app.adapters.storage.index_counts import SegmentCounts
 from app.adapters.storage.journal import locked_journal
+from app.adapters.storage.open_segment import OpenSegment
 from app.adapters.storage.replay import is_indexed
-from app.adapters.storage.segments import (
+from app.adapters.storage.segment_format import (
     PAGE,
-    Damage,
-    DeviceFiles,
     IndexEntry,
-    OpenSegment,
     RecordHead,
     RecordLocation,
-    SegmentContents,
     SegmentHead,
     SegmentSize,
     head_page,
-    id_and_location,
     padding,
-    read_end,
-    read_head,
 )
+from app.adapters.storage.segments import Damage, SegmentContents, id_and_location, read_end, read_head
 from app.core.errors import Corrupt, Full
 from app.core.limits import (
     COMPACT_BYTES_MAX,
@@ -77,11 +73,11 @@ class SegmentMaintenance:
         try:
             lock = os.open(self._device.files / "upkeep", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
             try:
-                return self._step() if segments.try_lock_file(lock) else 0
+                return self._step() if system_calls.try_lock_file(lock) else 0
             finally:
                 os.close(lock)
         except OSError as error:
-            raise segments.store_error(error, "maintaining segments") from error
+            raise system_calls.store_error(error, "maintaining segments") from error
 
     def _step(self) -> int:
         index = self._index
@@ -150,8 +146,8 @@ class SegmentMaintenance:
         for segment_id in empty:
             try:
                 with self._device.open_for_update(segment_id) as fd:
-                    if segments.try_lock_byte(fd, MERGE_LOCK_BYTE) and self._is_dead(fd, segment_id):
-                        sizes[segment_id] = max(1, segments.allocated_bytes(fd))
+                    if system_calls.try_lock_byte(fd, MERGE_LOCK_BYTE) and self._is_dead(fd, segment_id):
+                        sizes[segment_id] = max(1, system_calls.allocated_bytes(fd))
             except FileNotFoundError:
                 sizes[segment_id] = 0
             except OSError:
@@ -230,12 +226,12 @@ def merge(device: DeviceFiles, index: Index, sources: list[SegmentHead]) -> bool
     try:
         for source in sources:
             fds[source.segment_id] = os.open(device.path(source.segment_id), os.O_RDWR | os.O_CLOEXEC)
-            if not segments.try_lock_byte(fds[source.segment_id], MERGE_LOCK_BYTE):
+            if not system_calls.try_lock_byte(fds[source.segment_id], MERGE_LOCK_BYTE):
                 return False
-        copy = OpenSegment(device, tuple(source.segment_id for source in sources), segments.MERGING_SUFFIX)
+        copy = OpenSegment(device, tuple(source.segment_id for source in sources), device_files.MERGING_SUFFIX)
         try:
             moves = _copy(device, index, sources, fds, copy)
-            segments.try_lock_byte(copy.fd, MERGE_LOCK_BYTE)
+            system_calls.try_lock_byte(copy.fd, MERGE_LOCK_BYTE)
             index.move(moves)
         except BaseException:
             copy.discard()
@@ -245,7 +241,7 @@ def merge(device: DeviceFiles, index: Index, sources: list[SegmentHead]) -> bool
         finally:
             copy.close()
         for _, old in moves:
-            if segments.try_lock_byte(fds[old.segment_id], old.offset):
+            if system_calls.try_lock_byte(fds[old.segment_id], old.offset):
                 punch_records(fds[old.segment_id], [old])
         return True
     finally:
@@ -283,13 +279,13 @@ def _require_indexed(device: DeviceFiles, index: Index, head: SegmentHead, conte
 
 def _copy_record(copy: OpenSegment, fd: int, offset: int, head: RecordHead, source: SegmentHead) -> RecordMove:
     page, data = os.pread(fd, PAGE, offset), os.pread(fd, head.length, offset + PAGE)
-    table = segments.decode_table(head, page)
-    if table is None or len(data) < head.length or segments.damaged_block(table, 0, memoryview(data)) is not None:
+    table = segment_format.decode_table(head, page)
+    if table is None or len(data) < head.length or segment_format.damaged_block(table, 0, memoryview(data)) is not None:
         raise DamagedSource(source.segment_id, f"the record at {offset} is damaged")
     copy.reserve(head.size)
     new_head = RecordHead(head.name, head.length, copy.batch, False, head.table_digest)
     start = copy.end
-    new_page = head_page(segments.encode_record_head(copy.head, start, new_head), table)
+    new_page = head_page(segment_format.encode_record_head(copy.head, start, new_head), table)
     copy.append([new_page, data, padding(head.length)], head.size)
     return (
         IndexEntry(head.name, RecordLocation(copy.head.segment_id, start, head.length)),
@@ -303,13 +299,13 @@ def finish_merge(device: DeviceFiles, index: Index, segment_id: int) -> bool:
     One record is enough to decide: the index is switched in one transaction, and nothing is deleted in the merged
     segment before its commit. False while the merge is still running.
     """
-    path = device.path(segment_id, segments.MERGING_SUFFIX)
+    path = device.path(segment_id, device_files.MERGING_SUFFIX)
     try:
         fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)
     except FileNotFoundError:
         return True
     try:
-        if not segments.try_lock_file(fd):
+        if not system_calls.try_lock_file(fd):
             return False
         head = read_head(fd)
         if head is not None and _is_merge_indexed(index, fd, head):
@@ -328,10 +324,10 @@ def commit_merge(device: DeviceFiles, index: Index, fd: int, head: SegmentHead) 
     The caller has locked the segment and made its bytes durable. After the renaming, a rebuild ignores the sources.
     """
     index.checkpoint()
-    os.rename(device.path(head.segment_id, segments.MERGING_SUFFIX), device.path(head.segment_id))
+    os.rename(device.path(head.segment_id, device_files.MERGING_SUFFIX), device.path(head.segment_id))
     replay.drop_replaced(device, index, head)
     if (end := read_end(fd, head)) is not None:
-        index.set_sealed({head.segment_id: SegmentSize(end, segments.allocated_bytes(fd))})
+        index.set_sealed({head.segment_id: SegmentSize(end, system_calls.allocated_bytes(fd))})
 
 
 def _is_merge_indexed(index: Index, fd: int, head: SegmentHead) -> bool:

@@ -13,10 +13,11 @@ from typing import Final
 
 import xxhash
 
-from app.adapters.storage import segments
+from app.adapters.storage import segment_format, system_calls
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index import decode_entry, encode_entry
 from app.adapters.storage.index_walk import ENTRY
-from app.adapters.storage.segments import PAGE, DeviceFiles, IndexEntry, SegmentHead
+from app.adapters.storage.segment_format import PAGE, IndexEntry, SegmentHead
 
 ID_BYTES: Final = 16
 ROW_BYTES: Final = ID_BYTES + ENTRY.size
@@ -40,7 +41,7 @@ def decode_row(row: bytes) -> IndexEntry:
 
 def exclude_deletions(fd: int) -> None:
     """Wait until no other descriptor deletes records of the segment or writes its table. Closing `fd` unlocks."""
-    segments.wait_for_byte(fd, _LOCK_BYTE)
+    system_calls.wait_for_byte(fd, _LOCK_BYTE)
 
 
 class ContentsTable:
@@ -93,9 +94,9 @@ class ContentsFile:
         parts = [self._with_checksum(*part) for part in enumerate([*map(bytes, sectors), b"".join(rows)])]
         os.ftruncate(self._fd, self._end)
         try:
-            segments.write_all(self._fd, [b"".join(parts)], self._end)
+            system_calls.write_all(self._fd, [b"".join(parts)], self._end)
         except OSError as error:
-            if not segments.is_full(error):
+            if not system_calls.is_full(error):
                 raise
             os.ftruncate(self._fd, self._end)
 
@@ -109,7 +110,7 @@ class ContentsFile:
             bits = bytearray(stored[:-_CHECKSUM_BYTES])
             if stored == self._with_checksum(number, bytes(bits)):
                 bits[bit // 8] &= ~(1 << bit % 8)
-                segments.write_all(self._fd, [self._with_checksum(number, bytes(bits))], at)
+                system_calls.write_all(self._fd, [self._with_checksum(number, bytes(bits))], at)
                 is_written = True
         return is_written
 
@@ -130,6 +131,6 @@ def seal_file(device: DeviceFiles, fd: int, head: SegmentHead, end: int, rows: S
         os.ftruncate(fd, end)
     else:
         ContentsFile(device, fd, head, end).write(rows)
-    segments.write_all(fd, [segments.encode_end(head, end)], segments.END_OFFSET)
+    system_calls.write_all(fd, [segment_format.encode_end(head, end)], segment_format.END_OFFSET)
     os.fsync(fd)
-    return segments.allocated_bytes(fd)
+    return system_calls.allocated_bytes(fd)

@@ -11,20 +11,13 @@ from collections.abc import Iterable
 from contextlib import closing, suppress
 from typing import Final
 
-from app.adapters.storage import segments
+from app.adapters.storage import segment_format, segments, system_calls
 from app.adapters.storage.contents import ContentsFile, exclude_deletions
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index import Index
 from app.adapters.storage.journal import DELETIONS_MAX, Deletion, DeviceJournal, locked_journal
-from app.adapters.storage.segments import (
-    PAGE,
-    DeviceFiles,
-    RecordHead,
-    RecordLocation,
-    SegmentFile,
-    SegmentHead,
-    read_end,
-    read_head,
-)
+from app.adapters.storage.segment_format import PAGE, RecordHead, RecordLocation, SegmentHead
+from app.adapters.storage.segments import SegmentFile, read_end, read_head
 from app.core.errors import Corrupt, Full, StoreError
 from app.core.limits import (
     CHUNK_BYTES_MAX,
@@ -105,7 +98,7 @@ def finish_deletions(device: DeviceFiles, index: Index | None, journal: DeviceJo
                     device.sync(fd)
             if index is not None:
                 index.remove(gone)
-                index.set_allocated(segment_id, segments.allocated_bytes(fd))
+                index.set_allocated(segment_id, system_calls.allocated_bytes(fd))
     journal.is_unfinished = False
     journal.write(sync=False)
 
@@ -137,7 +130,7 @@ def discard_duplicate(device: DeviceFiles, blob_id: BlobId, place: RecordLocatio
 def _read_header(fd: int, head: SegmentHead, place: RecordLocation) -> RecordHead | None:
     """None if there is none, or its sector is bad: such a record must be deletable, so that it can be replaced."""
     try:
-        return segments.read_record_head(fd, head, place.offset) if place.offset < segments.OFFSET_MAX else None
+        return segments.read_record_head(fd, head, place.offset) if place.offset < segment_format.OFFSET_MAX else None
     except OSError as error:
         if error.errno != errno.EIO:
             raise
@@ -157,7 +150,7 @@ def _by_segment(records: Iterable[Deletion]) -> dict[int, list[Deletion]]:
 
 
 def _store_error(error: StoreError | OSError) -> StoreError:
-    return segments.store_error(error, "deleting blobs") if isinstance(error, OSError) else error
+    return system_calls.store_error(error, "deleting blobs") if isinstance(error, OSError) else error
 
 
 def mark_dead(fd: int, segment: SegmentHead, records: Iterable[tuple[BlobId, RecordLocation]]) -> None:
@@ -167,7 +160,7 @@ def mark_dead(fd: int, segment: SegmentHead, records: Iterable[tuple[BlobId, Rec
     """
     for blob_id, place in records:
         dead = RecordHead(BlobName(blob_id, bytes(32), bytes(16)), place.length, 0, True, bytes(8))
-        segments.write_all(fd, [segments.encode_record_head(segment, place.offset, dead)], place.offset)
+        system_calls.write_all(fd, [segment_format.encode_record_head(segment, place.offset, dead)], place.offset)
 
 
 def join_adjacent_records(records: Iterable[tuple[BlobId, RecordLocation]]) -> list[tuple[BlobId, RecordLocation]]:
@@ -179,8 +172,8 @@ def join_adjacent_records(records: Iterable[tuple[BlobId, RecordLocation]]) -> l
     for blob_id, place in sorted(records, key=lambda record: record[1].offset):
         if joined:
             first_id, first = joined[-1]
-            length = place.offset + segments.record_size(place.length) - first.offset - PAGE
-            if first.offset + segments.record_size(first.length) == place.offset and length <= CHUNK_BYTES_MAX:
+            length = place.offset + segment_format.record_size(place.length) - first.offset - PAGE
+            if first.offset + segment_format.record_size(first.length) == place.offset and length <= CHUNK_BYTES_MAX:
                 joined[-1] = first_id, RecordLocation(first.segment_id, first.offset, length)
                 continue
         joined.append((blob_id, place))
@@ -196,7 +189,7 @@ def punch_records(fd: int, places: Iterable[RecordLocation]) -> None:
 
 def _punch_payload(fd: int, place: RecordLocation) -> bool:
     """Whether all of the payload was freed. If not, the record needs its head, so that a scan can skip the rest."""
-    payload = place.offset + PAGE, place.offset + segments.record_size(place.length)
+    payload = place.offset + PAGE, place.offset + segment_format.record_size(place.length)
     start, end = page_cache.safe_hole(fd, *payload)
     return disk_space.punch(fd, start, end - start) and (start, end) == payload
 
@@ -213,10 +206,14 @@ def _delete_in_segment(
     try:
         os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_RANDOM)
         head = read_head(fd)
-        if head is None or not segments.try_lock_byte_shared(fd, MERGE_LOCK_BYTE) or _has_sources_left(device, head):
+        if (
+            head is None
+            or not system_calls.try_lock_byte_shared(fd, MERGE_LOCK_BYTE)
+            or _has_sources_left(device, head)
+        ):
             return in_use
         exclude_deletions(fd)
-        locked = [(blob_id, place) for blob_id, place in group if segments.try_lock_byte(fd, place.offset)]
+        locked = [(blob_id, place) for blob_id, place in group if system_calls.try_lock_byte(fd, place.offset)]
         current = index.locations(blob_id for blob_id, _ in locked)
         deleted = [(blob_id, place) for blob_id, place in locked if current.get(blob_id) == place]
         _delete_records(device, index, fd, head, deleted)
@@ -255,7 +252,7 @@ def _delete_records(
         device.sync(fd)
     punch_records(fd, [place for _, place in joined])
     with suppress(Full):  # only statistics depend on it
-        index.set_allocated(head.segment_id, segments.allocated_bytes(fd))
+        index.set_allocated(head.segment_id, system_calls.allocated_bytes(fd))
 
 
 def _has_sources_left(device: DeviceFiles, head: SegmentHead) -> bool:

@@ -20,11 +20,11 @@ from typing import Any, TypeVar
 from gevent.event import AsyncResult, Event
 from gevent.lock import BoundedSemaphore
 
-from app.adapters.storage import recovery, segments
+from app.adapters.storage import recovery, system_calls
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index_watch import IndexDamaged
 from app.adapters.storage.recovery import DeviceMarker
 from app.adapters.storage.reopening import StillRecovering, StoreOpener
-from app.adapters.storage.segments import DeviceFiles
 from app.adapters.storage.small_records import SmallRead
 from app.adapters.storage.store import SegmentReader, SegmentStore
 from app.core import limits
@@ -543,5 +543,5 @@ def _directory_identity(device: DeviceFiles) -> tuple[int, int]:
     try:
         status = device.segments.stat()
     except OSError as error:
-        raise segments.store_error(error, f"checking {device.root}") from error
+        raise system_calls.store_error(error, f"checking {device.root}") from error
     return status.st_dev, status.st_ino

@@ -17,9 +17,9 @@ from typing import Final, NamedTuple
 
 import xxhash
 
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index_layers import FILES
 from app.adapters.storage.index_walk import SAVED_FILE
-from app.adapters.storage.segments import DeviceFiles
 from app.runtime.durable_files import write_whole
 
 OPEN: Final = "open"

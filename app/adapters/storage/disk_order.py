@@ -14,10 +14,12 @@ from contextlib import closing, suppress
 from itertools import islice, takewhile
 from typing import Final
 
-from app.adapters.storage import contents, segments
+from app.adapters.storage import contents, segment_format, segments, system_calls
 from app.adapters.storage.contents import ContentsFile, ContentsTable
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index import Index
-from app.adapters.storage.segments import PAGE, Damage, DeviceFiles, IndexEntry, SegmentFile
+from app.adapters.storage.segment_format import PAGE, IndexEntry
+from app.adapters.storage.segments import Damage, SegmentFile
 from app.core.errors import Corrupt
 from app.ports.storage import DiskError, DiskPage, DiskPosition, ScrubPage, StoredFragment
 
@@ -115,7 +117,7 @@ def _is_damaged(device: DeviceFiles, index: Index, entry: IndexEntry) -> bool:
     place = entry.place
     try:
         with closing(SegmentFile(device, place.segment_id)) as file:
-            if not segments.try_lock_byte_shared(file.fd, place.offset):
+            if not system_calls.try_lock_byte_shared(file.fd, place.offset):
                 return False
             if _matches(file, entry, memoryview(os.pread(file.fd, place.end - place.offset, place.offset))):
                 return False
@@ -133,11 +135,11 @@ def _raise_unless_damage(error: Exception) -> None:
 
 def _matches(file: SegmentFile, entry: IndexEntry, data: memoryview) -> bool:
     place, page = entry.place, bytes(data[:PAGE])
-    head, payload = segments.decode_record_head(file.head, place.offset, page), data[PAGE : PAGE + place.length]
+    head, payload = segment_format.decode_record_head(file.head, place.offset, page), data[PAGE : PAGE + place.length]
     if head is None or head.dead or head.name.blob_id != entry.name.blob_id or head.length != len(payload):
         return False
-    table = segments.decode_table(head, page)
-    return table is not None and segments.damaged_block(table, 0, payload) is None
+    table = segment_format.decode_table(head, page)
+    return table is not None and segment_format.damaged_block(table, 0, payload) is None
 
 
 def _read(file: SegmentFile, start: int, stop: int) -> bytes:

@@ -17,7 +17,8 @@ from typing import Final
 
 import lmdb
 
-from app.adapters.storage import index_digests, segments
+from app.adapters.storage import index_digests, system_calls
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index_counts import DeviceTotals, IndexChange, SegmentCounts, decode_counts, decode_totals
 from app.adapters.storage.index_layers import CurrentTables, IndexLayers, SavedTables
 from app.adapters.storage.index_walk import (
@@ -33,7 +34,7 @@ from app.adapters.storage.index_walk import (
     TOTALS_KEY,
 )
 from app.adapters.storage.journal import TOKEN_BYTES, DeviceJournal, locked_journal
-from app.adapters.storage.segments import DeviceFiles, IndexEntry, RecordLocation, SegmentSize
+from app.adapters.storage.segment_format import IndexEntry, RecordLocation, SegmentSize
 from app.core.errors import Full, StoreError, Unavailable
 from app.core.limits import INDEX_PAGE_NAMES
 from app.core.model import BlobId
@@ -237,7 +238,7 @@ class Index:
             with open(os.open(self._device.index / _CONFIRMED, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
                 file.write(token)
         except OSError as error:
-            if not segments.is_full(error):
+            if not system_calls.is_full(error):
                 raise
 
     def versions(self) -> tuple[int, int]:
@@ -325,7 +326,7 @@ class Index:
         except _ERRORS as error:
             raise self._failure(error, action) from error
         except OSError as error:
-            raise segments.store_error(error, f"the chunk index cannot be {action}") from error
+            raise system_calls.store_error(error, f"the chunk index cannot be {action}") from error
 
     def _failure(self, error: Exception, action: str) -> StoreError:
         is_full = isinstance(error, (lmdb.MapFullError, lmdb.DiskError)) or "No space left" in str(error)

@@ -14,9 +14,11 @@ from gevent import monkey
 
 from app.adapters.storage import index_walk, segments
 from app.adapters.storage.contents import ContentsFile
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index import Index
 from app.adapters.storage.index_rebuild import Progress
-from app.adapters.storage.segments import PAGE, Damage, DeviceFiles
+from app.adapters.storage.segment_format import PAGE
+from app.adapters.storage.segments import Damage
 from app.core.errors import Corrupt, Full, Unavailable
 from app.core.limits import MIB
 

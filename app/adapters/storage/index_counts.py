@@ -16,7 +16,7 @@ from app.adapters.storage.index_walk import (
     TOTALS_KEY,
     entry_digest,
 )
-from app.adapters.storage.segments import record_size
+from app.adapters.storage.segment_format import record_size
 from app.core.limits import COMPACT_LIVE_PERCENT
 from app.core.model import BlobId
 

@@ -13,10 +13,11 @@ from typing import Final
 
 import xxhash
 
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index_layers import FILES, LOCK_FILES
 from app.adapters.storage.index_rebuild import Progress
 from app.adapters.storage.index_walk import RECENT_FILE
-from app.adapters.storage.segments import DeviceFiles, is_full
+from app.adapters.storage.system_calls import is_full
 from app.core.limits import INDEX_READERS_MAX, MIB, PLACE_SECONDS_MAX
 from app.runtime import disk_space
 from app.runtime.durable_files import sync_directory, sync_file_system

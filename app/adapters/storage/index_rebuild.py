@@ -20,11 +20,13 @@ from typing import Final
 
 import xxhash
 
-from app.adapters.storage import deletion, segments
+from app.adapters.storage import deletion, segments, system_calls
 from app.adapters.storage.contents import ID_BYTES, ROW_BYTES, ContentsFile, decode_row, encode_row
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index import Index
 from app.adapters.storage.journal import locked_journal
-from app.adapters.storage.segments import DeviceFiles, SegmentContents, SegmentHead, SegmentSize
+from app.adapters.storage.segment_format import SegmentHead, SegmentSize
+from app.adapters.storage.segments import SegmentContents
 from app.core.errors import Corrupt
 from app.runtime import disk_space
 from app.runtime.durable_files import sync_directory, write_durably
@@ -135,7 +137,7 @@ def _read_segments(
                 device.add_pending(segment_id)
             else:
                 run.rows += _live_rows(device, fd, head, end, found)
-                run.sizes[segment_id] = SegmentSize(end, segments.allocated_bytes(fd))
+                run.sizes[segment_id] = SegmentSize(end, system_calls.allocated_bytes(fd))
             run.replaced += head.replaces if head is not None and head.segment_id == segment_id else ()
         if len(run.rows) >= _RUN_ROWS or len(run.sizes) >= _RUN_SEGMENTS:
             yield run

@@ -8,13 +8,14 @@ from contextlib import closing, suppress
 from dataclasses import dataclass, field
 
 from app.adapters.storage import compaction, deletion, device_state, index_check, index_location, index_rebuild, replay
+from app.adapters.storage.device_files import CREATING_SUFFIX, MERGING_SUFFIX, DeviceFiles
 from app.adapters.storage.device_state import CLOSED, INDEXING, OPEN, UNVERIFIED, DeviceState, write_state
 from app.adapters.storage.index import Index
 from app.adapters.storage.index_check import IndexSummary
 from app.adapters.storage.index_rebuild import Progress
 from app.adapters.storage.index_walk import RECENT_FILE, SAVED_FILE, has_recent
 from app.adapters.storage.journal import locked_journal
-from app.adapters.storage.segments import CREATING_SUFFIX, MERGING_SUFFIX, Damage, DeviceFiles, SegmentContents
+from app.adapters.storage.segments import Damage, SegmentContents
 from app.core.errors import Corrupt, Full, Unavailable
 from app.core.limits import RESCAN_FINDINGS_MAX
 from app.ports.storage import DiskError

@@ -7,12 +7,12 @@ from typing import Final
 
 import gevent
 
-from app.adapters.storage import index_check, segments
+from app.adapters.storage import index_check, system_calls
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.device_state import OPEN, mark_damaged, read_state
 from app.adapters.storage.index import Index
 from app.adapters.storage.index_layers import FILES
 from app.adapters.storage.index_rebuild import Progress
-from app.adapters.storage.segments import DeviceFiles
 from app.core.callbacks import do_nothing
 from app.core.errors import Corrupt, StoreError, Unavailable
 from app.core.limits import INDEX_CHECK_REST_SECONDS_MIN
@@ -60,7 +60,7 @@ class IndexWatch:
         try:
             reason = self._offload.call(self._damage)
         except OSError as error:
-            raise segments.store_error(error, f"checking {self._device.root}") from error
+            raise system_calls.store_error(error, f"checking {self._device.root}") from error
         if reason:
             raise _damaged(self._device, reason)
         if self._index.is_suspect and not self._checking and clock() >= self._rested_s:

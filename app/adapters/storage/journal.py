@@ -15,8 +15,9 @@ from typing import Final
 
 import xxhash
 
-from app.adapters.storage import segments
-from app.adapters.storage.segments import DeviceFiles, RecordLocation
+from app.adapters.storage import system_calls
+from app.adapters.storage.device_files import DeviceFiles
+from app.adapters.storage.segment_format import RecordLocation
 from app.core.model import BlobId
 from app.runtime.durable_files import write_whole
 
@@ -86,7 +87,7 @@ def locked_journal(device: DeviceFiles) -> Iterator[DeviceJournal]:
             fd = os.open(device.files / name, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
             files.callback(os.close, fd)
             if name == LOCK_FILE:
-                segments.wait_for_byte(fd, 0)
+                system_calls.wait_for_byte(fd, 0)
         yield DeviceJournal(fd, device)
 
 

@@ -3,9 +3,9 @@
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index_watch import IndexDamaged
 from app.adapters.storage.reopening import StillRecovering, StoreOpener
-from app.adapters.storage.segments import DeviceFiles
 from app.adapters.storage.store import SegmentReader, SegmentStore
 from app.core.errors import DataUnavailable, Missing, Unavailable
 from app.core.model import BlobId

@@ -17,13 +17,14 @@ from pathlib import Path
 from typing import Any
 from uuid import UUID
 
-from app.adapters.storage import device_state, index_location, journal, segments
+from app.adapters.storage import device_files, device_state, index_location, journal, system_calls
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.device_state import CLOSED, OPEN, read_state, write_state
 from app.adapters.storage.index import Index
 from app.adapters.storage.index_rebuild import Progress
 from app.adapters.storage.index_recovery import IndexRecovery, RecoveryReport
 from app.adapters.storage.index_walk import SAVED_FILE, has_recent
-from app.adapters.storage.segments import FORMAT, DeviceFiles
+from app.adapters.storage.segment_format import FORMAT
 from app.core.callbacks import do_nothing
 from app.core.errors import Conflict, Corrupt, Full, StoreError, Unavailable
 from app.runtime.durable_files import sync_directory, write_shared
@@ -83,11 +84,11 @@ def recover(
         _create_directories(device)
         device = device.with_open_directory()
     except OSError as error:
-        raise segments.store_error(error, f"recovering {device.root}") from error
+        raise system_calls.store_error(error, f"recovering {device.root}") from error
     try:
         lock = os.open(device.files / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
-            if not segments.try_lock_file(lock):
+            if not system_calls.try_lock_file(lock):
                 raise Unavailable(f"another process uses {device.root}; stop it first")
             report = _recover_locked(device, lock, warn, progress)
             if report.index_damage:
@@ -96,7 +97,7 @@ def recover(
         finally:
             os.close(lock)
     except OSError as error:
-        raise segments.store_error(error, f"recovering {device.root}") from error
+        raise system_calls.store_error(error, f"recovering {device.root}") from error
     finally:
         device.close_directory()
 
@@ -128,7 +129,7 @@ def _recover_index(device: DeviceFiles, warn: Callable[[str], object], progress:
         try:
             return IndexRecovery(device, _device_id(device), progress).run()
         except OSError as error:
-            raise segments.store_error(error, f"recovering {device.root}") from error
+            raise system_calls.store_error(error, f"recovering {device.root}") from error
 
     with suppress(Full):
         return attempt()
@@ -193,7 +194,7 @@ def join_device(device: DeviceFiles) -> tuple[DeviceFiles, int]:
     except (OSError, StoreError) as error:
         close_device(device, lock)
         if isinstance(error, OSError):
-            raise segments.store_error(error, f"opening {device.root}") from error
+            raise system_calls.store_error(error, f"opening {device.root}") from error
         raise
     return device, lock
 
@@ -205,7 +206,7 @@ def leave_device(device: DeviceFiles, index: Index, lock: int) -> None:
     """
     try:
         with closing(index):
-            if not segments.try_lock_file(lock) or read_state(device) != (OPEN, device.boot()):
+            if not system_calls.try_lock_file(lock) or read_state(device) != (OPEN, device.boot()):
                 return
             with suppress(Full):
                 index.checkpoint()
@@ -219,7 +220,7 @@ def leave_device(device: DeviceFiles, index: Index, lock: int) -> None:
         sync_directory(device.index)
         write_state(device, CLOSED, device_state.stamp(device))
     except OSError as error:
-        raise segments.store_error(error, f"closing {device.root}, which the next start recovers") from error
+        raise system_calls.store_error(error, f"closing {device.root}, which the next start recovers") from error
     finally:
         close_device(device, lock)
 
@@ -280,7 +281,7 @@ def check_marker(device: DeviceFiles, cluster_id: str) -> DeviceMarker | None:
         return None
     if marker.cluster_id and cluster_id and marker.cluster_id != cluster_id:
         raise Conflict(f"{device.root} belongs to cluster {marker.cluster_id}, but this node belongs to {cluster_id}")
-    if not marker.cluster_id and any(device.segments.glob("*" + segments.SEGMENT_SUFFIX)):
+    if not marker.cluster_id and any(device.segments.glob("*" + device_files.SEGMENT_SUFFIX)):
         raise Conflict(f"{device.root} contains chunks of a single server (`zapfs server`); use an empty directory")
     return marker
 

@@ -5,7 +5,7 @@ from typing import Final
 import gevent
 
 from app.adapters.storage import recovery
-from app.adapters.storage.segments import DeviceFiles
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.store import SegmentStore
 from app.core.callbacks import do_nothing
 from app.core.errors import StoreError, Unavailable

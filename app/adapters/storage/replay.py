@@ -2,20 +2,12 @@
 
 import os
 
-from app.adapters.storage import contents, deletion, segments
+from app.adapters.storage import contents, deletion, segments, system_calls
 from app.adapters.storage.deletion import MERGE_LOCK_BYTE
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index import Index
-from app.adapters.storage.segments import (
-    PAGE,
-    Damage,
-    DeviceFiles,
-    IndexEntry,
-    RecordHead,
-    SegmentContents,
-    SegmentHead,
-    SegmentSize,
-    id_and_location,
-)
+from app.adapters.storage.segment_format import PAGE, IndexEntry, RecordHead, SegmentHead, SegmentSize
+from app.adapters.storage.segments import Damage, SegmentContents, id_and_location
 
 
 def settle_segment(device: DeviceFiles, index: Index, segment_id: int) -> SegmentContents | None:
@@ -27,7 +19,7 @@ def settle_segment(device: DeviceFiles, index: Index, segment_id: int) -> Segmen
     """
     try:
         with device.open_for_update(segment_id) as fd:
-            if not segments.try_lock_file(fd) or not segments.try_lock_byte(fd, MERGE_LOCK_BYTE):
+            if not system_calls.try_lock_file(fd) or not system_calls.try_lock_byte(fd, MERGE_LOCK_BYTE):
                 return None
             head = segments.read_head(fd)
             if head is None or head.segment_id != segment_id:
@@ -58,7 +50,7 @@ def _add_sealed(device: DeviceFiles, index: Index, fd: int, head: SegmentHead, e
         _add_to_index(device, index, head, found)
     if head.replaces:
         drop_replaced(device, index, head)
-    index.set_sealed({head.segment_id: SegmentSize(end, segments.allocated_bytes(fd))})
+    index.set_sealed({head.segment_id: SegmentSize(end, system_calls.allocated_bytes(fd))})
 
 
 def drop_replaced(device: DeviceFiles, index: Index, head: SegmentHead) -> None:

@@ -3,18 +3,11 @@
 from contextlib import closing, suppress
 from dataclasses import dataclass
 
-from app.adapters.storage import contents, deletion, segments
+from app.adapters.storage import contents, deletion, segment_format, segments, system_calls
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index import Index
-from app.adapters.storage.segments import (
-    DeviceFiles,
-    IndexEntry,
-    OpenSegment,
-    RecordHead,
-    RecordLocation,
-    SegmentSize,
-    head_page,
-    padding,
-)
+from app.adapters.storage.open_segment import OpenSegment
+from app.adapters.storage.segment_format import IndexEntry, RecordHead, RecordLocation, SegmentSize, head_page, padding
 from app.core.errors import Conflict, Full, StoreError
 from app.core.limits import BATCH_BYTES_MAX, COMMIT_BATCH_MAX, PREWRITE_BATCH_BYTES_MAX
 from app.ports.storage import BlobName
@@ -32,7 +25,7 @@ class BlobWrite:
     @property
     def size(self) -> int:
         """Bytes of the blob's record."""
-        return segments.record_size(len(self.data))
+        return segment_format.record_size(len(self.data))
 
 
 class SegmentWriter:
@@ -73,7 +66,7 @@ class SegmentWriter:
                 )
                 self._index.set_sealed({segment.head.segment_id: SegmentSize(segment.end, allocated)})
         except OSError as error:
-            raise segments.store_error(error, "sealing a segment") from error
+            raise system_calls.store_error(error, "sealing a segment") from error
 
     def _live_rows(self, segment: OpenSegment) -> list[bytes]:
         """The rows of the records that were not deleted. The header decides for those that the index lacks."""
@@ -98,7 +91,7 @@ class SegmentWriter:
         if self._segment is not None and not self._segment.has_room(writes[at].size):
             with suppress(StoreError):  # every record is durable: maintenance seals the segment later
                 self.seal()
-        limit = self._device.segment_bytes_max - (self._segment.end if self._segment else segments.PAGE)
+        limit = self._device.segment_bytes_max - (self._segment.end if self._segment else segment_format.PAGE)
         group = [writes[at]]
         size = writes[at].size
         for write in writes[at + 1 : at + COMMIT_BATCH_MAX]:
@@ -131,7 +124,7 @@ class SegmentWriter:
         except OSError as error:
             self._segment = None
             segment.abandon(start)
-            raise segments.store_error(error, "writing a segment") from error
+            raise system_calls.store_error(error, "writing a segment") from error
         self._rows += map(contents.encode_row, entries)
         return self._add_to_index(segment, entries, start)
 
@@ -150,7 +143,7 @@ class SegmentWriter:
             except OSError as error:
                 self._segment = None
                 segment.abandon(start if failure else segment.end)
-                raise segments.store_error(error, "undoing a write") from error
+                raise system_calls.store_error(error, "undoing a write") from error
         return [outcome if entry in refused else None for entry in entries]
 
 
@@ -161,10 +154,10 @@ def _layout_records(segment: OpenSegment, writes: list[BlobWrite]) -> tuple[list
     pieces: list[bytes | memoryview] = []
     for write in writes:
         length = len(write.data)
-        head = RecordHead(write.name, length, segment.batch, False, segments.table_digest(write.table))
-        pieces.append(head_page(segments.encode_record_head(segment.head, offset, head), write.table))
+        head = RecordHead(write.name, length, segment.batch, False, segment_format.table_digest(write.table))
+        pieces.append(head_page(segment_format.encode_record_head(segment.head, offset, head), write.table))
         pieces.append(write.data)
-        if length % segments.PAGE:
+        if length % segment_format.PAGE:
             pieces.append(padding(length))
         entries.append(IndexEntry(write.name, RecordLocation(segment.head.segment_id, offset, length)))
         offset += write.size

@@ -11,9 +11,11 @@ from itertools import accumulate, groupby, pairwise
 from mmap import MAP_ANONYMOUS, MAP_PRIVATE, mmap
 from typing import Final, NamedTuple
 
-from app.adapters.storage import segments
+from app.adapters.storage import segment_format
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index import Index
-from app.adapters.storage.segments import PAGE, DeviceFiles, RecordLocation, SegmentFile, record_size
+from app.adapters.storage.segment_format import PAGE, RecordLocation, record_size
+from app.adapters.storage.segments import SegmentFile
 from app.core import limits
 from app.core.errors import StoreError
 from app.core.model import BlobId
@@ -115,9 +117,9 @@ def _read_run(file: SegmentFile, run: list[_Record], how: SmallRead) -> Iterator
     reached = _read_into(file.fd, start, buffers, how.request_bytes)
     for (blob_id, place), record in zip(run, records, strict=True):
         page, payload = bytes(record[:PAGE]), record[: max(0, reached - place.offset)][PAGE : PAGE + place.length]
-        head = segments.decode_record_head(file.head, place.offset, page)
+        head = segment_format.decode_record_head(file.head, place.offset, page)
         if head is None or head.dead or head.name.blob_id != blob_id or head.length != len(payload):
             continue
-        table = segments.decode_table(head, page)
-        if table is not None and segments.damaged_block(table, 0, payload) is None:
+        table = segment_format.decode_table(head, page)
+        if table is not None and segment_format.damaged_block(table, 0, payload) is None:
             yield blob_id, payload

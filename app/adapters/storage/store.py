@@ -23,21 +23,18 @@ from typing import Any, TypeVar
 import gevent
 from gevent.event import Event
 
-from app.adapters.storage import disk_order, index_check, recovery, segments
+from app.adapters.storage import disk_order, index_check, recovery, segment_format, segments, system_calls
 from app.adapters.storage.cold_index import IndexLookups
 from app.adapters.storage.compaction import SegmentMaintenance
 from app.adapters.storage.deletion import DeleteOutcome, delete_blobs
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.disk_budget import DiskBudget
 from app.adapters.storage.index import Index
 from app.adapters.storage.index_checkpoints import IndexCheckpoints
 from app.adapters.storage.index_watch import IndexWatch, check_index
+from app.adapters.storage.segment_format import PAGE, RecordLocation
 from app.adapters.storage.segment_writer import BlobWrite, SegmentWriter
-from app.adapters.storage.segments import (
-    PAGE,
-    DeviceFiles,
-    RecordLocation,
-    SegmentFile,
-)
+from app.adapters.storage.segments import SegmentFile
 from app.adapters.storage.small_records import SmallRead, read_small_records
 from app.core.blob_protocol import covering_blocks
 from app.core.checksums import block_checksums
@@ -134,7 +131,7 @@ class SegmentStore:
         try:
             return self._offload.call(work)
         except OSError as error:
-            raise segments.store_error(error, f"reading {self._device.root}") from error
+            raise system_calls.store_error(error, f"reading {self._device.root}") from error
         finally:
             self._reads -= 1
             if not self._reads:
@@ -332,7 +329,7 @@ def _open_index(device: DeviceFiles) -> Index:
         if index_check.unchecked_crash(device):
             check_index(device, None)
     except OSError as error:
-        raise segments.store_error(error, f"verifying the index of {device.root}") from error
+        raise system_calls.store_error(error, f"verifying the index of {device.root}") from error
     index = Index(device)
     try:
         if not index.is_complete:
@@ -407,7 +404,7 @@ class BlobReaders:
             place = self._lookups.get(blob_id)
             if place is None:
                 raise Missing("no such blob")
-            file = self._file(place.segment_id) if place.offset < segments.OFFSET_MAX else None
+            file = self._file(place.segment_id) if place.offset < segment_format.OFFSET_MAX else None
             if file is not None and self._take_lease(file, place.offset):
                 if self._index.get(blob_id) == place:
                     return self._make_reader(blob_id, file, place)
@@ -448,7 +445,7 @@ class BlobReaders:
     def _find_cached(self, wanted: BlobRange) -> tuple[SegmentFile, RecordLocation, _KnownBlocks] | None:
         """The record, if its segment is open and its header is in memory and intact. Raises Unavailable."""
         place = self._lookups.get_cached(wanted.blob_id)
-        if place is None or place.length != wanted.size or place.offset >= segments.OFFSET_MAX:
+        if place is None or place.length != wanted.size or place.offset >= segment_format.OFFSET_MAX:
             return None
         file = self._files.get(place.segment_id)
         if file is None:
@@ -470,7 +467,7 @@ class BlobReaders:
             file.leases[offset] = remaining
             return
         del file.leases[offset]
-        segments.unlock_byte(file.fd, offset)
+        system_calls.unlock_byte(file.fd, offset)
         if not file.users and (self._closing or not os.fstat(file.fd).st_nlink):
             self._files.pop(file.head.segment_id, None)  # the last descriptor of a deleted file keeps its space
             file.close()
@@ -520,7 +517,7 @@ class BlobReaders:
 
     def _take_lease(self, file: SegmentFile, offset: int) -> bool:
         leases = file.leases.get(offset, 0)
-        if not leases and not segments.try_lock_byte_shared(file.fd, offset):
+        if not leases and not system_calls.try_lock_byte_shared(file.fd, offset):
             return False
         file.leases[offset] = leases + 1
         file.users += 1
@@ -554,10 +551,10 @@ class BlobReaders:
 
     def _learn_blocks(self, blob_id: BlobId, file: SegmentFile, place: RecordLocation, page: bytes) -> _KnownBlocks:
         """Keep the block table of a record's first `page`. Raises Missing, Corrupt."""
-        head = segments.decode_record_head(file.head, place.offset, page)
+        head = segment_format.decode_record_head(file.head, place.offset, page)
         if head is not None and head.dead:
             raise Missing("the blob was deleted")
-        table = None if head is None else segments.decode_table(head, page)
+        table = None if head is None else segment_format.decode_table(head, page)
         if head is None or table is None or head.name.blob_id != blob_id or head.length != place.length:
             self._index.is_suspect = True
             raise Corrupt(f"the header of the record at {place.offset} in {place.segment_id:016x} is damaged")
@@ -580,7 +577,7 @@ class BlobReaders:
         try:
             content = self.offload.call(os.pread, fd, length, offset)
         except OSError as error:
-            raise segments.store_error(error, "reading a segment") from error
+            raise system_calls.store_error(error, "reading a segment") from error
         if len(content) < (required or length):
             raise Corrupt(f"a segment ends at {offset + len(content)}, within a record")
         return content
@@ -607,7 +604,7 @@ class SegmentReader:
         at, table = self._place.offset + PAGE, self._blocks.table
         if stop - start <= _INLINE_BYTES_MAX:
             data = memoryview(self._readers.fetch(file.fd, at + start, stop - start))
-            bad = segments.damaged_block(table, start // BLOCK_BYTES, data)
+            bad = segment_format.damaged_block(table, start // BLOCK_BYTES, data)
         else:
             data = self._readers.take_memory(stop - start)
             is_intact = length <= FAST_INLINE_BYTES_MAX and _read_if_cached(file.fd, at, start, table, data)
@@ -637,7 +634,7 @@ class SegmentReader:
             try:
                 is_whole = self._readers.offload.call(_read_into_page_cache, file.fd, at, length)
             except OSError as error:
-                raise segments.store_error(error, "reading a segment") from error
+                raise system_calls.store_error(error, "reading a segment") from error
             if not is_whole:
                 place = self._place
                 raise Corrupt(f"segment {place.segment_id:016x} ends within the record at {place.offset}")
@@ -673,7 +670,7 @@ class SegmentReader:
         at = self._place.offset + PAGE
         if stop - start <= _INLINE_BYTES_MAX:
             data = self._readers.fetch(fd, at + start, stop - start)
-            bad = segments.damaged_block(self._blocks.table, first, memoryview(data))
+            bad = segment_format.damaged_block(self._blocks.table, first, memoryview(data))
         else:
             bad = self._first_damaged(fd, start, stop, self._readers.take_memory(_VERIFIED_AT_ONCE))
         if bad is not None:
@@ -684,7 +681,7 @@ class SegmentReader:
         try:
             return self._readers.offload.call(_first_damaged, fd, at, range(start, stop), self._blocks.table, room)
         except OSError as error:
-            raise segments.store_error(error, "reading a segment") from error
+            raise system_calls.store_error(error, "reading a segment") from error
 
     def _check_range(self, offset: int, length: int) -> SegmentFile:
         if self._file is None:
@@ -708,7 +705,7 @@ def _change_time_ns(fd: int) -> int:
     try:
         return os.fstat(fd).st_ctime_ns
     except OSError as error:
-        raise segments.store_error(error, "reading a segment") from error
+        raise system_calls.store_error(error, "reading a segment") from error
 
 
 def _block_bits(offset: int, length: int) -> int:
@@ -722,7 +719,7 @@ def _read_if_cached(fd: int, at: int, start: int, table: bytes, room: memoryview
         data = room[done : done + _VERIFIED_AT_ONCE]
         if not fill_without_waiting(fd, at + start + done, data):
             return False
-        if segments.damaged_block(table, (start + done) // BLOCK_BYTES, data) is not None:
+        if segment_format.damaged_block(table, (start + done) // BLOCK_BYTES, data) is not None:
             return False
     return True
 
@@ -738,7 +735,7 @@ def _first_damaged(fd: int, at: int, wanted: range, table: bytes, room: memoryvi
             count = os.preadv(source, [data], at + start)
             if count < len(data):
                 return (start + count) // BLOCK_BYTES
-            if (bad := segments.damaged_block(table, start // BLOCK_BYTES, data)) is not None:
+            if (bad := segment_format.damaged_block(table, start // BLOCK_BYTES, data)) is not None:
                 return bad
     return None
 

@@ -10,8 +10,8 @@ import zstandard
 from app.adapters.backup import checkpoints, contents
 from app.adapters.backup.checkpoints import Checkpoint
 from app.adapters.backup.snapshot import file_digest
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.recovery import read_marker
-from app.adapters.storage.segments import DeviceFiles
 from app.core.backup.manifests import CheckpointManifest, encode_manifest
 from app.operations.backup.restore import give_to_owner
 from app.operations.backup.restore_source import RestoreRequest, open_backup, without_object_data

@@ -23,7 +23,7 @@ from app.adapters.backup.snapshot import SqliteSnapshot
 from app.adapters.cluster.state_journal import read_recovered_state
 from app.adapters.standby.set_aside import new_folder
 from app.adapters.storage import recovery
-from app.adapters.storage.segments import DeviceFiles
+from app.adapters.storage.device_files import DeviceFiles
 from app.core import limits
 from app.core.backup.manifests import KEY_BYTES
 from app.core.backup.progress import Progress

@@ -12,9 +12,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from app.adapters.storage import recovery
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index_rebuild import Progress
 from app.adapters.storage.repair_queue import FileRepairQueue
-from app.adapters.storage.segments import DeviceFiles, store_error
+from app.adapters.storage.system_calls import store_error
 from app.core.callbacks import do_nothing
 from app.core.errors import Conflict, StoreError, Unavailable
 from app.core.health import codes

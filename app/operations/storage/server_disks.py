@@ -12,8 +12,8 @@ import gevent
 from app.adapters.storage import codecs, recovery
 from app.adapters.storage.codecs import Zstd
 from app.adapters.storage.device import IsolatedDevice
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index_rebuild import Progress
-from app.adapters.storage.segments import DeviceFiles
 from app.core import limits
 from app.core.callbacks import do_nothing
 from app.core.errors import Conflict, StoreError, Unavailable

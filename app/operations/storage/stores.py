@@ -11,7 +11,7 @@ from app.adapters.metadata import sqlite
 from app.adapters.metadata.buckets import BucketCache
 from app.adapters.metadata.mysql_address import MysqlAddress, parse_mysql_url
 from app.adapters.metadata.store import SqliteStore, SqlStore
-from app.adapters.storage.segments import DeviceFiles
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.store import SegmentStore
 from app.core.health.database_space import sqlite_floor
 from app.core.placement.cluster_map import ZSTD

@@ -6,9 +6,9 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from app.adapters.storage import segments
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index_recovery import RecoveryReport
 from app.adapters.storage.recovery import recover
-from app.adapters.storage.segments import DeviceFiles
 from app.adapters.storage.store import SegmentStore
 from app.core.errors import Missing
 from app.core.limits import MIB

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from app.adapters.storage.segments import DirectFile
+from app.adapters.storage.open_segment import DirectFile
 from app.core.limits import DIRECT_BYTES_MIN, RECORD_ALIGN_BYTES
 
 PAGE = RECORD_ALIGN_BYTES

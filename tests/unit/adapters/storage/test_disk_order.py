@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from app.adapters.storage.segments import PAGE
+from app.adapters.storage.segment_format import PAGE
 from app.core.placement.cluster_map import group_of, group_range
 from app.ports.storage import BlobName, DiskError, DiskPosition, FragmentDigest, fragment_checksum
 from tests.support.storage.chunk_stores import device_at, drop_contents, flip, opened, records_end, segment_files

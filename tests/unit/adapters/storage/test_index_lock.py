@@ -6,10 +6,10 @@ from contextlib import ExitStack, closing
 
 import pytest
 
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index import Index
 from app.adapters.storage.index_layers import LOCK_FILES
 from app.adapters.storage.recovery import recover
-from app.adapters.storage.segments import DeviceFiles
 
 
 @pytest.fixture
