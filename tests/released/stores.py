@@ -4,6 +4,7 @@ import json
 import shutil
 import signal
 import tarfile
+import tomllib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -12,6 +13,7 @@ from typing import Any, NamedTuple
 
 from app.cli.serve.local_cluster import ClusterProcess
 from app.cli.serve.local_database import database_command
+from tests.support.backup.backup_cluster import cluster_at
 from tests.support.backup.backups import zapfs
 from tests.support.cluster.local_cluster import running
 from tests.support.server import Server
@@ -24,19 +26,25 @@ _CLUSTER_SHAPE = ("--managers", "1", "--hosts", "3", "--devices", "1", "--gatewa
 
 
 class Stored(NamedTuple):
-    """An archive of a release. With `recovery`, its database is lost and comes from a "standby" or a "checkpoint"."""
+    """An archive of a release, and the way to open it."""
 
     release: Path
     archive: str
-    recovery: str = ""
+    # "standby", "checkpoint": the database is lost, and is recovered from there. "same-boot": the machine has not
+    # restarted since the processes were killed. "server": a cluster's backup is restored into a single server.
+    variant: str = ""
+
+    @property
+    def is_cluster(self) -> bool:
+        return self.archive.startswith("cluster") and self.variant != "server"
 
     def expected(self) -> dict[str, Any]:
-        if self.archive in ("disks", "cluster"):
+        if (self.release / f"{self.archive}-expected.json").exists():
             return recorded(self.release, f"{self.archive}-expected.json")
         return recorded(self.release, "expected.json") | recorded(self.release, "users.json")
 
     def name(self) -> str:
-        return "-".join(filter(None, (self.release.name, self.archive, self.recovery)))
+        return "-".join(filter(None, (self.release.name, self.archive, self.variant)))
 
 
 class Endpoints(NamedTuple):
@@ -58,6 +66,10 @@ def all_stored() -> Iterator[Stored]:
             yield Stored(release, "disks", "standby")
         if "backup" in archives:  # checkpoints and backups came in the same release
             yield from (Stored(release, archive, "checkpoint") for archive in ("data", "disks"))
+        if "killed" in archives:
+            yield Stored(release, "killed", "same-boot")
+        if "cluster-backup" in archives:
+            yield Stored(release, "cluster-backup", "server")
 
 
 def unpack(archive: Path, root: Path) -> None:
@@ -66,12 +78,25 @@ def unpack(archive: Path, root: Path) -> None:
         files.extractall(root, **({"filter": "tar"} if hasattr(tarfile, "tar_filter") else {}))
 
 
+def backup_keys(directory: Path) -> tuple[str, Path]:
+    """The option that gives a command the keys of an unpacked backup. Recovery files exist since 0.4.0."""
+    if (directory / "recovery.toml").exists():
+        return "--recovery-file", directory / "recovery.toml"
+    return "--master-key-file", directory / "master.key"
+
+
+def root_credentials(directory: Path) -> Credentials:
+    """Those in the recovery file of an unpacked backup."""
+    file = tomllib.loads((directory / "recovery.toml").read_text())
+    return Credentials(file["root_access_key"], file["root_secret_key"])
+
+
 @contextmanager
 def serving(stored: Stored, root: Path) -> Iterator[Endpoints]:
     """Unpack the archive into `root`, restore it if necessary, and serve it."""
     unpack(stored.release / f"{stored.archive}.tar.xz", root)
-    if stored.archive == "cluster":
-        with _cluster(root) as endpoints:
+    if stored.is_cluster:
+        with (_cluster if stored.archive == "cluster" else _restored_cluster)(root) as endpoints:
             yield endpoints
     else:
         with _prepare_server(stored, root) as server:
@@ -85,15 +110,41 @@ def _prepare_server(stored: Stored, root: Path) -> Server:
     if disks:
         environment["ZAPFS_DEVICES"] = ",".join(map(str, disks))
     server = Server(root / ("disks/data" if disks else "data"), workers=1, dev=True, environment=environment)
-    if stored.recovery:
+    if stored.variant in ("standby", "checkpoint"):
         shutil.rmtree(server.data_dir if disks else server.data_dir / "metadata")
-    if stored.recovery == "checkpoint":
+    if stored.variant == "checkpoint":
         for disk in disks:
             shutil.rmtree(disk / "server")
         assert "objects whose data is gone: 0" in zapfs(server, "checkpoint", "restore").stdout
-    if stored.archive == "backup":
-        zapfs(server, "backup", "restore", root / "backup/destination", "--master-key-file", root / "backup/master.key")
+    if stored.variant == "same-boot":
+        for disk in disks:
+            _set_current_boot(disk / "state", stored.expected()["boot_id"])
+    if stored.archive == "cluster-backup":
+        server = replace(server, dev=False, credentials=root_credentials(root / stored.archive))
+    if stored.archive.endswith("backup"):
+        zapfs(server, "backup", "restore", root / stored.archive / "destination", *backup_keys(root / stored.archive))
     return server
+
+
+def _set_current_boot(state: Path, recorded_boot: str) -> None:
+    text = state.read_text()
+    assert recorded_boot in text
+    state.write_text(text.replace(recorded_boot, Path("/proc/sys/kernel/random/boot_id").read_text().strip()))
+
+
+@contextmanager
+def _restored_cluster(root: Path) -> Iterator[Endpoints]:
+    """A new cluster with other secrets, after the restore of a cluster's backup."""
+    backup = root / "cluster-backup"
+    with cluster_at(root / "cluster") as cluster:
+        cluster.run("backup", "restore", backup / "destination", *backup_keys(backup))
+        cluster.await_gateways()
+        yield _endpoints(root, recorded(root / "cluster", "cluster.json")["ports"], root_credentials(backup))
+
+
+def _endpoints(root: Path, ports: dict[str, int], keys: Credentials) -> Endpoints:
+    gateway = Server(root, credentials=keys, s3_port=ports["gateway-1.s3_bind"], admin_port=ports["gateway-1.ops_bind"])
+    return Endpoints(gateway, replace(gateway, admin_port=ports["manager-1.admin_bind"]))
 
 
 @contextmanager
@@ -101,10 +152,8 @@ def _cluster(root: Path) -> Iterator[Endpoints]:
     """The ports are those of the archive, because the managers' log contains them."""
     plan = recorded(root / "cluster", "cluster.json")
     _restore_database(root, plan)
-    ports, keys = plan["ports"], Credentials(plan["access_key"], plan["secret_key"])
-    gateway = Server(root, credentials=keys, s3_port=ports["gateway-1.s3_bind"], admin_port=ports["gateway-1.ops_bind"])
     with running(root / "cluster", shape=_CLUSTER_SHAPE):
-        yield Endpoints(gateway, replace(gateway, admin_port=ports["manager-1.admin_bind"]))
+        yield _endpoints(root, plan["ports"], Credentials(plan["access_key"], plan["secret_key"]))
 
 
 def _restore_database(root: Path, plan: dict[str, Any]) -> None:

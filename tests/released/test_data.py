@@ -18,7 +18,8 @@ from tests.released.stores import METRICS_TOKEN, RELEASES, Stored, all_stored, r
 from tests.support.admin_api import ask
 from tests.support.backup.backups import zapfs
 from tests.support.server import Server
-from tests.support.waiting import eventually
+from tests.support.waiting import eventually, wait_until
+from tests.support.wire.signer import Credentials
 
 STARTS_CLUSTER = True
 JOB_RETENTION = timedelta(days=7)
@@ -60,9 +61,16 @@ def admin_get(server, path):
     return content
 
 
+def recorded_fields(found, expected):
+    """A value without the fields that later releases have added to its records."""
+    if isinstance(expected, dict) and expected and isinstance(found, dict):
+        return {name: recorded_fields(found[name], value) for name, value in expected.items()}
+    return found
+
+
 def assert_same_fields(found, expected):
-    """Compare two lists of records. A later release may add fields."""
-    assert [{name: one[name] for name in old} for one, old in zip(found, expected, strict=True)] == expected
+    """Compare two lists of records."""
+    assert [recorded_fields(record, old) for record, old in zip(found, expected, strict=True)] == expected
 
 
 def missing_routes(server, expected):
@@ -70,11 +78,12 @@ def missing_routes(server, expected):
     return set(expected) - {f"{method.upper()} {path}" for path, methods in paths.items() for method in methods}
 
 
-def metrics(server):
+def missing_metrics(server, interface):
     request = urllib.request.Request(f"http://127.0.0.1:{server.admin_port}/metrics")
     request.add_header("Authorization", f"Bearer {METRICS_TOKEN}")
     with urllib.request.urlopen(request, timeout=30) as response:
-        return response.read().decode()
+        types = re.findall(r"^# TYPE (\S+ \S+)$", response.read().decode(), re.MULTILINE)
+    return set(interface["metrics_seen"]) - set(types)
 
 
 def test_every_object_reads_back(server, stored):
@@ -169,7 +178,25 @@ def test_users_and_their_keys_are_kept(endpoints, stored):
     listed = json.loads(endpoints.manager.admin("user", "list", "--json"))
     known = {user["username"]: user for user in listed["users"]}
     for user in stored.expected()["users"]:
-        assert {name: known[user["username"]][name] for name in user} == user
+        assert recorded_fields(known[user["username"]], user) == user
+
+
+def test_mapped_group_is_kept_and_grants_its_access(endpoints, stored):
+    expected = stored.expected()
+    if "group" not in expected:  # before 0.4.0
+        assert admin_get(endpoints.manager, "/v1/iam/groups")["groups"] == []
+        return
+    assert_same_fields([admin_get(endpoints.manager, "/v1/iam/groups/design")], [expected["group"]])
+    reader = endpoints.gateway.client(Credentials(expected["reader"]["key"], expected["reader"]["secret"]))
+    assert digest(reader, "plain", "small") == expected["objects"]["plain/small"]
+    with pytest.raises(ClientError, match="AccessDenied"):
+        reader.put_object(Bucket="plain", Key="small")
+
+
+def test_silences_are_kept_until_they_expire(endpoints, stored):
+    now_ms = datetime.now(UTC).timestamp() * 1000
+    active = [silence for silence in stored.expected().get("silences", []) if not 0 < silence["until_ms"] <= now_ms]
+    assert_same_fields(admin_get(endpoints.manager, "/v1/health")["silences"], active)
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
@@ -198,18 +225,19 @@ def test_nodes_and_managers_resume_from_released_control_state(release, tmp_path
 
 
 def test_every_route_and_metric_of_the_release_is_there(server, endpoints, stored):
-    if stored.archive == "cluster":  # its metrics were not recorded
-        assert not missing_routes(endpoints.gateway, stored.expected()["gateway_routes"])
-        assert not missing_routes(endpoints.manager, stored.expected()["manager_routes"])
+    if stored.is_cluster:  # its metrics were not recorded
+        routes = recorded(stored.release, "cluster-expected.json")
+        assert not missing_routes(endpoints.gateway, routes["gateway_routes"])
+        assert not missing_routes(endpoints.manager, routes["manager_routes"])
         return
     interface = recorded(stored.release, "interface.json")
     for kind in ("routes", "metrics_seen"):
         interface[kind] += stored.expected().get(kind, [])
     assert not missing_routes(server, interface["routes"])
     server.client().get_object(Bucket="plain", Key="small")["Body"].read()  # some series begin with a request
-    assert eventually(lambda: "zapfs_stage_seconds_total" in metrics(server), 30)  # workers publish once a second
-    exported = {" ".join(line) for line in re.findall(r"^# TYPE (\S+) (\S+)$", metrics(server), re.MULTILINE)}
-    assert [metric for metric in interface["metrics_seen"] if metric not in exported] == []
+    admin_get(server, "/v1/savings")  # and some with the first measurement
+    # Workers publish once a second.
+    wait_until(lambda: not missing_metrics(server, interface), describe=lambda: missing_metrics(server, interface))
 
 
 @pytest.mark.system
@@ -229,9 +257,11 @@ def test_objects_are_restored_from_older_backups(release, tmp_path):
     stored, destination = Stored(release, "backup"), tmp_path / "backup/destination"
     with serving(stored, tmp_path) as (server, _):
         restore = "backup", "restore", destination, "--bucket", "plain", "--to-bucket", "again"
-        assert "Deny statements" in zapfs(server, *restore, code=1).stderr
-        zapfs(server, *restore, "--allow", "unrestricted")
         client = server.client()
+        if "Deny" in client.get_bucket_policy(Bucket="plain")["Policy"]:
+            assert "Deny statements" in zapfs(server, *restore, code=1).stderr
+            restore += ("--allow", "unrestricted")
+        zapfs(server, *restore)
         for name, digest in stored.expected()["objects"].items():
             if name.startswith("plain/"):
                 body = client.get_object(Bucket="again", Key=name.removeprefix("plain/"))["Body"].read()

@@ -1,4 +1,4 @@
-"""Every setting, command and option of a release is still taken, under its old name."""
+"""Every setting, command, option and health condition of a release is still taken, under its old name."""
 
 import argparse
 import json
@@ -8,6 +8,7 @@ import pytest
 
 from app.cli import command
 from app.config import settings
+from app.core.health.codes import KINDS
 
 RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/interface.json"))
 UNKNOWN = "no such setting"
@@ -54,6 +55,13 @@ def test_every_setting_of_a_release_is_a_variable_and_a_line_of_the_file(release
             except settings.SettingsError as error:
                 missing += [f"{source}: {mistake}" for mistake in error.mistakes if UNKNOWN in mistake]
     assert missing == []
+
+
+def test_every_health_condition_of_a_release_keeps_its_code():
+    """Alerts and silences name them. They exist since 0.4.0."""
+    codes = {code for release in RELEASES for code in interface(release).get("conditions", ())}
+    assert codes
+    assert codes - KINDS.keys() == set()
 
 
 def test_a_setting_that_never_was_is_refused():
