@@ -1,5 +1,5 @@
-"""A single machine and a small cluster of earlier releases, upgraded under load. Whole clusters are upgraded by
-`python -m tests.chaos.upgrade`.
+"""A single machine and a small cluster of the latest release, upgraded under load. `make qualify` upgrades whole
+clusters of every release, with `python -m tests.chaos.upgrade`.
 """
 
 import pytest
@@ -12,24 +12,8 @@ pytestmark = pytest.mark.timeout(600)
 
 
 @pytest.fixture(scope="module")
-def first_release(tmp_path_factory):
-    return releases.unpack(releases.FIRST, tmp_path_factory.mktemp("release"))
-
-
-@pytest.fixture(scope="module")
 def latest_release(tmp_path_factory):
     return releases.unpack(releases.LATEST, tmp_path_factory.mktemp("release"))
-
-
-def test_a_single_machine_loses_nothing_and_fails_no_request_that_was_held(first_release, tmp_path):
-    outcome = single.upgrade(tmp_path / "single", 1000, first_release, print)
-    assert outcome.faults() == []
-
-
-def test_gateways_of_both_releases_serve_one_cluster(first_release, tmp_path):
-    plan = Plan(ClusterSize(managers=1, gateways=2, hosts=1, devices=1), True, ("manager-1", "gateway-1"), clients=2)
-    outcome = upgrade(tmp_path / "cluster", plan, first_release, print)
-    assert outcome.faults() == []
 
 
 def test_a_single_machine_of_the_latest_release_is_upgraded_under_load(latest_release, tmp_path):

@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 from deploy.needs import PATH, PYTHONS
+from tests.chaos.upgrade import releases
 from tests.support.server import ROOT
 
 PYTHON = shlex.quote(sys.executable)
-LATEST_RELEASE = "2162e517"
 
 
 class Suite(NamedTuple):
@@ -71,8 +71,12 @@ def _scales() -> Iterator[Suite]:
 def all_suites(s3_tests: str) -> list[Suite]:
     """The suites in their order. `s3_tests`: the path of a checkout of ceph/s3-tests."""
     modules = {
-        "upgrade/server": f"chaos.upgrade --release {LATEST_RELEASE} --single",
-        "upgrade/cluster": f"chaos.upgrade --release {LATEST_RELEASE}",
+        **{
+            f"upgrade/{shape}-{version}": f"chaos.upgrade --release {commit}{options}"
+            for version, commit in releases.COMMITS.items()
+            for shape, options in (("server", " --single"), ("cluster", ""))
+        },
+        "upgrade/filled": "chaos.upgrade --single --keys 1000",
         "secrets/nodes": "chaos.upgrade.credentials",
         "secrets/members": "chaos.upgrade.member_secret",
         **{

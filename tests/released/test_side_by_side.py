@@ -44,16 +44,32 @@ pytestmark = pytest.mark.system
 
 REF = bytes(16)
 CHECKSUM = Checksum("CRC32", "AAAAAA==")
+IMPORTS = {
+    releases.FIRST: """
+from app.adapters.cluster.command_codec import decode as decode_command
+from app.adapters.cluster.snapshot import Codec as StateCodec
+from app.adapters.sql.rows import attributes_of, checksum_of
+from app.core.policy.grammar import BUCKET as BUCKET_POLICY, parse as parse_policy
+from app.core.sessions import session as sessions""",
+    releases.LATEST: """
+from app.adapters.cluster.state_file import StateCodec, decode_command
+from app.adapters.metadata.database import attributes_of, part_of
+from app.core.cluster import sessions
+from app.core.policy.document import BUCKET_POLICY, parse_policy
+checksum_of = lambda text: part_of(b"", (1, b"", 0, "", 0, text, None)).checksum""",
+}
+"""The same functions of each release, under the same names."""
 
 
-@pytest.fixture(scope="module")
-def old(tmp_path_factory):
-    """Runs lines of Python with the first release's code; what they leave in `answer` comes back, `given` is theirs."""
+@pytest.fixture(scope="module", params=IMPORTS)
+def old(request, tmp_path_factory):
+    """Runs lines of Python with a release's code; what they leave in `answer` comes back, `given` is theirs."""
     directory = tmp_path_factory.mktemp("release")
-    program = releases.unpack(releases.FIRST, directory)[:-2]
+    program = releases.unpack(request.param, directory)[:-2]
 
     def run(code, given=None):
-        wrapped = f"import json, sys\ngiven = json.load(sys.stdin)\n{code}\nprint(json.dumps(answer))"
+        wrapped = f"import json, sys{IMPORTS[request.param]}\ngiven = json.load(sys.stdin)\n{code}\n"
+        wrapped += "print(json.dumps(answer))"
         done = subprocess.run(
             [*program, "-c", wrapped], input=json.dumps(given), capture_output=True, text=True, check=False
         )
@@ -68,10 +84,9 @@ def test_locks_and_checksums_of_parts_are_read_by_an_older_gateway(old):
     texts = [database.attributes_text(held_off), database.attributes_text(Attributes(lock=ObjectLock(hold_off=True)))]
     part = Part(REF, 1, REF, 5, "etag", 0, CHECKSUM, crc64nvme="AAAAAAAAAAA=")
     code = """
-from app.adapters.sql import rows
-locks = [rows.attributes_of("STANDARD", one).lock for one in given["attributes"]]
-part = rows.checksum_of(given["part"])
-answer = [[list(one) for one in locks], part.algorithm, part.value]"""
+locks = [attributes_of("STANDARD", one).lock for one in given["attributes"]]
+part = checksum_of(given["part"])
+answer = [[list(lock)[:3] for lock in locks], part.algorithm, part.value]"""
     found = old(code, {"attributes": texts, "part": database.part_checksum_text(part)})
     assert found == [[["GOVERNANCE", 5, False], ["", 0, False]], CHECKSUM.algorithm, CHECKSUM.value]
     assert database.attributes_of("STANDARD", texts[0]) == held_off
@@ -119,14 +134,13 @@ def test_managers_of_both_releases_get_one_state_from_one_log(old):
     assert 100 < errors.count("") < 700
     code = """
 from base64 import b64decode, b64encode
-from app.adapters.cluster import command_codec, snapshot
 from app.core.cluster import ClusterState, apply
 state, errors = ClusterState(), []
 for entry in given["entries"]:
-    state, outcome = apply(state, command_codec.decode(b64decode(entry)))
+    state, outcome = apply(state, decode_command(b64decode(entry)))
     errors.append(outcome.error)
-snapshot.Codec().decode(b64decode(given["document"]))
-answer = [errors, b64encode(snapshot.Codec().encode(state)).decode()]"""
+StateCodec().decode(b64decode(given["document"]))
+answer = [errors, b64encode(StateCodec().encode(state)).decode()]"""
     entries = [b64encode(state_file.encode_command(command)).decode() for command in commands]
     document = b64encode(state_file.StateCodec().encode(state)).decode()
     found, written = old(code, {"entries": entries, "document": document})
@@ -149,9 +163,7 @@ def test_a_policy_put_in_a_mixed_cluster_is_read_by_an_older_gateway(old):
     text = json.dumps({"Version": "2012-10-17", "Statement": [statement]})
     stored = PrincipalTranslator(Mixed()).names_to_ids(text)
     assert parse_policy(stored, BUCKET_POLICY)
-    code = """
-from app.core.policy import grammar
-answer = len(grammar.parse(given, grammar.BUCKET).statements)"""
+    code = "answer = len(parse_policy(given, BUCKET_POLICY).statements)"
     assert old(code, stored) == 1
     state, _ = apply(state, RaiseFormats("d", 1))
     assert "AIDAREADER" in PrincipalTranslator(Mixed()).names_to_ids(text)
@@ -160,7 +172,5 @@ answer = len(grammar.parse(given, grammar.BUCKET).statements)"""
 def test_sessions_are_accepted_by_both_releases(old):
     user = Party("user", "0" * 12, 1, "reader", "AIDAREADER", "AK", 2)
     session = Session("session", "ASIA", "secret", user, 1, 2, chain=(user,), tags={"a": "b"}, keys={"k": ("v",)})
-    code = """
-from app.core.sessions import session
-answer = session.encode(session.decode(given.encode())).decode()"""
+    code = "answer = sessions.encode(sessions.decode(given.encode())).decode()"
     assert decode(old(code, encode(session).decode()).encode()) == session

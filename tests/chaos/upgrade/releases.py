@@ -14,8 +14,9 @@ from app.config.settings import OLD_NAMES
 from tests.support.archive import unpack_archive
 from tests.support.server import ROOT
 
-FIRST = "4eb2e79"
-LATEST = "2162e517"
+COMMITS = {"0.1.0": "4eb2e79", "0.2.0": "87e6b5d", "0.3.0": "2162e517", "0.4.0": "da679f99"}
+FIRST = COMMITS["0.1.0"]
+LATEST = list(COMMITS.values())[-1]
 _NEW_NAMES = {name: old for old, name in OLD_NAMES.items()}
 
 
