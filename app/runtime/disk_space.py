@@ -24,6 +24,8 @@ _LONG_BYTES: Final = struct.calcsize("l")
 _GET_FLAGS: Final = 0x80006601 | _LONG_BYTES << 16  # ioctl_iflags(2)
 _SET_FLAGS: Final = 0x40006602 | _LONG_BYTES << 16
 _NO_COW: Final = 0x00800000
+_GET_EXTENTS: Final = 0xC020660B  # FS_IOC_FIEMAP
+_EXTENT_QUERY: Final = struct.Struct("QQIII4x")  # struct fiemap: start, length, flags, extents found, extents wanted
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _libc.fallocate64.argtypes = [ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64]
@@ -51,6 +53,19 @@ def punch(fd: int, offset: int, length: int) -> bool:
     """Free the whole blocks within [offset, offset + length); the range then reads as zeros. False when the file system
     does not support it."""
     return length <= 0 or _libc.fallocate64(fd, _PUNCH_HOLE | _KEEP_SIZE, offset, length) == 0
+
+
+def has_blocks_beyond_end(fd: int) -> bool:
+    """Whether space is allocated after the last block of a file. Raises OSError."""
+    status = os.fstat(fd)
+    end = -(-status.st_size // status.st_blksize) * status.st_blksize
+    try:
+        found = fcntl.ioctl(fd, _GET_EXTENTS, _EXTENT_QUERY.pack(end, 1 << 40, 0, 0, 0))
+    except OSError as error:
+        if error.errno not in (*_UNSUPPORTED, errno.ENOTTY):
+            raise
+        return status.st_blocks * 512 > end  # holes in the file can hide such space
+    return bool(_EXTENT_QUERY.unpack(found)[3])
 
 
 def free_bytes(where: Path | int) -> int:

@@ -38,6 +38,7 @@ from app.adapters.storage.segment_format import (
     padding,
 )
 from app.adapters.storage.segments import Damage, SegmentContents, id_and_location, read_end, read_head
+from app.adapters.storage.trimming import SegmentTrimming
 from app.core.errors import Corrupt, Full
 from app.core.limits import (
     COMPACT_BYTES_MAX,
@@ -61,6 +62,7 @@ class SegmentMaintenance:
     def __init__(self, device: DeviceFiles, index: Index) -> None:
         self._device = device
         self._index = index
+        self._trimming = SegmentTrimming(device, index)
         self._listed = 0  # the id from which sparse segments are listed next
         self._idle_at = (0, 0)  # the version of the index in which the last listing found no work
         self._damaged: set[int] = set()  # never merged, so that their data can still be recovered by hand
@@ -81,6 +83,7 @@ class SegmentMaintenance:
 
     def _step(self) -> int:
         index = self._index
+        trimmed = self._trimming.step()
         with suppress(Full):  # deleting empty segments frees the space
             self._finish_abandoned()
             self._survey()
@@ -90,9 +93,9 @@ class SegmentMaintenance:
         if not freed and (self._listed or self._idle_at != index.versions()):
             self._list_sparse()
             freed = self._unlink_empty() or self._merge_sparse()
-        with suppress(Full):
+        with suppress(Full):  # the next step tries again; the journal and the pending segments cover the changes
             index.checkpoint()
-        return freed
+        return trimmed + freed
 
     def _finish_abandoned(self) -> None:
         """Finish the deletions, merges and segments of processes that have died."""
@@ -155,7 +158,7 @@ class SegmentMaintenance:
                 self._idle_at = (0, 0)
                 raise
         if sizes:
-            with suppress(Full):
+            with suppress(Full):  # deleting the segments frees the space
                 self._index.checkpoint()
             self._device.delete_segments(sizes)
             self._index.forget_segments(sizes)

@@ -92,9 +92,12 @@ class ContentsFile:
             sector, bit = divmod(int.from_bytes(row[_OFFSET_AT : _OFFSET_AT + 8]) // PAGE, _SECTOR_BITS)
             sectors[sector][bit // 8] |= 1 << bit % 8
         parts = [self._with_checksum(*part) for part in enumerate([*map(bytes, sectors), b"".join(rows)])]
+        table = b"".join(parts)
         os.ftruncate(self._fd, self._end)
         try:
-            system_calls.write_all(self._fd, [b"".join(parts)], self._end)
+            # If the write extended the file, XFS would allocate the file's size again beyond its end, and keep it.
+            os.ftruncate(self._fd, self._end + len(table))
+            system_calls.write_all(self._fd, [table], self._end)
         except OSError as error:
             if not system_calls.is_full(error):
                 raise

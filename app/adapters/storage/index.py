@@ -44,6 +44,11 @@ _ERRORS: Final = (lmdb.Error, struct.error, LookupError)
 _TOKENS: Final = b"tokens"  # of the last checkpoint, and of the journal when that checkpoint began
 _CONFIRMED: Final = "confirmed"  # a file with the last token that is known to be in the journal
 _SURVEY: Final = b"survey"
+_TRIMMED: Final = b"trimmed"
+_TRIMMED_TOKEN: Final = b"trimmed-token"  # of the last checkpoint that a release after 0.4.0 wrote
+
+TRIMMED_ALL: Final = 1 << 64
+"""The trim position after the last segment."""
 
 
 class Index:
@@ -191,6 +196,19 @@ class Index:
         with self._write() as change:
             change.tables.put(META, _SURVEY, DELETED if segment_id is None else segment_id.to_bytes(8))
 
+    def trim_position(self) -> int:
+        """No segment below this id has blocks beyond its end; see trimming.py."""
+        return int.from_bytes(self._meta(_TRIMMED))
+
+    def set_trim_position(self, segment_id: int) -> None:
+        with self._write() as change:
+            change.tables.put(META, _TRIMMED, segment_id.to_bytes(9))
+
+    def restart_trimming_after_rollback(self) -> None:
+        """Reset the trim position if release 0.4.0 wrote the last checkpoint."""
+        if self.trim_position() and self._meta(_TRIMMED_TOKEN) != self._meta(_TOKENS)[:TOKEN_BYTES]:
+            self.set_trim_position(0)
+
     # --- durability
 
     def unsaved(self) -> int:
@@ -211,6 +229,7 @@ class Index:
 
         def prepare(saved: SavedTables, changes: list[tuple[bytes, bytes, bytes]]) -> None:
             saved.put(META, _TOKENS, token + journal.token)
+            saved.put(META, _TRIMMED_TOKEN, token)
             index_digests.apply_changes(saved, ((key, value) for table, key, value in changes if table == BLOBS))
 
         with self._errors("written"):
