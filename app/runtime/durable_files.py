@@ -1,9 +1,17 @@
 """Complete writes, syncs, and atomic replacement of small files."""
 
 import ctypes
+import errno
 import os
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
+
+_WAIT_BEFORE: Final = 1  # sync_file_range(2)
+_BEYOND_ANY_END: Final = 1 << 40
+
+_libc = ctypes.CDLL(None, use_errno=True)
+_libc.sync_file_range.argtypes = [ctypes.c_int, ctypes.c_int64, ctypes.c_int64, ctypes.c_uint]
 
 
 def write_whole(fd: int, data: bytes | bytearray | memoryview, offset: int | None = None) -> None:
@@ -33,10 +41,20 @@ def sync_file_system(path: Path) -> None:
     """Make all files on the file system of `path` durable. Raises OSError."""
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        if ctypes.CDLL(None, use_errno=True).syncfs(fd) != 0:
+        if _libc.syncfs(fd) != 0:
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(path))
     finally:
         os.close(fd)
+
+
+def writeback_error(path: Path) -> int:
+    """The errno of a failed writeback of the file that the kernel has not reported yet; 0 for none, and where the
+    system call is unavailable. Does no I/O, unlike a sync. Raises OSError if the file cannot be opened."""
+    with path.open("rb", buffering=0) as file:
+        if _libc.sync_file_range(file.fileno(), _BEYOND_ANY_END, 1, _WAIT_BEFORE) == 0:
+            return 0
+        error = ctypes.get_errno()
+    return 0 if error in (errno.ENOSYS, errno.EPERM, errno.EINVAL, errno.ESPIPE) else error
 
 
 def write_synced(path: Path, data: bytes, dir_fd: int | None = None, mode: int = 0o600) -> None:

@@ -1,8 +1,9 @@
 """Power failures of a device: `python -m tests.chaos.power_failure [--seeds N] [--first SEED]`. Needs root.
 
 A process writes, deletes, merges and recovers on a file system of its own. It is killed at a seeded point, the kernel
-writes a random part of the unsynced pages, and the rest is dropped. No acknowledged change may be lost, every fragment
-that counts as present must be readable, and the index must not need a rebuild.
+writes a random part of the unsynced pages, and the rest is dropped, as when a disk is reconnected without a reboot. No
+acknowledged change may be lost, every fragment that counts as present must be readable, and the index must not need a
+rebuild.
 """
 
 import argparse
@@ -173,7 +174,6 @@ def survive(directory, seeds):
                     disk.flush_some_pages(dice)
                     disk.fail_power()
                     failures[phase] += 1
-                    device = replace(device, boot_id=f"boot-{failures.total()}")
             report = recovery.recover(device)
             assert last == "rebuild" or not report.rebuilt, report
             stored = _verify(device, expected)

@@ -67,7 +67,7 @@ def test_index_is_rebuilt_at_the_start(tmp_path, accident, ending):
     else:
         {"node offsets": break_node_offsets, "entry": flip_an_entry}[accident](index)
     if ending == "killed":
-        (device.root / "state").write_text(f"open {device.boot()}")
+        (device.root / "state").write_text("open")
     report, blobs = recovered_blobs(device)
     assert (report.rebuilt, bool(report.index_damage), blobs) == (True, True, blobs_of(range(1, 20)))
 

@@ -85,15 +85,14 @@ def test_a_lost_index_is_rebuilt_as_it_was(tmp_path: Path) -> None:
         assert sorted(store.names(), key=lambda name: name.blob_id) == names
 
 
-def test_index_of_another_boot_needs_a_recovery_but_no_rebuild(tmp_path: Path) -> None:
-    device = device_at(tmp_path, boot_id="first")
+def test_index_that_was_not_closed_needs_a_recovery_but_no_rebuild(tmp_path: Path) -> None:
+    device = device_at(tmp_path)
     data = filled(device, range(5))
-    second = device_at(tmp_path, boot_id="second")
-    assert not recover(second).rebuilt
-    (tmp_path / "state").write_text("open first")  # the first boot ended without a close
+    boot_id = Path("/proc/sys/kernel/random/boot_id").read_text()
+    (tmp_path / "state").write_text(f"open {boot_id}")  # as a killed 0.4.0 leaves it
     with pytest.raises(Unavailable, match="recovery"):
-        SegmentStore(second, ThreadPool(1))
-    report, blobs = recovered_blobs(second)
+        SegmentStore(device, ThreadPool(1))
+    report, blobs = recovered_blobs(device)
     assert not report.rebuilt
     assert blobs == data
 
@@ -341,8 +340,8 @@ def test_corrupt_acknowledged_last_blob_is_reported_and_not_treated_as_torn(tmp_
     data = filled(device, range(4))
     path = unsealed(device)
     flip(path, path.stat().st_size - 1)
-    (device.root / "state").write_text(f"open {device.boot()}")
-    report = recover(device)  # the index is of this boot: it knows that the last blob was acknowledged
+    (device.root / "state").write_text("open")
+    report = recover(device)  # the checkpoint shows that the last blob was acknowledged
     assert (report.torn, report.sealed) == (0, 1)
     with opened(device) as store:
         with pytest.raises(Corrupt):

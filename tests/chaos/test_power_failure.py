@@ -1,13 +1,15 @@
 """Real power failures of a device's file system. Needs root."""
 
+import errno
 import os
 from contextlib import closing, suppress
-from dataclasses import replace
 
-from tests.chaos.accidents.sandbox import run_in_sandbox
+from app.runtime.durable_files import writeback_error
+from tests.chaos.accidents.sandbox import call, run_in_sandbox
 from tests.chaos.power_failure import PHASES, survive
 from tests.support.storage.chunk_stores import device_at, name_of, opened, read_all
 from tests.support.storage.loop_disk import LoopDisk
+from tests.support.waiting import wait_until
 
 
 def test_power_failure_in_each_phase_keeps_acknowledged_changes(tmp_path):
@@ -25,9 +27,28 @@ def recover_on_a_full_disk(directory):
         with (disk.path / "filler").open("wb", buffering=0) as filler, suppress(OSError):
             while filler.write(bytes(4096)):
                 pass
-        with opened(replace(device, boot_id="next")) as store:
+        with opened(device) as store:
             assert {read_all(store, name.blob_id) for name in names} == {b"data"}
             return sum(store.delete_many([name.blob_id for name in names]))
+
+
+def fail_writeback(directory):
+    """A thin volume whose pool is full: write() succeeds, and the kernel fails to write the page later."""
+    pool = directory / "pool"
+    pool.mkdir()
+    call("mount", "-t", "tmpfs", "-o", "size=40m,huge=never", "tmpfs", pool)
+    with closing(LoopDisk(pool / "disk", 32 << 20)) as disk, (disk.path / "file").open("wb", buffering=0) as file:
+        file.write(bytes(1 << 20))
+        before = writeback_error(disk.path / "file")
+        with suppress(OSError):
+            (pool / "filler").write_bytes(bytes(40 << 20))
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # starts the writeback
+        return before, wait_until(lambda: writeback_error(disk.path / "file"))
+
+
+def test_failed_writeback_is_detected_without_a_sync(tmp_path):
+    before, after = run_in_sandbox(fail_writeback, tmp_path)
+    assert (before, after in (errno.EIO, errno.ENOSPC)) == (0, True)
 
 
 def test_full_disk_serves_reads_and_deletions_after_a_power_failure(tmp_path):

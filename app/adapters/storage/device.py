@@ -22,7 +22,7 @@ from gevent.lock import BoundedSemaphore
 
 from app.adapters.storage import recovery, system_calls
 from app.adapters.storage.device_files import DeviceFiles
-from app.adapters.storage.index_watch import IndexDamaged
+from app.adapters.storage.index_watch import MustReopen
 from app.adapters.storage.recovery import DeviceMarker
 from app.adapters.storage.reopening import StillRecovering, StoreOpener
 from app.adapters.storage.small_records import SmallRead
@@ -170,10 +170,10 @@ class SegmentDevice:
         return self._store.stats(bytes_free)
 
     def watch_index(self, clock: Callable[[], float]) -> None:
-        """Raises IndexDamaged, and releases the directory then; see IndexWatch.poll."""
+        """Raises MustReopen, and releases the directory then; see IndexWatch.poll."""
         try:
             self._store.watch.poll(clock)
-        except IndexDamaged:
+        except MustReopen:
             self._store.abandon()
             raise
 
@@ -464,7 +464,7 @@ class IsolatedDevice:
     def _watch_index(self, opened: SegmentDevice) -> None:
         try:
             opened.watch_index(self.clock)
-        except IndexDamaged:
+        except MustReopen:
             self._opened = None
             self._health = DeviceHealth(DEVICE_DOWN, self._health.errors + 1)
             raise

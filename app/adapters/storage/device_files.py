@@ -17,8 +17,6 @@ from app.core.limits import (
 )
 from app.runtime.durable_files import sync_directory, write_durably
 
-BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
-
 SEGMENT_SUFFIX = ".seg"
 MERGING_SUFFIX = ".tmp"
 """Of a merged segment until its commit."""
@@ -28,19 +26,17 @@ CREATING_SUFFIX = ".new"
 
 @dataclass(frozen=True, slots=True)
 class DeviceFiles:
-    """The paths of a device directory, and what tests replace: sizes, boot id, random bytes, fdatasync, clock.
+    """The paths of a device directory, and what tests replace: sizes, random bytes, fdatasync, clock.
 
-    `boot_id` changes with every boot of the machine: an index written before the last boot may have lost its last
-    changes. `directory`: see `with_open_directory`. `locks`: a directory on another file system for what must be
-    written while the device hangs; None for the device itself. `indexes`: a directory on a faster disk for the index.
-    `crash_log`: see app.runtime.crash_log. `has_groups`: the blob ids belong to placement groups.
+    `directory`: see `with_open_directory`. `locks`: a directory on another file system for what must be written while
+    the device hangs; None for the device itself. `indexes`: a directory on a faster disk for the index. `crash_log`:
+    see app.runtime.crash_log. `has_groups`: the blob ids belong to placement groups.
     """
 
     root: Path
     reserve_bytes: int = DISK_RESERVE_BYTES
     segment_bytes_max: int = SEGMENT_BYTES_MAX
     step_bytes: int = SEGMENT_STEP_BYTES
-    boot_id: str = ""
     entropy: Callable[[int], bytes] = os.urandom
     sync: Callable[[int], None] = os.fdatasync
     clock: Callable[[], float] = time.monotonic
@@ -87,10 +83,6 @@ class DeviceFiles:
     def path(self, segment_id: int, suffix: str = SEGMENT_SUFFIX) -> str:
         """The file of a segment. `suffix`: SEGMENT_SUFFIX, MERGING_SUFFIX or CREATING_SUFFIX."""
         return f"{self._where}/segments/{segment_id:016x}{suffix}"
-
-    def boot(self) -> str:
-        """The id of the running boot."""
-        return self.boot_id or BOOT_ID.read_text().strip()
 
     def segment_ids(self, suffix: str = SEGMENT_SUFFIX) -> list[int]:
         """The ids of the segments present, ascending. Files with other names are ignored."""

@@ -1,7 +1,8 @@
 """The file `state` of a device, which says how far its index can be trusted. It has a word and a detail:
 
-- `open BOOT`: in use during this boot of the machine. After another boot, only the last checkpoint is valid.
-- `closed STAMP`: the last process closed the device. The stamp shows whether its files have changed since.
+- `open`: in use. Once no process has the device open, only the last checkpoint is valid. (0.4.0 added a boot id.)
+- `closed STAMP`: the last process closed the device, or recovered it. The stamp shows whether its files have changed.
+- `interrupted REASON`: the disk has lost unsynced writes. Every process must close the device.
 - `unverified`: the whole index must be verified before it is used.
 - `indexing`: a rebuild has begun, and can be resumed.
 - `invalid REASON`, or anything unknown: the index must be rebuilt.
@@ -20,10 +21,11 @@ import xxhash
 from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index_layers import FILES
 from app.adapters.storage.index_walk import SAVED_FILE
-from app.runtime.durable_files import write_whole
+from app.runtime.durable_files import sync_directory, write_whole
 
 OPEN: Final = "open"
 CLOSED: Final = "closed"
+INTERRUPTED: Final = "interrupted"
 UNVERIFIED: Final = "unverified"
 INDEXING: Final = "indexing"
 INVALID: Final = "invalid"
@@ -72,6 +74,12 @@ def write_state(device: DeviceFiles, word: str, detail: str = "") -> None:
 def mark_damaged(device: DeviceFiles, reason: str) -> None:
     """Make every process close the device, and the first that opens it again rebuild the index."""
     write_state(device, INVALID, reason)
+
+
+def mark_closed(device: DeviceFiles) -> None:
+    """Record that the index is complete. Both of its files must be synced, and no process may change them."""
+    sync_directory(device.index)
+    write_state(device, CLOSED, stamp(device))
 
 
 def is_small(device: DeviceFiles) -> bool:

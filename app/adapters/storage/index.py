@@ -1,7 +1,7 @@
 """The index of a device: the location of each blob, and how much of each segment is live.
 
 - The segments are the truth, and the index can be rebuilt from them.
-- A commit is not durable; a checkpoint is. After a power failure, recovery brings the last checkpoint up to date from
+- A commit is not durable; a checkpoint is. After an unclean close, recovery brings the last checkpoint up to date from
   the journal and the pending segments.
 - A write may wait for one of another process, so it runs in a native thread, never in gevent's hub.
 

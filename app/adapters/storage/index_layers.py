@@ -1,8 +1,8 @@
 """The storage of a device index: ordered tables in two LMDB environments.
 
 - Changes go to the small environment `recent`, which is never synced while in use. A commit therefore does not wait for
-  the disk. A killed process loses nothing, and a power failure invalidates this environment only.
-- `save` copies them to the environment `saved` in one synced transaction. After a power failure, `saved` is an exact
+  the disk. A killed process loses nothing while another has it open. An unclean close invalidates only this one.
+- `save` copies them to the environment `saved` in one synced transaction. After a crash, `saved` is an exact
   earlier state of all tables.
 - `recent` holds final values, not increments, so a `save` that was interrupted can be repeated.
 

@@ -1,6 +1,9 @@
 """Brings the index of a locked device up to date: by replaying recent changes if possible, otherwise by a rebuild.
 
-The cost of a replay does not depend on how much the device stores. Manual: docs/internals/device-index.md.
+Every unclean close is treated as a power failure, because a disk that is reconnected or a file system that shuts down
+also loses unsynced pages. The cost of a replay does not depend on how much the device stores.
+
+Manual: docs/internals/device-index.md.
 """
 
 import os
@@ -9,7 +12,7 @@ from dataclasses import dataclass, field
 
 from app.adapters.storage import compaction, deletion, device_state, index_check, index_location, index_rebuild, replay
 from app.adapters.storage.device_files import CREATING_SUFFIX, MERGING_SUFFIX, DeviceFiles
-from app.adapters.storage.device_state import CLOSED, INDEXING, OPEN, UNVERIFIED, DeviceState, write_state
+from app.adapters.storage.device_state import CLOSED, INDEXING, INTERRUPTED, OPEN, UNVERIFIED, DeviceState, write_state
 from app.adapters.storage.index import TRIMMED_ALL, Index
 from app.adapters.storage.index_check import IndexSummary
 from app.adapters.storage.index_rebuild import Progress
@@ -50,6 +53,7 @@ class IndexRecovery:
         self._device_id = device_id
         self._progress = progress
         self._report = RecoveryReport()
+        self._has_all_writes = False  # the index was closed cleanly
 
     def run(self) -> RecoveryReport:
         """Raises StoreError, OSError, and the exceptions of `progress`."""
@@ -66,17 +70,19 @@ class IndexRecovery:
         if not is_recovered:
             self._discard_index()
             self._rebuild()
-        write_state(device, OPEN, device.boot())
         index_location.reserve_spare(device)
+        with closing(Index(device)) as index:
+            index.sync()
+        device_state.mark_closed(device)
         return self._report
 
     def _reuse(self, state: DeviceState) -> bool:
         """False if the index must be rebuilt. Raises Corrupt or Unavailable if it is damaged."""
         if state.word == INDEXING and not index_check.unchecked_crash(self._device):
             self._rebuild()
-        elif state.word in (OPEN, CLOSED, UNVERIFIED):
+        elif state.word in (OPEN, CLOSED, INTERRUPTED, UNVERIFIED):
             self._update(state)
-        elif state.word in (device_state.RELEASED_CLEAN, self._device.boot()):
+        elif state.word == device_state.RELEASED_CLEAN:
             self._adopt()
         else:
             self._report.index_damage = state.damage
@@ -88,12 +94,12 @@ class IndexRecovery:
         is_unchanged = state == (CLOSED, device_state.stamp(device)) if state.word == CLOSED else False
         if state.word == CLOSED and not is_unchanged and device_state.is_small(device):
             raise Corrupt("it or the segments changed while the device was closed")
-        is_current = (is_unchanged or state == (OPEN, device.boot())) and has_recent(str(device.index))
-        is_trusted = is_unchanged or (state.word == OPEN and not device_state.is_small(device))
+        is_current = is_unchanged and has_recent(str(device.index))
+        is_trusted = is_unchanged or (state.word in (OPEN, INTERRUPTED) and not device_state.is_small(device))
+        self._has_all_writes = is_current
         if not device.pending.is_dir():
             raise Corrupt("the list of pending segments is missing")
-        # Without a boot id, the state keeps stores from opening the device if this recovery is interrupted.
-        write_state(device, OPEN if is_trusted or is_current else UNVERIFIED, device.boot() if is_current else "")
+        write_state(device, OPEN if is_trusted else UNVERIFIED)
         if not is_current:
             index_location.discard_recent(device)
         must_verify = not is_trusted or index_check.unchecked_crash(device)
@@ -112,7 +118,7 @@ class IndexRecovery:
                 index.set_survey_position(0)
 
     def _adopt(self) -> None:
-        """Take over the index of an earlier release. It has every acknowledged write, so nothing is replayed."""
+        """Take over the index that 0.3.0 or earlier closed cleanly. It has every write, so nothing is replayed."""
         device = self._device
         (device.index / RECENT_FILE).unlink(missing_ok=True)
         self._list_temporary_files()
@@ -128,12 +134,14 @@ class IndexRecovery:
                 index.checkpoint_with(journal)
             sync_directory(device.index)
             sync_directory(device.files)
-            write_state(device, OPEN, device.boot())
+            write_state(device, OPEN)
+            self._has_all_writes = True
             self._replay(index, summary)
             index.extend_digests()
 
     def _discard_index(self) -> None:
         device = self._device
+        self._has_all_writes = False
         device_state.mark_damaged(device, self._report.index_damage)
         index_location.empty_directory(device.index)
         index_location.place_locks(device, self._device_id)
@@ -171,7 +179,7 @@ class IndexRecovery:
             with suppress(Full):  # readers find both the copy and the sources
                 compaction.finish_merge(device, index, segment_id)
             if not device.has_segment(segment_id):
-                with suppress(Full):
+                with suppress(Full):  # maintenance later removes the row of an empty segment
                     index.forget_segments([segment_id])
                 device.remove_pending(segment_id)
         for segment_id in pending if summary is None else device.segment_ids():
@@ -185,9 +193,9 @@ class IndexRecovery:
         try:
             contents = replay.settle_segment(self._device, index, segment_id)
         except Full:
-            if device_state.read_state(self._device) != (OPEN, self._device.boot()):
+            if not self._has_all_writes:
                 raise
-            return  # the index has every acknowledged write, and maintenance seals the segment later
+            return  # maintenance seals the segment later
         if contents is not None:
             self._report.add(contents)
             self._report.sealed += 1

@@ -9,20 +9,26 @@ import gevent
 
 from app.adapters.storage import index_check, system_calls
 from app.adapters.storage.device_files import DeviceFiles
-from app.adapters.storage.device_state import OPEN, mark_damaged, read_state
+from app.adapters.storage.device_state import INTERRUPTED, OPEN, DeviceState, mark_damaged, read_state, write_state
 from app.adapters.storage.index import Index
 from app.adapters.storage.index_layers import FILES
 from app.adapters.storage.index_rebuild import Progress
+from app.adapters.storage.index_walk import RECENT_FILE
 from app.core.callbacks import do_nothing
 from app.core.errors import Corrupt, StoreError, Unavailable
 from app.core.limits import INDEX_CHECK_REST_SECONDS_MIN
+from app.runtime.durable_files import writeback_error
 from app.runtime.tasks import ThreadPool
 
 _REST_FACTOR: Final = 20  # a process waits at least this many times the duration of its last check
 
 
-class IndexDamaged(Unavailable):
-    """The store must be closed; the next recovery rebuilds the index."""
+class MustReopen(Unavailable):
+    """The store must be closed and opened again."""
+
+
+class IndexDamaged(MustReopen):
+    """The next recovery rebuilds the index."""
 
 
 def check_index(device: DeviceFiles, index: Index | None, progress: Progress = do_nothing) -> None:
@@ -50,19 +56,20 @@ class IndexWatch:
         self._index = index
         self._offload = offload
         self._files = self._stat_files()
+        self._lost_writes = ""  # the kernel reports this error only once
         self._versions = (0, 0)
         self._rested_s = 0.0
         self._checking: gevent.Greenlet[..., None] | None = None
 
     def poll(self, clock: Callable[[], float]) -> None:
         """To be called every second. Starts a check in the background when the index is suspect. `clock`: monotonic
-        seconds. Raises IndexDamaged, DiskError."""
+        seconds. Raises MustReopen, DiskError."""
         try:
-            reason = self._offload.call(self._damage)
+            problem = self._offload.call(self._problem)
         except OSError as error:
             raise system_calls.store_error(error, f"checking {self._device.root}") from error
-        if reason:
-            raise _damaged(self._device, reason)
+        if problem is not None:
+            raise problem
         if self._index.is_suspect and not self._checking and clock() >= self._rested_s:
             self._index.is_suspect = False
             self._checking = gevent.spawn(self._check, clock)
@@ -81,15 +88,27 @@ class IndexWatch:
         if self._is_closing:
             raise Unavailable("the chunk store is closing")
 
-    def _damage(self) -> str:
-        """Why the index must be rebuilt, by what can be seen without reading it; "" for no reason."""
-        state = read_state(self._device)
-        if state != (OPEN, self._device.boot()):
-            return state.damage or "the state file was changed"
-        reason = self._change_of_file()
-        if reason:
-            mark_damaged(self._device, reason)
-        return reason
+    def _problem(self) -> MustReopen | None:
+        """What can be seen without reading the index."""
+        device = self._device
+        state = read_state(device)
+        if state.word == OPEN:
+            if reason := self._change_of_file():
+                mark_damaged(device, reason)
+                return _damaged(device, reason)
+            if not self._has_lost_writes():
+                return None
+            state = DeviceState(INTERRUPTED, self._lost_writes)
+            write_state(device, *state)
+        if state.word == INTERRUPTED:
+            return MustReopen(f"{device.root} lost writes to its index and is being recovered ({state.detail})")
+        return _damaged(device, state.damage or "the state file was changed")
+
+    def _has_lost_writes(self) -> bool:
+        """The kernel keeps pages that it failed to write only until it needs the memory."""
+        if not self._lost_writes and (error := writeback_error(self._device.index / RECENT_FILE)):
+            self._lost_writes = os.strerror(error)
+        return bool(self._lost_writes)
 
     def _change_of_file(self) -> str:
         try:

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 
 from app.adapters.storage.device_files import DeviceFiles
-from app.adapters.storage.index_watch import IndexDamaged
+from app.adapters.storage.index_watch import MustReopen
 from app.adapters.storage.reopening import StillRecovering, StoreOpener
 from app.adapters.storage.store import SegmentReader, SegmentStore
 from app.core.errors import DataUnavailable, Missing, Unavailable
@@ -29,14 +29,14 @@ class OnlyDevice:
             self.problem = str(error)
 
     def poll(self, clock: Callable[[], float]) -> None:
-        """Close the device if its index is damaged, and open it again after the rebuild. Raises StoreError once for
-        each damage, for the log. `clock`: monotonic seconds."""
+        """Close the device if its index is unusable, and open it again after the recovery. Raises StoreError once for
+        each cause, for the log. `clock`: monotonic seconds."""
         if self._store is None:
             self._reopen()
             return
         try:
             self._store.watch.poll(clock)
-        except IndexDamaged as error:
+        except MustReopen as error:
             store, self._store, self.problem = self._store, None, str(error)
             store.abandon()
             raise

@@ -2,6 +2,7 @@
 
 - `device.json` is the marker, with format, uuid, and the cluster and node the device belongs to.
 - `lock` is locked shared by every open store, and exclusively by a recovery, which writes its progress into it.
+  Stores also lock one byte of it, but only once they know that the index is current.
 
 Manual: docs/internals/device-index.md.
 """
@@ -31,6 +32,7 @@ from app.runtime.durable_files import sync_directory, write_shared
 
 MARKER = "device.json"
 
+_IN_USE_BYTE = 0
 _PROGRESS_BYTES = 128
 _STALLED_S = 300.0  # longer than a hard disk takes for all headers of a segment
 _PROGRESS_S = 1.0  # between two updates of the progress
@@ -131,7 +133,7 @@ def _recover_index(device: DeviceFiles, warn: Callable[[str], object], progress:
         except OSError as error:
             raise system_calls.store_error(error, f"recovering {device.root}") from error
 
-    with suppress(Full):
+    with suppress(Full):  # the attempts below have more space
         return attempt()
     index_location.release_spare(device)
     try:
@@ -167,7 +169,8 @@ def abandon_locks(root: Path) -> None:
 def join_device(device: DeviceFiles) -> tuple[DeviceFiles, int]:
     """Open a recovered device: the device to use from now on, and its lock's descriptor, both for `leave_device`.
 
-    Raises Unavailable when the device must be recovered first.
+    Unsynced changes of the index are valid only while some process has had the device open without interruption,
+    which keeps its file system mounted. Raises Unavailable when the device must be recovered first.
     """
     try:
         device = device.with_open_directory()
@@ -181,7 +184,7 @@ def join_device(device: DeviceFiles) -> tuple[DeviceFiles, int]:
     try:
         fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
         state = read_state(device)
-        is_current = state == (OPEN, device.boot()) or state.word == CLOSED
+        is_current = state.word == CLOSED or (state.word == OPEN and system_calls.is_byte_locked(lock, _IN_USE_BYTE))
         if not is_current or not (device.index / SAVED_FILE).exists() or not has_recent(str(device.index)):
             why = "is damaged" if state.damage else "is not up to date"
             raise Unavailable(f"{device.root} needs recovery: its index {why}")
@@ -189,8 +192,9 @@ def join_device(device: DeviceFiles) -> tuple[DeviceFiles, int]:
             raise Unavailable(f"{device.root} needs recovery: it was last used with another data directory")
         if device.index.is_symlink() and not index_location.is_own_link(device, _device_id(device)):
             raise Unavailable(f"{device.root} needs recovery: it was last used at another path")
+        system_calls.try_lock_byte_shared(lock, _IN_USE_BYTE)
         if state.word == CLOSED:
-            write_state(device, OPEN, device.boot())
+            write_state(device, OPEN)
     except (OSError, StoreError) as error:
         close_device(device, lock)
         if isinstance(error, OSError):
@@ -206,19 +210,14 @@ def leave_device(device: DeviceFiles, index: Index, lock: int) -> None:
     """
     try:
         with closing(index):
-            if not system_calls.try_lock_file(lock) or read_state(device) != (OPEN, device.boot()):
+            if not system_calls.try_lock_file(lock) or read_state(device).word != OPEN:
                 return
-            with suppress(Full):
+            with suppress(Full):  # the sync makes the unsaved changes durable too
                 index.checkpoint()
-            try:
-                index.sync()
-            except StoreError:
-                write_state(device, OPEN)  # a second sync would succeed without writing the failed pages
-                raise
+            index.sync()
         if index.is_suspect and device_state.is_small(device):
             return  # the next start verifies it
-        sync_directory(device.index)
-        write_state(device, CLOSED, device_state.stamp(device))
+        device_state.mark_closed(device)
     except OSError as error:
         raise system_calls.store_error(error, f"closing {device.root}, which the next start recovers") from error
     finally:

@@ -1,6 +1,6 @@
 """The chunk store of one device directory: group commit, verified reads.
 
-- `recovery.recover` must have run on the device since the machine started.
+- `recovery.recover` must have run on the device, unless it was closed cleanly or is open in another store.
 - A store is created after the fork, and its methods are called by greenlets of one thread only.
 - A put returns when the blob is durable and in the index. The puts of many greenlets share one fdatasync.
 - A reader holds a lease (a lock on the record's first byte), so that no other process deletes or moves the record
@@ -295,7 +295,7 @@ class SegmentStore:
         self._index.is_suspect = True
 
     def abandon(self) -> None:
-        """Release a device whose index is damaged, while requests still run. Open readers stay valid."""
+        """Release a device whose index is unusable, while requests still run. Open readers stay valid."""
         if self._closed:
             return
         self._closed = True

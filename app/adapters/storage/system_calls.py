@@ -50,6 +50,12 @@ def try_lock_byte(fd: int, offset: int) -> bool:
     return _lock_byte(fd, offset, fcntl.F_WRLCK)
 
 
+def is_byte_locked(fd: int, offset: int) -> bool:
+    """Whether another descriptor holds a lock on the byte."""
+    found = fcntl.fcntl(fd, fcntl.F_OFD_GETLK, _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, offset, 1, 0))
+    return bool(_FLOCK.unpack(found)[0] != fcntl.F_UNLCK)
+
+
 def wait_for_byte(fd: int, offset: int) -> None:
     """As `try_lock_byte`, but wait for the lock."""
     fcntl.fcntl(fd, fcntl.F_OFD_SETLKW, _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, offset, 1, 0))

@@ -1,25 +1,38 @@
 """Recovery of an index that is too large to verify at each start."""
 
+import errno
 import os
 import shutil
 import threading
 import time
 from contextlib import closing
 from dataclasses import replace
+from pathlib import Path
 from unittest.mock import Mock
 
 import lmdb
 import pytest
 
-from app.adapters.storage import cold_index, deletion, index_check, index_rebuild, recovery, reopening, segments
+from app.adapters.storage import (
+    cold_index,
+    deletion,
+    index_check,
+    index_rebuild,
+    index_watch,
+    recovery,
+    reopening,
+    segments,
+)
 from app.adapters.storage.device import IsolatedDevice
 from app.adapters.storage.index import Index
 from app.adapters.storage.index_layers import IndexLayers
+from app.adapters.storage.only_device import OnlyDevice
 from app.adapters.storage.recovery import RecoveryInterrupted, recover
 from app.core.errors import Full, Unavailable
 from app.operations.storage import parallel_recovery
 from app.operations.storage.local_devices import index_conditions
 from app.ports.storage import DEVICE_UP
+from app.runtime.tasks import ThreadPool
 from tests.support.storage.chunk_stores import device_at, drop_contents, name_of, opened, recovered_blobs
 from tests.support.waiting import eventually
 
@@ -45,7 +58,7 @@ def filled(root, count=40, **options):
 def rebooted_copy(device, root):
     """The device as a power failure would leave it now."""
     shutil.copytree(device.root, root)
-    return replace(device, root=root, boot_id="next")
+    return replace(device, root=root)
 
 
 @pytest.fixture
@@ -72,6 +85,43 @@ def test_start_and_idle_maintenance_cost_the_same_at_ten_times_the_size(tmp_path
                 assert (store.maintain(), store.stats().blobs) == (0, count + 14)
         costs.append(sum(one.call_count for one in calls) - before)
     assert (costs[0], walks.call_count) == (costs[1], 0)
+
+
+@pytest.mark.parametrize("unsynced", ["stale", "zeroed"])
+def test_unsynced_changes_are_not_trusted_after_a_disk_was_reconnected(tmp_path, unsynced):
+    device = filled(tmp_path / "device")
+    with opened(device) as store:
+        stale = (device.index / "recent.mdb").read_bytes()
+        put(store, range(40, 65))
+        assert all(store.delete_many(list(blobs(range(5)))))
+        failed = rebooted_copy(device, tmp_path / "failed")
+    (failed.index / "recent.mdb").write_bytes(stale if unsynced == "stale" else bytes(len(stale)))
+    with pytest.raises(Unavailable, match="needs recovery"):
+        recovery.join_device(failed)
+    assert not recover(failed).rebuilt
+    with opened(failed, recovering=False) as store:
+        assert [name.blob_id for name in store.names()] == list(blobs(range(5, 65)))
+
+
+def test_index_of_a_killed_release_0_3_0_is_rebuilt_also_without_a_reboot(tmp_path):
+    device = filled(tmp_path)
+    (tmp_path / "state").write_text(Path("/proc/sys/kernel/random/boot_id").read_text())
+    assert recover(device).rebuilt
+
+
+def test_writeback_error_of_the_index_leads_to_a_recovery_without_a_rebuild(tmp_path, monkeypatch, counted):
+    device = filled(tmp_path)
+    rebuilds = counted(index_rebuild, "rebuild")
+    with closing(ThreadPool(2)) as offload, closing(OnlyDevice(device, offload)) as only:
+        only.put(name_of(40), memoryview(DATA))
+        errors = [errno.EIO]
+        monkeypatch.setattr(index_watch, "writeback_error", lambda _: errors.pop() if errors else 0)
+        with pytest.raises(Unavailable, match=r"lost writes.*Input/output error"):
+            only.poll(time.monotonic)
+        with pytest.raises(Unavailable, match="needs recovery"):
+            recovery.join_device(device)
+        assert eventually(lambda: only.poll(time.monotonic) or not only.problem, 30)
+        assert ([name.blob_id for name in only.names()], rebuilds.call_count) == (list(blobs(range(41))), 0)
 
 
 def test_writes_start_checkpoints(tmp_path):
