@@ -265,6 +265,11 @@ class Index:
         with self._errors("read"):
             return self._layers.versions()
 
+    def is_outgrown(self) -> bool:
+        """Whether the index must be opened again, with a larger memory map."""
+        with self._errors("read"):
+            return self._layers.is_outgrown()
+
     def sync(self) -> None:
         """Flush the files, while no other process uses the device."""
         with self._errors("synced"):
@@ -293,12 +298,14 @@ class Index:
 
     def load(self, rows: list[tuple[BlobId, bytes]]) -> None:
         """Durably add encoded entries, in ascending order of ids, to an index without unsaved changes."""
-        with self._errors("written"), self._layers.durable() as saved:
-            change = IndexChange(saved)
-            saved.append(BLOBS, rows)
-            for blob_id, value in rows:
-                change.count(blob_id, value, 1)
-            change.finish()
+        with self._errors("written"):
+            self._layers.grow()
+            with self._layers.durable() as saved:
+                change = IndexChange(saved)
+                saved.append(BLOBS, rows)
+                for blob_id, value in rows:
+                    change.count(blob_id, value, 1)
+                change.finish()
 
     def released_digest(self) -> int | None:
         """The checksum of all entries, as release 0.3.0 stored it."""

@@ -12,10 +12,11 @@ from typing import Any, Final
 
 from gevent import monkey
 
-from app.adapters.storage import index_walk, segments
+from app.adapters.storage import index_maps, index_walk, segments
 from app.adapters.storage.contents import ContentsFile
 from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index import Index
+from app.adapters.storage.index_layers import FILES
 from app.adapters.storage.index_rebuild import Progress
 from app.adapters.storage.segment_format import PAGE
 from app.adapters.storage.segments import Damage
@@ -61,7 +62,8 @@ def walk_index(device: DeviceFiles, progress: Progress) -> IndexSummary:
 
     Raises Corrupt when the index is damaged, Unavailable or OSError when the check could not run.
     """
-    arguments = [sys.executable, "-P", index_walk.__file__, f"/proc/self/fd/{_CHILD_DIRECTORY}/index"]
+    map_bytes = max(index_maps.map_bytes(device.index / name) for name in FILES)
+    arguments = [sys.executable, "-P", index_walk.__file__, f"/proc/self/fd/{_CHILD_DIRECTORY}/index", str(map_bytes)]
     crash = unchecked_crash(device)
     reading, writing = os.pipe()
     with open(reading, "rb"):
@@ -77,6 +79,8 @@ def walk_index(device: DeviceFiles, progress: Progress) -> IndexSummary:
         found = json.loads(output.removeprefix(index_walk.STARTED))
     except ValueError:
         raise Corrupt("reading it crashes the process") from None
+    if "inconclusive" in found:
+        raise Unavailable(f"the check of the index of {device.root} did not finish: {found['inconclusive']}")
     if "damage" in found:
         raise Corrupt(found["damage"])
     note_checked(device, crash)

@@ -16,13 +16,14 @@ from typing import Any, Final
 
 import lmdb
 
+from app.adapters.storage import index_maps
 from app.adapters.storage.index_walk import DELETED, RECENT_FILE, SAVED_FILE, TABLES
 from app.core.errors import Unavailable
-from app.core.limits import INDEX_MAP_BYTES, INDEX_READERS_MAX
+from app.core.limits import INDEX_READERS_MAX, MIB
+from app.ports.storage import DiskError
 
 FILES: Final = (SAVED_FILE, RECENT_FILE)
 LOCK_FILES: Final = ("lock.mdb", RECENT_FILE + "-lock")
-_RECENT_MAP_BYTES: Final = INDEX_MAP_BYTES // 16  # the maps of 64 devices must fit into 128 TiB of address space
 
 Rows = Iterator[tuple[bytes, bytes]]
 
@@ -107,15 +108,14 @@ class IndexLayers:
     """Both environments. Readers begin with `recent`, because a change leaves it only after it is in `saved`."""
 
     def __init__(self, path: Path) -> None:
-        """Open or create the files. Raises Unavailable for a truncated one, and OSError."""
+        """Open or create the files. Raises Unavailable for a truncated one, DiskError, OSError."""
+        self._path = path
         with ExitStack() as opened:
-            self._saved = opened.enter_context(_open(path, INDEX_MAP_BYTES, max_dbs=len(TABLES)))
-            self._recent = opened.enter_context(
-                _open(path / RECENT_FILE, _RECENT_MAP_BYTES, subdir=False, sync=False, metasync=False)
-            )
+            self._saved = opened.enter_context(_open(path / SAVED_FILE, max_dbs=len(TABLES)))
+            self._recent = opened.enter_context(_open(path / RECENT_FILE, subdir=False, sync=False, metasync=False))
             for env, name in zip((self._saved, self._recent), FILES, strict=True):
                 # Reading a page beyond the end of the file would kill the process (SIGBUS).
-                if (env.info()["last_pgno"] + 1) * env.stat()["psize"] > (path / name).stat().st_size:
+                if _used_bytes(env) > (path / name).stat().st_size:
                     raise Unavailable("the chunk index is truncated")
             self.free_dead_readers()
             with self._saved.begin(write=True) as txn:
@@ -168,6 +168,15 @@ class IndexLayers:
         """The number of the last commit to each of FILES, by any process. They never decrease."""
         return self._saved.info()["last_txnid"], self._recent.info()["last_txnid"]
 
+    def is_outgrown(self) -> bool:
+        """Whether a file is close to the end of its map in this process."""
+        return any(map(_is_outgrown, (self._saved, self._recent)))
+
+    def grow(self) -> None:
+        """Enlarge the map of the saved state if necessary. No other thread may use the index. Raises OSError."""
+        if _is_outgrown(self._saved):
+            self._saved.set_mapsize(index_maps.map_bytes(self._path / SAVED_FILE))
+
     def free_dead_readers(self) -> None:
         """Free the reader slots of killed processes, which would keep old pages from being reused."""
         self._saved.reader_check()
@@ -184,8 +193,25 @@ class IndexLayers:
         self._saved.close()
 
 
-def _open(path: Path, map_bytes: int, **options: object) -> Any:
-    """The map has its full size from the start, so that no process has to resize it. Lookups are random, so readahead
-    would read megabytes for each."""
+def _open(file: Path, **options: object) -> Any:
+    """Lookups are random, so readahead would read megabytes for each. Raises DiskError without address space, so that
+    the index is not taken for damaged."""
     shared: dict[str, Any] = {"max_readers": INDEX_READERS_MAX, "max_spare_txns": 8, "readahead": False, **options}
-    return lmdb.open(str(path), map_size=map_bytes, **shared)
+    map_bytes = index_maps.map_bytes(file)
+    try:
+        return lmdb.open(str(file.parent if options.get("subdir", True) else file), map_size=map_bytes, **shared)
+    except lmdb.MemoryError as error:
+        if index_maps.can_map(map_bytes):
+            raise
+        raise DiskError(
+            f"the chunk index needs {map_bytes // MIB} MiB of address space, which this process does not have; raise "
+            "its limit (ulimit -v, LimitAS), or use fewer devices"
+        ) from error
+
+
+def _used_bytes(env: Any) -> int:
+    return int((env.info()["last_pgno"] + 1) * env.stat()["psize"])
+
+
+def _is_outgrown(env: Any) -> bool:
+    return index_maps.is_outgrown(_used_bytes(env), env.info()["map_size"])

@@ -1,4 +1,6 @@
-"""A program that reads a whole chunk index and prints its findings as JSON. Argument: the index directory.
+"""A program that reads a whole chunk index and prints its findings as JSON.
+
+Arguments: the index directory, and the bytes to map for each file, which other processes may be extending.
 
 It runs as a process of its own because LMDB trusts its file: a damaged page can kill the reader with SIGBUS or SIGSEGV.
 It imports nothing of ZapFS, so that it starts quickly; index.py takes the format of entries from here.
@@ -56,16 +58,17 @@ def has_recent(path: str) -> bool:
     return os.path.exists(f"{path}/{RECENT_FILE}") and os.path.getsize(f"{path}/{RECENT_FILE}") > 0
 
 
-def _walk(path: str) -> dict[str, Any]:
+def _walk(path: str, map_bytes: int) -> dict[str, Any]:
     """Read the whole index and return its summary.
 
     `digest`: of all entries. `last`: pairs of segment id and the highest offset of its entries. Raises ValueError
     and the errors of the driver for a damaged index.
     """
     with ExitStack() as opened, open(os.devnull, "wb") as nowhere:
-        envs = [opened.enter_context(lmdb.open(path, readonly=True, max_dbs=2, max_spare_txns=0))]
+        options: dict[str, Any] = {"readonly": True, "map_size": map_bytes}
+        envs = [opened.enter_context(lmdb.open(path, max_dbs=2, max_spare_txns=0, **options))]
         if has_recent(path):
-            envs.append(opened.enter_context(lmdb.open(f"{path}/{RECENT_FILE}", readonly=True, subdir=False)))
+            envs.append(opened.enter_context(lmdb.open(f"{path}/{RECENT_FILE}", subdir=False, **options)))
         blobs, segments = (envs[0].open_db(TABLES[table], create=False) for table in (BLOBS, SEGMENTS))
         txn, recent = _snapshot(*envs)
         with txn:
@@ -128,7 +131,9 @@ def _main() -> None:
     sys.stdout.buffer.write(STARTED)
     sys.stdout.flush()
     try:
-        found = _walk(sys.argv[1])
+        found = _walk(sys.argv[1], int(sys.argv[2]))
+    except lmdb.MapResizedError:
+        found = {"inconclusive": "it has outgrown the memory map of the check"}
     except (lmdb.Error, ValueError, KeyError, struct.error, MemoryError) as error:
         found = {"damage": str(error) or type(error).__name__}
     json.dump(found, sys.stdout)

@@ -97,7 +97,8 @@ class IndexWatch:
                 mark_damaged(device, reason)
                 return _damaged(device, reason)
             if not self._has_lost_writes():
-                return None
+                is_outgrown = self._index.is_outgrown()
+                return MustReopen(f"{device.root} is reopened, because its index has grown") if is_outgrown else None
             state = DeviceState(INTERRUPTED, self._lost_writes)
             write_state(device, *state)
         if state.word == INTERRUPTED:

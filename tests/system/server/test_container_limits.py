@@ -1,10 +1,12 @@
-"""A server under what container runtimes impose: few open files, and group permissions on its volume."""
+"""A server with few open files, a small address space, and group permissions on its volume."""
 
+import hashlib
 import socket
 import subprocess
 from contextlib import ExitStack
 from pathlib import Path
 
+from tests.released.stores import RELEASES, recorded, unpack
 from tests.support.server import ZAPFS, Server
 
 
@@ -40,3 +42,17 @@ def test_connections_are_fitted_to_a_low_hard_limit(tmp_path):
     with Server(tmp_path / "data", workers=1, dev=True, zapfs=limited(256, 256)) as server:
         read_beside_idle_connections(server, 300)
         assert "hard limit of 256 open files" in server.log_path.read_text()
+
+
+def test_disks_of_a_larger_machine_open_with_39_bit_addresses(tmp_path):
+    release = next(release for release in RELEASES if release.name == "da679f99")
+    unpack(release / "disks.tar.xz", tmp_path)
+    devices = ["--devices", ",".join(map(str, sorted(tmp_path.glob("disks/disk?"))))]
+    zapfs = ("sh", "-c", f'ulimit -v {(1 << 39) // 1024} && exec "$@"', "sh", *ZAPFS)
+    with Server(tmp_path / "disks/data", workers=1, dev=True, arguments=devices, zapfs=zapfs) as server:
+        expected = recorded(release, "disks-expected.json")["objects"]["plain/multi"]
+        body = server.client().get_object(Bucket="plain", Key="multi")["Body"].read()
+        assert hashlib.sha256(body).hexdigest() == expected
+        read_beside_idle_connections(server, 0)
+        server.stop()
+    assert "rebuilt" not in server.log_path.read_text()
