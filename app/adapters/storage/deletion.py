@@ -105,6 +105,7 @@ def finish_deletions(device: DeviceFiles, index: Index | None, journal: DeviceJo
 
 def is_intact(device: DeviceFiles, blob_id: BlobId, place: RecordLocation) -> bool:
     """Whether a live, undamaged record of the blob is at this location. Raises Unavailable, OSError."""
+    # A record in a missing segment, or in one with a damaged head, is not intact.
     with suppress(FileNotFoundError, Corrupt), closing(SegmentFile(device, place.segment_id)) as file:
         found = _read_header(file.fd, file.head, place)
         if found is not None and not found.dead and found.name.blob_id == blob_id:

@@ -92,14 +92,14 @@ class SegmentDevice:
         """See DeviceStore."""
         try:
             return self._store.read_cached(wanted)
-        except StoreError:
+        except StoreError:  # the ordinary read that follows reports it
             return None
 
     def span_cached(self, wanted: BlobRange) -> tuple[SegmentReader, FileSpan] | None:
         """See DeviceStore."""
         try:
             return self._store.span_cached(wanted)
-        except StoreError:
+        except StoreError:  # the ordinary read that follows reports it
             return None
 
     def open(self, blob_id: BlobId, length: int = 0) -> SegmentReader:

@@ -144,7 +144,7 @@ class DeviceFiles:
 
     def is_index_disk_full(self) -> bool:
         """Whether the file system of the index is known to have less space than the reserve."""
-        with suppress(OSError):
+        with suppress(OSError):  # the watch of the index reports a disk that fails
             space = os.statvfs(f"{self._where}/index")
             return space.f_bavail * space.f_frsize < max(self.reserve_bytes, SLICE_BYTES)
         return False

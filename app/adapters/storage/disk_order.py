@@ -34,6 +34,7 @@ def list_page(device: DeviceFiles, index: Index, start: DiskPosition, limit: int
     if at is None:
         return DiskPage([], None)
     entries: list[IndexEntry] = []
+    # The scrub reports the fragments of a segment that is missing or has a damaged head.
     with suppress(FileNotFoundError, Corrupt), closing(SegmentFile(device, at.segment_id)) as file:
         table = _table(device, index, file)
         limit = limit if table else min(limit, _HEADERS_MAX)

@@ -124,7 +124,7 @@ def compare_with_segments(device: DeviceFiles, index: Index, summary: IndexSumma
                 raise Corrupt(distrust_contents(device, segment_id))
     unknown = (key for key in present if not device.is_pending(key) and not index.count(key).is_sealed)
     if (first := next(unknown, None)) is not None:
-        with suppress(Full):
+        with suppress(Full):  # the next check finds these segments again
             index.set_survey_position(first)
 
 

@@ -39,15 +39,13 @@ def place_index(device: DeviceFiles, device_id: str, warn: Callable[[str], objec
         warn(f"the index of {device.root} in {link.readlink()} is unavailable and is rebuilt: {problem}")
         link.unlink()
     current = link.readlink() if link.is_symlink() else None
-    if device.indexes is not None and not _is_same(current, device.indexes / name):
+    if device.indexes is not None:
         try:
-            call_within(PLACE_SECONDS_MAX, os.utime, device.indexes)
-            if problem := why_unsuitable(device.indexes):
-                raise OSError(problem)
-            _copy_index(device, device.indexes / name, progress)
+            is_copied = _copy_unless_same(device, current, device.indexes / name, progress)
         except OSError as error:
             warn(f"the index of {device.root} is not placed in index_dir: {error}")
-        else:
+            is_copied = False
+        if is_copied:
             _remove_index(link, name)
             link.symlink_to(device.indexes / name)
     if link.is_symlink() and not is_own_link(device, device_id):
@@ -100,11 +98,16 @@ def _own_name(device: DeviceFiles, device_id: str) -> str:
     return f"{device_id}-{xxhash.xxh3_64_hexdigest(os.fsencode(device.root.resolve()))}"
 
 
-def _is_same(current: Path | None, wanted: Path) -> bool:
-    """Different paths can lead to one directory."""
-    with suppress(OSError):
-        return current is not None and call_within(PLACE_SECONDS_MAX, current.samefile, wanted)
-    return False
+def _copy_unless_same(device: DeviceFiles, current: Path | None, wanted: Path, progress: Progress) -> bool:
+    """False if both paths lead to one directory."""
+    with suppress(FileNotFoundError):
+        if current is not None and call_within(PLACE_SECONDS_MAX, current.samefile, wanted):
+            return False
+    call_within(PLACE_SECONDS_MAX, os.utime, wanted.parent)
+    if problem := why_unsuitable(wanted.parent):
+        raise OSError(problem)
+    _copy_index(device, wanted, progress)
+    return True
 
 
 def _problem(directory: Path) -> str:
@@ -131,7 +134,7 @@ def _copy_index(device: DeviceFiles, target: Path, progress: Progress) -> None:
                 shutil.copystat(source, target / source.name)
                 os.fsync(new.fileno())
     except BaseException:
-        shutil.rmtree(target, ignore_errors=True)
+        shutil.rmtree(target, ignore_errors=True)  # the first error is raised
         raise
     sync_directory(target)
     sync_directory(target.parent)

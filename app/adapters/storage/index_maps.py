@@ -46,6 +46,6 @@ def can_map(size: int) -> bool:
     """Whether this process has `size` contiguous bytes of address space left."""
     try:
         mmap.mmap(-1, size, mmap.MAP_PRIVATE, _NO_ACCESS).close()
-    except OSError:
+    except OSError:  # that is the result
         return False
     return True

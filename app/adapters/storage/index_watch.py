@@ -2,7 +2,6 @@
 
 import os
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Final
 
 import gevent
@@ -19,6 +18,7 @@ from app.core.errors import Corrupt, StoreError, Unavailable
 from app.core.limits import INDEX_CHECK_REST_SECONDS_MIN
 from app.runtime.durable_files import writeback_error
 from app.runtime.tasks import ThreadPool
+from app.runtime.telemetry.tolerated import warn
 
 _REST_FACTOR: Final = 20  # a process waits at least this many times the duration of its last check
 
@@ -129,6 +129,11 @@ class IndexWatch:
 
     def _check(self, clock: Callable[[], float]) -> None:
         begun_s = clock()
-        with suppress(StoreError, OSError):  # the next check finds the mark; a check that could not run proves nothing
+        try:
             self._offload.call(check_index, self._device, self._index, self._progress)
+        except IndexDamaged:  # the next poll finds the mark
+            pass
+        except (StoreError, OSError) as error:
+            if not self._is_closing:
+                warn("the index of a device could not be verified", error, path=str(self._device.root))
         self._rested_s = clock() + max(INDEX_CHECK_REST_SECONDS_MIN, _REST_FACTOR * (clock() - begun_s))

@@ -1,7 +1,6 @@
 """The chunk store of a server without `devices`. It reopens its device after an index rebuild."""
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
 
 from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index_watch import MustReopen
@@ -9,7 +8,16 @@ from app.adapters.storage.reopening import StillRecovering, StoreOpener
 from app.adapters.storage.store import SegmentReader, SegmentStore
 from app.core.errors import DataUnavailable, Missing, Unavailable
 from app.core.model import BlobId
-from app.ports.storage import BlobFootprint, BlobName, ChunkStoreStats, DiskPage, DiskPosition, GroupDigests, ScrubPage
+from app.ports.storage import (
+    BlobFootprint,
+    BlobName,
+    ChunkStoreStats,
+    DiskError,
+    DiskPage,
+    DiskPosition,
+    GroupDigests,
+    ScrubPage,
+)
 from app.runtime.tasks import ThreadPool
 
 
@@ -42,11 +50,16 @@ class OnlyDevice:
             raise
 
     def _reopen(self) -> None:
-        with suppress(Unavailable):  # until every process has closed the device, and one has rebuilt the index
-            try:
-                self._store, self.problem = self._opener.open(self._device), ""
-            except StillRecovering as progress:
-                self.problem = f"{self._device.root}: {progress}"
+        try:
+            self._store = self._opener.open(self._device)
+        except StillRecovering as progress:
+            self.problem = f"{self._device.root}: {progress}"
+        except DiskError as error:
+            self.problem = str(error)
+        except Unavailable:  # until every process has closed the device, and one has recovered it
+            pass
+        else:
+            self.problem = ""
 
     def _open_store(self) -> SegmentStore:
         if self._store is None:

@@ -17,6 +17,7 @@ from app.core.limits import (
 )
 from app.runtime import disk_space
 from app.runtime.durable_files import sync_directory
+from app.runtime.telemetry.tolerated import warn_on_error
 
 _AHEAD_DIVISOR = 16  # of the free space
 
@@ -50,7 +51,7 @@ class OpenSegment:
             device.add_pending(self.head.segment_id)
             self.fd = os.open(temporary, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         except OSError as error:
-            with suppress(OSError):
+            with suppress(OSError):  # the first error is raised, and a recovery removes the entry
                 device.remove_pending(self.head.segment_id)
             raise store_error(error, "creating a segment") from error
         try:
@@ -60,7 +61,7 @@ class OpenSegment:
             os.rename(temporary, self.path)
             sync_directory(device.segments)
         except OSError as error:
-            with suppress(OSError):
+            with suppress(OSError):  # the first error is raised, and a recovery removes the file
                 os.unlink(temporary)
             self.discard()
             raise store_error(error, "creating a segment") from error
@@ -70,9 +71,8 @@ class OpenSegment:
         return self.end == PAGE or self.end + size <= self._device.segment_bytes_max
 
     def is_lost(self) -> bool:
-        """Whether another program has deleted, replaced, truncated or overwritten the file. A disk that fails is
-        reported by the next write."""
-        with suppress(OSError):
+        """Whether another program has deleted, replaced, truncated or overwritten the file."""
+        with suppress(OSError):  # the next write reports a disk that fails
             found = os.fstat(self.fd)
             self._holes = self._allocated - found.st_blocks * 512
             return not found.st_nlink or found.st_size < self.end or os.pread(self.fd, PAGE, 0) != self._first_page
@@ -91,7 +91,7 @@ class OpenSegment:
             except OSError as error:
                 if not is_full(error):
                     raise store_error(error, "reserving space") from error
-                with suppress(OSError):
+                with suppress(OSError):  # sealing also frees a partial allocation
                     os.ftruncate(self.fd, self._allocated)
                 continue
             self._allocated = target
@@ -127,13 +127,13 @@ class OpenSegment:
 
     def abandon(self, good_end: int) -> None:
         """Close a segment after a failed write or sync. Tries to cut it at `good_end`, the last durable byte."""
-        with suppress(OSError):
+        with suppress(OSError):  # the caller raises the first error, and maintenance verifies the last batch
             os.ftruncate(self.fd, good_end)
         self.close()
 
     def discard(self) -> None:
         """Delete a segment that no index entry refers to."""
-        with suppress(OSError):
+        with warn_on_error("an unused segment could not be deleted", OSError, path=str(self._device.root)):
             Path(self.path).unlink(missing_ok=True)
             self._device.remove_pending(self.head.segment_id)
         self.close()
@@ -202,5 +202,5 @@ def _reopen(fd: int) -> int:
     """A second descriptor of the file, with O_DIRECT; -1 where the file system does not support it."""
     try:
         return os.open(f"/proc/self/fd/{fd}", os.O_WRONLY | os.O_DIRECT | os.O_CLOEXEC)
-    except OSError:
+    except OSError:  # the writes then use the page cache, and report their own errors
         return -1

@@ -150,7 +150,7 @@ def recovery_progress(device: DeviceFiles) -> str:
     try:
         at_s, text = (device.files / "lock").read_text().strip().split(" ", 1)
         return text if abs(device.clock() - float(at_s)) < _STALLED_S else ""
-    except (OSError, ValueError):
+    except (OSError, ValueError):  # only the status depends on it
         return ""
 
 

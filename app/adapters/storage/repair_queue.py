@@ -16,6 +16,7 @@ from app.core.errors import StoreError
 from app.core.limits import REPAIR_QUEUE_MAX, REPAIR_REPORT_BLOBS_MAX
 from app.core.model import BlobId
 from app.core.placement.cluster_map import Placement, blob_id_of
+from app.runtime.telemetry.tolerated import warn_on_error
 
 
 class FileRepairQueue:
@@ -33,7 +34,7 @@ class FileRepairQueue:
     def report(self, blob_ids: Sequence[BlobId], why: str) -> None:
         """See RepairQueue. `why` is not stored."""
         data = b"".join(blob_id_of(blob_id) for blob_id in blob_ids[:REPAIR_QUEUE_MAX])
-        with suppress(OSError):
+        with warn_on_error("a repair could not be queued and waits for the scrub", OSError, path=str(self._path)):
             fd = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
             try:
                 written = os.write(fd, data)
@@ -57,7 +58,7 @@ class FileRepairQueue:
 
     def _take_file(self, path: Path) -> None:
         renamed = path.with_suffix(".taken")
-        with suppress(OSError):
+        with warn_on_error("the repair queue cannot be read", OSError, path=str(path)), suppress(FileNotFoundError):
             path.replace(renamed)
             data = renamed.read_bytes()
             renamed.unlink()
@@ -102,6 +103,6 @@ class RemoteRepairQueue:
 
     def _send_batch(self, addresses: tuple[str, ...], why: str, body: bytes) -> None:
         for address in addresses:
-            with suppress(StoreError):
+            with suppress(StoreError):  # the next host is tried; otherwise the scrub or the next read finds the damage
                 self._hosts.client_for(address).call("POST", f"{PATH_PREFIX}/suspects?why={why}", body)
                 return

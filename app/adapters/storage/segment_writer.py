@@ -12,6 +12,7 @@ from app.core.errors import Conflict, Full, StoreError
 from app.core.limits import BATCH_BYTES_MAX, COMMIT_BATCH_MAX, PREWRITE_BATCH_BYTES_MAX
 from app.ports.storage import BlobName
 from app.runtime.prewritten import SyncHistory
+from app.runtime.telemetry.tolerated import warn_on_error
 
 
 @dataclass(slots=True)
@@ -89,7 +90,8 @@ class SegmentWriter:
             self._segment.close()
             self._segment = None
         if self._segment is not None and not self._segment.has_room(writes[at].size):
-            with suppress(StoreError):  # every record is durable: maintenance seals the segment later
+            # Every record is durable, and maintenance seals the segment later.
+            with warn_on_error("a full segment could not be sealed", StoreError, path=str(self._device.root)):
                 self.seal()
         limit = self._device.segment_bytes_max - (self._segment.end if self._segment else segment_format.PAGE)
         group = [writes[at]]

@@ -105,7 +105,7 @@ def with_readahead(fd: int) -> Iterator[int]:
     """Another descriptor of the same file, for one sequential read; `fd` itself if there is none to be had."""
     try:
         other = os.open(f"/proc/self/fd/{fd}", os.O_RDONLY | os.O_CLOEXEC)
-    except OSError:
+    except OSError:  # the read is only slower
         other = fd
     try:
         yield other

@@ -59,6 +59,7 @@ def read_small_records(
     for segment_id, records in groupby(chosen, key=lambda record: record[1].segment_id):
         if monotonic() > deadline:
             break
+        # The caller reads omitted records singly, which reports the error.
         with suppress(OSError, OverflowError, StoreError), closing(SegmentFile(device, segment_id)) as file:
             for run in _runs(records):
                 found.update(_read_run(file, run, how))

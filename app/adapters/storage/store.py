@@ -453,7 +453,7 @@ class BlobReaders:
         self._files.move_to_end(place.segment_id)
         blocks = self._known_blocks(wanted.blob_id, place)
         if blocks is None and (page := read_without_waiting(file.fd, place.offset, _head_bytes(place))) is not None:
-            with suppress(Missing, Corrupt):
+            with suppress(Missing, Corrupt):  # the ordinary read that follows reports it
                 blocks = self._learn_blocks(wanted.blob_id, file, place, bytes(page[:PAGE]))
         return None if blocks is None else (file, place, blocks)
 
