@@ -315,7 +315,7 @@ class IssuerHttpClient:
             )
         timeout_s = OIDC_SECONDS_MAX / len(allowed)
         for address in allowed[:-1]:
-            with suppress(OSError):
+            with suppress(OSError):  # the error of the last address is raised
                 return _connected(address, port, timeout_s)
         return _connected(allowed[-1], port, timeout_s)
 

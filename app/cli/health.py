@@ -4,7 +4,6 @@ It imports little, because it is run every few seconds.
 """
 
 import os
-from contextlib import suppress
 from http.client import HTTPException
 from pathlib import Path
 from typing import Final
@@ -14,6 +13,7 @@ from app.cli.output import print_error, print_line
 from app.config.values import Bind
 from app.core.limits import PROBE_SECONDS_MAX
 from app.runtime.local_http import connect_locally
+from app.runtime.telemetry.tolerated import warn_on_error
 
 _FILE: Final = "run/health"
 """Below the data directory: the URL that has /health and /ready. Every start empties `run`."""
@@ -23,9 +23,9 @@ that the container's command names."""
 
 
 def write_health_url(data_dir: Path, scheme: str, address: tuple[str, int]) -> None:
-    """Record the local `address` for `zapfs health`. Errors are ignored, so that a server starts on a full disk."""
+    """Record the local `address` for `zapfs health`. Errors are only logged, so that a server starts on a full disk."""
     for file in _files(data_dir):
-        with suppress(OSError):
+        with warn_on_error("`zapfs health` will not find this server", OSError, path=str(file)):
             file.write_text(f"{scheme}://{Bind(*address)}")
 
 

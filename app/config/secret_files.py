@@ -96,7 +96,7 @@ def _is_provided(fd: int, status: os.stat_result) -> bool:
 def remove_group_access(path: Path) -> None:
     """Make a secret that ZapFS generated private again: Kubernetes adds the group's permissions to every file of a
     volume when it mounts it (fsGroup). A file that other users can read stays as it is, to be refused."""
-    with suppress(OSError):
+    with suppress(OSError):  # reading the secret reports a file that is missing or not private
         mode = stat.S_IMODE(path.stat().st_mode)
         if mode & 0o070 and not mode & 0o007:
             path.chmod(mode & 0o700)

@@ -8,11 +8,12 @@ import os
 import tempfile
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
 from app.runtime import disk_space
+from app.runtime.telemetry.tolerated import warn_on_error
 
 _CHECK_SECONDS: Final = 0.25
 _CLOSE_SECONDS: Final = 2.0  # the disk may hang
@@ -25,8 +26,7 @@ def holding_ballast(path: Path, size: int, directory: Path | None = None) -> Ite
     done = threading.Event()
 
     def hold() -> None:
-        # The files have no data, and the users of the disk report its errors.
-        with suppress(OSError), ExitStack() as files:
+        with warn_on_error("no disk space is held back for a full disk", OSError, path=str(path)), ExitStack() as files:
             for_start = files.enter_context(path.open("ab")).fileno()
             for_now = files.enter_context(tempfile.TemporaryFile(dir=directory or path.parent)).fileno()
             _adjust_until(done, for_start, for_now, size)

@@ -5,11 +5,11 @@ A damaged index can cause them. The log distinguishes such a crash from a proces
 
 import faulthandler
 import os
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from app.runtime import disk_space
+from app.runtime.telemetry.tolerated import warn_on_error
 
 FILE: Final = "crashes.log"
 _BYTES_MAX: Final = 1 << 20  # a longer log is cut by the next process that starts
@@ -17,8 +17,8 @@ _RESERVED_BYTES: Final = 16 << 10
 
 
 def record_crashes(data_dir: Path) -> None:
-    """Append the traceback of a crash of this process to the log."""
-    with suppress(OSError):  # a node must start on a full disk
+    """Append the traceback of a crash of this process to the log. Never raises: a node must start on a full disk."""
+    with warn_on_error("crashes will not be recorded", OSError, path=str(data_dir / FILE)):
         fd = os.open(data_dir / FILE, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
         if os.fstat(fd).st_size > _BYTES_MAX:
             os.ftruncate(fd, _BYTES_MAX // 2)

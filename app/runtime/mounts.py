@@ -43,7 +43,7 @@ def _configured_mounts(fstab: Path | None) -> list[Mount]:
     """The entries of fstab and the administrator's systemd mount units, without the root."""
     found = read_mounts(fstab or FSTAB)
     for unit in UNITS.glob("*.mount"):
-        with suppress(OSError):
+        with suppress(OSError):  # a dangling link or a private unit; a known device is still checked by its ID
             keys = dict(re.findall(r"^[ \t]*(\w+)[ \t]*=[ \t]*(.*?)\s*$", os.fsdecode(unit.read_bytes()), re.MULTILINE))
             found.append(Mount("", Path(keys.get("Where", "")), "", keys.get("Options", "").split(",")))
     return [mount for mount in found if mount.point.is_absolute() and mount.point != Path("/")]

@@ -56,7 +56,7 @@ def _is_virtual(disk: Path) -> bool:
 
 
 def _attribute(path: Path) -> str:
-    with suppress(OSError):
+    with suppress(OSError):  # each kind of device has only some attributes
         return path.read_text(errors="replace").strip()
     return ""
 

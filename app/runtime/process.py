@@ -128,7 +128,7 @@ def _foreground(holder: int, group: int) -> bool:
     try:
         if os.tcgetpgrp(terminal) != holder:
             return False
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError):  # the terminal or the group is gone; only Ctrl-C depends on this
             os.tcsetpgrp(terminal, group)
         return True
     finally:
@@ -140,7 +140,7 @@ def descendants() -> list[int]:
     """The children of this process, their children, and so on."""
     parents = {}
     for entry in Path("/proc").glob("[0-9]*/stat"):
-        with contextlib.suppress(OSError, IndexError):
+        with contextlib.suppress(OSError, IndexError):  # the process has ended
             parents[int(entry.parent.name)] = int(entry.read_bytes().rpartition(b")")[2].split()[1])
     found = [os.getpid()]
     for parent in found:
@@ -168,7 +168,7 @@ def waits_for_disk(pid: int) -> bool:
     """Whether a thread of the process is in uninterruptible sleep. A signal would not end that wait."""
     with suppress(OSError):  # the process has ended
         for thread in Path(f"/proc/{pid}/task").iterdir():
-            with suppress(OSError):
+            with suppress(OSError):  # the thread has ended
                 if (thread / "stat").read_bytes().rpartition(b") ")[2].startswith(b"D"):
                     return True
     return False

@@ -22,7 +22,7 @@ def usable_memory(root: Path = Path("/")) -> int:
     found = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
     for group, is_v1 in _groups(root, "memory"):
         for name in ("memory.limit_in_bytes",) if is_v1 else ("memory.max", "memory.high"):
-            with suppress(OSError, ValueError):  # "max" means no limit
+            with suppress(OSError, ValueError):  # the group has no such limit, or it is "max"
                 found.append(int((group / name).read_text()))
     return min(found)
 
@@ -30,7 +30,7 @@ def usable_memory(root: Path = Path("/")) -> int:
 def _quotas(root: Path) -> Iterator[float]:
     yield math.inf
     for group, is_v1 in _groups(root, "cpu"):
-        with suppress(OSError, ValueError):
+        with suppress(OSError, ValueError):  # the group has no quota
             yield _quota_v1(group) if is_v1 else _quota_v2(group)
 
 

@@ -6,11 +6,12 @@ Callers are native threads or processes without gevent. Greenlets use tasks.Thre
 import os
 import time
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, Generic, ParamSpec, TypeVar, cast
 
 from gevent import monkey
+
+from app.runtime.telemetry.tolerated import warn_on_error
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -83,7 +84,7 @@ def call_within(seconds: float, function: Callable[P, T], *args: P.args, **kwarg
 
 
 def call_all(seconds: float, functions: Iterable[Callable[[], object]], *ignored: type[Exception]) -> None:
-    """Call the functions at the same time, and wait at most `seconds` for all. OSError and `ignored` are ignored."""
+    """Call the functions at the same time, and wait at most `seconds` for all. OSError and `ignored` are logged."""
     calls = []
     for function in functions:
         thread = SideThread()
@@ -91,7 +92,7 @@ def call_all(seconds: float, functions: Iterable[Callable[[], object]], *ignored
         thread.close()
     deadline = time.monotonic() + seconds
     for call in calls:
-        with suppress(OSError, *ignored):
+        with warn_on_error("a disk was not updated", OSError, *ignored):
             call.wait(max(0.0, deadline - time.monotonic()))
 
 

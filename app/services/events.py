@@ -6,7 +6,6 @@ docs/internals/background.md.
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from functools import cache
 from typing import Final, NamedTuple
@@ -22,6 +21,7 @@ from app.core.s3 import notifications, replication
 from app.core.s3.inheritance import RENAME, Write
 from app.core.s3.notifications import EVENT_BRIDGE_TARGET, EventOrigin, QueuedEvent, is_event_bridge
 from app.ports.metadata import EVENT_QUEUE, Announce, MetadataStore
+from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.context import ClockAndIds, RequestContext
 from app.services.leases import Lease
 
@@ -62,7 +62,7 @@ def announce_read(store: MetadataStore, call: RequestContext, bucket: Bucket, ev
     reads must continue on a full disk."""
     announce = _event_tasks(bucket, event, event_origin(call)) if has_audience(bucket) else None
     if announce is not None:
-        with suppress(StoreError):
+        with warn_on_error("event dropped", StoreError, bucket=bucket.name):
             for queue, tasks in announce(version).items():
                 if tasks:
                     store.tasks_put(queue, tasks)

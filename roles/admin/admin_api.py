@@ -186,7 +186,7 @@ def leadership_check(registry: ManagerRegistry, node_id: str) -> Callable[[], bo
     """Asks whether a manager is the leader; False while no manager responds."""
 
     def leads() -> bool:
-        with suppress(Unavailable):
+        with suppress(Unavailable):  # the status reports a cluster without a leader
             return registry.managers().leader == node_id
         return False
 

@@ -27,6 +27,7 @@ from app.runtime.telemetry.audit import (
     dropped_line_maker,
     is_change,
 )
+from app.runtime.telemetry.tolerated import warn_on_error
 from app.runtime.telemetry.traces import arn_of
 from app.services.auth.origins import origin_of
 from app.services.context import ANONYMOUS_CALLER, Caller, RequestTrace
@@ -78,10 +79,10 @@ class AuditLog:
         """The file is optional, so a full disk is not an error."""
 
         def flush() -> None:
-            with suppress(Unavailable):
+            with warn_on_error("history of changes not written", Unavailable):
                 queue.flush()
 
-        with suppress(OSError):
+        with suppress(OSError):  # `flush` reports that the file cannot be written
             DataDir(running.config.settings.data_dir).history.mkdir(mode=0o700, exist_ok=True)
         self._changes = queue
         running.run_every("changes", AUDIT_FLUSH_SECONDS, flush)

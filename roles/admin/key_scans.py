@@ -56,10 +56,10 @@ def through_gateways(nodes: ConsoleNodes, sealer: Sealer) -> KeyHarm:
         from urllib3.exceptions import HTTPError  # here, because of its memory
 
         token = box.seal(json.dumps([now_ms(), arn]).encode())
-        with suppress(Unavailable):
+        with suppress(Unavailable):  # the harm is then reported as unknown
             for address in _gateways(nodes)[:_GATEWAYS_ASKED]:
                 with (
-                    suppress(Unavailable, Corrupt, HTTPError),
+                    suppress(Unavailable, Corrupt, HTTPError),  # the next gateway is asked
                     closing(http.send(address, "GET", _PATH, {_HEADER: token.hex()})) as response,
                 ):
                     return tuple(map(Harm.from_json, json.loads(box.open(response.read(), token))))
@@ -72,7 +72,7 @@ def _gateways(nodes: ConsoleNodes) -> Sequence[NodeAddress]:
     """After a start or an election, a manager knows a serving gateway only two heartbeats later. Raises Unavailable."""
     deadline_s = monotonic() + _DISCOVERY_SECONDS
     while monotonic() < deadline_s:
-        with suppress(Unavailable):
+        with suppress(Unavailable):  # the last attempt raises it
             return nodes.admin()
         gevent.sleep(HEARTBEAT_SECONDS / 4)
     return nodes.admin()

@@ -95,7 +95,7 @@ def _version() -> str:
 
 
 def _is_valid(box: PurposeSealer, token: str) -> bool:
-    with suppress(Corrupt, ValueError):
+    with suppress(Corrupt, ValueError):  # the token is forged or damaged
         return abs(now_ms() - int(box.open(bytes.fromhex(token)))) <= _TOKEN_MS
     return False
 
@@ -123,7 +123,7 @@ class AgentClient:
         with self._turn:
             if monotonic() >= self._until:
                 self._known = None
-                with suppress(Unavailable):
+                with suppress(Unavailable):  # raised again below, and cached
                     self._known = self._ask({})
                 self._until = monotonic() + _CACHE_SECONDS
             if self._known is None:

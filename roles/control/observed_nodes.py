@@ -26,7 +26,7 @@ class ObservedNodes:
 
     def refresh(self) -> None:
         """Fetch the heartbeats, if there is a leader."""
-        with suppress(Unavailable):
+        with suppress(Unavailable):  # the heartbeats become too old, and then no node counts as up
             self._fetch()
 
     def is_current(self) -> bool:

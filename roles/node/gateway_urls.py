@@ -54,7 +54,7 @@ def outward_address(managers: Sequence[str]) -> str | None:
                 with socket.socket(family, kind) as probe:
                     probe.connect(target)  # of a datagram socket: only looks up the route
                     return str(probe.getsockname()[0])
-        except OSError:
+        except OSError:  # the next manager is tried, and the next heartbeat tries all again
             continue
     return None
 

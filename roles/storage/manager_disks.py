@@ -47,6 +47,7 @@ from app.ports.storage import DEVICE_DOWN, DEVICE_UP, ChunkStore
 from app.runtime import disk_space
 from app.runtime.tasks import Throttle
 from app.runtime.telemetry.metrics import Readings
+from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.background.quarantine import is_garbage
 from app.services.background.rewriting import ChunkRewriter, FormerDiskEmptier
 from app.services.census.suspects import Suspect, queue_suspects
@@ -186,7 +187,11 @@ def _gauges(own: "_OwnNode", status: ClusterStatus, shown: DiskStatus) -> Readin
 def _reserve_log(settings: Settings) -> None:
     """Keep space allocated behind the end of SQLite's log. A deletion is a write too, and must work after another
     program has filled the file system. SQLite holds no locks on this file, so closing it here releases none."""
-    with suppress(OSError), open(f"{DataDir(settings.data_dir).database}-wal", "r+b") as log:
+    with (
+        warn_on_error("no space reserved for the database log", OSError),
+        suppress(FileNotFoundError),
+        open(f"{DataDir(settings.data_dir).database}-wal", "r+b") as log,
+    ):
         if disk_space.free_bytes(log.fileno()) >= 2 * limits.WAL_RESERVE_BYTES:
             disk_space.reserve(log.fileno(), os.fstat(log.fileno()).st_size, limits.WAL_RESERVE_BYTES)
 

@@ -42,6 +42,7 @@ from app.core.limits import (
     STATE_FILE_WRITE_SECONDS_MIN,
 )
 from app.ports.cluster import Cluster
+from app.runtime.telemetry.tolerated import warn_on_error
 
 RunBlocking = Callable[..., Any]
 """Calls a function that may block: `ThreadPool.call` in a process with gevent, otherwise `run_in_this_thread`."""
@@ -182,7 +183,7 @@ class StateFileWriter:
         """Close the files and release the writer's lock. Idempotent."""
         if self._lock >= 0:
             with self._turn:
-                with suppress(StoreError):
+                with warn_on_error("control state not repaired", StoreError, path=str(self._path)):
                     self._repair()
                 self._files.close()
                 try:
@@ -412,7 +413,7 @@ class CommandSocketServer:
 
     def close(self) -> None:
         """Accept no more commands."""
-        with suppress(OSError):
+        with suppress(OSError):  # it only wakes the thread that accepts
             self._listener.shutdown(socket.SHUT_RDWR)
         self._listener.close()
 

@@ -16,7 +16,6 @@ import os
 import struct
 import zlib
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from itertools import takewhile
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -28,6 +27,7 @@ from app.core.cluster.key_deletion import destroyed_key_count
 from app.core.errors import Corrupt, LaterRelease, Missing, StoreError, Unavailable
 from app.core.limits import STATE_FILE_BYTES_PER_JOURNAL_BYTE, STATE_JOURNAL_BYTES_MIN
 from app.runtime.durable_files import write_whole
+from app.runtime.telemetry.tolerated import warn_on_error
 
 HEADER_BYTES: Final = 32
 _MAGIC: Final = b"zapfs-journal 1\n"
@@ -158,7 +158,7 @@ class StateJournal:
                 view, at = view[written:], at + written
             os.fdatasync(self._fd)
         except OSError:
-            with suppress(OSError):  # otherwise a later start may apply the failed change
+            with warn_on_error("a failed change of the control state may be applied at the next start", OSError):
                 os.ftruncate(self._fd, self.end)
             raise
         self.end = at
@@ -448,7 +448,9 @@ class JournaledStateWriter:
         assert self._state is not None
         destroyed = destroyed_key_count(self._state)
         if destroyed != self._erased_keys:
-            with suppress(StoreError):
+            with warn_on_error(
+                "destroyed KMS keys not erased from the control state", StoreError, path=str(self._path)
+            ):
                 self._write(self._state, breaks=False)
                 self._write(self._state, breaks=False)
                 self._erased_keys = destroyed

@@ -60,7 +60,7 @@ class AmqpExchange:
         for host in address.hosts[:-1]:
             try:
                 return _Link(address, host, about)
-            except (AMQPError, OSError):
+            except (AMQPError, OSError):  # the next host is tried, and the error of the last one is raised
                 continue
         return _Link(address, address.hosts[-1], about)
 

@@ -72,7 +72,7 @@ class MinioDrive:
     def server_pid(self) -> int:
         """A MinIO process whose command line names this drive, or 0. Those of other containers are not visible."""
         for process in Path("/proc").glob("[0-9]*"):
-            with suppress(OSError):  # it has ended
+            with suppress(OSError):  # it has ended or is hidden; `activity` still shows its writes
                 program, *words = os.fsdecode((process / "cmdline").read_bytes()).split("\0")
                 if os.path.basename(program).startswith("minio") and "server" in words:
                     paths = (f"{process}/{'root' if word[0] == '/' else 'cwd'}/{word}" for word in words if word)

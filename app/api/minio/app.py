@@ -38,7 +38,7 @@ class MinioApplication:
         status, text = 200, ""
         if check != "live":
             found = None
-            with suppress(Unavailable):
+            with suppress(Unavailable):  # the response then says that the health is unknown
                 found = self._availability()
             status, text = self._check(found, check, request.target.partition("?")[2])
             headers.append((HEALTH_HEADER, found.state if found else UNKNOWN))

@@ -99,7 +99,7 @@ class DatabaseWatch:
                     database_run.end_run(self._directory.root)
             except (OSError, StoreError, sqlite3.Error) as error:
                 print_error(f"warning: {self._directory.root}: {error}; the next start checks the database")
-        with suppress(OSError):
+        with suppress(OSError):  # the files of a disk that hangs are closed when this process ends
             call_within(DATABASE_DISK_CHECK_SECONDS, self._release)
 
     def _release(self) -> None:

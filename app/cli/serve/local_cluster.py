@@ -585,7 +585,7 @@ class LocalCluster:
 
 
 def _listens(port: int) -> bool:
-    with suppress(OSError), socket.create_connection(("127.0.0.1", port), 1.0):
+    with suppress(OSError), socket.create_connection(("127.0.0.1", port), 1.0):  # a failed connection is the result
         return True
     return False
 

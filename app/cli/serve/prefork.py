@@ -124,7 +124,7 @@ def _leave_front_process(role: str, parent: int, channel: int) -> None:
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     for name in os.listdir("/proc/self/fd"):  # such as the sockets that systemd passed
         if int(name) not in (0, 1, 2, channel):
-            with suppress(OSError):
+            with suppress(OSError):  # the descriptor of the listing is closed already
                 os.close(int(name))
 
 

@@ -71,7 +71,7 @@ class ChildProgress:
         for process in (Path(f"/proc/{pid}") for pid in descendants()):
             with suppress(OSError):  # it has ended, or the kernel does not count this
                 read_bytes += int((process / "io").read_text().partition("read_bytes:")[2].split()[0])
-            with suppress(OSError):
+            with suppress(OSError):  # it has ended, or the kernel does not count this
                 for thread in (process / "task").iterdir():
                     busy_ns += sum(map(int, (thread / "schedstat").read_text().split()[:2]))
         has_advanced = read_bytes > self._read_bytes or busy_ns - self._busy_ns > seconds * 1e9 / 2

@@ -4,7 +4,7 @@ import fcntl
 import os
 import sqlite3
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from itertools import count
 from typing import Final
 
@@ -23,6 +23,7 @@ from app.operations.node.data_dir import MARKER, CannotStart, DataDir, DataDirIn
 from app.operations.storage import stores
 from app.runtime import disk_space
 from app.runtime.durable_files import sync_directory
+from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.lookups import read_note
 from roles.jobs.takeover import TakeoverDeps, begin, begun_takeover, remark_lines
 
@@ -83,7 +84,7 @@ class Takeover:
 
     def why_stop(self) -> str:
         """Not "" once MinIO has used the volume since the start."""
-        with suppress(OSError):  # reads of objects report a failing disk
+        with warn_on_error("cannot check whether MinIO uses the volume", OSError, path=str(self._volume)):
             if self._drive.activity() != self._activity and (self._drive.system / "format.json").exists():
                 return f"MinIO is using {self._volume}, so the two servers would diverge. Stop MinIO, and start again"
         return ""

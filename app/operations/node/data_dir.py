@@ -246,7 +246,7 @@ class WatchedDirectory:
     def why_lost(self) -> str:
         """As the function `why_lost`."""
         if self._first is None:
-            with suppress(OSError):
+            with suppress(OSError):  # the child has not created it yet; the next call looks again
                 found = self._path.stat()
                 self._first = found.st_dev, found.st_ino
             return ""

@@ -122,7 +122,7 @@ def _read_places(paths: Iterable[Path]) -> dict[Path, _Found]:
         threads[path].close()
         try:
             found[path] = call.wait(PLACE_SECONDS_MAX)
-        except OSError:
+        except OSError:  # it counts as a failed disk, never as an empty one
             continue
         except LaterRelease as error:
             raise InvalidSetting(f"{error}. Start that release") from error
@@ -186,7 +186,7 @@ def _find_original(settings: StorageOptions, record: ServerRecord, present: Mapp
 
 
 def _is_same(one: Path, other: Path) -> bool:
-    with suppress(OSError):
+    with suppress(OSError):  # the original then counts as existing, which is the safe case
         return one.samefile(other)
     return False
 
@@ -252,7 +252,7 @@ def register(survey: Survey, directory: Path, standbys: Iterable[Path], new_id: 
 
 def _exists(path: Path) -> bool:
     """A mistyped or unmounted directory must not become a place, which would count as an absent disk."""
-    with suppress(OSError):
+    with suppress(OSError):  # the next start looks again
         return call_within(PLACE_SECONDS_MAX, lambda: path.is_dir() and not mounts.missing_mount(path))
     return False
 

@@ -47,6 +47,6 @@ def candidates(known: Sequence[Path], mounts: Path = MOUNTS) -> list[Path]:
     name = names.pop() if len(names) == 1 else "zapfs"
     found: dict[frozenset[str], Path] = {}
     for point in mounted_disks(mounts):
-        with suppress(OSError):
+        with suppress(OSError):  # a disk that fails is not suggested
             found.setdefault(physical_disks.backing_of(point).disks, point / name)
     return [path for disks, path in found.items() if taken.isdisjoint(disks)]

@@ -60,7 +60,7 @@ def _recover_former_device(settings: StorageOptions, directory: DataDir, warn: P
 def abandon_disk_locks(settings: StorageOptions) -> None:
     """During a failover, when killed processes hang on the failed disk. Raises StoreError."""
     for path in ServerDisks(settings, Placement).known():
-        with suppress(OSError):
+        with suppress(OSError):  # a disk that fails stays locked, and its recovery reports that
             require_writable(PLACE_SECONDS_MAX, Path(path))
             abandon_locks(Path(path))
 

@@ -7,7 +7,6 @@ metadata store, which a file host does not need.
 import os
 import shutil
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -26,6 +25,7 @@ from app.operations.storage.known_devices import KnownDevices, relocated
 from app.operations.storage.parallel_recovery import recover_all
 from app.runtime import crash_log
 from app.runtime.new_directories import why_unsuitable
+from app.runtime.telemetry.tolerated import warn_on_error
 
 
 def disk_files(settings: StorageOptions, path: str) -> DeviceFiles:
@@ -42,7 +42,7 @@ def disk_files(settings: StorageOptions, path: str) -> DeviceFiles:
 
 def index_conditions(settings: StorageOptions, node: str = "") -> list[Condition]:
     """Name a full `index_dir`, which makes all devices count as full. `node`: the name of a file host."""
-    with suppress(OSError):  # the devices report a disk that fails
+    with warn_on_error("the free space of index_dir is unknown", OSError, path=str(settings.index_dir)):
         if settings.index_dir and shutil.disk_usage(settings.index_dir).free <= settings.disk_reserve_bytes:
             message = f"the disk of index_dir{node and ' on ' + node} is full, so the devices accept no new data"
             return [codes.DISK_FULL(message, subject=f"{node} index_dir".strip())]

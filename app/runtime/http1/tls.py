@@ -106,7 +106,7 @@ class _TlsSocket:
     def end(self) -> None:
         """Send close_notify, unless the client is gone or does not read."""
         if self._tls is not None:
-            with suppress(OSError, ValueError):
+            with suppress(OSError, ValueError):  # the connection is closed next in any case
                 self._tls.unwrap()
             self._forget()
 
@@ -218,7 +218,7 @@ class TlsConnection(ClientConnection):
         try:
             yield
         finally:
-            with suppress(OSError):
+            with suppress(OSError):  # the socket is closed, which the next call reports
                 self._tls.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 0)
 
     def send_file(self, fd: int, offset: int, length: int) -> None:

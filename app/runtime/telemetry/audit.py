@@ -28,6 +28,7 @@ from app.core.limits import (
 from app.runtime.telemetry import metrics
 from app.runtime.telemetry.backwards import end_of_time, lines_backwards
 from app.runtime.telemetry.statuses import is_status
+from app.runtime.telemetry.tolerated import warn_on_error
 
 Deliver = Callable[[Sequence[bytes]], object]
 """Delivers all of the lines or raises Unavailable; then the same lines are delivered again."""
@@ -243,7 +244,10 @@ class AuditFile:
 
     def rotate(self, bytes_max: int) -> None:
         """Move a file that is larger to PATH.1. Of all processes that write it, one calls this."""
-        with suppress(OSError):
+        with (
+            warn_on_error("history of changes not rotated", OSError, path=str(self._path)),
+            suppress(FileNotFoundError),
+        ):
             if self._path.stat().st_size > bytes_max:
                 self._path.replace(self._path.with_name(self._path.name + ".1"))
 

@@ -177,7 +177,7 @@ def reserve_files(directory: Path) -> bool:
     False, and the process counts in its own memory, which scrapes do not see.
     """
     paths = [directory / f"{kind}_{os.getpid()}.db" for kind in ("counter", "histogram")]
-    with suppress(OSError):
+    with suppress(OSError):  # the caller logs that the metrics are incomplete
         if disk_space.free_bytes(directory) >= 8 * METRICS_FILE_BYTES:  # the database needs the last megabytes
             for path in paths:
                 with path.open("ab") as file:

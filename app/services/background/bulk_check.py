@@ -108,7 +108,7 @@ class BulkCheck:
                     self._checked.add(row.blob_id)
             for portion in in_portions((row for row in rows if row.blob_id not in self._earlier), lambda r: r.length):
                 found: Sequence[memoryview | None] = [None] * len(portion)
-                with suppress(StoreError):
+                with suppress(StoreError):  # each chunk is then checked alone, which reports the cause
                     found = disk.read_bulk([row.blob_id for row in portion])
                 for row, data in zip(portion, found, strict=True):
                     self._record(row, data is not None and len(data) == row.length and _has_content(row, [data]))

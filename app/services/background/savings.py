@@ -108,7 +108,7 @@ def _saved_on(deps: PlacementDeps, blob_id: BlobId, length: int) -> int | None:
                 continue
             with deps.device(number).open(fragment_id(blob_id, index)) as fragment:
                 stored = fragment.length
-        except StoreError:
+        except StoreError:  # another fragment is tried; without any, the result is marked as an estimate
             continue
         is_compressed = stored < uncompressed_fragment_bytes(profile, deps.codec_of(profile), length)
         return max(0, length - stored * profile.data) if is_compressed else 0

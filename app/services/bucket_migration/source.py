@@ -440,7 +440,7 @@ class SourceBody:
         """At least one byte."""
         at = self._at + len(self._early)
         while True:
-            with suppress(Unavailable):
+            with suppress(Unavailable):  # the object is opened again, a limited number of times
                 piece: bytes = self.answer["Body"].read(size)
                 if piece:
                     return piece
@@ -452,7 +452,7 @@ class SourceBody:
 
     def close(self) -> None:
         """Idempotent."""
-        with suppress(OSError):
+        with suppress(OSError):  # a response that was only read loses nothing
             self.answer["Body"].close()
 
 

@@ -59,7 +59,7 @@ class ObjectProbe:
 
     def content_ids(self, version: Version) -> list[RefId]:
         """The contents of a version or its parts; none if its rows are inconsistent or were deleted."""
-        with suppress(Missing, Corrupt):
+        with suppress(Missing, Corrupt):  # `problem` and fsck report inconsistent rows
             return [content.ref_id for content in self._reader.stored_contents(version)]
         return []
 

@@ -191,7 +191,7 @@ class DatabaseBinding:
         """Log when the database is refused, and when it is used again."""
         if refusal and refusal != self._refusal:
             self._hooks.log("error", "database refused", refusal)
-            with suppress(StoreError):
+            with suppress(StoreError):  # the refusal is logged above; this only repeats it
                 if self._database.find().database_id != self._cluster.state().database_id:
                     self._hooks.log("error", "database belongs to another cluster", refusal)  # as earlier releases
         elif self._refusal and not refusal:

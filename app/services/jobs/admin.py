@@ -205,7 +205,7 @@ class Jobs:
 
     def _with_request(self, status: JobStatus) -> JobStatus:
         """A job whose definition cannot be read still has a status, which names that error."""
-        with suppress(Missing, Corrupt):
+        with suppress(Missing, Corrupt):  # the runner records this error in the status
             return replace(status, request=self._queue.definition(status.job_id).request)
         return status
 

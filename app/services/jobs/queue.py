@@ -9,9 +9,10 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from app.core.errors import Corrupt, Missing
+from app.core.errors import Corrupt, LaterRelease, Missing
 from app.core.model import Task
 from app.ports.metadata import MetadataStore
+from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.jobs.records import (
     QUEUE,
     UNFINISHED,
@@ -109,6 +110,6 @@ def _readable(tasks: Iterable[Task]) -> list[QueuedJob]:
     """A job of a later release is left to the nodes that can read it."""
     jobs = []
     for task in tasks:
-        with suppress(Corrupt):
+        with warn_on_error("damaged job skipped", Corrupt, task=task.task_id.hex()), suppress(LaterRelease):
             jobs.append(QueuedJob(decode_status(task.body), task.due_ms))
     return jobs

@@ -158,7 +158,7 @@ class _Repair:
             return UNCHECKED
 
         def is_intact(candidate: bytes) -> bool:
-            with suppress(Corrupt):
+            with suppress(Corrupt):  # a mismatch is the result
                 if is_plain:
                     verify_inline(candidate, content.size, content.checksum, content.etag)
                 else:
@@ -172,6 +172,7 @@ class _Repair:
         for name in self._names or ():
             try:
                 saved = backups.backup(name).store.content_page(content.ref_id, 0).inline
+            # An older backup may have it; otherwise the version is reported as beyond repair.
             except (Missing, Corrupt):
                 continue
             if saved is not None and is_intact(saved):

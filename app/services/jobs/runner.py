@@ -320,6 +320,7 @@ class _Attempt:
             for _ in items[:_KEYS_AT_ONCE]:
                 workers.spawn(self._apply_pending, plan, chain.from_iterable(pending), reports)
             while not workers.join(_RENEW_SECONDS):
+                # The workers stop when the lease ends, and the next save reports the cause.
                 with suppress(Unavailable, Full):
                     self._save(self._status)
         finally:

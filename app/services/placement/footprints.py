@@ -73,6 +73,6 @@ def _fragment_bytes(deps: PlacementDeps, blob_id: BlobId, places: Sequence[tuple
         try:
             with deps.device(number).open(fragment_id(blob_id, index)) as reader:
                 return reader.length
-        except StoreError:
+        except StoreError:  # every other fragment has the same size
             continue
     return 1

@@ -8,6 +8,7 @@ from typing import Final
 from app.core import limits
 from app.core.errors import Corrupt, Missing
 from app.ports.metadata import MetadataStore
+from app.runtime.telemetry.tolerated import warn
 from app.services.replication.config import ROUTES, Route
 
 STANDINGS: Final = "replicated/"
@@ -25,8 +26,8 @@ def routes(store: MetadataStore) -> Iterator[Route]:
         for name, document in page:
             try:
                 yield Route.of(name, document)
-            except Corrupt:
-                continue
+            except Corrupt as error:
+                warn("damaged replication route skipped", error, key=name)
         after = page[-1][0]
 
 

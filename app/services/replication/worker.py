@@ -169,7 +169,7 @@ class _Lane:
         except Exception as error:  # noqa: BLE001 -- the other lanes continue, and this one is started again
             self._backoff.fail(self)
             self._deps.log(f"to {self._remote or 'this server'}: {describe_error(error)}")
-            with suppress(StoreError):
+            with suppress(StoreError):  # the failure is logged above, and the lease expires by itself
                 for route in self._routes:
                     self._standings.set_error(route, describe_error(error))
                 self._standings.write(now=True)
@@ -302,5 +302,5 @@ class _Lane:
                 del self._strikes[route]
                 failed.clear()
         self._deps.log(f"{route.bucket} to {route.destination.arn}, will be retried: {reason}")
-        with suppress(StoreError):
+        with suppress(StoreError):  # the reason is logged above
             self._standings.set_error(route, reason)

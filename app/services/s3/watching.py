@@ -17,6 +17,7 @@ from app.core.model import Bucket
 from app.core.s3 import minio_events
 from app.core.s3.minio_events import Watch, WatchedEvent, watch_queue, watches_of, with_watches
 from app.ports.metadata import EVERY_ROW, MetadataStore
+from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.auth.authorization import Authorizer
 from app.services.context import ClockAndIds, RequestContext
 from app.services.events import event_origin
@@ -86,7 +87,7 @@ class Watcher:
         if not self._watch.expires_ms:
             return
         self._watch = self._watch._replace(expires_ms=0)
-        with suppress(StoreError):
+        with suppress(StoreError):  # the watch and its queue expire
             self._store.note_put(
                 self._queue, json.dumps(["", self._watch._replace(expires_ms=self._now_ms())]).encode()
             )
@@ -203,7 +204,7 @@ def _account_watches(store: MetadataStore, account: str, now_ms: int) -> Iterato
 def announce_new_bucket(store: MetadataStore, call: RequestContext, bucket: Bucket) -> None:
     """Register the watchers of all buckets at a new one, and notify them. The bucket exists whether or not this
     succeeds; a watcher that was not registered notices at its next renewal."""
-    with suppress(StoreError, S3Error):
+    with warn_on_error("event dropped", StoreError, S3Error, bucket=bucket.name):
         watches = dict(_account_watches(store, bucket.owner, call.now_ms))
         for watch_id, watch in watches.items():
             _set_watch(store, bucket, watch_id, watch, call.now_ms)
@@ -213,7 +214,7 @@ def announce_new_bucket(store: MetadataStore, call: RequestContext, bucket: Buck
 
 def announce_deleted_bucket(store: MetadataStore, call: RequestContext, bucket: Bucket) -> None:
     """Notify the watchers of a bucket that it is gone, which it is whether or not this succeeds."""
-    with suppress(StoreError):
+    with warn_on_error("event dropped", StoreError, bucket=bucket.name):
         _announce(store, call, bucket, minio_events.BUCKET_REMOVED)
 
 

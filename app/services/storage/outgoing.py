@@ -4,7 +4,7 @@ import hashlib
 import re
 from base64 import b64encode
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -17,6 +17,7 @@ from app.core.model import BodyPiece, FileSpan, Version
 from app.core.s3.encryption import SSE_S3
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import NO_HEADERS, RemoteRefusal, RemoteStore
+from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.context import RequestContext
 from app.services.storage.encryption import ObjectEncryption
 from app.services.storage.reader import ByteStream, ObjectReader
@@ -162,7 +163,7 @@ class OutgoingObjects:
             if isinstance(error, RemoteRefusal) and error.code == "NoSuchUpload":
                 # An earlier attempt completed it and its response was lost, or the remote aborted it.
                 raise Unavailable(f"the upload of {place.key} no longer exists at the remote") from error
-            with suppress(RemoteRefusal, Unavailable):
+            with warn_on_error("multipart upload left at a remote", RemoteRefusal, Unavailable, bucket=place.bucket):
                 remote.call("abort_multipart_upload", **target, UploadId=upload_id)
             raise
 

@@ -2,13 +2,13 @@
 
 import hashlib
 from base64 import b64encode
-from contextlib import suppress
 from typing import Final
 
 from app.core.cluster.remotes import Tier
 from app.core.errors import RemoteUnavailable, Unavailable
 from app.core.model import RemoteObject
 from app.ports.remotes import RemoteRefusal, Remotes
+from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.storage.remote_ranges import RemoteRange, call_at, has_versioning
 
 _KEY: Final = "zapfs-tier-trial"
@@ -34,7 +34,7 @@ def try_bucket(remotes: Remotes, tier: Tier, bucket: str) -> None:
     try:
         _check_object(remotes, tier, place, where)
     except BaseException:
-        with suppress(RemoteRefusal, Unavailable):
+        with warn_on_error("trial object left at a remote", RemoteRefusal, Unavailable, bucket=bucket, key=key):
             call_at(remote, "delete_object", place)
         raise
     try:

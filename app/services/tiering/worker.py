@@ -274,10 +274,10 @@ class TierWorker:
 
     def _subject(self, task: Task) -> str:
         """The bucket and key of a task, for messages."""
-        with suppress(Corrupt):
+        with suppress(Corrupt):  # it may be the other kind of task
             todo = TierTask.read(task)
             return f"{self._buckets.get(todo.bucket_id, '?')}/{todo.key.decode(errors='replace')}"
-        with suppress(Corrupt):
+        with suppress(Corrupt):  # the message then names the task by its ID
             return f"the remote object of {SentObject.read(task).source}"
         return f"task {task.task_id.hex()}"
 
@@ -287,7 +287,7 @@ class TierWorker:
         now_ms = self._now_ms()
         if now_ms >= self._noted_ms.get(storage_class, 0) + _NOTED_MS:
             self._noted_ms[storage_class] = now_ms
-            with suppress(StoreError):
+            with suppress(StoreError):  # the failure is logged above
                 self._store.note_put(ERROR_NOTE + storage_class, json.dumps([now_ms, reason[:1000]]).encode())
 
     @contextmanager
