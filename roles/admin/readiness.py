@@ -3,7 +3,6 @@
 import http.client
 import os
 from collections.abc import Iterator
-from contextlib import suppress
 from itertools import islice
 from time import monotonic
 
@@ -67,12 +66,17 @@ class Readiness:
 
     def _full_disk(self) -> Iterator[Condition]:
         """The small write of the readiness check can succeed although the disk of an SQLite database is full."""
-        if self._directory is not None:
-            with suppress(OSError):
-                space = os.statvfs(self._directory)
-                free = 0 if space.f_files and not space.f_favail else space.f_bavail * space.f_frsize
-                disk = DatabaseSpace(free, space.f_blocks * space.f_frsize, self._floor)
-                yield from disk.conditions(str(self._directory))
+        if self._directory is None:
+            return
+        try:
+            space = os.statvfs(self._directory)
+        except OSError as error:
+            message = f"the free space in {self._directory} cannot be read: {error.strerror}"
+            yield codes.CHECK_FAILED(message, subject="database disk")
+            return
+        free = 0 if space.f_files and not space.f_favail else space.f_bavail * space.f_frsize
+        disk = DatabaseSpace(free, space.f_blocks * space.f_frsize, self._floor)
+        yield from disk.conditions(str(self._directory))
 
     def _unreachable(self) -> str:
         connection = connect_locally(self._s3, limits.PROBE_SECONDS_MAX, encrypted=self._encrypted)

@@ -10,7 +10,7 @@ import gevent
 from app.api.admin.migrations import migration_endpoints
 from app.api.admin.remote_buckets import remote_bucket_endpoints
 from app.config.settings import Settings
-from app.core.errors import StoreError
+from app.core.errors import Unavailable
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.s3.migration import MIGRATION_NOTES, TAKEOVER, VOLUME_REMOTE, Migration, Obstacle
@@ -78,7 +78,7 @@ def build_adopter(
 
 def _conditions(store: MetadataStore) -> list[Condition]:
     """Unlike other migrations, a takeover has no operator who waits for it."""
-    with suppress(StoreError):  # readiness reports a database that cannot be read
+    with suppress(Unavailable):  # readiness reports it; a damaged note fails this check
         found = read_note(store, MIGRATION_NOTES + TAKEOVER, Migration.parse, None)
         buckets = found.buckets if found and found.remote == VOLUME_REMOTE and found.is_active else ()
         if any(read_progress(store, TAKEOVER, name).obstacle for name in buckets):

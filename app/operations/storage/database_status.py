@@ -2,19 +2,21 @@
 
 import json
 from collections.abc import Iterator
-from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from app.adapters.standby.link import COMPLETE, LinkState, read_link
+from app.core.errors import describe_error
 from app.core.limits import PLACE_SECONDS_MAX
 from app.core.metadata_copies import COPYING, CURRENT, MetadataCopies, Standby
+from app.operations.clock import now_ms
 from app.operations.node.data_dir import DataDir
 from app.operations.options import StorageOptions
 from app.runtime import physical_disks
 from app.runtime.durable_files import write_volatile
 from app.runtime.side_thread import call_within
+from app.runtime.telemetry.tolerated import warn_on_error
 
 _FILE: Final = "database.json"  # in `run`
 
@@ -34,9 +36,7 @@ def write_report(directory: Path, report: ScrubReport) -> None:
 
 def metadata_copies(settings: StorageOptions) -> MetadataCopies:
     """The present state. Reads two small files of the data directory, and no other disk."""
-    directory, report = DataDir(settings.data_dir), ScrubReport()
-    with suppress(OSError, ValueError, TypeError):
-        report = ScrubReport(*json.loads((directory.run / _FILE).read_bytes()))
+    directory = DataDir(settings.data_dir)
     path = str(directory.root.absolute())
     if settings.metadata_url:
         return MetadataCopies(path)
@@ -45,21 +45,43 @@ def metadata_copies(settings: StorageOptions) -> MetadataCopies:
     except OSError as error:
         return MetadataCopies(path, problem=f"the state of the database cannot be read: {error.strerror}")
     standbys = tuple(_standbys(path, link))
+    report = _read_report(directory)
     problem = f"the database cannot be used ({link.fault}); the server is restarting" if link.fault else report.problem
     return MetadataCopies(path, standbys, problem, tuple(report.set_aside), report.verified_ms)
 
 
+def _read_report(directory: DataDir) -> ScrubReport:
+    try:
+        return ScrubReport(*json.loads((directory.run / _FILE).read_bytes()))
+    except FileNotFoundError:  # the scrub has not reported since the start
+        return ScrubReport()
+    except (OSError, ValueError, TypeError) as error:
+        return ScrubReport(f"the report of the database scrub cannot be read: {describe_error(error)}")
+
+
 def _standbys(primary: str, link: LinkState) -> Iterator[Standby]:
-    taken = _disks(primary, link.run, 0) if link.standbys else frozenset()
-    for one in link.standbys:
-        disks = _disks(one.target, link.run, one.attempt) if one.phase == COMPLETE else frozenset()
-        yield Standby(one.target, CURRENT if one.phase == COMPLETE else COPYING, taken.isdisjoint(disks))
-        taken |= disks
+    """A standby counts as being on a disk of its own only if its disks and those of the database are known."""
+    minute = now_ms() // 60_000
+    taken = _disks_or_none(primary, link.run, 0, minute) if link.standbys else None
+    for standby in link.standbys:
+        is_complete = standby.phase == COMPLETE
+        disks = _disks_or_none(standby.target, link.run, standby.attempt, minute) if is_complete else frozenset()
+        is_separate = False
+        if taken is not None and disks is not None:
+            is_separate = taken.isdisjoint(disks)
+            taken |= disks
+        yield Standby(standby.target, CURRENT if is_complete else COPYING, is_separate)
+
+
+@lru_cache(maxsize=16)
+def _disks_or_none(path: str, run: str, attempt: int, _minute: int) -> frozenset[str] | None:
+    """A failed lookup is repeated only once a minute, because it may wait for a disk that hangs."""
+    with warn_on_error("the disk of the database or a standby is unknown", OSError, path=path):
+        return _disks(path, run, attempt)
+    return None
 
 
 @lru_cache(maxsize=16)
 def _disks(path: str, _run: str, _attempt: int) -> frozenset[str]:
-    """Looked up once for each standby. Empty for a disk that fails, whose standby is about to end."""
-    with suppress(OSError):
-        return call_within(PLACE_SECONDS_MAX, physical_disks.backing_of, Path(path)).disks
-    return frozenset()
+    """Looked up once for each standby. Raises OSError."""
+    return call_within(PLACE_SECONDS_MAX, physical_disks.backing_of, Path(path)).disks

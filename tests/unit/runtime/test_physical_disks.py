@@ -7,6 +7,8 @@ import pytest
 
 from app.core.placement.cluster_map import IN, DeviceReport
 from app.core.placement.shared_disks import Backing, failure_domains, physical_losses_survived
+from app.operations.clock import now_ms
+from app.operations.storage import database_status
 from app.operations.storage.database_status import metadata_copies
 from app.runtime import mounts, physical_disks
 from tests.support.stopped_server import Machine
@@ -82,3 +84,20 @@ def test_an_existing_standby_on_the_disk_of_the_database_is_kept_but_not_counted
     monkeypatch.setattr(physical_disks, "backing_of", lambda _: Backing(frozenset({"sda"}), ""))
     machine.run()
     assert (len(machine.standbys()), metadata_copies(machine.in_use).losses_survived) == (1, 0)
+
+
+@pytest.mark.parametrize("unknown", ["data", "standby"])
+def test_standby_is_not_counted_until_a_failed_lookup_of_a_disk_succeeds(tmp_path, monkeypatch, unknown):
+    def backing_of(path):
+        if (machine.directory.root in (path, *path.parents)) == (unknown == "data"):
+            raise TimeoutError("the disk does not respond")
+        return Backing(frozenset({"sda"}), "")
+
+    machine = Machine(tmp_path, monkeypatch, "ab")
+    machine.run()
+    with monkeypatch.context() as failing:
+        failing.setattr(physical_disks, "backing_of", backing_of)
+        assert metadata_copies(machine.in_use).losses_survived == 0
+    later_ms = now_ms() + 60_000
+    monkeypatch.setattr(database_status, "now_ms", lambda: later_ms)
+    assert metadata_copies(machine.in_use).losses_survived > 0
