@@ -1,9 +1,10 @@
-"""nginx, HAProxy and Caddy with the settings that docs/tls.md gives, on loopback.
+"""nginx, HAProxy, Caddy and Traefik with the settings that docs/tls.md gives, on loopback.
 
 Only addresses and paths are replaced. The page's proxies have two gateways; here both are the same server.
 """
 
 import contextlib
+import http.client
 import os
 import re
 import shutil
@@ -16,8 +17,10 @@ from pathlib import Path
 
 from deploy.needs import PATH
 from tests.support.certificates import Authority
+from tests.support.fetched import fetch_from_conda_forge
 from tests.support.ports import free_port
 from tests.support.server import ROOT, Server, clean_environment
+from tests.support.waiting import wait_until
 
 PAGE = ROOT / "docs" / "tls.md"
 START_SECONDS_MAX = 30.0
@@ -56,26 +59,31 @@ class Proxy:
 
 
 def settings_of(language: str, page: Path = PAGE) -> str:
-    """The settings that the page gives for a proxy."""
+    """The settings that the page gives for a proxy. Traefik's are two YAML documents."""
+    if language == "traefik":
+        return "---\n".join(re.findall(r"^```yaml\n(.*?)^```$", page.read_text(), re.MULTILINE | re.DOTALL))
     (text,) = re.findall(rf"^```{language}\n(.*?)^```$", page.read_text(), re.MULTILINE | re.DOTALL)
     return str(text)
 
 
 @contextlib.contextmanager
 def running(name: str, server: Server, root: Path, page: Path = PAGE) -> Iterator[Proxy]:
-    """A proxy in front of a server: nginx, haproxy or caddy, as `page` configures it."""
+    """A proxy in front of a server: nginx, haproxy, caddy or traefik, as `page` configures it."""
     port, authority = free_port(), Authority(root)
     certificate, key = authority.write(root, "s3", "localhost")
     text = settings_of(name, page).replace("127.0.0.1:8060", f"127.0.0.1:{server.admin_port}")
     for gateway in ("10.0.0.21", "10.0.0.22"):
         text = text.replace(f"{gateway}:8082", f"127.0.0.1:{server.s3_port}")
-    command = {"nginx": _nginx, "haproxy": _haproxy, "caddy": _caddy}[name](text, root, port, server, certificate, key)
+    configure = {"nginx": _nginx, "haproxy": _haproxy, "caddy": _caddy, "traefik": _traefik}[name]
+    command = configure(text, root, port, server, certificate, key)
     command[0] = shutil.which(command[0], path=PATH) or command[0]
     environment = clean_environment(HOME=str(root), XDG_DATA_HOME=str(root), XDG_CONFIG_HOME=str(root))
     with (root / "output").open("wb") as output:
         process = subprocess.Popen(command, stdout=output, stderr=output, env=environment)
     try:
         _wait(port, process, root / "output")
+        if name == "traefik":  # it listens before it has read its routes and certificates
+            wait_until(lambda: _is_routed(port, authority), describe=(root / "output").read_text)
         yield Proxy(port, authority, process)
     finally:
         process.terminate()
@@ -117,6 +125,31 @@ def _caddy(text: str, root: Path, port: int, _: Server, certificate: Path, key: 
     text = _replace(text, ("s3.example.com {\n", f"https://localhost:{port} {{\n    tls {certificate} {key}\n"))
     (root / "Caddyfile").write_text("{\n    admin off\n    auto_https disable_redirects\n}\n" + text)
     return ["caddy", "run", "--adapter", "caddyfile", "--config", str(root / "Caddyfile")]
+
+
+def _traefik(text: str, root: Path, port: int, _: Server, certificate: Path, key: Path) -> list[str]:
+    static, dynamic = _replace(
+        text,
+        ('":443"', f'"127.0.0.1:{port}"'),
+        ("s3.example.com", "localhost"),
+        ("/etc/traefik/zapfs.yml", str(root / "zapfs.yml")),
+        ("/etc/traefik/tls/s3.crt", str(certificate)),
+        ("/etc/traefik/tls/s3.key", str(key)),
+    ).split("---\n")
+    (root / "traefik.yml").write_text(static + "global:\n  checkNewVersion: false\n")
+    (root / "zapfs.yml").write_text(dynamic)
+    return [str(fetch_from_conda_forge("traefik ==3.7.1") / "bin" / "traefik"), f"--configFile={root / 'traefik.yml'}"]
+
+
+def _is_routed(port: int, authority: Authority) -> bool:
+    connection = http.client.HTTPSConnection("localhost", port, timeout=5, context=authority.context())
+    try:
+        connection.request("GET", "/")
+        return "x-amz-request-id" in connection.getresponse().headers
+    except OSError:
+        return False
+    finally:
+        connection.close()
 
 
 def _wait(port: int, process: "subprocess.Popen[bytes]", output: Path) -> None:

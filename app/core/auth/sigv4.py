@@ -4,13 +4,14 @@
 - Every x-amz-* header must be signed, in presigned requests too: each may change what the request means. Content-Type
   and Content-MD5 need not be signed, as on S3.
 - A signed x-amz-* header of a presigned request may come in its query instead (query_headers.py).
+- A proxy may have changed three signed headers that concern only the transfer (proxied_headers.py).
 
 https://docs.aws.amazon.com/AmazonS3/latest/API/sig-v4-header-based-auth.html and sigv4-query-string-auth.html there
 """
 
 import hashlib
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from enum import Enum
 from functools import lru_cache
 from hashlib import sha256
@@ -19,6 +20,7 @@ from typing import Final, NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
 from app.core import model
+from app.core.auth.proxied_headers import restored_headers
 from app.core.auth.query_headers import parse_query_headers
 from app.core.errors import S3Error
 from app.core.limits import CLOCK_SKEW_SECONDS_MAX, PRESIGN_SECONDS_MAX, REGION_CHARS_MAX, SIGNING_KEYS_MAX
@@ -153,12 +155,7 @@ def _headers_as_signed(claim: SignatureV4, request: SignedRequest) -> Mapping[st
 
 def verify_signature(claim: SignatureV4, request: SignedRequest, secret: str | None, now_s: float) -> None:
     """Raises unless the signature is valid: InvalidAccessKeyId (`secret` is None), RequestTimeTooSkewed, AccessDenied
-    (expired), SignatureDoesNotMatch, XAmzContentSHA256Mismatch (only with `body_sha256`).
-
-    Clients spell the target in several ways. The canonical spelling is tried first, then the one received, with its
-    query sorted and (older curl) unsorted. All decode to the same key and parameters, so none widens what a signature
-    permits.
-    """
+    (expired), SignatureDoesNotMatch, XAmzContentSHA256Mismatch (only with `body_sha256`)."""
     if secret is None:
         raise S3Error("InvalidAccessKeyId", fields={"AWSAccessKeyId": claim.access_key})
     _check_time(claim, now_s)
@@ -166,15 +163,11 @@ def verify_signature(claim: SignatureV4, request: SignedRequest, secret: str | N
     if claim.expires_s is not None:
         request = request._replace(headers=_headers_as_signed(claim, request))
     target = canonical_path(request.raw_path), canonical_query(claim.query) if claim.query else ""
-    failure = _mismatch_error(claim, request, key, target)
-    if failure is not None:
-        queries = canonical_query(raw_pairs(request.raw_query)), request.raw_query
-        others = {(request.raw_path, query) for query in queries} - {target}
-        if request.of_control:
-            # Some clients escape the path twice, as for other services. No bucket ARN is ambiguous by that.
-            others |= {(double_escaped_path(request.raw_path), target[1])}
-        if all(_mismatch_error(claim, request, key, other) for other in others):
-            raise failure
+    canonical = canonical_request_of(request.method, target, request.headers, claim.signed_headers, claim.payload)
+    if not _matches(claim, key, canonical) and not any(
+        _matches(claim, key, other) for other in _equivalent_requests(claim, request, target)
+    ):
+        raise _mismatch_error(claim, request, canonical)
     if request.body_sha256 and request.body_sha256 != claim.payload.lower():
         raise S3Error("XAmzContentSHA256Mismatch")
 
@@ -205,22 +198,46 @@ def seed_signature(claim: SignatureV4, secret: str) -> SeedSignature | None:
     return SeedSignature(signing_key(secret, *claim.scope), claim.timestamp, str(claim.scope), claim.signature)
 
 
-def _mismatch_error(claim: SignatureV4, request: SignedRequest, key: bytes, target: tuple[str, str]) -> S3Error | None:
-    """None when the signature is valid for this spelling of the target, else SignatureDoesNotMatch with the signed
-    strings."""
-    canonical_request = canonical_request_of(
-        request.method, target, request.headers, claim.signed_headers, claim.payload
-    )
+def _matches(claim: SignatureV4, key: bytes, canonical_request: str) -> bool:
     text = string_to_sign(claim.timestamp, str(claim.scope), canonical_request)
-    if compare_digest(signature_of(key, text).encode(), claim.signature.encode()):
-        return None
+    return compare_digest(signature_of(key, text).encode(), claim.signature.encode())
+
+
+def _equivalent_requests(claim: SignatureV4, request: SignedRequest, canonical: tuple[str, str]) -> Iterator[str]:
+    """At most 15 other canonical requests with the same meaning: four targets with four forms of the headers.
+
+    Clients sign the `canonical` target or the one that they send, with its query sorted or (older curl) unsorted. All
+    decode to the same key and parameters, so none widens what a signature permits.
+    """
+    queries = canonical_query(raw_pairs(request.raw_query)), request.raw_query
+    targets = [canonical, *((request.raw_path, query) for query in queries)]
+    if request.of_control:
+        # Some clients escape the path twice, as for other services. No bucket ARN is ambiguous by that.
+        targets.append((double_escaped_path(request.raw_path), canonical[1]))
+    names = claim.signed_headers.split(";")
+    # A repeated name would make each canonical request larger than the request itself.
+    restored = restored_headers(names, request.headers) if len(set(names)) == len(names) else []
+    for target in dict.fromkeys(targets):
+        for headers in restored if target == canonical else [request.headers, *restored]:
+            yield canonical_request_of(request.method, target, headers, claim.signed_headers, claim.payload)
+
+
+def _mismatch_error(claim: SignatureV4, request: SignedRequest, canonical_request: str) -> S3Error:
+    """SignatureDoesNotMatch with the signed strings. It names the signed headers that are absent, unless restoring
+    them made no difference."""
     fields = {
         "AWSAccessKeyId": claim.access_key,
-        "StringToSign": text,
+        "StringToSign": string_to_sign(claim.timestamp, str(claim.scope), canonical_request),
         "SignatureProvided": claim.signature,
         "CanonicalRequest": canonical_request,
     }
-    return S3Error("SignatureDoesNotMatch", fields=fields)
+    error = S3Error("SignatureDoesNotMatch", fields=fields)
+    names = dict.fromkeys(claim.signed_headers.split(";"))
+    present = set(request.headers).union(*restored_headers(names, request.headers))
+    if absent := ", ".join(name for name in names if name not in present)[:_FRONT_CHARS_MAX]:
+        cause = f"The request lacks these signed headers: {absent}. Check whether a proxy removes them."
+        return S3Error(error.code, f"{error.message} {cause}", fields=fields, reason=cause)
+    return error
 
 
 def _query_signature_version(query: list[tuple[str, str]]) -> str:

@@ -41,7 +41,7 @@ def server():
             yield started
 
 
-@pytest.fixture(scope="module", params=["nginx", "haproxy", "caddy"])
+@pytest.fixture(scope="module", params=["nginx", "haproxy", "caddy", "traefik"])
 def proxy(request, server, tmp_path_factory):
     with running(request.param, server, tmp_path_factory.mktemp(request.param)) as started:
         yield started
@@ -110,11 +110,12 @@ def test_the_largest_body_is_not_stored_by_the_proxy(raw):
         assert connection.answer("PUT").code == "NoSuchBucket"
 
 
+@pytest.mark.parametrize("expect", [{}, {"expect": "100-continue"}], ids=["plain", "signed expect"])
 @pytest.mark.parametrize("kind", [framing.SIGNED, framing.SIGNED_TRAILER])
-def test_signed_chunks_arrive_whole(raw, bucket, kind):
+def test_signed_chunks_arrive_whole(raw, bucket, kind, expect):
     target, pieces = f"/{bucket}/chunks", [os.urandom(65_536), b"hello"]
     data = b"".join(pieces)
-    headers = {"content-encoding": "aws-chunked", "x-amz-decoded-content-length": str(len(data))}
+    headers = {"content-encoding": "aws-chunked", "x-amz-decoded-content-length": str(len(data)), **expect}
     trailers = None
     if kind == framing.SIGNED_TRAILER:
         headers["x-amz-trailer"] = "x-amz-checksum-crc32"
@@ -123,6 +124,8 @@ def test_signed_chunks_arrive_whole(raw, bucket, kind):
     body = framing.signed_frames(raw.signer, head, pieces, trailers)
     with raw.connect() as connection:
         connection.send_head("PUT", target, head | {"content-length": str(len(body))})
+        if expect:
+            assert connection.interim() == 100
         connection.send(body)
         response = connection.answer("PUT")
     assert response.status == 200, response.body
@@ -136,6 +139,54 @@ def test_a_client_that_waits_for_100_continue_gets_it(raw, bucket):
         assert connection.interim() == 100
         connection.send(b"hello")
         assert connection.answer("PUT").status == 200
+
+
+def signed_request(raw, method, target, headers, *, presigned):
+    """The target and the headers of a request whose signature covers all of `headers`."""
+    if not presigned:
+        return target, raw.head(method, target, headers)
+    headers = {"host": raw.head(method, target)["host"], **headers}
+    return raw.signer.presign(method, target, headers), headers
+
+
+@pytest.mark.parametrize("presigned", [False, True])
+def test_signed_headers_that_proxies_remove_are_restored(raw, bucket, presigned):
+    target = f"/{bucket}/restored"
+    expecting = {"content-length": "5", "expect": "100-continue"}
+    with raw.connect() as connection:
+        connection.send_head("PUT", *signed_request(raw, "PUT", target, expecting, presigned=presigned))
+        assert connection.interim() == 100
+        connection.send(b"hello")
+        assert connection.answer("PUT").status == 200
+        for method, status in (("GET", 200), ("HEAD", 200), ("DELETE", 204), ("PUT", 200)):
+            empty = {"content-length": "0", "accept-encoding": "identity"}
+            sent, headers = signed_request(raw, method, target, empty, presigned=presigned)
+            connection.send_head(method, sent, headers | {"accept-encoding": "gzip, br"})  # as after a CDN
+            assert connection.answer(method).status == status, method
+
+
+@pytest.mark.parametrize("presigned", [False, True])
+@pytest.mark.parametrize(
+    ("framed_by", "body"),
+    [({"content-length": "5"}, b"hello"), ({"transfer-encoding": "chunked"}, b"5\r\nhello\r\n0\r\n\r\n")],
+    ids=["length", "chunked"],
+)
+def test_a_body_added_to_a_request_signed_with_length_0_is_rejected(raw, bucket, presigned, framed_by, body):
+    target, headers = signed_request(raw, "PUT", f"/{bucket}/added", {"content-length": "0"}, presigned=presigned)
+    del headers["content-length"]
+    with raw.connect() as connection:
+        connection.send_head("PUT", target, headers | framed_by)
+        connection.send_tolerant(body)
+        assert connection.answer("PUT").code == "SignatureDoesNotMatch"
+    assert raw.call("HEAD", f"/{bucket}/added").status == 404
+
+
+def test_an_absent_signed_header_is_named(raw, bucket):
+    head = raw.head("GET", f"/{bucket}", {"keep-alive": "timeout=5"})
+    del head["keep-alive"]
+    with raw.connect() as connection:
+        connection.send_head("GET", f"/{bucket}", head)
+        assert b"lacks these signed headers: keep-alive." in connection.answer("GET").body
 
 
 def test_the_client_s_address_and_its_use_of_tls_are_known(raw, bucket, server):
