@@ -4,19 +4,24 @@ import base64
 import json
 import os
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
+import gevent
 import pytest
 from botocore.exceptions import ClientError
+from pymysql.cursors import SSCursor
 
 from app.adapters.metadata import mysql
 from app.adapters.metadata.mysql_dump import query
 from app.adapters.metadata.mysql_errors import UnsupportedServer
 from app.adapters.metadata.mysql_replicas import observe_database
+from app.adapters.metadata.mysql_results import run_statements
 from app.cli.command import main
 from tests.support import sql_server
 from tests.support.server import Server
 from tests.support.server_fixtures import own_server as own_server
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
 
@@ -42,6 +47,51 @@ def test_a_sharded_keyspace_is_not_migrated(monkeypatch, capsys, tmp_path: Path)
 def test_status_counts_no_replica_that_it_cannot_see() -> None:
     found = observe_database(mysql.parse_mysql_url(sql_server.shared().url()))
     assert ([member.state for member in found.members], found.replicas) == (["synced"], 0)
+
+
+SLOW_READ = "SELECT document, SLEEP(3) FROM note WHERE name = 'changing'"
+
+
+def read_pipelined(connection: mysql.Connection) -> bytes:
+    pipeline = mysql.Pipeline(connection)
+    pipeline.execute("SELECT count(*) FROM note")
+    return pipeline.execute(SLOW_READ).fetchone()[0]
+
+
+def read_union(connection: mysql.Connection) -> bytes:
+    return mysql.Pipeline(connection).execute(f"{SLOW_READ} UNION ALL SELECT name, 0 FROM lease").fetchone()[0]
+
+
+def read_by_cursor(connection: mysql.Connection) -> bytes:
+    return query(connection.cursor(), SLOW_READ)[0][0]
+
+
+def read_streaming(connection: mysql.Connection) -> bytes:
+    connection.cursor().execute("SET workload = OLAP")
+    return query(SSCursor(connection), SLOW_READ)[0][0]
+
+
+def read_without_directive(connection: mysql.Connection) -> bytes:
+    return run_statements(connection, SLOW_READ, [SLOW_READ])[0][0][0][0]
+
+
+@pytest.mark.parametrize("read", [read_pipelined, read_union, read_by_cursor, read_streaming, read_without_directive])
+def test_a_read_sees_a_write_that_an_identical_running_read_does_not(read: Callable[[mysql.Connection], bytes]) -> None:
+    """The last case shows that this Vitess merges queries."""
+    vitess = sql_server.shared()
+    vitess.wipe()
+    with (
+        closing(vitess.connect()) as first,
+        closing(vitess.connect()) as second,
+        closing(vitess.connect("mysql")) as own,
+    ):
+        second.cursor().execute("INSERT INTO note VALUES ('changing', 'old')")
+        running = gevent.spawn(read, first)
+        sleeping = "SELECT 1 FROM information_schema.processlist WHERE state = 'User sleep'"
+        wait_until(lambda: query(own.cursor(), sleeping))
+        second.cursor().execute("UPDATE note SET document = 'new' WHERE name = 'changing'")
+        assert read(second) == (b"old" if read is read_without_directive else b"new")
+        assert running.get() == b"old"
 
 
 def test_objects_survive_an_s3_round_trip(own_server: Callable[..., Server], tmp_path: Path) -> None:

@@ -41,6 +41,7 @@ from app.adapters.metadata.mysql_pool import CallsInProgress, ConnectionPool
 from app.adapters.metadata.mysql_results import run_statements
 from app.adapters.metadata.mysql_writer import FENCE, WriterLocator
 from app.adapters.metadata.store import SqlStore
+from app.adapters.metadata.vitess import without_consolidation
 from app.core.errors import OutcomeUnknown, Unavailable
 from app.core.limits import (
     BUCKET_TURN_SECONDS_MAX,
@@ -181,6 +182,8 @@ class Pipeline:
         self._texts, self._statements, self._results, self._chars = [], [], [], 0
 
     def _add(self, text: str, statement: str = "") -> PendingResult:
+        if self.connection.is_vitess:
+            text = without_consolidation(text)
         if self._texts and self._chars + len(text) > SQL_PIPELINE_CHARS_MAX:
             self.send()
         result = PendingResult(self)

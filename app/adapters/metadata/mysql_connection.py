@@ -21,7 +21,7 @@ from app.adapters.metadata.mysql_errors import (
     error_text,
     is_read_only,
 )
-from app.adapters.metadata.vitess import is_vitess, require_unsharded
+from app.adapters.metadata.vitess import is_vitess, require_unsharded, without_consolidation
 from app.core.errors import Unavailable, WrongDatabase
 from app.core.limits import (
     MIB,
@@ -47,6 +47,12 @@ class Connection(pymysql.Connection):
     replication = ReplicationKind.NONE
     is_mariadb = False
     is_vitess = False
+
+    def query(self, sql: str | bytes, unbuffered: bool = False) -> Any:
+        """Every cursor sends its statements through this, also a streaming one. Only bulk inserts are bytes."""
+        if self.is_vitess and isinstance(sql, str):
+            sql = without_consolidation(sql)
+        return super().query(sql, unbuffered)  # type: ignore[no-untyped-call]
 
 
 ServerIdentity: TypeAlias = tuple[Any, ...]

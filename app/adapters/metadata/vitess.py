@@ -1,4 +1,4 @@
-"""Recognizes Vitess, and rejects a sharded keyspace.
+"""Recognizes Vitess, rejects a sharded keyspace, and keeps Vitess from merging reads.
 
 Vitess enforces unique keys and commits atomically only within one shard. On several shards most statements would still
 succeed, and one bucket name could be created twice. See docs/internals/metadata.md, section "Sharding".
@@ -6,10 +6,21 @@ succeed, and one bucket name could be created twice. See docs/internals/metadata
 
 import re
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final
 
 from app.adapters.metadata.mysql_errors import UnsupportedServer
 from app.core.errors import Unavailable
+
+_SELECT: Final = re.compile(r"\A[\s(]*SELECT\b", re.IGNORECASE)
+
+
+def without_consolidation(statement: str) -> str:
+    """The statement with a directive that makes vttablet run it, if it is a SELECT.
+
+    By default, a query gets the result of an identical one that is already running, which may have begun before an
+    acknowledged write. No session variable turns that off. Vitess reads the directive of the first SELECT of a union.
+    """
+    return _SELECT.sub(r"\g<0> /*vt+ CONSOLIDATOR=disabled */", statement, count=1)
 
 
 def is_vitess(connection: Any, server: Mapping[str, str]) -> bool:
