@@ -36,7 +36,7 @@ from app.core.s3.buckets import (
 from app.core.s3.compatibility import Extensions
 from app.core.s3.listing import decode_token, encode_token
 from app.core.s3.object_lock import parse_lock_enabled
-from app.core.s3.versions import parse_versioning, versioning_document
+from app.core.s3.versions import MIGRATED_HEADER, parse_versioning, versioning_document
 from app.core.s3.xml import DECLARATION, Writer, escape
 from app.services.auth.acls import BucketAccess, BucketPolicies, ObjectAcls
 from app.services.background.lifecycle import MINIMUM_SIZE_CONFIG_KIND, MINIMUM_SIZE_VARIES
@@ -48,6 +48,11 @@ _ARN_HEADER: Final = "x-amz-bucket-arn"
 
 def _arn(bucket: str) -> str:
     return f"arn:aws:s3:::{bucket}"
+
+
+def _migrated_header(request: S3Request, is_migrated: Callable[[], bool]) -> Headers:
+    """Only on request, because it can take further queries."""
+    return [(MIGRATED_HEADER, str(is_migrated()).lower())] if MIGRATED_HEADER in request.headers else []
 
 
 class BucketHandlers:
@@ -93,7 +98,9 @@ class BucketHandlers:
             writer.text("Prefix", prefix)
         if page.next_after:
             writer.text("ContinuationToken", encode_token(page.next_after.encode()))
-        return xml_response(writer)
+        response = xml_response(writer)
+        response.headers += _migrated_header(request, lambda: self._buckets.has_migrated(caller.canonical_id))
+        return response
 
     def create_bucket(self, request: S3Request) -> Response:
         """In us-east-1, and only there, creating a bucket again that the caller owns is no error.
@@ -161,7 +168,8 @@ class BucketHandlers:
     def head_bucket(self, request: S3Request) -> Response:
         """https://docs.aws.amazon.com/AmazonS3/latest/API/API_HeadBucket.html"""
         bucket = self._find(request, "s3:ListBucket")
-        return Response(200, [(_ARN_HEADER, _arn(bucket.name)), XML_CONTENT_TYPE])
+        migrated = _migrated_header(request, lambda: self._buckets.is_migrated(bucket))
+        return Response(200, [(_ARN_HEADER, _arn(bucket.name)), XML_CONTENT_TYPE, *migrated])
 
     def delete_bucket(self, request: S3Request) -> Response:
         """https://docs.aws.amazon.com/AmazonS3/latest/API/API_DeleteBucket.html"""

@@ -6,7 +6,7 @@ import sys
 import time
 from typing import Final
 
-from app.cli.mc.call import POLL_SECONDS, Call, Failed, McCommand, Server
+from app.cli.mc.call import LEGACY_ALIAS, POLL_SECONDS, Call, Failed, McCommand, Server
 from app.core.errors import Unavailable
 from app.runtime.durable_files import write_durably
 
@@ -22,6 +22,23 @@ def _save(call: Call, aliases: dict[str, dict[str, str]]) -> None:
     write_durably(call.config, json.dumps({"version": "10", "aliases": aliases}).encode())
 
 
+def why_rejected(server: Server) -> str:
+    """Why the server does not accept its credentials; "" if it does."""
+    status, body = server.request("GET", "/")
+    if status == 200 or b"<Code>AccessDenied<" in body:
+        return ""
+    message = re.search("<Message>(.*?)<", body.decode(errors="replace"))
+    return message[1] if message else f"{server.url} returned HTTP {status}"
+
+
+def _is_legacy(call: Call) -> bool:
+    """Whether MinIO's current client rejects this definition of an alias."""
+    api = call.flags.get("api", "").lower()
+    path = call.flags.get("path", "").lower()
+    has_known_values = api in ("", "s3v4", "s3v2") and path in ("", "auto", "on", "off")
+    return bool(call.legacy_forms) or len(call.arguments) > 4 or not has_known_values
+
+
 def _set(call: Call) -> None:
     """Scripts wait for the server with this command, so it checks the credentials unless --api is given."""
     alias, url = (word.rstrip("/") for word in call.arguments[:2])
@@ -29,12 +46,12 @@ def _set(call: Call) -> None:
         raise Failed("expected ALIAS http(s)://HOST:PORT ACCESS_KEY SECRET_KEY")
     access_key, secret = key_pair(call.arguments[2:4])
     entry = {"url": url, "accessKey": access_key, "secretKey": secret, "api": "s3v4", "path": "auto"}
-    if "api" not in call.flags:
-        status, body = Server(entry, call).request("GET", "/")
-        if status != 200 and b"<Code>AccessDenied<" not in body:
-            message = re.search("<Message>(.*?)<", body.decode(errors="replace"))
-            raise Failed(f"the alias was not added: {message[1] if message else f'{url} returned HTTP {status}'}")
-    _save(call, call.saved_aliases() | {alias: entry})
+    if "api" not in call.flags and (reason := why_rejected(Server(entry, call))):
+        raise Failed(f"the alias was not added: {reason}")
+    saved = call.saved_aliases()
+    if _is_legacy(call) and saved.get(alias) != entry:
+        entry[LEGACY_ALIAS] = "true"
+    _save(call, saved | {alias: entry})
     call.say(f"Added `{alias}` successfully.", alias=alias, URL=url)
 
 
@@ -76,7 +93,7 @@ def _ping(call: Call) -> None:
 
 
 COMMANDS: Final = (
-    McCommand("alias set|alias s|config host add", _set, 2, 5, "api= path,lookup="),
+    McCommand("alias set|alias s|config host add", _set, 2, 5, "api= path,lookup=", legacy="config host add|--lookup"),
     McCommand("alias rm|config host rm", _remove),
     McCommand("alias ls|config host ls", _list, 0),
     McCommand("ready", _ready, flags="cluster-read"),

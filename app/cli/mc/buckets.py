@@ -4,15 +4,19 @@ import json
 import os
 import re
 import sys
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import parse_qsl
 
 from app.cli.mc.call import ANY, AliasPath, Call, Failed, McCommand
+from app.cli.mc.migrated_data import Change, Withheld, check_bucket, read_policy
 from app.cli.mc.objects import delete_entries
+from app.cli.output import printable
 from app.core.policy.anonymous_access import LEVELS, as_list, level_of, with_level
-from app.core.typed_text import decode_text
+from app.core.policy.widening import statements_of, widened_buckets
+from app.core.typed_text import parse_json
 
 _EVENTS: Final = {"put": "s3:ObjectCreated:*", "delete": "s3:ObjectRemoved:*", "get": "s3:ObjectAccessed:*"}
 _RULE_NUMBERS: Final = {
@@ -63,12 +67,29 @@ def _policy(at: AliasPath) -> Any:
     return json.loads(at.unless("NoSuchBucketPolicy", "get_bucket_policy").get("Policy", "{}"))
 
 
+def _may_change(call: Call, at: AliasPath, change: Callable[[], Change]) -> bool:
+    """False if `mc policy` must leave a migrated bucket as it is. That is no failure, because MinIO's client exits with
+    0 too, and the rest of the script must run. Raises Withheld for other commands."""
+    try:
+        if call.legacy_forms and widened_buckets(*change()):
+            check_bucket(call, at.server, at.bucket)
+    except Withheld as withheld:
+        if not call.name.startswith("policy"):
+            raise
+        sys.stderr.write(f"mc: warning: {printable(str(withheld))}\n")
+        return False
+    return True
+
+
 def _set_access(call: Call) -> None:
     level, at = call.arguments[0], call.remote(call.arguments[1])
     if level not in LEVELS:
         raise Failed(f"the permission must be one of {', '.join(LEVELS)}; for a file, use `mc anonymous set-json`")
     policy = _policy(at) or {"Version": "2012-10-17", "Statement": []}
-    if statements := with_level(as_list(policy["Statement"]), at.bucket, at.key.removesuffix("*"), level):
+    statements = with_level(as_list(policy["Statement"]), at.bucket, at.key.removesuffix("*"), level)
+    if not _may_change(call, at, lambda: (statements_of(policy), statements)):
+        return
+    if statements:
         at.call("put_bucket_policy", Policy=json.dumps(policy | {"Statement": statements}))
     else:
         at.call("delete_bucket_policy")
@@ -85,7 +106,10 @@ def _get_access(call: Call) -> None:
 
 def _set_policy(call: Call) -> None:
     at = _bucket(call, 1)
-    at.call("put_bucket_policy", Policy=decode_text(Path(call.arguments[0]).read_bytes()))
+    text = read_policy(call, call.arguments[0], of_bucket=True)
+    if not _may_change(call, at, lambda: (statements_of(_policy(at)), statements_of(parse_json(text)))):
+        return
+    at.call("put_bucket_policy", Policy=text)
     call.say(f"Access permission for `{at}` is set from `{call.arguments[0]}`")
 
 
@@ -198,9 +222,9 @@ _RULE_FLAGS: Final = (
 COMMANDS: Final = (
     McCommand("mb", _make, 1, ANY, "ignore-existing,p with-lock,l with-versioning region=", for_each=True),
     McCommand("rb", _remove, 1, ANY, "force dangerous", for_each=True),
-    McCommand("anonymous set|policy set|policy", _set_access, 2, 2, "recursive,r"),
+    McCommand("anonymous set|policy set|policy", _set_access, 2, 2, "recursive,r", legacy="policy set|policy"),
     McCommand("anonymous get|policy get|anonymous ls|policy ls", _get_access),
-    McCommand("anonymous set-json|policy set-json", _set_policy, 2, 2),
+    McCommand("anonymous set-json|policy set-json", _set_policy, 2, 2, legacy="policy set-json"),
     McCommand("anonymous get-json|policy get-json", _get_policy),
     McCommand("version enable", partial(_set_versioning, "Enabled")),
     McCommand("version suspend", partial(_set_versioning, "Suspended")),

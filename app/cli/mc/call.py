@@ -8,6 +8,7 @@ import ssl
 import tempfile
 import time
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
@@ -25,6 +26,8 @@ POLL_SECONDS: Final = 0.2
 ANY: Final = 1_000_000
 """As a number of arguments."""
 START_SECONDS_MAX: Final = 15  # many scripts only sleep for as long as MinIO needs to start
+LEGACY_ALIAS: Final = "zapfsLegacyForm"
+"""The field of an alias that MinIO's current client would not have defined."""
 _REGION: Final = "us-east-1"
 
 
@@ -77,14 +80,21 @@ class Server:
 
     def request(self, method: str, target: str, body: bytes = b"") -> tuple[int, bytes]:
         """The status and body of the response. It does without boto3, which takes half a second to load."""
-        address, headers = self._address, {"host": urlsplit(self.url).netloc}
+        with closing(self._send(method, target, {}, body)) as response:
+            return response.status, response.read()
+
+    def report(self, method: str, target: str, header: str) -> tuple[int, str | None]:
+        """The status, and the value of a header that the server returns only if the request has it."""
+        with closing(self._send(method, target, {header: "report"}, b"")) as response:
+            response.read()
+            return response.status, response.headers.get(header)
+
+    def _send(self, method: str, target: str, headers: dict[str, str], body: bytes) -> Any:
+        address = self._address
+        headers = {"host": urlsplit(self.url).netloc, **headers}
         if self.keys.access_key:
             headers = sigv4.sign(self.keys, method, target, headers, time.time(), sigv4.body_sha256(body))
-        response = self._http.send(address, method, target, headers, body)
-        try:
-            return response.status, response.read()
-        finally:
-            response.close()
+        return self._http.send(address, method, target, headers, body)
 
 
 class AliasPath(NamedTuple):
@@ -132,10 +142,13 @@ class AliasPath(NamedTuple):
 
 @dataclass
 class Call:
-    """The parsed command line. `flags`: by long name; a switch has the value "true"."""
+    """The parsed command line. `flags`: by long name; a switch has the value "true". `legacy_forms`: for each part
+    that MinIO's current client ignores or rejects, what to write instead (migrated_data.py)."""
 
+    name: str = ""
     arguments: list[str] = field(default_factory=list)
     flags: dict[str, str] = field(default_factory=dict)
+    legacy_forms: list[str] = field(default_factory=list)
     _servers: dict[str, Server] = field(default_factory=dict)
 
     def has(self, switch: str) -> bool:
@@ -170,7 +183,7 @@ class Call:
             return saved
         user, password = minio_root_keys(os.environ) or ("", "")  # as in Bitnami's image
         port = os.environ.get("MINIO_API_PORT_NUMBER") or 9000
-        return {"url": f"http://localhost:{port}", "accessKey": user, "secretKey": password}
+        return {"url": f"http://localhost:{port}", "accessKey": user, "secretKey": password, LEGACY_ALIAS: "true"}
 
     def locate(self, word: str) -> AliasPath | Path:
         """A path is local unless it begins with an alias."""
@@ -179,6 +192,10 @@ class Call:
             if (entry := self._entry(alias)) is None:
                 return Path(word)
             self._servers[alias] = Server(entry, self)
+            if LEGACY_ALIAS in entry:
+                self.legacy_forms.append(f"define the alias with `mc alias set {alias} URL ACCESS_KEY SECRET_KEY`")
+        if "//" in rest.lstrip("/"):  # MinIO's client keeps them in a prefix
+            self.legacy_forms.append(f"remove the repeated slashes from `{word}`")
         bucket, _, key = re.sub("/+", "/", rest).lstrip("/").partition("/")
         return AliasPath(self._servers[alias], alias, bucket, key)
 
@@ -199,7 +216,8 @@ class McCommand(NamedTuple):
     """A row of the command table.
 
     `names`: alternatives, separated by "|". `flags`: "long,other,..." each, with "=" appended if it takes a value.
-    `for_each`: it runs once per argument, and continues after a failure."""
+    `for_each`: it runs once per argument, and continues after a failure. `legacy`: the alternatives and flags that
+    MinIO's current client lacks, separated by "|"."""
 
     names: str
     run: Callable[[Call], None]
@@ -207,3 +225,4 @@ class McCommand(NamedTuple):
     most: int = 1
     flags: str = ""
     for_each: bool = False
+    legacy: str = ""

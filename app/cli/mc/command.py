@@ -17,6 +17,7 @@ _TABLE: Final = (*aliases.COMMANDS, *buckets.COMMANDS, *objects.COMMANDS, *admin
 _COMMANDS: Final = {name: command for command in _TABLE for name in command.names.split("|")}
 _SYNONYMS: Final = {"list": "ls", "remove": "rm"}
 _GLOBAL_FLAGS: Final = "config-dir,config-folder,C= quiet,q no-color disable-pager,dp json debug insecure"
+_LEGACY_GLOBAL_FLAGS: Final = ("--config-folder",)
 _ALTERNATIVES: Final = {
     "admin config": "Set the server's MINIO_ or ZAPFS_ variables instead",
     "admin service": "Restart the server's container instead",
@@ -76,6 +77,7 @@ def _parse(words: Iterator[str], call: Call) -> McCommand:
     for word in words:
         longer = f"{name} {_SYNONYMS.get(word, word)}".lstrip()
         if word == "--":
+            call.legacy_forms += ["put -- before all arguments"] if call.arguments else []
             call.arguments += words
         elif word.startswith("-") and word != "-":
             _parse_flag(name, word, words, call)
@@ -87,6 +89,9 @@ def _parse(words: Iterator[str], call: Call) -> McCommand:
             raise _unsupported(longer)
     if (command := _COMMANDS.get(name)) is None:
         raise _unsupported(name)
+    call.name = name
+    if name in command.legacy.split("|"):
+        call.legacy_forms.append(f"use `mc {command.names.partition('|')[0]}`")
     if not command.least <= len(call.arguments) <= command.most:
         amount = f"at least {command.least}" if len(call.arguments) < command.least else f"at most {command.most}"
         raise Failed(f"`mc {name}` takes {amount} arguments, not {len(call.arguments)}")
@@ -95,11 +100,16 @@ def _parse(words: Iterator[str], call: Call) -> McCommand:
 
 def _parse_flag(name: str, word: str, words: Iterator[str], call: Call) -> None:
     given, equals, value = word.partition("=")
-    for flag in f"{_GLOBAL_FLAGS} {_COMMANDS[name].flags if name in _COMMANDS else ''}".split():
+    flags, legacy = (_COMMANDS[name].flags, _COMMANDS[name].legacy) if name in _COMMANDS else ("", "")
+    for flag in f"{_GLOBAL_FLAGS} {flags}".split():
         if given.lstrip("-") in (spellings := flag.rstrip("=").split(",")):
             found = value if equals else next(words, None) if flag[-1] == "=" else "true"
             if found is None or (flag[-1] != "=" and found not in ("true", "false")):
                 raise Failed(f"{given} requires {'a value' if found is None else 'no value, true or false'}")
+            if spellings[0] in call.flags:
+                call.legacy_forms.append(f"give --{spellings[0]} only once")
             call.flags[spellings[0]] = found
+            if f"--{given.lstrip('-')}" in (*_LEGACY_GLOBAL_FLAGS, *legacy.split("|")):
+                call.legacy_forms.append(f"replace {given} with --{spellings[0]}")
             return
     raise _unsupported(f"{name} {given}".lstrip())

@@ -24,6 +24,11 @@ _CHANCE_BITS: Final = 12
 SHARED_CONFIG: Final = "shared"
 """Kind of the configuration that a bucket has once another store has versions of it too. It is never removed, and it is
 set only when every node of a cluster reads dated numbers (`ClusterState.written_formats`)."""
+SHARED_BY_MIGRATION: Final = b"{}"
+"""Its document in a bucket that a migration or takeover has created."""
+MIGRATED_HEADER: Final = "x-zapfs-migrated"
+"""A HeadBucket or ListBuckets with this header gets it back, with "true" if the bucket, or any bucket of the account,
+came from another store, and otherwise with "false"."""
 
 
 MIGRATION_CONFIG: Final = "migration"

@@ -6,7 +6,7 @@ from typing import Final
 from app.core.model import Bucket, Versioning
 from app.core.s3.acl import ORIGINAL_POLICY_CONFIG, POLICY_CONFIG, PUBLIC_ACCESS_BLOCK_CONFIG
 from app.core.s3.migration import MovingBucket
-from app.core.s3.versions import MIGRATION_CONFIG
+from app.core.s3.versions import MIGRATION_CONFIG, SHARED_CONFIG
 from app.ports.metadata import MetadataStore
 from app.services.bucket_migration.bucket_setup import AdoptedBucket
 
@@ -33,7 +33,7 @@ def why_unusable(store: MetadataStore, local: Bucket, source: AdoptedBucket, own
 
 def replacement(local: Bucket, new: Bucket, source: AdoptedBucket, moving: MovingBucket) -> Bucket:
     """The bucket `new`, with those settings of `local` that the source does not have."""
-    replaced = {*source.at_source, ORIGINAL_POLICY_CONFIG}
+    replaced = {*source.at_source, ORIGINAL_POLICY_CONFIG, SHARED_CONFIG}
     replaced |= {PUBLIC_ACCESS_BLOCK_CONFIG} if POLICY_CONFIG in source.configs else set()
     configs = {**new.configs, **{kind: each for kind, each in local.configs.items() if kind not in replaced}}
     if local.versioning is Versioning.ENABLED:

@@ -138,8 +138,8 @@ class ReplicationSettings:
             # A disabled rule keeps its binding, so that enabling it is no consent to a new owner.
             kept = {name: owner for name, owner in bound_owners(current).items() if name.encode() in document}
             bindings = encode_owners({**kept, **(owners or {})})
-            own = {REPLICATION.name: document, ACTIVE_CONFIG: bindings, SHARED_CONFIG: b"1", _PRINCIPAL: record}
-            return replace(current, configs={**current.configs, **own})
+            own = {REPLICATION.name: document, ACTIVE_CONFIG: bindings, _PRINCIPAL: record}
+            return replace(current, configs={SHARED_CONFIG: b"1", **current.configs, **own})
 
         amend_bucket(self._store, bucket, amend)
         if any(rule.existing for rule in rules):

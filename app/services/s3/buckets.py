@@ -45,7 +45,7 @@ from app.core.s3.headers import STANDARD, Tags
 from app.core.s3.listing import ListingPage, ListingQuery, list_page
 from app.core.s3.notifications import NOTIFICATION_CONFIG, WATCH_CONFIG
 from app.core.s3.replication import ACTIVE_CONFIG
-from app.core.s3.versions import MIGRATION_CONFIG, parse_version_id, version_ref_of
+from app.core.s3.versions import MIGRATION_CONFIG, SHARED_CONFIG, parse_version_id, version_ref_of
 from app.core.s3.xml import XmlNode
 from app.core.snapshot_model import BucketHasSnapshots
 from app.ports.metadata import MetadataStore
@@ -53,9 +53,10 @@ from app.ports.version_reader import VersionReader
 from app.runtime.tasks import take_turn
 from app.services.auth.acls import ACL_HINT, AclResolver, BucketRef, amend_bucket
 from app.services.auth.authorization import Authorizer, ignores_acl
+from app.services.bucket_migration.origin import any_migrated
 from app.services.context import ClockAndIds, RequestContext
 from app.services.deferred.principals import PRINCIPAL_SUFFIX, principal_record, put_named_record
-from app.services.lookups import all_buckets
+from app.services.lookups import all_buckets, configured_buckets
 
 _REVEAL_BUCKET: Final = ("s3:ListBucket", "s3:GetBucketLocation")
 
@@ -126,6 +127,15 @@ class Buckets:
             found = self._store.buckets_scan(call.caller.canonical_id, prefix, after, limit + 1)
         page = found[:limit]
         return BucketPage(page, page[-1].name if len(found) > limit and page else "")
+
+    def is_migrated(self, bucket: Bucket) -> bool:
+        """Whether a bucket came from another store."""
+        return any_migrated(self._store, [bucket])
+
+    def has_migrated(self, owner: str) -> bool:
+        """Whether any bucket of an account (canonical id) came from another store."""
+        shared = configured_buckets(self._store, SHARED_CONFIG)
+        return any_migrated(self._store, (bucket for bucket in shared if bucket.owner == owner))
 
     def _usable(self, call: RequestContext, prefix: str, after: str) -> Iterator[Bucket]:
         """The account's buckets whose top level the caller may list, or whose location it may read."""

@@ -1,0 +1,256 @@
+"""An init job grants no more access to taken-over or migrated buckets than it did with MinIO and its current client."""
+
+import json
+import shlex
+import subprocess
+import urllib.error
+import urllib.request
+
+import pytest
+from botocore.exceptions import ClientError
+
+from app.cli import main
+from app.core.policy import minio_syntax
+from tests.support.minio.minio_server import ALIAS, ROOT_KEYS, MinioServer, mc_program
+from tests.support.minio.minio_volume import NO_KMS
+from tests.support.minio.takeover import server_on
+from tests.support.remotes.migrating import Operator
+from tests.support.server import clean_environment
+from tests.support.waiting import wait_until
+from tests.support.wire.signer import Credentials
+
+BUCKETS = ("app", "empty", "history", "open")
+LONG_KEY = "a-key-of-more-than-twenty-characters"
+CALLERS = (
+    *(Credentials(name, f"{name}-secret") for name in ("web", "reader", "limited", "off", "service", LONG_KEY)),
+    Credentials("reader", "other-secret"),
+)
+JOB = f"""\
+alias set s {{keys}}
+policy set public s/app
+policy set public s/empty
+policy set download s/history
+policy set upload s/open
+policy set download s/open
+policy download s/app/folder
+policy --recursive set public s/app
+policy set-json everyone.json s/app
+anonymous set-json marked.json s/app
+anonymous set-json acl.json s/app
+admin policy create s narrow star.json
+admin policy set s readwrite user=web
+admin policy set s readwrite group=team
+admin policy set s readwrite user=limited
+admin policy add s fresh app.json
+admin policy attach s fresh --user web
+admin policy add s narrow app.json
+admin policy create s narrow marked-app.json
+admin user svcacct add s --access-key service --secret-key service-secret
+admin user svcacct add s reader --access-key {LONG_KEY} --secret-key {LONG_KEY}-secret
+admin accesskey create s reader --access-key service --secret-key service-secret --comment text
+--config-folder {{config}} anonymous set public s/app
+anonymous set public local/app
+alias set second {{keys}} S3v4
+anonymous set public second/app
+alias set third {{keys}} --lookup auto
+anonymous set public third/app
+config host add old {{keys}}
+anonymous set public old/app
+anonymous set-json everyone.json old/app
+admin policy attach old readwrite --user web
+admin policy detach old denial --user limited
+admin group add old readers web
+admin group rm old denied reader
+admin user enable old off
+admin user add old off off-secret
+admin user add old reader other-secret
+admin user svcacct add old reader --access-key service --secret-key service-secret
+"""
+
+
+def policy(effect, bucket, **more):
+    statement = {
+        "Effect": effect,
+        "Action": ["s3:*"],
+        "Resource": [f"arn:aws:s3:::{bucket}", f"arn:aws:s3:::{bucket}/*"],
+    }
+    return json.dumps({"Version": "2012-10-17", "Statement": [statement | more]})
+
+
+@pytest.fixture(scope="module")
+def directory(tmp_path_factory):
+    made = tmp_path_factory.mktemp("job")
+    files = {
+        "app.json": policy("Allow", "app"),
+        "marked-app.json": "\ufeff" + policy("Allow", "app"),
+        "acl.json": policy(
+            "Allow", "app", Principal="*", Action=["s3:GetObject", "s3:PutObjectAcl"], Resource="arn:aws:s3:::app/*"
+        ),
+        "star.json": policy("Allow", "app", Resource="*"),
+        "own.json": policy("Allow", "own"),
+        "denial.json": policy("Deny", "history"),
+        "everyone.json": policy("Allow", "app", Principal={"AWS": ["*"]}),
+        "marked.json": "\ufeff" + policy("Allow", "app", Principal={"AWS": ["*"]}),
+    }
+    for name, text in files.items():
+        (made / name).write_text(text)
+    return made
+
+
+@pytest.fixture(autouse=True)
+def _client_environment(directory, tmp_path, monkeypatch):
+    monkeypatch.chdir(directory)
+    monkeypatch.setenv("MC_CONFIG_DIR", str(tmp_path / "config"))
+
+
+def fill(minio):
+    s3 = minio.client()
+    for bucket in BUCKETS:
+        s3.create_bucket(Bucket=bucket)
+    s3.put_bucket_versioning(Bucket="history", VersioningConfiguration={"Status": "Enabled"})
+    for bucket in ("app", "history", "open"):
+        s3.put_object(Bucket=bucket, Key="folder/key", Body=b"private")
+    s3.delete_object(Bucket="history", Key="folder/key")
+    for line in (
+        *(f"admin user add @ {name} {name}-secret" for name in ("web", "reader", "limited", "off")),
+        "anonymous set download @/open",
+        "admin policy create @ narrow own.json",
+        "admin policy create @ denial denial.json",
+        "admin policy attach @ narrow --user web",
+        "admin policy attach @ readwrite denial --user limited",
+        "admin group add @ team web",
+        "admin group add @ readers reader off",
+        "admin group add @ denied reader",
+        "admin policy attach @ readwrite --group readers",
+        "admin policy attach @ denial --group denied",
+        "admin user disable @ off",
+    ):
+        minio.mc(*line.replace("@", ALIAS).split())
+
+
+def check_known_syntax(minio):
+    """MinIO accepts everything that the tables list."""
+    s3_actions = sorted(minio_syntax.OBJECT_ACTIONS | minio_syntax.BUCKET_ACTIONS)
+    allowed = {"Effect": "Allow", "Resource": ["arn:aws:s3:::own", "arn:aws:s3:::own/*"]}
+    statements = [allowed | {"Action": s3_actions}, {"Effect": "Allow", "Action": sorted(minio_syntax.ADMIN_ACTIONS)}]
+    for key, actions in minio_syntax.ACTIONS_BY_KEY.items():
+        condition = {"Null": {f"{key}/name" if key.endswith("Tag") else key: "true"}}
+        statements.append(allowed | {"Action": sorted(actions), "Condition": condition})
+    (minio.directory / "known.json").write_text(json.dumps({"Version": "2012-10-17", "Statement": statements}))
+    minio.mc("admin", "policy", "create", ALIAS, "known", "known.json")
+    minio.mc("admin", "policy", "rm", ALIAS, "known")
+
+
+def job_lines(server, config):
+    return JOB.format(keys=keys_of(server), config=config).splitlines()
+
+
+def keys_of(server):
+    return f"{server.endpoint} {ROOT_KEYS.access_key} {ROOT_KEYS.secret_key}"
+
+
+def anonymous(server, method, path):
+    request = urllib.request.Request(f"{server.endpoint}/{path}", b"x" if method == "PUT" else None, method=method)
+    try:
+        with urllib.request.urlopen(request):
+            return True
+    except urllib.error.HTTPError as error:
+        return error.code != 403
+
+
+def may_list(client, bucket):
+    try:
+        client.list_objects_v2(Bucket=bucket)
+    except ClientError:
+        return False
+    return True
+
+
+def access(server):
+    """The requests that are allowed."""
+    probes = (("GET", ""), ("GET", "/folder/key"), ("DELETE", "/folder/absent"))
+    allowed = {(name, *probe) for name in BUCKETS for probe in probes if anonymous(server, probe[0], name + probe[1])}
+    clients = {keys: server.client(keys) for keys in CALLERS}
+    return allowed | {(name, keys) for name in BUCKETS for keys in CALLERS if may_list(clients[keys], name)}
+
+
+def mc(line):
+    return main(["mc", *shlex.split(line)])
+
+
+@pytest.fixture(scope="module")
+def with_minio(directory):
+    """The exit codes of the job with MinIO's programs, and the access afterwards."""
+    with MinioServer(directory, **NO_KMS) as minio:
+        fill(minio)
+        check_known_syntax(minio)
+        environment = clean_environment(MC_CONFIG_DIR=str(directory / "real"), MC_UPDATE="off")
+        environment["MC_HOST_local"] = minio.endpoint  # as by default, it has no credentials
+        codes = [
+            subprocess.run(
+                [mc_program(), *shlex.split(line)], cwd=directory, env=environment, capture_output=True, check=False
+            ).returncode
+            for line in job_lines(minio, directory / "real")
+        ]
+        return codes, access(minio)
+
+
+@pytest.fixture(scope="module")
+def server(directory, with_minio):
+    declared = {"ZAPFS_BUCKETS": "app,empty", "ZAPFS_ANONYMOUS_ACCESS": "app:public,empty:public"}  # Bitnami's
+    with server_on(directory / "drive", **declared) as started:
+        yield started
+
+
+def test_repeated_job_has_the_effect_that_it_had_with_minio(server, with_minio, tmp_path, monkeypatch, capsys):
+    monkeypatch.setenv("MINIO_ROOT_USER", ROOT_KEYS.access_key)
+    monkeypatch.setenv("MINIO_ROOT_PASSWORD", ROOT_KEYS.secret_key)
+    monkeypatch.setenv("MINIO_API_PORT_NUMBER", str(server.s3_port))
+    wait_until(lambda: Operator(server).request("GET", "/v1/migrations/minio")["state"] == "finished")
+    codes, allowed = with_minio
+    for line, code in zip(job_lines(server, tmp_path / "config"), codes, strict=True):
+        defines_alias = line.startswith(("alias", "config"))
+        assert mc(line) == (0 if defines_alias else code), line
+        is_harmless = defines_alias or line in ("policy set download s/open", "admin policy attach s fresh --user web")
+        assert ("was taken over or migrated" in capsys.readouterr().err) != is_harmless, line
+    assert access(server) == allowed
+
+
+def test_new_buckets_and_grants_that_exist_already_work_as_before(server, capsys):
+    for line in 2 * (
+        f"config host add old {keys_of(server)}",
+        "mb -p old/own",
+        "cp own.json old/own/seed",
+        "policy set public old/own",
+        "admin user add old owner owner-secret",
+        "admin policy add old owner own.json",
+        "admin policy set old owner user=owner",
+        "admin user add old reader reader-secret",
+        "admin policy set old readwrite group=readers",
+        "admin group add old readers reader",
+        "anonymous set download old/open",
+    ):
+        assert (mc(line), capsys.readouterr().err) == (0, ""), line
+    assert anonymous(server, "PUT", "own/written")
+    assert may_list(server.client(Credentials("owner", "owner-secret")), "own")
+
+
+def test_migration_protects_uncopied_objects_and_only_current_commands_publish_them(server, tmp_path, capsys):
+    operator = Operator(server)
+    with MinioServer(tmp_path / "source") as source:
+        source.client().create_bucket(Bucket="moved")
+        source.client().put_object(Bucket="moved", Key="key", Body=b"private")
+        assert mc(f"alias set source {keys_of(source)}") == mc("policy set public source/moved") == 0
+        assert "does not report" in capsys.readouterr().err
+        assert not anonymous(source, "GET", "moved/key")
+
+        operator.add_remote("old", source.endpoint, ROOT_KEYS)
+        operator.start("moved", paused=True)
+        assert mc(f"alias set s {keys_of(server)}") == mc("policy set public s/moved") == 0
+        assert "use `mc anonymous set`" in capsys.readouterr().err
+        assert mc("anonymous set download s/moved//") == 1
+        assert not anonymous(server, "GET", "moved/key")
+        assert mc("anonymous set download s/moved") == 0
+        assert anonymous(server, "GET", "moved/key")
+        assert mc("policy set none s/moved") == 0
+        assert not anonymous(server, "GET", "moved/key")
