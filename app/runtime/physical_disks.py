@@ -32,6 +32,22 @@ def backing_of(path: Path) -> Backing:
     return Backing(names, pool, not any(map(_is_virtual, disks)))
 
 
+def mount_generation(path: Path) -> int:
+    """A number that changes when the file system of a path is unmounted everywhere and mounted again, which discards
+    its page cache. Unlike a mount id, it is the same in all containers. 0 where sysfs does not describe the file
+    system; it does for ext4, XFS and btrfs. Raises OSError."""
+    mount = mounts.mount_of(path.resolve())
+    if mount is None:
+        return 0
+    if mount.type == "btrfs":
+        entries = [device.parent for device in _btrfs_devices(mount.source)]
+    else:
+        number = mounts.file_system(path)
+        device = SYSFS / f"dev/block/{os.major(number)}:{os.minor(number)}"
+        entries = list(SYSFS.glob(f"fs/*/{device.resolve().name}"))
+    return min((entry.stat().st_ino for entry in entries), default=0)
+
+
 def _btrfs_devices(source: str) -> list[Path]:
     """A container lacks the links in /dev/mapper, so the names of the device mapper are compared too."""
     name = Path(os.path.realpath(source)).name

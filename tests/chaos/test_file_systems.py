@@ -1,6 +1,7 @@
 """Servers on real ext4, XFS and btrfs file systems that are full, shared or stalled. Needs root."""
 
 import json
+import multiprocessing
 import os
 import re
 import shutil
@@ -12,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from app.adapters.standby.inspection import inspect_database
 from app.adapters.storage.recovery import recover
 from app.cli.serve.watchdog import Watchdog
 from app.config.settings import Settings
@@ -104,6 +106,32 @@ def test_a_server_does_not_fail_back_to_a_disk_without_space(tmp_path, mount, mo
     disk.empty()
     machine.start()
     assert (machine.directory.root, machine.names()) == (disk.path, ["kept"])
+
+
+def lose_checksums(machine, sums):
+    """End without a clean stop. Of the last changes of the checksum file, only its header is kept."""
+    machine.run("first")
+    machine.start()
+    stale = sums.read_bytes()
+    machine.put("second")
+    header_bytes = 128
+    sums.write_bytes(sums.read_bytes()[:header_bytes] + stale[header_bytes:])
+
+
+@pytest.mark.parametrize("kind", ["ext4", "xfs", "btrfs"])
+def test_unsynced_page_checksums_are_trusted_after_a_kill_but_not_after_a_reconnect(tmp_path, mount, monkeypatch, kind):
+    disk = mount("data", kind)
+    machine = Machine(tmp_path, monkeypatch)
+    database = machine.place("data").database
+    sums = Path(f"{database}.sums")
+    process = multiprocessing.get_context("fork").Process(target=lose_checksums, args=(machine, sums))
+    process.start()  # its open files would keep the disk mounted
+    process.join()
+    assert process.exitcode == 0
+    assert "checksum test" in inspect_database(database).problem
+    disk.remount()
+    machine.start()
+    assert machine.names() == ["first", "second"]
 
 
 @pytest.mark.parametrize("kind", ["ext4", "xfs", "btrfs"])

@@ -14,7 +14,7 @@ from typing import Final
 
 from app.adapters.standby.copy_check import describe_damage
 from app.adapters.standby.lineage_notes import read_lineage, schema_version
-from app.adapters.standby.link import boot_id, link_path, read_fault
+from app.adapters.standby.link import cache_id, link_path, read_fault
 from app.adapters.standby.log_files import LogFiles
 from app.adapters.standby.page_scrub import POSITION_FILE, PageScrub, steps
 from app.adapters.standby.page_sums import CLEAN, PageSums, SumsHead, SumsRecorder
@@ -170,14 +170,14 @@ def _restore_change_counter(database: Path) -> None:
 
 
 def has_valid_sums(database: Path, lineage: Lineage) -> bool:
-    """Whether the checksums are durable or of this boot, and are not an older file or that of another database. Those
-    of a standby name no run. A killed process may have left its commit unrecorded."""
+    """Whether the checksums are durable or were written to the present page cache, and are not an older file or that
+    of another database. Those of a standby name no run. A killed process may have left its commit unrecorded."""
     try:
         with closing(PageSums(database)) as sums:
             head = sums.head()
     except FileNotFoundError:
         return False
-    if head is None or head.boot not in (CLEAN, boot_id().encode()):
+    if head is None or head.boot not in (CLEAN, cache_id(database)):
         return False
     return not head.run or (head.run == lineage.witness.run.encode() and head.position >= lineage.position - 1)
 
@@ -187,7 +187,7 @@ def learn_again(database: Path, lineage: Lineage, pages: int) -> None:
     Raises OSError, Corrupt."""
     database.with_name(POSITION_FILE).unlink(missing_ok=True)  # so that the scrub computes the others
     with closing(PageSums(database, create=True)) as sums:
-        sums.clear(SumsHead(boot_id().encode(), lineage.witness.run.encode(), lineage.position, pages=pages))
+        sums.clear(SumsHead(cache_id(database), lineage.witness.run.encode(), lineage.position, pages=pages))
     record_log(database)
     with closing(PageScrub(database)) as scrub:
         scrub.learn(scrub.pages()[:START_PAGES])
@@ -201,7 +201,7 @@ def record_log(database: Path) -> SumsHead:
         head = sums.head() or SumsHead()
         if committed is None or not head.lacks(committed):
             return head
-        sums.write_head(head._replace(boot=boot_id().encode()))
+        sums.write_head(head._replace(boot=cache_id(database)))
     with closing(SumsRecorder(database, verifies=bool(head.run))) as recorder:
         return recorder.record(lambda: committed)
 

@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from app.runtime import physical_disks
 from app.runtime.cached_io import CachedReader, write_cached
 
 SEEDING: Final = 1
@@ -87,6 +88,13 @@ class LinkState(NamedTuple):
 def link_path(database: str | os.PathLike[str]) -> str:
     """The link of a database."""
     return f"{os.fspath(database)}.link"
+
+
+def cache_id(database: Path) -> bytes:
+    """Identifies the page cache that holds the unsynced writes beside a database; 32 hex digits. It changes with a
+    reboot, and when the disk is reconnected and mounted again. Raises OSError."""
+    generation = physical_disks.mount_generation(database.parent)
+    return b"%032x" % (int(boot_id(), 16) ^ generation)
 
 
 def boot_id() -> str:

@@ -3,8 +3,8 @@
 Format, little-endian: a head of 128 bytes, then 16 bytes for each page: its checksum, the log (32 bits of its salts)
 and frame of its newest version, and a check of the entry itself. An invalid entry means that the checksum is unknown.
 
-The file is not synced while commits change it. It is valid within the boot that wrote it,
-or after a clean stop.
+The file is not synced while commits change it. It is valid after a clean stop, and otherwise until its file system is
+unmounted.
 
 Manual: docs/internals/standbys.md.
 """
@@ -36,7 +36,7 @@ from app.runtime.durable_files import write_whole
 
 SUFFIX: Final = ".sums"
 CLEAN: Final = b""
-"""In place of a boot id: the file is durable."""
+"""In place of a cache id: the file is durable."""
 
 _MAGIC: Final = b"ZAPFSUM1"
 _HEAD: Final = struct.Struct("<8s32s16sQQIQI")
@@ -55,7 +55,7 @@ START_BYTES: Final = 1 << 20  # the entries of 256 MiB; a start reads and writes
 class SumsHead(NamedTuple):
     """The header of the page checksum file.
 
-    - `boot`: the boot id in which commits change the file, or CLEAN.
+    - `boot`: the `cache_id` while commits change the file, or CLEAN.
     - `run`, `position`: of the last recorded commit; they show that the file belongs to the database.
     - `salts`, `frames`, `digest`: the log, how many of its frames are recorded, and their digest.
     - `pages`: the size of the database.

@@ -35,6 +35,7 @@ from app.adapters.standby.link import (
     LinkState,
     StandbyLink,
     boot_id,
+    cache_id,
     read_fault,
 )
 from app.adapters.standby.log_files import DATABASE_FOLDER, LogFiles
@@ -114,7 +115,7 @@ def begin_run(start: Start, say: Say) -> int:
     sqlite.prepare_for_full_disk(database)
     corruption = _remaining_corruption(database, say)
     with closing(PageSums(database)) as sums:
-        sums.write_head((sums.head() or SumsHead())._replace(boot=boot_id().encode()))
+        sums.write_head((sums.head() or SumsHead())._replace(boot=cache_id(database)))
     with closing(sqlite.connect(database)) as db:  # keeps SQLite's log until the standbys have it
         try:
             number = migrate_sqlite(database)
