@@ -17,20 +17,19 @@ import signal
 import subprocess
 import sys
 import time
-import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from app.adapters.storage.device_files import BOOT_ID, DeviceFiles
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.recovery import recover
 from app.adapters.storage.segment_format import PAGE
 from app.runtime.durable_files import sync_file_system
 from tests.bench import machine
 from tests.bench.rebuild import FourDisks, SixHosts, wait_for
 from tests.bench.rebuild_fill import BUCKET, Dataset, chunk_of
-from tests.chaos.accidents.sandbox import call, run_in_sandbox
+from tests.chaos.accidents.sandbox import run_in_sandbox
 from tests.scale.database_fill import fill_database
 from tests.support.server import ZAPFS, parents_of, temporary_directory
 from tests.support.storage.loop_disk import DiskCounts, LoopDisk
@@ -84,10 +83,6 @@ class Trial:
         self.store.stop() if event == "clean stop" else self._kill_under_load()
         for disk in (self.system, *self.disks):
             disk.fail_power() if event == "power failure" else disk.remount()
-        if event != "kill -9":
-            boot = self.system.path.with_name(str(uuid.uuid4()))
-            boot.write_text(boot.name)
-            call("mount", "--bind", boot, BOOT_ID)
         with self._measured(event):
             self.store.start()
             wait_for(self._serves, "requests succeed")
