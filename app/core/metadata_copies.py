@@ -29,6 +29,7 @@ class MetadataCopies:
     - `problem`: known damage of the database or of a state file, with the next step; "" if there is none.
     - `set_aside`: directories with databases that were replaced, and kept for the operator to delete.
     - `verified_ms`: when the scrub last finished a pass over the database; 0 before the first one.
+    - `standby_failure`: why a standby was last dropped or not created; "" once one has been created.
     """
 
     path: str
@@ -36,6 +37,7 @@ class MetadataCopies:
     problem: str = ""
     set_aside: tuple[str, ...] = ()
     verified_ms: int = 0
+    standby_failure: str = ""
 
     @property
     def losses_survived(self) -> int:

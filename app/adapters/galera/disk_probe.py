@@ -1,11 +1,13 @@
 """Detects a disk that hangs. MariaDB still responds to Galera then, so the other members would never exclude it."""
 
 import os
+import tempfile
 import threading
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
+
+from app.runtime.telemetry.tolerated import warn_on_error
 
 _INTERVAL_SECONDS: Final = 2.0
 
@@ -34,11 +36,10 @@ class DiskProbe:
     def _run(self) -> None:
         while not self._closed.wait(_INTERVAL_SECONDS):
             self._began = self._monotonic()
-            with suppress(OSError):  # MariaDB itself notices a disk that returns errors
-                fd = os.open(self._directory, os.O_TMPFILE | os.O_WRONLY | os.O_CLOEXEC, 0o600)
-                try:
-                    os.write(fd, b"\0")
-                    os.fdatasync(fd)
-                finally:
-                    os.close(fd)
+            with (
+                warn_on_error("disk probe failed", OSError, path=str(self._directory)),
+                tempfile.TemporaryFile(buffering=0, dir=self._directory) as file,  # also works without O_TMPFILE
+            ):
+                file.write(b"\0")
+                os.fdatasync(file.fileno())
             self._began = None

@@ -11,6 +11,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from app.adapters.standby.failures import report_drop
 from app.adapters.standby.link import COMPLETE, ENDING, CopyLink, commits_stopped
 from app.adapters.standby.records import end_standbys
 from app.adapters.standby.witness import Evidence, await_standby, write_evidence
@@ -127,7 +128,8 @@ class ServerFiles:
                     changes += self._removed_secrets(await_standby(listing, self._root, COPY_SECONDS_MAX))
                 if changes:
                     await_standby(thread.begin(_write, target, changes), self._root, COPY_SECONDS_MAX)
-        except OSError:
+        except OSError as error:
+            report_drop(self._root, str(target), error)
             return False
         copied.update({(change.folder, change.name): change.signature for change in changes})
         return True

@@ -14,11 +14,11 @@ import errno
 import mmap
 import os
 import time
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from app.adapters.standby import records, witness
+from app.adapters.standby.failures import report_drop
 from app.adapters.standby.link import DAMAGED, DISK_FAILED, ENDING, CopyLink, LinkState, StandbyLink, boot_id
 from app.adapters.standby.log_files import DATABASE_FOLDER, LogFiles
 from app.adapters.standby.page_sums import SumsHead, SumsRecorder
@@ -29,9 +29,11 @@ from app.core.limits import COPY_SECONDS_MAX
 from app.core.lineage import Witness
 from app.runtime.prewritten import SyncHistory
 from app.runtime.side_thread import SideThread
+from app.runtime.telemetry.tolerated import warn_on_error
 
 _WRITE_BYTES: Final = 8 << 20  # of one call
 _DSYNC: Final[int] = getattr(os, "RWF_DSYNC", 0)  # a Python built for old systems, such as conda-forge's, lacks it
+_NO_FLAGS: Final = (errno.ENOSYS, errno.EOPNOTSUPP, errno.EINVAL)  # Linux has RWF_DSYNC since 4.7
 _FAULTS: Final = {
     DISK_FAILED: "the database disk failed: the server must be restarted",
     DAMAGED: "the database is damaged: the server must be restarted",
@@ -90,7 +92,7 @@ class LogCopy:
         if self.syncs:
             self._copy(state, head)
         if position:
-            with suppress(OSError):  # a witness may be behind
+            with warn_on_error("position of the database not recorded", OSError):  # a witness may be behind
                 witness.note_commit(self._witness, Witness(state.database_id, state.run, position))
 
     def report(self, fault: str, detail: str) -> None:
@@ -119,21 +121,22 @@ class LogCopy:
                 if standby.attempt not in self._copiers:
                     self._copiers[standby.attempt] = _Copier(self._log)
                 copier = self._copiers[standby.attempt]
-                calls.append((standby.attempt, copier.thread.begin(copier.copy, standby, head)))
+                calls.append((standby, copier.thread.begin(copier.copy, standby, head)))
         try:
             os.fdatasync(self._log)
         except OSError as error:
             self._link.set_fault(DISK_FAILED, str(error))  # the next sync would succeed without writing anything
             raise
         began = time.monotonic()  # a stall that other disks share does not count against a standby
-        for attempt, call in calls:
+        for standby, call in calls:
             try:
                 state = state.with_standby(
                     witness.await_standby(call, self._directory, COPY_SECONDS_MAX, time.monotonic() - began)
                 )
                 began = time.monotonic()
-            except (OSError, Corrupt):
-                failed.append(attempt)
+            except (OSError, Corrupt) as error:
+                report_drop(self._directory, standby.target, error)
+                failed.append(standby.attempt)
         if calls:
             self._link.write(state)
         if failed:
@@ -161,6 +164,7 @@ class _Copier:
         self._log = -1
         self._number = -1
         self._history = SyncHistory()
+        self._flags = _DSYNC
 
     def copy(self, standby: StandbyLink, head: SumsHead) -> StandbyLink:
         """Copy the recorded frames that the standby lacks; returns its state after them."""
@@ -198,6 +202,11 @@ class _Copier:
             raise OSError("the log of the database was truncated")
         frames = memoryview(self._frames)
         while begin < end:
-            begin += os.pwritev(self._log, [frames[begin : min(end, begin + _WRITE_BYTES)]], begin, _DSYNC)
-        if not _DSYNC:
+            try:
+                begin += os.pwritev(self._log, [frames[begin : min(end, begin + _WRITE_BYTES)]], begin, self._flags)
+            except OSError as error:
+                if not self._flags or error.errno not in _NO_FLAGS:
+                    raise
+                self._flags = 0
+        if not self._flags:
             os.fdatasync(self._log)

@@ -18,6 +18,7 @@ from functools import partial
 from pathlib import Path
 
 from app.adapters.standby.copy_check import describe_damage, verify_logs
+from app.adapters.standby.failures import last_failure
 from app.adapters.standby.file_copy import FileCopy, create_folder
 from app.adapters.standby.inspection import INCOMPLETE
 from app.adapters.standby.link import COMPLETE, DAMAGED, SEEDING, CopyLink, StandbyLink, commits_stopped
@@ -46,13 +47,13 @@ def seed_standby(
             link.write(link.read().with_standby(StandbyLink(place, str(target), attempt, SEEDING)))
         try:
             with commits_stopped(database):
-                ship_commits(database)
-            _verify_logs(database, target, _copy_file(database, directory, link, spend), spend)
+                _ship_to(database, link, attempt)
+            outdated = _copy_file(database, directory, link, spend)
             with commits_stopped(database):
-                ship_commits(database)
-                standby = link.read().find(attempt)
-                if standby is None:
-                    raise Unavailable("the disk of the standby failed while the database was copied to it")
+                _ship_to(database, link, attempt)
+            _verify_logs(database, target, outdated, spend)
+            with commits_stopped(database):
+                standby = _ship_to(database, link, attempt)
                 (directory / INCOMPLETE).unlink()
                 sync_directory(directory)
                 link.write(link.read().with_standby(standby._replace(phase=COMPLETE)))
@@ -69,6 +70,15 @@ def ship_commits(database: Path) -> None:
     if Path(f"{database}-shm").exists():
         with closing(LogCopy(str(database), CopyLink(database))) as copy:
             copy.ship()
+
+
+def _ship_to(database: Path, link: CopyLink, attempt: int) -> StandbyLink:
+    """As `ship_commits`; returns the state of the new standby. Raises Unavailable if that has been dropped."""
+    ship_commits(database)
+    standby = link.read().find(attempt)
+    if standby is None:
+        raise Unavailable(last_failure(database.parents[1]) or "the standby was dropped during the copy")
+    return standby
 
 
 def _copy_file(database: Path, directory: Path, link: CopyLink, spend: Callable[[int], object]) -> set[int]:
@@ -103,8 +113,6 @@ def _verify_logs(database: Path, target: Path, outdated: set[int], spend: Callab
         outdated.difference_update(pages)
         spend(len(pages))  # shows progress
 
-    with commits_stopped(database):
-        ship_commits(database)
     if problem := verify_logs(database, target, on_log):
         raise Corrupt(f"the new standby {problem}")
     if outdated:

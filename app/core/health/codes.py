@@ -440,7 +440,7 @@ NO_STANDBY: Final = ConditionKind(
     "no_standby",
     WARNING,
     "the database has no current standby, so its disk is a single point of failure",
-    "provide another disk with free space; the log shows why no standby can be created",
+    "provide another disk with free space, unless the message names an error",
     has_field=True,
 )
 SINGLE_POINT_OF_FAILURE: Final = ConditionKind(

@@ -44,7 +44,7 @@ from app.adapters.standby.set_aside import set_aside
 from app.adapters.standby.wal_index import read_index
 from app.adapters.standby.witness import Evidence, copy_evidence, read_evidence, write_evidence
 from app.adapters.standby.writeback import evict_database
-from app.core.errors import StoreError
+from app.core.errors import Corrupt, StoreError
 from app.core.garbage_collection import PAUSE_NOTE, Pause
 from app.core.limits import COPY_RESUME_SECONDS_MAX, PLACE_SECONDS_MAX, SPIN_UP_SECONDS_MAX
 from app.core.lineage import Lineage, Witness
@@ -57,6 +57,7 @@ from app.operations.options import NodeOptions
 from app.operations.storage.known_devices import KnownDevices
 from app.runtime.durable_files import sync_directory
 from app.runtime.side_thread import call_all, call_within, map_concurrently
+from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.backup.isolation import ISOLATION_NOTE
 from migrations.run import migrate_sqlite
 
@@ -375,19 +376,20 @@ def _close_standby(standby: StandbyLink, witness: Witness) -> bool:
             logs.lock(wait=True)  # this thread may outlive the lock of the data directory
             logs.apply(logs.finished())
 
-    def fold() -> bool:
+    def fold() -> None:
         found = inspect_database(database, [witness])
-        if not found.problem:
-            fold_log(database)
-        return not found.problem
+        if found.problem:
+            raise Corrupt(f"it {found.problem}")
+        fold_log(database)
 
     if standby.phase != COMPLETE:
         return False
-    with suppress(*_FAILURES):
+    with warn_on_error("standby dropped", *_FAILURES, path=standby.target):
         call_within(SPIN_UP_SECONDS_MAX, finish)
         try:
             call_within(_BACKLOG_SECONDS, apply)
         except TimeoutError:  # its logs have every commit, and the exit of this process is like any other crash
             return True
-        return call_within(COPY_RESUME_SECONDS_MAX, fold)
+        call_within(COPY_RESUME_SECONDS_MAX, fold)
+        return True
     return False

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 from app.adapters.cluster.local import StateFileFollower
 from app.adapters.standby import records
 from app.adapters.standby.copy_check import describe_damage, verify_logs
+from app.adapters.standby.failures import record_failure
 from app.adapters.standby.files import FOLDERS, ROOT, SECRETS, small_files
 from app.adapters.standby.link import COMPLETE, StandbyLink, commits_stopped, read_link
 from app.adapters.standby.log_files import CURRENT, DATABASE_FOLDER, LogFiles
@@ -104,6 +105,7 @@ class StandbyUpkeep:
                     problem = f"cannot be used ({error})"
             if problem and read_link(self._directory.database).find(standby.attempt):  # else it was retired meanwhile
                 standbys.end_standby(self._directory, standby.attempt)
+                record_failure(self._directory.root, f"the standby in {standby.target} {problem}")
                 reason = f"the standby in {standby.target} {problem}; a new one will be created"
                 self._log.write("error", "standby failed", reason=reason)
         if self._own_files.step([*small_files(self._directory.root), *sorted(self._directory.secrets.glob("*"))]):

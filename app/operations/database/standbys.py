@@ -9,13 +9,14 @@ import os
 import shutil
 import sqlite3
 from collections.abc import Callable, Collection
-from contextlib import closing, suppress
+from contextlib import closing
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from app.adapters.standby import records
+from app.adapters.standby.failures import record_failure
 from app.adapters.standby.files import CONTROL_STATE, SECRETS, ServerFiles
 from app.adapters.standby.inspection import INCOMPLETE, inspect_database, read_only
 from app.adapters.standby.lineage_notes import read_lineage
@@ -26,7 +27,7 @@ from app.adapters.standby.seeding import seed_standby
 from app.adapters.standby.set_aside import set_aside
 from app.adapters.standby.witness import read_evidence
 from app.core.cluster import ClusterState
-from app.core.errors import Corrupt, Full, Unavailable
+from app.core.errors import Corrupt, Full, StoreError, Unavailable
 from app.core.health.database_space import sqlite_floor
 from app.core.limits import COPY_SECONDS_MAX, MIB, PLACE_SECONDS_MAX, STANDBYS_MAX
 from app.core.lineage import Lineage
@@ -41,6 +42,7 @@ from app.operations.storage import known_devices
 from app.operations.storage.known_devices import KnownDevices
 from app.runtime import disk_space, physical_disks
 from app.runtime.side_thread import call_within, require_writable
+from app.runtime.telemetry.tolerated import warn
 
 _PREVIOUS: Final = f"{DATABASE_FOLDER}.previous"
 """An outdated standby, until the new one in its place is complete."""
@@ -76,13 +78,19 @@ def choose_targets(directory: DataDir, state: ClusterState, failed: Collection[P
     places.sort(key=lambda one: (one.path in failed, one.path in usable))
     targets: list[StandbyTarget] = []
     taken = physical_disks.backing_of(directory.root).disks
+    unusable = ""
     for target in places:
         if len(targets) < standbys_wanted(state):
-            with suppress(OSError, Corrupt):
+            try:
                 disks = call_within(PLACE_SECONDS_MAX, physical_disks.backing_of, target.path).disks
                 if taken.isdisjoint(disks) and _is_available(target, record, link.database_id):
                     targets.append(target)
                     taken |= disks
+            except (OSError, Corrupt) as error:
+                unusable = f"{target.path} cannot hold a standby: {error}"
+                warn("directory unusable for a standby", error, path=str(target.path))
+    if unusable and not targets:
+        record_failure(directory.root, unusable)
     return targets
 
 
@@ -135,11 +143,16 @@ def create_standby(settings: NodeOptions, target: StandbyTarget, spend: Callable
     An earlier state of the same database in that place is removed once the new standby is verified. Anything else
     there is set aside, and its new directory returned. Raises OSError, StoreError."""
     database = DataDir(settings.data_dir).database
-    _require_space(settings, target.path, database)
-    kept = _make_room(target.path, database)
-    for folder in (CONTROL_STATE, SECRETS):
-        (target.path / folder).mkdir(mode=0o700, exist_ok=True)
-    seed_standby(database, target.place, target.path, partial(_complete, settings, target), spend)
+    try:
+        _require_space(settings, target.path, database)
+        kept = _make_room(target.path, database)
+        for folder in (CONTROL_STATE, SECRETS):
+            (target.path / folder).mkdir(mode=0o700, exist_ok=True)
+        seed_standby(database, target.place, target.path, partial(_complete, settings, target), spend)
+    except (OSError, StoreError) as error:
+        record_failure(settings.data_dir, f"no standby could be created in {target.path}: {error}")
+        raise
+    record_failure(settings.data_dir, "")
     shutil.rmtree(target.path / _PREVIOUS, ignore_errors=True)
     return kept
 

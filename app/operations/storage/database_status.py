@@ -6,6 +6,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from app.adapters.standby.failures import last_failure
 from app.adapters.standby.link import COMPLETE, LinkState, read_link
 from app.core.errors import describe_error
 from app.core.limits import PLACE_SECONDS_MAX
@@ -35,19 +36,20 @@ def write_report(directory: Path, report: ScrubReport) -> None:
 
 
 def metadata_copies(settings: StorageOptions) -> MetadataCopies:
-    """The present state. Reads two small files of the data directory, and no other disk."""
+    """The present state. Reads three small files of the data directory, and no other disk."""
     directory = DataDir(settings.data_dir)
     path = str(directory.root.absolute())
     if settings.metadata_url:
         return MetadataCopies(path)
     try:
         link = read_link(directory.database)
+        failure = last_failure(directory.root)
     except OSError as error:
         return MetadataCopies(path, problem=f"the state of the database cannot be read: {error.strerror}")
     standbys = tuple(_standbys(path, link))
     report = _read_report(directory)
     problem = f"the database cannot be used ({link.fault}); the server is restarting" if link.fault else report.problem
-    return MetadataCopies(path, standbys, problem, tuple(report.set_aside), report.verified_ms)
+    return MetadataCopies(path, standbys, problem, tuple(report.set_aside), report.verified_ms, failure)
 
 
 def _read_report(directory: DataDir) -> ScrubReport:

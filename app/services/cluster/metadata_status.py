@@ -29,7 +29,7 @@ class MetadataStatus:
     - `losses_survived`: disks of a single machine, or hosts of a cluster, that may fail without the loss of metadata.
     - `problems`: what does not work now. `serving`: False when these keep every gateway from serving.
     - `single_points_of_failure`: what has no second copy.
-    - `set_aside`, `verified_ms`: as in MetadataCopies.
+    - `set_aside`, `verified_ms`, `standby_failure`: as in MetadataCopies.
 
     In a cluster only:
     - `replication`, `members`: as in DatabaseReport. A single server is not listed as a member.
@@ -51,6 +51,7 @@ class MetadataStatus:
     backup: BackupReport | None = None
     warnings: tuple[str, ...] = ()
     single_components: tuple[str, ...] = ()
+    standby_failure: str = ""
 
     def as_json(self) -> dict[str, Any]:
         """For the admin API."""
@@ -59,14 +60,16 @@ class MetadataStatus:
 
 def metadata_of_server(copies: MetadataCopies) -> MetadataStatus:
     """The status of the database of `zapfs server`, whose standbys have the control state too."""
+    risk = "; ".join(filter(None, (codes.NO_STANDBY.summary, copies.standby_failure)))
     return MetadataStatus(
         copies.path,
         copies.losses_survived,
         tuple({"path": standby.path, "state": standby.state} for standby in copies.standbys),
         problems=(copies.problem,) if copies.problem else (),
-        single_points_of_failure=() if copies.losses_survived else (codes.NO_STANDBY.summary,),
+        single_points_of_failure=() if copies.losses_survived else (risk,),
         set_aside=copies.set_aside,
         verified_ms=copies.verified_ms,
+        standby_failure=copies.standby_failure,
     )
 
 
@@ -181,7 +184,8 @@ def server_metadata_conditions(status: MetadataStatus, *, needs_standby: bool) -
     if status.set_aside:
         yield codes.FILES_SET_ASIDE()
     kind = codes.NO_STANDBY if needs_standby else codes.SINGLE_POINT_OF_FAILURE
-    yield from kind.each(status.single_points_of_failure, "database")
+    remedy = "correct this error; the server keeps trying to create a standby" if status.standby_failure else ""
+    yield from (kind(risk, subject="database", remedy=remedy) for risk in status.single_points_of_failure)
 
 
 def cluster_metadata_conditions(status: MetadataStatus, now_ms: int) -> Iterator[Condition]:

@@ -27,6 +27,8 @@ from app.operations.node import server_places
 from app.operations.node.credentials import root_account
 from app.operations.storage.database_status import metadata_copies
 from app.runtime.tasks import Throttle
+from app.runtime.telemetry import tolerated
+from app.services.cluster.metadata_status import metadata_of_server, server_metadata_conditions
 from tests.support.stopped_server import Machine, contents, flip, flip_text
 
 pytestmark = pytest.mark.system
@@ -89,6 +91,47 @@ def test_a_commit_is_acknowledged_once_it_is_on_record_that_the_full_standbys_la
         assert machine.standbys() == recorded(machine, "data") == recorded(machine, "c") == []
         assert metadata_copies(machine.in_use).losses_survived == 0
     assert machine.names() == ["one", "three", "two"]
+
+
+def standby_conditions(machine: Machine) -> list:
+    return list(server_metadata_conditions(metadata_of_server(metadata_copies(machine.in_use)), needs_standby=True))
+
+
+def test_the_log_and_the_status_say_why_standbys_were_dropped_and_not_created(machine, monkeypatch, caplog):
+    monkeypatch.setattr(tolerated, "_warnings", tolerated.Warnings())
+    machine.directory.run.mkdir(exist_ok=True)
+    with machine.store() as store, monkeypatch.context() as failing:
+        failing.setattr(os, "pwritev", full)
+        store.note_put("test/two", b"")
+        assert f"standby dropped, path {machine.place('a').root}: OSError: [Errno 28] full" in caplog.text
+        (condition,) = standby_conditions(machine)
+        assert ("was dropped: [Errno 28] full" in condition.message, "disk" in condition.remedy) == (True, False)
+        with pytest.raises(Unavailable, match="Errno 28"):
+            place_standbys(machine)
+        assert "no standby could be created" in standby_conditions(machine)[0].message
+    place_standbys(machine)
+    assert (standby_conditions(machine), metadata_copies(machine.in_use).standby_failure) == ([], "")
+
+
+@pytest.mark.parametrize("number", [errno.ENOSYS, errno.EOPNOTSUPP, errno.EINVAL])
+def test_standbys_are_synced_separately_if_the_kernel_rejects_the_flag_for_it(machine, monkeypatch, number):
+    write, sync = os.pwritev, os.fdatasync
+    unsynced = set()
+
+    def without_flags(fd, buffers, offset, flags=0):
+        if flags:
+            raise OSError(number, os.strerror(number))
+        unsynced.add(fd)
+        return write(fd, buffers, offset)
+
+    monkeypatch.setattr(log_copy, "_DSYNC", 2)  # also with a Python that lacks the flag
+    with machine.store() as store, monkeypatch.context() as old_kernel:
+        old_kernel.setattr(os, "pwritev", without_flags)
+        old_kernel.setattr(os, "fdatasync", lambda fd: (sync(fd), unsynced.discard(fd)))
+        for name in ("two", "three"):
+            store.note_put(f"test/{name}", b"")
+            assert (machine.standbys(), unsynced) == (["a", "b"], set())
+    assert names_after_failover(machine, "b") == ["one", "three", "two"]
 
 
 def test_a_record_is_replaced_without_allocating_a_new_file(machine):
