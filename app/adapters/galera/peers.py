@@ -43,6 +43,7 @@ def serve_reports(listener: socket.socket, identity: TlsIdentity, respond: Calla
     def handle(plain: socket.socket) -> None:
         plain.settimeout(_SECONDS_MAX)
         try:
+            # Anyone can connect, and a member that gets no response reports that itself.
             with plain, suppress(OSError, ValueError), context.wrap_socket(plain, server_side=True) as connection:
                 request = json.loads(_read_line(connection))
                 connection.sendall(json.dumps(report_as_json(respond(request.get("without", ())))).encode() + b"\n")

@@ -31,6 +31,7 @@ from app.core.health.database_space import MEMBER_DISK_TABLE
 from app.runtime import service_manager
 from app.runtime.durable_files import write_shared
 from app.runtime.process import descendants, die_with_parent, reap_orphans
+from app.runtime.telemetry.tolerated import warn_on_error
 
 NO_HISTORY: Final = "00000000-0000-0000-0000-000000000000"
 _RECOVERED: Final = re.compile(r"Recovered position: ([0-9a-f-]{36}):(-?\d+)")
@@ -147,13 +148,13 @@ class MemberServer:
         """Show the free bytes of the disk to the gateways, and return them. Raises OSError."""
         disk = shutil.disk_usage(self._local.data)
         row = f"1, {disk.free}, {disk.total}, UNIX_TIMESTAMP()"
-        with suppress(pymysql.MySQLError):  # gateways see the age of the last row
+        with warn_on_error("free space not published", pymysql.MySQLError):  # gateways see the age of the last row
             self._query(f"REPLACE INTO {MEMBER_DISK_TABLE} VALUES ({row})")  # noqa: S608 -- numbers only
         return disk.free
 
     def is_writer(self) -> bool:
         """Whether gateways use this member. False if that is unknown, as before the first schema migration."""
-        with suppress(pymysql.MySQLError, OSError):
+        with suppress(pymysql.MySQLError, OSError):  # the table may not exist yet; `status` reports a lost server
             return dict(self._query(_WRITER)).get("0") == self._options.name
         return False
 
@@ -228,6 +229,6 @@ class MemberServer:
 
     def _disconnect(self) -> None:
         if self._connection is not None:
-            with suppress(pymysql.MySQLError, OSError):
+            with suppress(pymysql.MySQLError, OSError):  # it is usually lost already, and has no transaction
                 self._connection.close()
             self._connection = None

@@ -188,6 +188,7 @@ def interrupt_connection(connection: Connection) -> None:
     """Make the greenlet that waits for this connection see that it is lost. That greenlet then drops it."""
     sock = connection._sock  # type: ignore[attr-defined]
     if sock is not None:  # by a second descriptor, because a TLS socket's own shutdown() breaks a concurrent read
+        # The socket is disconnected already, or else the waiting greenlet ends at its own timeout.
         with suppress(OSError), green.fromfd(sock.fileno(), sock.family, sock.type) as duplicate:
             duplicate.shutdown(green.SHUT_RDWR)
 

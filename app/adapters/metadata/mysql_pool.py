@@ -147,7 +147,7 @@ class ConnectionPool:
             gevent.sleep(SQL_OVERDUE_SECONDS / 2)
             overdue = {one: use for one, use in self._in_use.items() if monotonic() - use[1] > SQL_OVERDUE_SECONDS}
             if overdue and not self._is_responding():  # otherwise it is only busy, and a search would add to that
-                with suppress(Unavailable):
+                with suppress(Unavailable):  # the primary is forgotten, so the next request gets this error
                     self._check_primary()
             for connection, use in overdue.items():
                 if self._in_use.get(connection) == use and self._primary not in (None, use[0]):

@@ -52,6 +52,7 @@ from app.core.limits import (
 from app.core.model import BucketId
 from app.runtime import disk_space
 from app.runtime.tasks import ThreadJob, ThreadPool
+from app.runtime.telemetry.tolerated import warn_on_error
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -129,13 +130,16 @@ def _fault_of(error: Exception) -> str:
 def _report_fault(copy: LogCopy | None, error: Exception) -> None:
     """Make the server check its database if the error requires it. The caller holds the commit lock."""
     if copy is not None and (fault := _fault_of(error)):
-        with suppress(OSError):  # the file system has failed, and so will every commit
+        with warn_on_error("fault of the database not recorded", OSError):
             copy.report(fault, str(_caller_error(error)))
 
 
 def _close_without_checkpoint(connection: SqliteSession, path: str) -> None:
     """Close a connection and keep the log. Only the last connection checkpoints, and a read-only one cannot."""
-    with suppress(sqlite3.Error), read_only(Path(path), is_in_use=True) as last:  # the file may be gone
+    with (
+        warn_on_error("database not closed after a fault", sqlite3.Error, path=path),
+        read_only(Path(path), is_in_use=True) as last,
+    ):
         with suppress(sqlite3.Error):  # it opens the log before it can find corruption
             last.execute("PRAGMA schema_version").fetchall()
         connection.close()

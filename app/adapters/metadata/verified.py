@@ -9,7 +9,6 @@ The rules are in app/core/cluster/database.py. Manual: docs/database.md.
 """
 
 from collections.abc import Callable
-from contextlib import suppress
 from itertools import count
 from typing import Any, Concatenate, Final, ParamSpec, TypeVar
 from weakref import WeakSet
@@ -31,6 +30,7 @@ from app.core.cluster.database import (
 )
 from app.core.errors import Missing, StoreError, Unavailable, WrongDatabase
 from app.core.garbage_collection import PAUSE_NOTE, Pause
+from app.runtime.telemetry.tolerated import warn_on_error
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -124,7 +124,7 @@ class VerifiedDatabase:
         try:
             return self._database.read(self._check)
         except _OlderDatabase as older:
-            with suppress(StoreError):  # the next check tries again
+            with warn_on_error("missed writes not recorded", StoreError):  # the next check tries again
                 self._database.change(_record_missed, older.expected)
             raise
 

@@ -22,6 +22,7 @@ from app.core.errors import Corrupt, LaterRelease
 from app.core.limits import PLACE_SECONDS_MAX
 from app.runtime.durable_files import sync_directory
 from app.runtime.side_thread import call_all
+from app.runtime.telemetry.tolerated import warn_on_error
 
 RECORD_FILE: Final = "server.json"
 FORMAT: Final = 2  # 1: release 0.2.0, with one standby in `copy` and no checksum
@@ -112,11 +113,11 @@ def write_record(directory: Path, place: str, record: ServerRecord) -> None:
     path, spare, replaced = (directory / f"{RECORD_FILE}{suffix}" for suffix in ("", ".spare", ".replaced"))
     _overwrite(spare, data)
     replaced.unlink(missing_ok=True)
-    with suppress(OSError):  # there is no file yet, or the file system has no hard links
+    with suppress(OSError):  # no file yet, or no hard links: the spare is then written again below
         replaced.hardlink_to(path)
     spare.replace(path)
     sync_directory(directory)
-    with suppress(OSError):
+    with warn_on_error("spare of the server record not kept", OSError, path=str(directory)):
         replaced.replace(spare) if replaced.exists() else _overwrite(spare, data)
 
 

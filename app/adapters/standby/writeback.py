@@ -101,7 +101,7 @@ def _read_pages(fd: int, begin: int, end: int) -> dict[int, bytes]:
     """The readable pages of one step, by offset. Writing an unreadable page may repair its sector."""
     pages = {}
     for offset in range(begin, min(begin + _STEP_BYTES, end, os.fstat(fd).st_size), PAGE_BYTES):
-        with suppress(OSError):
+        with suppress(OSError):  # the caller rewrites it from the cache; otherwise the next read reports it
             pages[offset] = os.pread(fd, PAGE_BYTES, offset)
     return pages
 

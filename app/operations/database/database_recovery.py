@@ -61,10 +61,12 @@ def accept_database(settings: NodeOptions, reason: str, say: Callable[[str], obj
     database_run.write_witnesses(directory.root)
     for path in survey.present.values():
         if path != directory.root and DataDir(path).database.parent.exists():
-            with suppress(OSError):  # it is not on record any more, and is set aside before its place is used again
+            try:
                 names = [DATABASE_FOLDER, CONTROL_STATE, SECRETS]
                 kept = call_within(PLACE_SECONDS_MAX, aside.set_aside, path, names, now_ms())
                 say(f"the copy in {path} is kept in {kept}")
+            except OSError as error:  # it is not on record any more, and is set aside before its place is used again
+                say(f"warning: the copy in {path} could not be set aside: {error}")
 
 
 def _keep_log(directory: DataDir, say: Callable[[str], object]) -> None:

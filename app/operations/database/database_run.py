@@ -6,7 +6,7 @@ Manual: docs/internals/standbys.md.
 import os
 import sqlite3
 from collections.abc import Callable
-from contextlib import closing, suppress
+from contextlib import closing
 from dataclasses import replace
 from functools import partial
 from itertools import compress
@@ -281,9 +281,11 @@ def _set_rejected_aside(start: Start, say: Say) -> None:
     for path, found in start.rejected.items():
         if found.is_transient or not found.database.parent.exists() or _is_outdated(found, start.chosen):
             continue
-        with suppress(OSError):
+        try:
             kept = call_within(PLACE_SECONDS_MAX, set_aside, path, [DATABASE_FOLDER], now_ms())
             say(f"{found.database} {found.problem}; it is kept in {kept}")
+        except OSError as error:
+            say(f"warning: {found.database} {found.problem}, and could not be set aside: {error}")
 
 
 def _is_outdated(found: Inspection, chosen: Inspection | None) -> bool:

@@ -33,6 +33,7 @@ from app.operations.options import NodeOptions
 from app.operations.storage.database_status import ScrubReport, write_report
 from app.runtime.durable_files import sync_directory
 from app.runtime.side_thread import SideCall, SideThread
+from app.runtime.telemetry.tolerated import warn, warn_on_error
 
 _DISK_ERRORS: Final = (errno.EIO, errno.ENODATA, errno.EILSEQ, errno.EBADMSG, errno.EUCLEAN)  # of a read
 _STEP_SECONDS: Final = 1.0
@@ -161,7 +162,7 @@ class DatabaseScrub:
         """End the thread, and check the files a last time. Called before the workers close the database, which copies
         its log into whatever file is there and deletes the log."""
         self.halt()
-        with suppress(OSError):
+        with warn_on_error("files of the database not checked before the stop", OSError):
             self.damage = self.damage or self._lost_files()
 
     def halt(self) -> None:
@@ -190,7 +191,7 @@ class DatabaseScrub:
                 self.damage = str(error)
             except (OSError, StoreError) as error:
                 self._report = self._report._replace(problem=f"the database scrub failed: {error}")
-            with suppress(OSError):
+            with warn_on_error("report of the database scrub not written", OSError):
                 self._write_report()
             if self._ending.wait(0 if self.damage else _STEP_SECONDS):
                 break
@@ -203,7 +204,11 @@ class DatabaseScrub:
     def _set_fault(self, fault: str, detail: str) -> None:
         """If the link cannot be written, commits fail too, and DatabaseWatch notices the disk."""
         database = self._directory.database
-        with suppress(OSError), closing(CopyLink(database)) as link, commits_stopped(database):
+        with (
+            warn_on_error("fault of the database not recorded", OSError),
+            closing(CopyLink(database)) as link,
+            commits_stopped(database),
+        ):
             link.set_fault(fault, detail)
 
     def _verify_disk(self) -> str:
@@ -273,8 +278,8 @@ class DatabaseScrub:
                     call.wait(0)
             except TimeoutError:
                 continue
-            except (OSError, StoreError):
-                pass  # the disk's own status reports it
+            except (OSError, StoreError) as error:  # a witness may be behind
+                warn("position of the database not recorded", error, path=str(path))
             self._spreading[path] = thread, thread.begin(self._run_task, path, task, state)
 
     def _run_task(self, path: Path, task: Callable[[], object], state: object) -> None:

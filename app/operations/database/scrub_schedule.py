@@ -16,6 +16,7 @@ from app.core.limits import SCRUB_PAGES_PER_SECOND
 from app.operations.clock import now_ms
 from app.operations.node.data_dir import tolerating_full_disk
 from app.runtime.durable_files import write_volatile
+from app.runtime.telemetry.tolerated import warn_on_error
 
 ACTIVE_STEPS: Final = 5  # of a second each, after a change
 _BURST_PAGES: Final = 32 * SCRUB_PAGES_PER_SECOND  # per step
@@ -69,7 +70,10 @@ class ScrubSchedule:
         self._file = database.with_name(POSITION_FILE)
         self._burst_minute = parse_window(window).start
         self._position = _Position(self._today())
-        with suppress(OSError, ValueError, TypeError):  # the pass then begins again
+        with (
+            warn_on_error("the scrub begins a new pass", OSError, ValueError, TypeError, path=str(self._file)),
+            suppress(FileNotFoundError),
+        ):
             self._position = _Position(*(abs(int(number)) for number in json.loads(self._file.read_bytes())))
         self._unsaved_steps = 0
 

@@ -42,7 +42,7 @@ from app.operations.storage import known_devices
 from app.operations.storage.known_devices import KnownDevices
 from app.runtime import disk_space, physical_disks
 from app.runtime.side_thread import call_within, require_writable
-from app.runtime.telemetry.tolerated import warn
+from app.runtime.telemetry.tolerated import warn, warn_on_error
 
 _PREVIOUS: Final = f"{DATABASE_FOLDER}.previous"
 """An outdated standby, until the new one in its place is complete."""
@@ -153,7 +153,7 @@ def create_standby(settings: NodeOptions, target: StandbyTarget, spend: Callable
         record_failure(settings.data_dir, f"no standby could be created in {target.path}: {error}")
         raise
     record_failure(settings.data_dir, "")
-    shutil.rmtree(target.path / _PREVIOUS, ignore_errors=True)
+    _remove(target.path / _PREVIOUS)
     return kept
 
 
@@ -179,7 +179,7 @@ def _make_room(place: Path, database: Path) -> Path | None:
     if found.is_transient:
         raise Unavailable(f"the standby in {place} {found.problem}")
     if found.lineage is not None and not found.problem and _lineage_of(database).includes(found.lineage.witness):
-        shutil.rmtree(place / _PREVIOUS, ignore_errors=True)  # older still
+        _remove(place / _PREVIOUS)  # older still
         folder.rename(place / _PREVIOUS)
         return None
     return set_aside(place, [DATABASE_FOLDER, CONTROL_STATE, SECRETS], now_ms())
@@ -238,4 +238,12 @@ def retire_standby(directory: DataDir, attempt: int, path: Path) -> None:
     """Remove a standby that others have replaced, with its secrets. Raises OSError, StoreError."""
     end_standby(directory, attempt)
     for folder in (DATABASE_FOLDER, _PREVIOUS, CONTROL_STATE, SECRETS):
-        shutil.rmtree(path / folder, ignore_errors=True)
+        _remove(path / folder)
+
+
+def _remove(folder: Path) -> None:
+    """Remove as much as possible. The rest takes space and may contain secrets, so it is logged."""
+    shutil.rmtree(folder, ignore_errors=True)
+    with warn_on_error("files of a standby not removed", OSError, path=str(folder)):
+        if folder.exists():
+            shutil.rmtree(folder)

@@ -24,6 +24,7 @@ from app.operations.node.data_dir import MARKER, DataDir, InvalidSetting, is_mar
 from app.operations.options import NodeOptions
 from app.operations.storage import known_devices
 from app.runtime.durable_files import write_durably
+from app.runtime.telemetry.tolerated import warn_on_error
 
 MASTER_KEY: Final = f"{SECRETS}/{credentials.MASTER_KEY_FILE}"
 CHECKED: Final = (MASTER_KEY, f"{SECRETS}/{HISTORY_FILE}", known_devices.FILE, MARKER)
@@ -42,7 +43,10 @@ def read_state(directory: Path) -> ClusterState | None:
 
 def read_file(directory: Path, name: str) -> bytes | None:
     """None if it cannot be read."""
-    with suppress(OSError):
+    with (
+        warn_on_error("state file not readable", OSError, path=str(directory / name)),
+        suppress(FileNotFoundError, NotADirectoryError),
+    ):
         return (directory / name).read_bytes()
     return None
 
