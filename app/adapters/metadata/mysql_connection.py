@@ -52,7 +52,7 @@ class Connection(pymysql.Connection):
         """Every cursor sends its statements through this, also a streaming one. Only bulk inserts are bytes."""
         if self.is_vitess and isinstance(sql, str):
             sql = without_consolidation(sql)
-        return super().query(sql, unbuffered)  # type: ignore[no-untyped-call]
+        return super().query(sql, unbuffered)
 
 
 ServerIdentity: TypeAlias = tuple[Any, ...]

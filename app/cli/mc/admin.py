@@ -187,7 +187,7 @@ def _create_policy(call: Call) -> None:
 
 
 def _change_attached(verb: str, call: Call) -> None:
-    holder = {kind: call.flags[kind] for kind in ("user", "group") if kind in call.flags}
+    holder: dict[str, str] = {kind: call.flags[kind] for kind in ("user", "group") if kind in call.flags}
     named = set(call.arguments[1:])
     _note_name(call, holder.get("group", ""))
     _check(call, lambda: _attaching(call, holder, named.union if verb == "attach" else lambda old: set(old) - named))
@@ -200,11 +200,12 @@ def _change_attached(verb: str, call: Call) -> None:
 
 
 def _set_attached(call: Call) -> None:
-    policies, (kind, _, name) = call.arguments[1], call.arguments[2].partition("=")
+    policies = call.arguments[1]
+    kind, _, name = call.arguments[2].partition("=")
     if kind not in ("user", "group"):
         raise Failed("expected ALIAS POLICY user=NAME, or group=NAME")
     call.legacy_forms.append(f"use `mc admin policy attach ALIAS POLICY --{kind} NAME`")
-    _check(call, lambda: _attaching(call, {kind: name}, lambda _: _names(policies)))
+    _check(call, lambda: _attaching(call, {str(kind): name}, lambda _: _names(policies)))
     is_group = json.dumps(kind == "group")
     _send(call, "PUT set-user-or-group-policy", policyName=policies, userOrGroup=name, isGroup=is_group)
     call.say(f"Policy `{policies}` is set on {kind} `{name}`")
