@@ -34,7 +34,7 @@ def logged_reads() -> Iterator[list[str]]:
 
 
 @pytest.mark.parametrize("is_vitess", [True, False])
-def test_every_read_path_disables_consolidation_on_vitess_only(is_vitess: bool, monkeypatch) -> None:
+def test_every_read_path_has_the_directive_only_where_it_is_needed(is_vitess: bool, monkeypatch) -> None:
     server = sql_server.shared()
     server.wipe()
     monkeypatch.setattr(mysql_connection, "is_vitess", lambda *_: is_vitess)
