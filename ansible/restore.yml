@@ -1,6 +1,6 @@
 ---
 # Restores a backup from zapfs_backup_to: onto fresh hosts, into an installation without objects, or after the loss of
-# the database. It installs what is missing, and deletes nothing. Afterwards, run promote.yml, unless this is a drill.
+# the database. It installs what is missing, and deletes nothing. If the original is lost, run promote.yml next.
 #   -e recovery_file=FILE      a recovery file from backup.yml; docs/ansible.md has the other options
 #
 # Without a recovery file, it restores a lost database and lost managers, on old or new hosts. A database and a control state
@@ -232,4 +232,6 @@
   tasks:
     - name: Show the next step
       ansible.builtin.debug:
-        msg: The backup is restored. Check the data. Then, unless this is a drill, run promote.yml and backup.yml
+        msg: >-
+          The backup is restored. Check the data. Do not promote a drill, because it would delete data that the original
+          needs. Only if the original is permanently lost or stopped, run promote.yml and backup.yml

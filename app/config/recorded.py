@@ -1,4 +1,6 @@
-"""The settings that stored buckets, objects and policies depend on. A recovery file records them."""
+"""The settings that stored buckets, objects and policies depend on, and those of the backup schedule.
+
+A recovery file records them."""
 
 from typing import Final
 
@@ -18,8 +20,22 @@ _NAMES: Final = (
     "ldap_url",
     "ldap_role_map",
 )
+_SCHEDULE: Final = (
+    "server_backup_to",
+    "server_backup_metadata_only",
+    "server_backup_interval_s",
+    "server_backup_keep",
+    "server_backup_keep_days",
+    "server_backup_keep_weeks",
+    "server_backup_bytes_per_s",
+)
 
 
 def recorded_settings(settings: Settings) -> dict[str, object]:
     """Their values, as a settings file has them."""
     return {name: plain_value(getattr(settings, name)) for name in _NAMES}
+
+
+def schedule_settings(settings: Settings) -> dict[str, object]:
+    """The same for the schedule. A restore does not need them, so a change does not outdate a recovery file."""
+    return {name: plain_value(getattr(settings, name)) for name in _SCHEDULE}

@@ -676,6 +676,7 @@ BACKUP_READS_AT_ONCE: Final = 3  # large chunks, or portions of small ones
 BACKUP_SMALL_READS_AT_ONCE: Final = 8  # chunks of one portion, from file hosts
 RESTORE_PUTS_AT_ONCE: Final = 64  # chunks of one pack; they share syncs
 BACKUP_LOCK_SECONDS: Final = 600  # the lease on a destination
+BACKUP_HEARTBEAT_VERSIONED_SECONDS: Final = 900  # between two heartbeats in a bucket that retains them: 96 a day
 BACKUP_STALL_SECONDS: Final = 120  # without progress, until /ready warns
 BACKUP_CANCEL_SECONDS: Final = 10.0  # the wait for a cancelled backup to end, and for a report of damage
 BACKUP_RETRY_SECONDS: Final = 600  # after a scheduled backup or checkpoint failed

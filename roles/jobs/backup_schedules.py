@@ -1,6 +1,6 @@
 """Starts backups in the agent of a server or gateway, and checkpoints in that of a server."""
 
-from app.api.admin.backups import checkpoint_endpoints, server_backup_endpoints
+from app.api.admin.backups import checkpoint_endpoints, promotion_endpoints, server_backup_endpoints
 from app.config.recorded import recorded_settings
 from app.core.limits import BACKUP_CHECK_SECONDS, DATABASE_BACKUP_CHECK_SECONDS, MASTER_KEYS_CHECK_SECONDS
 from app.operations.backup.checkpoints import Checkpoints
@@ -28,7 +28,9 @@ def start_backups(
 ) -> Component:
     """Start the schedule, if there is one."""
     settings = running.config.settings
+    running.at_end(backups.heartbeats.stop)  # after the jobs have ended
     running.at_end(backups.jobs.close)
+    running.run_every("backup heartbeat", backups.heartbeats.interval_s, backups.heartbeats.step).run_now()
     drills = Drills(backups, source, live_stores(running, deps), deps.sealing)
     safeguards = backups.safeguards(recorded_settings(settings))
     running.run_job("backup keys", MASTER_KEYS_CHECK_SECONDS, safeguards.step).run_now()
@@ -40,7 +42,10 @@ def start_backups(
         running.run_job("restore drills", BACKUP_CHECK_SECONDS, drills.step)
     return Component(
         "backups",
-        server_backup_endpoints(backups, lambda: {**safeguards.status(), **drills.status()}, drills.start),
+        [
+            *server_backup_endpoints(backups, lambda: {**safeguards.status(), **drills.status()}, drills.start),
+            *promotion_endpoints(backups.promotion),
+        ],
         lambda: {**backups.gauges(), **drills.gauges()},
         lambda: [
             *backups.conditions(),

@@ -83,7 +83,8 @@ def test_installation_with_objects_is_not_changed(server: Inventory) -> None:
 def test_new_cluster_with_declared_state_is_restored_and_promoted(server: Inventory, cluster: Inventory) -> None:
     restore(cluster, server, CLUSTER)
     assert "isolated" in cluster.play("backup.yml", check=False).text
-    cluster.play("promote.yml")
+    assert "may still be running" in cluster.play("promote.yml", check=False).text
+    cluster.play("promote.yml", "-e", "force=true")
     cluster.play("backup.yml")
 
 

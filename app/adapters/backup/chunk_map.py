@@ -1,5 +1,6 @@
 """Where the chunks of a restored database are now, in a SQLite file, and the rewriting of that database to match."""
 
+import json
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
@@ -8,9 +9,11 @@ from typing import Final, NamedTuple
 
 from app.adapters.backup.snapshot import SqliteSnapshot, has_held_versions, open_work_database, read_only_uri
 from app.adapters.metadata.database import STATE_LIVE, pack_entries, unpack_entries
+from app.core.backup.history import HISTORY_NOTE, decode_history, doubted
 from app.core.backup.holds import BLOB_QUEUE, TOTALS_NOTE
 from app.core.limits import SWEEP_ROWS
-from app.core.model import BlobId, ChunkEntry, ChunkId, VersionRef
+from app.core.model import BlobId, ChunkEntry, ChunkId, Task, VersionRef
+from app.core.s3.tiers import NEEDED, OBJECT_QUEUE, stored_objects
 from app.core.s3.versions import version_ref_text
 
 _SCHEMA: Final = """
@@ -46,6 +49,7 @@ _HELD: Final = (
     "SELECT b.name, v.key, 'snapshot', v.size FROM {0}.obj_held v "
     "CROSS JOIN {0}.bucket b ON b.bucket_id = v.bucket_id WHERE "
 )
+_NOTES_BELOW: Final = "SELECT name, document FROM note WHERE name GLOB ?"
 _NOTES_OF_ORIGINAL: Final = (
     *("database", "server/*", "cluster/*", "formats/*", "totals/gateway/*"),  # its identity and its nodes
     *("gc/quarantine*", "gc/scan", "conversion", "relinking"),  # the state of its devices
@@ -196,6 +200,14 @@ def newer_objects(replaced: Path, restored: Path) -> Iterator[NamedObject]:
             yield from map(NamedObject._make, db.execute(_HELD.format("main") + absent))
 
 
+def count_tier_deletions(database: Path) -> int:
+    """The objects at tiers that a restored database does not need. Raises sqlite3.Error."""
+    with closing(open_work_database(database, durable=True)) as db:
+        query = "SELECT task_id, due_ms, body FROM task WHERE queue GLOB ? AND due_ms < ?"
+        rows = db.execute(query, (f"{OBJECT_QUEUE}*", NEEDED))
+        return sum(1 for _ in stored_objects(Task(*row) for row in rows))
+
+
 def finish_database(database: Path, notes: Mapping[str, bytes], *, is_new_server: bool) -> None:
     """Write notes into a restored database, durably. A new server also drops the identity of the original, and its
     queues of blobs to delete. Raises sqlite3.Error."""
@@ -209,6 +221,9 @@ def finish_database(database: Path, notes: Mapping[str, bytes], *, is_new_server
             db.execute("DELETE FROM note WHERE name GLOB ?", (f"{TOTALS_NOTE}*/{BLOB_QUEUE}",))
             db.execute("DELETE FROM blob_quarantine")
             db.executemany("DELETE FROM note WHERE name GLOB ?", ((name,) for name in _NOTES_OF_ORIGINAL))
+        for name, document in db.execute(_NOTES_BELOW, (f"{HISTORY_NOTE}*",)).fetchall():
+            history = json.dumps(doubted(decode_history(document))).encode()
+            db.execute("UPDATE note SET document = ? WHERE name = ?", (history, name))
         db.executemany("INSERT OR REPLACE INTO note (name, document) VALUES (?, ?)", notes.items())
         db.execute("COMMIT")
         # The file is moved without its log, and closing the connection would not report a failed checkpoint.

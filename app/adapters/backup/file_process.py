@@ -73,9 +73,10 @@ class ProcessFiles:
         """See BackupFiles."""
         return self._call("read", [path, start, length])[1]
 
-    def write(self, path: str, data: bytes) -> None:
+    def write(self, path: str, data: bytes) -> bool:
         """See BackupFiles."""
         self._call("write", [path], data)
+        return False
 
     def remove(self, path: str) -> bool:
         """See BackupFiles."""

@@ -33,8 +33,8 @@ class BackupFiles(Protocol):
     def read(self, path: str, start: int = 0, length: int = 0) -> bytes:
         """A range of a file, all of it for `length` 0. Raises Missing, and Corrupt for bytes that cannot be read."""
 
-    def write(self, path: str, data: bytes) -> None:
-        """Create or replace a file atomically and durably."""
+    def write(self, path: str, data: bytes) -> bool:
+        """Create or replace a file atomically and durably. Returns whether the destination retains old versions."""
 
     def remove(self, path: str) -> bool:
         """Delete a file if it exists. Returns whether the destination retains its data, as a versioned bucket does."""
@@ -112,10 +112,11 @@ class DirectoryFiles:
             data: bytes = self._run(self._read, self._root / path, start, length)
             return data
 
-    def write(self, path: str, data: bytes) -> None:
+    def write(self, path: str, data: bytes) -> bool:
         """See BackupFiles."""
         with translating_os_errors(self._root):
             self._run(self._write, self._root / path, data)
+        return False
 
     def remove(self, path: str) -> bool:
         """See BackupFiles."""
@@ -207,11 +208,14 @@ class BucketFiles:
             with closing(response["Body"]) as body:
                 return b"".join(iter(lambda: body.read(MIB), b""))
 
-    def write(self, path: str, data: bytes) -> None:
+    def write(self, path: str, data: bytes) -> bool:
         """See BackupFiles. The remote verifies the MD5."""
         md5 = b64encode(self._run(lambda: hashlib.md5(data, usedforsecurity=False).digest())).decode()
         with self._translating_errors(path):
-            self._remote.call("put_object", Bucket=self._bucket, Key=self._prefix + path, Body=data, ContentMD5=md5)
+            response = self._remote.call(
+                "put_object", Bucket=self._bucket, Key=self._prefix + path, Body=data, ContentMD5=md5
+            )
+        return bool(response.get("VersionId", "null") != "null")
 
     def remove(self, path: str) -> bool:
         """See BackupFiles."""

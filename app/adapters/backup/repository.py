@@ -191,6 +191,10 @@ class Repository:
         """Delete a backup's manifest. Its blocks stay."""
         self.files.remove(f"{_MANIFESTS}/{manifest.name}.json")
 
+    def lock_expiry(self) -> int:
+        """When the lock of a backup or prune expires, by its holder's clock; 0 without one."""
+        return int(_read_lock(self.files).get("expires_ms", 0))
+
     def report_damage(self, backups: int, now_ms: int) -> None:
         """Notify the server that a verification found this many damaged backups."""
         self.files.write(_DAMAGE, encode_document({"backups": backups, "found_ms": now_ms}))
@@ -214,6 +218,13 @@ def _public_part(manifest: BackupManifest) -> BackupManifest:
     hidden = KeyTree("", 0)
     database = replace(manifest.database, digest="", damaged_names="their names are encrypted")
     return replace(manifest, database=database, database_blocks=hidden, control_blocks=hidden, chunk_blocks=hidden)
+
+
+def _read_lock(files: BackupFiles) -> dict[str, str]:
+    try:
+        return decode_document(files.read(_LOCK))
+    except (Missing, Corrupt):  # the holder of a damaged lock fails its next `confirm`
+        return {}
 
 
 class DestinationLock:
@@ -262,10 +273,7 @@ class DestinationLock:
         return not 0 <= self._now_ms() - self._renewed_ms < BACKUP_LOCK_SECONDS * 1000 // 3
 
     def _read(self) -> dict[str, str]:
-        try:
-            return decode_document(self._files.read(_LOCK))
-        except (Missing, Corrupt):  # the holder of a damaged lock fails its next `confirm`
-            return {}
+        return _read_lock(self._files)
 
     def _write(self) -> None:
         self._renewed_ms = self._now_ms()

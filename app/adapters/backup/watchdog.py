@@ -76,9 +76,9 @@ class WatchedFiles:
         """See BackupFiles."""
         return self._call(self._files.read, path, start, length)
 
-    def write(self, path: str, data: bytes) -> None:
+    def write(self, path: str, data: bytes) -> bool:
         """See BackupFiles."""
-        self._call(self._files.write, path, data)
+        return self._call(self._files.write, path, data)
 
     def remove(self, path: str) -> bool:
         """See BackupFiles."""

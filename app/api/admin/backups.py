@@ -1,11 +1,13 @@
 """Endpoints of server backups and metadata checkpoints. Both run in the background; their status has the result."""
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Protocol
 
 from app.api.admin.endpoints import SYSTEM_FIELDS, AdminRequest, Endpoint, ExtraPermission, Shape, build_endpoints
+from app.api.admin.harm import HarmShape, allowed_kinds, harm_shapes
 from app.core.backup.destination import BackupDestination, destination_arn
+from app.core.backup.promotion import PromotionPreview
 from app.core.errors import CommandRefused, Conflict
 from app.core.health.conditions import Condition
 from app.core.health.verdict import joined
@@ -93,6 +95,31 @@ class NewServerBackupShape(BackupDestinationShape):
     initialize: bool = False
 
 
+class PromotionShape(Shape):
+    """The preview of a promotion.
+
+    `original`: "running", "recent" or "unreadable", which need `force`; "silent" if its heartbeat has ended; "unknown"
+    if it leaves none; "none" if this is not a copy. `evidence`: the reason. `retry_after_s`: until its signs of life
+    expire. `harm`: the queued deletions; only the operator's root user gets examples. `refusal`: why a promotion with
+    these parameters would be refused, else an empty string. `scheduled`: the setting server_backup_to.
+    """
+
+    original: str
+    evidence: str
+    retry_after_s: int
+    harm: list[HarmShape]
+    refusal: str
+    scheduled: str
+
+
+class PromotionActions(Protocol):
+    """Methods raise CommandRefused and StoreError."""
+
+    def preview(self, allow: Collection[str]) -> PromotionPreview: ...
+
+    def promote(self, allow: Collection[str], *, force: bool) -> None: ...
+
+
 class ScheduledCopies(Protocol):
     """What both kinds of copies report."""
 
@@ -113,8 +140,6 @@ class ServerBackupActions(ScheduledCopies, Protocol):
     def start_backup(self, destination: BackupDestination, *, initialize: bool) -> BackupJob: ...
 
     def start_prune(self, destination: BackupDestination) -> BackupJob: ...
-
-    def promote(self) -> None: ...
 
 
 def checkpoint_endpoints(schedule: ScheduledCopies, start: Callable[[], BackupJob]) -> list[Endpoint]:
@@ -158,9 +183,6 @@ def server_backup_endpoints(
         if not backups.jobs.cancel(BACKUP_CANCEL_SECONDS):
             raise Conflict("the job was asked to stop but is still running; `zapfs backup status` shows when it ends")
 
-    def promote(_: AdminRequest) -> None:
-        backups.promote()
-
     writing = build_endpoints(
         SYSTEM_FIELDS,
         ("POST", _BACKUPS, "CreateServerBackup", "Start a server backup.", create, NewServerBackupShape, JobShape),
@@ -171,9 +193,58 @@ def server_backup_endpoints(
         SYSTEM_FIELDS,
         ("GET", _BACKUPS, "GetServerBackupStatus", "Get the backup status.", status, None, ServerBackupStatusShape),
         ("POST", _BACKUPS + "/cancel", "CancelServerBackup", "Stop the running backup or prune.", cancel, None, None),
-        ("POST", _BACKUPS + "/promote", "PromoteServer", "End the isolation after a restore.", promote, None, None),
     )
     return [*_authorized_by_destination(backups, writing), *others]
+
+
+def promotion_endpoints(promotion: PromotionActions) -> list[Endpoint]:
+    """The preview has its own path, because 0.4.0 would ignore a parameter and promote."""
+
+    def allowed(request: AdminRequest) -> tuple[str, ...]:
+        return allowed_kinds(filter(None, [request.query.get("allow", "")]))
+
+    def is_forced(request: AdminRequest) -> bool:
+        if (force := request.query.get("force", "false")) not in ("true", "false"):
+            raise CommandRefused("InvalidInput", "force: must be true or false")
+        return force == "true"
+
+    def preview(request: AdminRequest) -> PromotionShape:
+        force = is_forced(request)
+        found = promotion.preview(allowed(request))
+        refusal = ""
+        try:
+            found.require_safe(force=force)
+        except CommandRefused as error:
+            refusal = error.message
+        is_root = request.call.caller.root
+        return PromotionShape(
+            original=found.original.state,
+            evidence=found.original.evidence,
+            retry_after_s=found.original.retry_after_s,
+            harm=harm_shapes(harm if is_root else harm._replace(examples=()) for harm in found.harm),
+            refusal=refusal,
+            scheduled=found.scheduled,
+        )
+
+    def promote(request: AdminRequest) -> None:
+        promotion.promote(allowed(request), force=is_forced(request))
+
+    query = {
+        "allow": "The kinds of harm to accept, separated by commas.",
+        "force": "true: promote although the original may still be running.",
+    }
+    resource = f"arn:aws:zapfs:::{_BACKUPS.lstrip('/')}/promote"
+    common = {**SYSTEM_FIELDS, "query": query, "resource": lambda *_: resource}
+    return [
+        *build_endpoints(
+            common,
+            ("POST", _BACKUPS + "/promote", "PromoteServer", "End the isolation after a restore.", promote, None, None),
+        ),
+        *build_endpoints(
+            common | {"operation": "PreviewPromotion"},
+            ("GET", _BACKUPS + "/promotion", "PromoteServer", "Preview a promotion.", preview, None, PromotionShape),
+        ),
+    ]
 
 
 def _authorized_by_destination(backups: ServerBackupActions, endpoints: Iterable[Endpoint]) -> list[Endpoint]:

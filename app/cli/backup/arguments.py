@@ -71,12 +71,7 @@ def _add_backup(verbs: Any, connection: argparse.ArgumentParser, add_settings: A
     restore.add_argument(
         "--allow", action="append", metavar="KIND[,KIND]", help="accept these kinds of harm, which --dry-run shows"
     )
-    _parser(
-        verbs,
-        "promote",
-        "allow a restored server to write to the original server's tiers, targets and backups",
-        connection,
-    )
+    _add_promote(verbs, connection)
     recovery = _parser(verbs, "recovery-file", "write the file with the keys and credentials that a restore needs")
     recovery.add_argument("file", type=Path, metavar="FILE", help="the file to write; an existing one keeps its keys")
     add_settings(recovery, ["data_dir", "iam_master_key_file", "region", "backup_access_key"])
@@ -97,6 +92,16 @@ def _add_backup(verbs: Any, connection: argparse.ArgumentParser, add_settings: A
         _add_key_file(parser, "the master key file of the server that was backed up")
         parser.add_argument("--ca-file", metavar="FILE", help="additional certificates (PEM) to trust for a URL")
         add_settings(parser, ["data_dir", *(["devices"] if parser is restore else []), "region", "backup_access_key"])
+
+
+def _add_promote(verbs: Any, connection: argparse.ArgumentParser) -> None:
+    text = "allow a restored server to write to the original server's tiers, targets and backups"
+    promote = _parser(verbs, "promote", text, connection)
+    promote.add_argument("--dry-run", action="store_true", help="only show the original's state and queued deletions")
+    promote.add_argument(
+        "--allow", action="append", metavar="KIND[,KIND]", help="accept these kinds of harm, which --dry-run shows"
+    )
+    promote.add_argument("--force", action="store_true", help="promote although the original may still be running")
 
 
 def _add_object_options(listing: argparse.ArgumentParser, restore: argparse.ArgumentParser) -> None:

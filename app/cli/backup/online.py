@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from app.cli.admin import client as admin
 from app.cli.admin.client import AdminClient, RequestRefused, ServerUnavailable
+from app.cli.backup import promote
 from app.cli.backup.reports import CLUSTER_REFUSALS, shown_progress, tier_lines
 from app.cli.backup.status import attention_lines, backup_status, print_status
 from app.cli.output import EXIT_INTERRUPTED, format_fields, format_size, print_error, print_lines
@@ -17,10 +18,6 @@ from app.config.settings import Settings
 from app.core.backup.destination import parse_destination
 
 _PATHS: Final = {"backup": "/v1/server-backups", "checkpoint": "/v1/checkpoints"}
-_DONE: Final = {
-    "cancel": "no backup or prune is running now",
-    "promote": "backup promote: done. Create a backup, then update the recovery file",
-}
 _POLL_SECONDS_MIN: Final = 0.05
 _POLL_SECONDS_MAX: Final = 1.0
 Job = Mapping[str, Any]
@@ -34,9 +31,11 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
             status = backup_status(client) if given.command == "backup" else client.request("GET", path)
             print_status(status, as_json=given.json)
             return 0
-        if given.verb in ("cancel", "promote"):
-            client.request("POST", f"{path}/{given.verb}")
-            print_lines(["{}" if given.json else _DONE[given.verb]])
+        if given.verb == "promote":
+            return promote.run(client, given)
+        if given.verb == "cancel":
+            client.request("POST", f"{path}/cancel")
+            print_lines(["{}" if given.json else "no backup or prune is running now"])
             return 0
         return _run_job(client, path, given)
     except RequestRefused as error:

@@ -16,7 +16,7 @@ from app.adapters.backup.repository import Repository
 from app.adapters.cluster.local import StateFileFollower
 from app.adapters.kms.local import Sealer
 from app.cli.output import print_error, print_line
-from app.config.recorded import recorded_settings
+from app.config.recorded import recorded_settings, schedule_settings
 from app.config.settings import Settings
 from app.core.backup.destination import BackupDestination, parse_destination
 from app.core.backup.recovery_file import RecoveryFile
@@ -24,6 +24,7 @@ from app.core.errors import Missing
 from app.core.limits import MIB
 from app.core.typed_text import decode_text
 from app.operations.backup import destination_keys, destinations, master_keys, stored_checkpoints
+from app.operations.backup.destinations import BucketLogin
 from app.operations.backup.recovery_files import RecoverySource, leave_receipt
 from app.operations.node import credentials
 from app.operations.node.data_dir import CannotStart, DataDir
@@ -37,12 +38,13 @@ _FILE_BYTES_MAX: Final = MIB
 
 class OpenedDestination(NamedTuple):
     """A destination that a command reads. `keys`: the master keys that the operator gave besides the configured ones.
-    `file`: the recovery file, if one was given."""
+    `file`: the recovery file, if one was given. `login`: for a URL."""
 
     destination: BackupDestination
     repository: Repository
     keys: tuple[bytes, ...]
     file: RecoveryFile | None
+    login: BucketLogin | None
 
 
 def open_destination(given: argparse.Namespace, settings: Settings, offload: ThreadPool) -> OpenedDestination:
@@ -62,7 +64,8 @@ def open_destination(given: argparse.Namespace, settings: Settings, offload: Thr
         repository.require_unlocked()
     for path in repository.damaged_markers:
         print_error(f"{repository.name}/{path} is missing or damaged; its other copy is used")
-    return OpenedDestination(destination, repository, keys, file)
+    login = BucketLogin.of(_with_access(access, settings), access.authorities) if destination.url else None
+    return OpenedDestination(destination, repository, keys, file, login)
 
 
 def report_differences(file: RecoveryFile | None, settings: Settings) -> None:
@@ -72,6 +75,12 @@ def report_differences(file: RecoveryFile | None, settings: Settings) -> None:
         print_error(
             f"warning: these settings differ from those of the original: {', '.join(names)}. Stored data may depend "
             "on them; copy them from the table [settings] of the recovery file"
+        )
+    schedule = schedule_settings(settings)
+    if names := [name for name, value in schedule.items() if recorded.get(name, value) != value]:
+        print_error(
+            f"warning: these backup settings differ from those of the original: {', '.join(names)}. To continue its "
+            "schedule and retention after a promotion, copy them from the table [settings] of the recovery file"
         )
 
 
@@ -91,6 +100,7 @@ def write(given: argparse.Namespace, settings: Settings) -> int:
         repository = _open(file, settings, offload)
         file = replace(file, encrypted=bool(repository.key_id))
         lacking = _backups_without_key(repository, file)
+    file = replace(file, settings={**file.settings, **schedule_settings(settings)})
     write_durably(path, file.encode(), suffix=f".{os.getpid()}.tmp")
     if _read(path).encode() != file.encode():
         raise CannotStart(f"{path} differs from what was written; use another disk")
@@ -156,10 +166,15 @@ def _destination(given: argparse.Namespace, default: str) -> BackupDestination:
     return parse_destination(text, str(Path.cwd()))
 
 
-def _open(file: RecoveryFile, settings: Settings, offload: ThreadPool) -> Repository:
+def _with_access(file: RecoveryFile, settings: Settings) -> Settings:
     access = replace(settings, region=file.region or settings.region)
     if file.access_key:
         access = replace(access, backup_access_key=file.access_key, backup_secret_key=file.secret_key)
+    return access
+
+
+def _open(file: RecoveryFile, settings: Settings, offload: ThreadPool) -> Repository:
+    access = _with_access(file, settings)
     destination, remotes = parse_destination(file.destination), partial(_remotes, settings)
     repository = destinations.open_repository(destination, access, remotes, offload.call, file.authorities, print_error)
     if repository.owner() is None:

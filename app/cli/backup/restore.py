@@ -28,14 +28,20 @@ from app.operations.node.data_dir import CannotStart, DataDir, DataDirInUse
 from app.operations.storage import stores
 from app.operations.storage.disk_preparation import recover_storage
 from app.runtime.tasks import ThreadPool
-from app.services.backup.isolation import ISOLATED
 from app.services.cluster.serving_gateways import ServingGateways
 from app.services.lookups import has_note, read_note
 
 _ACCEPTANCE_SECONDS: Final = 60
 _PAUSED: Final = (
     "Garbage collection and lifecycle rules are paused. Review the lifecycle rules, which were restored from the "
-    "backup. To end the pause, run `zapfs backup promote` or `zapfs admin gc resume`."
+    "backup."
+)
+_IN_PLACE: Final = "To end the pause, run `zapfs backup promote` or `zapfs admin gc resume`."
+_COPY: Final = (
+    "This copy is isolated: it does not write to tiers, replication targets, notification targets or backup "
+    "destinations.",
+    "If this is a rehearsal, do not promote the copy: it would delete data that the original needs.",
+    "Only if the original is permanently lost or stopped, run `zapfs backup promote`, which also ends the pause.",
 )
 
 
@@ -54,7 +60,7 @@ def run(given: argparse.Namespace, settings: Settings, request: RestoreRequest, 
             return _restore_into_installation(settings, request, offload)
         lost = restore.restore_backup(settings, request, offload)
     start = f"Start the server with data_dir {settings.data_dir}{' and these devices' if settings.devices else ''}."
-    return _report(request, lost, [start, f"Note: {ISOLATED}."])
+    return _report(request, lost, [start, _PAUSED, *_COPY])
 
 
 def _restore_into_installation(settings: Settings, request: RestoreRequest, offload: ThreadPool) -> int:
@@ -64,7 +70,7 @@ def _restore_into_installation(settings: Settings, request: RestoreRequest, offl
     lines = format_harm(each.to_json() for each in report.harm)
     with data_dir.inspect_data_dir(settings.data_dir) as is_stopped:
         lines += [f"Start the {'gateway' if is_cluster else 'server'}."] if is_stopped else []
-    code = _report(request, report.lost, lines + ([] if report.is_in_place else [f"Note: {ISOLATED}."]))
+    code = _report(request, report.lost, [*lines, _PAUSED, *([_IN_PLACE] if report.is_in_place else _COPY)])
     if not is_stopped:
         _await_acceptance(settings)
     return code or int(any(each.kind == UNREADABLE for each in report.harm))
@@ -135,7 +141,7 @@ def _await_acceptance(settings: Settings) -> None:
 def _report(request: RestoreRequest, lost: ObjectList, lines: list[str]) -> int:
     manifest, summary = request.manifest, request.manifest.database
     print_line(f"restored backup {manifest.name} of {format_time(manifest.created_ms)}: {summary.objects} objects")
-    print_lines([*tier_lines(summary.tiered_objects), *lines, _PAUSED])
+    print_lines([*tier_lines(summary.tiered_objects), *lines])
     if lost.count:
         print_lines(object_lines("objects whose data is missing from the backup", lost.count, lost.first, lost.file))
         print_error("the restore is incomplete")

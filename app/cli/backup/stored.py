@@ -153,7 +153,8 @@ def _restore(
     if problem := PublishedHolds(repository).of(manifest, now_ms()).problem:
         print_error(f"warning: backup {manifest.name} is {problem}. Run `zapfs fsck` after the restore")
     recovery.report_differences(opened.file, settings)
-    code = restore.run(given, settings, RestoreRequest(repository, manifest, keys, Progress(), print_error), offload)
+    request = RestoreRequest(repository, manifest, keys, Progress(), print_error, login=opened.login)
+    code = restore.run(given, settings, request, offload)
     if problem and manifest.database.tiered_objects:  # the restore has checked all other data
         print_error("tiered data may have been deleted since this backup; `zapfs fsck` lists the affected objects")
         return 1

@@ -28,7 +28,7 @@ _SECTIONS: Final = {
     "Needed only to add nodes to the original cluster. A restore does not apply it.": ("cluster_secret",),
 }
 _SETTINGS: Final = """
-# Stored data depends on these settings. A restore reports differences, but does not apply them.
+# Stored data and the backup schedule depend on these settings. A restore reports differences, but does not apply them.
 # The token files that they name are not included.
 [settings]"""
 _TYPES: Final = {"encrypted": (bool, "true or false"), "master_keys": (list, "a list"), "settings": (dict, "a table")}

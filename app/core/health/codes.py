@@ -274,6 +274,18 @@ SERVER_BACKUP_FAILED: Final = ConditionKind(
     "the server backup has failed, has stalled or is damaged",
     "run `zapfs backup status`, fix the cause, then run `zapfs backup create`",
 )
+BACKUP_NOT_SCHEDULED: Final = ConditionKind(
+    "backup_not_scheduled",
+    WARNING,
+    "this installation was restored from a backup, and makes no scheduled backups",
+    "set server_backup_to and restart; the recovery file has the original's destination and credentials",
+)
+BACKUP_OUTDATED: Final = ConditionKind(
+    "backup_outdated",
+    WARNING,
+    "the newest complete backup is old",
+    "run `zapfs backup create DESTINATION`, or set server_backup_to",
+)
 BACKUP_HOLD_ENDED: Final = ConditionKind(
     "backup_hold_ended",
     WARNING,

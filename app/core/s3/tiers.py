@@ -5,7 +5,8 @@ https://docs.aws.amazon.com/AmazonS3/latest/API/API_RestoreObject.html. Manual: 
 
 import json
 from base64 import b64decode, b64encode
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from app.core.errors import Corrupt
@@ -69,6 +70,14 @@ class SentObject(NamedTuple):
         """Raises ValueError, TypeError."""
         upload_id, size, source, object_id, *place = plain
         return cls(RemoteObject(b64decode(object_id), *place), upload_id, size, source)
+
+
+def stored_objects(tasks: Iterable[Task]) -> Iterator[SentObject]:
+    """The objects of an OBJECT_QUEUE whose upload has finished."""
+    for task in tasks:
+        with suppress(Corrupt):  # a record that cannot be parsed deletes nothing
+            if (sent := SentObject.read(task)).place.etag:
+                yield sent
 
 
 class TierTask(NamedTuple):

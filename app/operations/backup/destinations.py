@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from app.adapters.backup.file_process import FileProcesses
 from app.adapters.backup.files import BackupFiles, BucketFiles, DirectoryFiles
@@ -24,6 +25,20 @@ from app.runtime.mounts import mount_points
 from app.runtime.outage_retries import OutageRetries
 
 
+class BucketLogin(NamedTuple):
+    """Access to a destination that is a URL. The order of the fields is a stored format."""
+
+    region: str
+    access_key: str
+    secret_key: str
+    authorities: str = ""  # certificates to trust, as PEM
+
+    @classmethod
+    def of(cls, settings: DestinationOptions, authorities: str = "") -> "BucketLogin":
+        """The configured one."""
+        return cls(settings.region, settings.backup_access_key, settings.backup_secret_key, authorities)
+
+
 def open_repository(
     destination: BackupDestination,
     settings: DestinationOptions,
@@ -37,7 +52,7 @@ def open_repository(
     `remotes` is called only for a destination that names one. `authorities`: certificates to trust for a URL, as
     PEM. `say` reports an outage. Raises StoreError.
     """
-    files = _open_files(destination, settings, remotes, run, authorities)
+    files = _open_files(destination, settings, remotes, run, BucketLogin.of(settings, authorities))
     return Repository(WatchedFiles(files, OutageRetries(lambda text: text and say(text))))
 
 
@@ -46,24 +61,22 @@ def _open_files(
     settings: DestinationOptions,
     remotes: Callable[[], Remotes],
     run: RunBlocking,
-    authorities: str = "",
+    login: BucketLogin,
 ) -> BackupFiles:
     if destination.directory:
         return DirectoryFiles(Path(destination.directory), run, settings.disk_reserve_bytes)
-    store = (
-        remotes().get(destination.remote) if destination.remote else _store_at(destination.url, settings, authorities)
-    )
+    store = remotes().get(destination.remote) if destination.remote else _store_at(destination.url, login)
     return BucketFiles(store, destination, run)
 
 
-def _store_at(url: str, settings: DestinationOptions, authorities: str) -> RemoteStore:
-    if not (settings.backup_access_key and settings.backup_secret_key):
+def _store_at(url: str, login: BucketLogin) -> RemoteStore:
+    if not (login.access_key and login.secret_key):
         raise Unavailable(
             f"{url} needs credentials: set backup_access_key and backup_secret_key, for example as the variables "
             "ZAPFS_BACKUP_ACCESS_KEY and ZAPFS_BACKUP_SECRET_KEY"
         )
-    remote = Remote(url, url, settings.region, settings.backup_access_key, b"", 0, authorities)
-    return RemoteClients(ClusterState, lambda *_: settings.backup_secret_key, CLOCKS).of(remote)
+    remote = Remote(url, url, login.region, login.access_key, b"", 0, login.authorities)
+    return RemoteClients(ClusterState, lambda *_: login.secret_key, CLOCKS).of(remote)
 
 
 class DestinationAccess:
@@ -83,11 +96,14 @@ class DestinationAccess:
         *,
         create: bool,
         retries: OutageRetries | None = None,
+        login: BucketLogin | None = None,
     ) -> Iterator[Repository | None]:
-        """None for a directory that does not exist; `create` creates it. Raises StoreError."""
+        """None for a directory that does not exist; `create` creates it. `login` replaces the configured
+        credentials. Raises StoreError."""
         settings, retries = self._settings, retries or OutageRetries()
         if not destination.directory:
-            opened = watchdog.call(_open_files, destination, settings, lambda: self._remotes, run)
+            login = login or BucketLogin.of(settings)
+            opened = watchdog.call(_open_files, destination, settings, lambda: self._remotes, run, login)
             yield Repository(WatchedFiles(opened, retries, watchdog))
             return
         _require_outside_places(Path(destination.directory), settings.data_dir)

@@ -23,12 +23,12 @@ from app.adapters.backup.stored_database import read_only_store
 from app.adapters.backup.watchdog import CallWatchdog
 from app.adapters.kms.local import Sealer
 from app.core.backup.destination import BackupDestination
+from app.core.backup.history import HISTORY_NOTE
 from app.core.backup.manifests import BackupManifest
 from app.core.backup.progress import Progress
 from app.core.errors import Corrupt, Full, Missing, Overloaded, Unavailable
 from app.operations.backup.destination_keys import unlock_for_reading
 from app.operations.backup.destinations import DestinationAccess
-from app.operations.backup.history import HISTORY_NOTE
 from app.operations.backup.source import CACHE_FOLDER
 from app.operations.node.data_dir import DataDir
 from app.operations.options import ServerBackupOptions

@@ -11,12 +11,14 @@ from typing import Final, NamedTuple
 from app.adapters.backup import contents
 from app.adapters.backup.blocks import BlockStore
 from app.adapters.backup.catalog import Catalog
-from app.adapters.backup.chunk_map import finish_database
+from app.adapters.backup.chunk_map import count_tier_deletions, finish_database
+from app.adapters.backup.heartbeat import read_signs
 from app.adapters.backup.repository import Repository
 from app.adapters.backup.snapshot import SqliteSnapshot, file_digest
 from app.adapters.kms.local import Sealer
 from app.core.backup.manifests import BackupManifest
 from app.core.backup.progress import Progress
+from app.core.backup.signs_of_life import Observations
 from app.core.cluster import ClusterState
 from app.core.cluster.commands import PutProfile
 from app.core.errors import Corrupt
@@ -24,7 +26,9 @@ from app.core.garbage_collection import PAUSE_NOTE, Pause
 from app.core.placement.cluster_map import Profile
 from app.operations.backup import master_keys
 from app.operations.backup.destination_keys import notes_for_restore
-from app.operations.backup.server_backups import OWNER_NOTE
+from app.operations.backup.destinations import BucketLogin
+from app.operations.backup.history import OWNER_NOTE
+from app.operations.backup.restore_record import RESTORE_NOTE, RestoreRecord
 from app.operations.clock import now_ms
 from app.operations.node.data_dir import CannotStart
 from app.operations.options import NodeOptions
@@ -42,6 +46,7 @@ class RestoreRequest(NamedTuple):
 
     `keys`: master keys that the operator gave besides those of the settings. `say` gets lines for the operator.
     `declared_buckets`: those that a node creates at its start; the target may have them if they are empty.
+    `login`: with which `repository` was opened, if it is a URL.
     """
 
     repository: Repository
@@ -50,6 +55,7 @@ class RestoreRequest(NamedTuple):
     progress: Progress
     say: Callable[[str], object]
     declared_buckets: Sequence[str] = ()
+    login: BucketLogin | None = None
 
 
 class OpenBackup(NamedTuple):
@@ -61,6 +67,7 @@ class OpenBackup(NamedTuple):
     state: ClusterState
     keys: list[bytes]
     database: Path
+    record: RestoreRecord
 
     def fetch_database(self) -> None:
         """Write the database, unless an interrupted restore has left it unchanged."""
@@ -92,10 +99,12 @@ class OpenBackup(NamedTuple):
         repository = self.request.repository
         notes = {**notes, **notes_for_restore(repository, sealer)}
         notes[PAUSE_NOTE] = Pause(RESTORE_PAUSE, now_ms(), lifecycle=True).encode()
+        migrate_sqlite(self.database)
         if is_new:
+            record = self.record._replace(tier_deletions=count_tier_deletions(self.database))
+            notes[RESTORE_NOTE] = record.with_login(self.request.login, sealer).encode()
             notes[ISOLATION_NOTE] = self.request.manifest.name.encode()
             notes[OWNER_NOTE] = (repository.owner() or "").encode()
-        migrate_sqlite(self.database)
         finish_database(self.database, notes, is_new_server=is_new)
         sync_file(self.database)
         with closing(SqliteSnapshot(self.database)) as snapshot:
@@ -116,7 +125,16 @@ def open_backup(
         document = contents.read_small_file(blocks, request.manifest.control_blocks)
         keys = [*request.keys, *master_keys.available_keys(settings)]
         state, keys = master_keys.decrypt_state(document, keys, request.manifest.master_keys)
-        yield OpenBackup(request, blocks, state, keys, work / "zapfs.db")
+        yield OpenBackup(request, blocks, state, keys, work / "zapfs.db", _observe_original(request))
+
+
+def _observe_original(request: RestoreRequest) -> RestoreRecord:
+    """The time that the restore takes then counts towards the silence that a promotion requires."""
+    manifest = request.manifest
+    name = request.repository.name
+    signs = read_signs(request.repository, name, manifest.name, manifest.created_ms)
+    at_ms = now_ms()
+    return RestoreRecord(name, manifest.name, manifest.created_ms, Observations(at_ms, {}).updated(signs, at_ms), at_ms)
 
 
 def without_object_data(manifest: BackupManifest) -> CannotStart:

@@ -25,18 +25,19 @@ from app.core.backup.holds import Hold
 from app.core.backup.manifests import BackupManifest
 from app.core.backup.retention import Retention
 from app.core.errors import Conflict, Corrupt, Missing, StoreError, Unavailable
-from app.core.garbage_collection import RESTORED_DATABASE
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.operations.backup import destination_keys, master_keys
 from app.operations.backup.copying import BackupWriter
 from app.operations.backup.destinations import DestinationAccess
+from app.operations.backup.heartbeats import Heartbeats
 from app.operations.backup.history import BackupHistory
+from app.operations.backup.promotion import Promotion
 from app.operations.backup.published_holds import PublishedHolds, place_of, settle_holds
 from app.operations.backup.safeguards import Safeguards
 from app.operations.backup.schedule_state import ScheduleState
 from app.operations.backup.source import CACHE_FOLDER, MetadataSource
-from app.operations.clock import CLOCK_AND_IDS, new_id, now_ms
+from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node.data_dir import tolerating_full_disk
 from app.ports.remotes import Remotes
 from app.ports.storage import ChunkStore
@@ -47,16 +48,14 @@ from app.runtime.outage_retries import OutageRetries
 from app.runtime.tasks import ThreadPool, Throttle
 from app.runtime.telemetry.metrics import Readings
 from app.services.background.holds import BackupHold
-from app.services.background.pauses import end_pause, read_pause
+from app.services.background.pauses import read_pause
 from app.services.backup.chunks import HeldReads
 from app.services.backup.independence import require_other_installation
-from app.services.backup.isolation import ISOLATED, ISOLATION_NOTE, RESTORE_PAUSE, confirm_restore, is_isolated
+from app.services.backup.isolation import ISOLATED, is_isolated
 from app.services.backup.jobs import RUNNING, BackupJob, BackupJobs
 from app.services.backup.shared_jobs import SharedBackupJobs
 from app.services.storage.reader import ChunkOpener
 
-OWNER_NOTE: Final = "backup/owner"
-"""Of a restored server, whose database has a new id: the id that owns the destination of the original."""
 _BACKUP: Final = "backup"
 DRILL: Final = "drill"
 
@@ -85,6 +84,8 @@ class ServerBackups:
         self._failures = 0
         self._next_damage_check_s = 0.0
         self._state = ScheduleState(source.store, self._settings.server_backup_to)
+        self.heartbeats = Heartbeats(source, self.history, self._access, self._is_own)
+        self.promotion = Promotion(source, self.history, self._access, self._state)
         hooks = CLOCK_AND_IDS, self._report, lambda error: self._log.failure("server backup failed", error)
         is_shared = self._settings.cluster_secret
         self.jobs = SharedBackupJobs(source.store, self._settings.node_id, *hooks) if is_shared else BackupJobs(*hooks)
@@ -110,16 +111,6 @@ class ServerBackups:
         if any(job.state == RUNNING and job.result.get("scheduled") for job in self.jobs.latest()):
             self.jobs.cancel(limits.BACKUP_CANCEL_SECONDS)
 
-    def promote(self) -> None:
-        """End the isolation and the pause of a restore, durably."""
-        confirm_restore(self._source.cluster, new_id().hex())
-        if is_isolated(self._source.store):
-            self._state.record_success()  # what failed before concerns the original, or was refused as isolated
-        pause = read_pause(self._source.store)
-        if pause is not None and pause.reason in (RESTORE_PAUSE, RESTORED_DATABASE):
-            end_pause(self._source.store)
-        self._source.store.note_put(ISOLATION_NOTE, None)
-
     def step(self) -> None:
         """Start the scheduled backup if it is due. Raises StoreError."""
         if self.jobs.running is not None or not self._source.database_id or is_isolated(self._source.store):
@@ -137,7 +128,7 @@ class ServerBackups:
         """A disk with missing chunks may return soon. An early retry would not repair a damaged inline object."""
         name, interval_s, complete_ms = self.status()
         self._state.refresh()
-        return self._state.is_due(now_ms(), interval_s, self.history.of(name).get("copied_ms", complete_ms))
+        return self._state.is_due(now_ms(), interval_s, self.history.own(name).get("copied_ms", complete_ms))
 
     def _check_for_damage(self) -> None:
         """Check the destination for a damage report, and record there which holds have ended.
@@ -154,18 +145,22 @@ class ServerBackups:
             if is_new and jobs == self._job_states():  # a backup that ran meanwhile may have repaired it
                 self._log.write("warning", "server backups damaged", reason=str(destination))
                 self._state.record_damage()
-            is_own = repository is not None and repository.owner() == self._owner() and repository.names()
-            is_gone = repository is None or not is_own or self._is_taken_over(destination, repository)
+            names = repository.names() if repository and self._is_own(str(destination), repository) else []
+            is_gone = not names
             if jobs == self._job_states():
                 self.history.record_gone(str(destination), is_gone)
+                self.history.confirm(str(destination), names)
             if repository is not None and not is_gone:
                 PublishedHolds(repository).update(self._source.store)
 
-    def _is_taken_over(self, destination: BackupDestination, repository: Repository) -> bool:
-        return self.history.is_taken_over(str(destination), repository, self._source.database_id)
+    def _is_own(self, name: str, repository: Repository) -> bool:
+        return repository.owner() == self._owner() and not self._is_taken_over(name, repository)
+
+    def _is_taken_over(self, name: str, repository: Repository) -> bool:
+        return self.history.is_taken_over(name, repository, self._source.database_id)
 
     def _require_sole_writer(self, destination: BackupDestination, repository: Repository) -> None:
-        if self._is_taken_over(destination, repository):
+        if self._is_taken_over(str(destination), repository):
             self.history.record_gone(str(destination), True)
             raise Conflict(
                 f"a promoted copy of this installation has taken over {destination}. Stop one of the two, because they "
@@ -173,7 +168,7 @@ class ServerBackups:
             )
 
     def _owner(self) -> str:
-        return self._source.note(OWNER_NOTE).decode() or self._source.database_id
+        return self.history.owner(self._source.database_id)
 
     def _job_states(self) -> list[tuple[str, str]]:
         return [(job.job_id, job.state) for job in self.jobs.latest()]
@@ -255,6 +250,8 @@ class ServerBackups:
 
     def _back_up(self, destination: BackupDestination, initialize: bool, job: BackupJob) -> None:
         with self._session(job, destination, initialize=initialize) as session:
+            self.heartbeats.before_backup(job.destination, session.repository)
+            self.history.record_schedule()
             with self._reads.held(now_ms()):
                 hold = self._new_hold(job, session.repository)
                 with hold.writing():

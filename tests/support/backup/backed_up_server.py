@@ -41,6 +41,7 @@ class BackedUpServer(JobServer):
         settings, zapfs, sealer = Settings(data_dir=root / "data", **options), self.zapfs, self.zapfs.accounts.sealer
         log = Mock(failure=lambda _, error: self.bugs.append(error))
         source = MetadataSource(BackupProcess(settings, log, zapfs.offload, ()), self.store, zapfs.accounts, sealer)
+        self.source = source
         with patch.object(server_backups, "DestinationAccess", return_value=self):
             self.writer = server_backups.ServerBackups(source, zapfs.chunks, Mock(held=nullcontext), self.tiers.remote)
         self.here = LiveStores(self.store, zapfs.chunks, self.tiers.remote, zapfs.offload, zapfs.sources)

@@ -12,6 +12,8 @@ from types import SimpleNamespace
 import pytest
 from botocore.config import Config
 
+from app.adapters.backup.heartbeat import HEARTBEAT_FILE
+from app.core.backup.manifests import decode_document, encode_document
 from tests.support.backup.backup_cluster import cluster_at
 from tests.support.backup.backups import BUCKET, put, read_everything, server_at, store_every_kind, zapfs, zapfs_json
 from tests.support.minio.minio_server import ROOT_KEYS, MinioServer
@@ -129,6 +131,13 @@ def rehearse(stored, root):
         assert "isolated" in zapfs(drill, "backup", "create", "remote:far/backups", code=1).stderr
 
 
+def backdate_heartbeat(client):
+    """Otherwise the promotion would wait for it to expire."""
+    heartbeat = decode_document(client.get_object(Bucket="backups", Key=HEARTBEAT_FILE)["Body"].read())
+    heartbeat["written_ms"] -= 3_600_000
+    client.put_object(Bucket="backups", Key=HEARTBEAT_FILE, Body=encode_document(heartbeat))
+
+
 @pytest.mark.timeout(1_200)
 def test_destroyed_cluster_is_restored_as_a_cluster_and_as_a_server(tmp_path):
     with MinioServer(tmp_path / "minio") as minio:
@@ -144,6 +153,7 @@ def test_destroyed_cluster_is_restored_as_a_cluster_and_as_a_server(tmp_path):
                 rehearse(stored, tmp_path)
             assert read_everything(original) == stored.objects
             original.destroy()
+        backdate_heartbeat(minio.client())
 
         server = server_at(tmp_path, "server", 2)
         zapfs(server, "backup", "restore", "--recovery-file", tmp_path / "recovery.toml")

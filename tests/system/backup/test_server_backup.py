@@ -82,7 +82,8 @@ def test_backup_is_restored_from_one_disk_to_four_and_through_s3_back_to_one(ori
         assert len(status["warnings"]) == 2
         assert "; ".join(status["warnings"]) in four.admin_get("/ready")[1]
         zapfs(four, "backup", "promote")
-        assert json.loads(four.admin("status", "--json"))["warnings"] == []
+        (warning,) = json.loads(four.admin("status", "--json"))["warnings"]
+        assert "makes no scheduled backups" in warning
         four.admin("cluster", "profile", "ONEZONE_IA", "1")
         objects = dict(original.objects)
         wait_until(lambda: "ONEZONE_IA" in four.admin("cluster", "profiles"))
@@ -314,7 +315,10 @@ def test_restored_copy_leaves_the_tier_of_the_original_alone_until_it_is_promote
         assert "zapfs backup promote" in drill.admin_get("/ready")[1]
         assert "zapfs backup promote" in drill.admin("status")
         drill.admin("gc", "pause")
-        zapfs(drill, "backup", "promote")
+        refusal = zapfs(drill, "backup", "promote", code=1)
+        assert f"deleted from tiers: 1\n  {BUCKET}/old" in refusal.stdout
+        assert "add --allow deleted" in refusal.stderr
+        zapfs(drill, "backup", "promote", "--allow", "deleted")
         assert "garbage collection is paused" in drill.admin_get("/ready")[1]  # not the pause of the restore
         assert zapfs_json(drill, "backup", "create", tmp_path / "backup")["result"]["name"].endswith("-2")
 

@@ -781,7 +781,8 @@ def test_finish_translates_a_verbatim_copy_of_the_policy_of_minio(zapfs):
 
 def test_backup_from_before_the_end_of_a_migration_is_reported(zapfs):
     move = Move(zapfs, OtherStore(versioned=False), started=True)
-    history = BackupHistory(zapfs.store, SimpleNamespace(server_backup_to="to", server_backup_metadata_only=False))
+    settings = SimpleNamespace(server_backup_to="to", server_backup_metadata_only=False, server_backup_interval_s=2**32)
+    history = BackupHistory(zapfs.store, settings)
     history.record("to", complete_ms=zapfs.now_ms)
     assert [each.code for each in history.conditions()] == ["no_backup"]
     move.turns()
