@@ -48,7 +48,8 @@ wheelhouse: $(RUN) ## build wheels of ZapFS and its dependencies in build/wheelh
 	@$(BIN)/python deploy/needs.py compiler
 	@rm -rf build/wheelhouse
 	@$(BIN)/python -m pip $(if $(filter file,$(origin PYTHON)),,--python $(PYTHON)) wheel --quiet \
-		--disable-pip-version-check --wheel-dir build/wheelhouse '.[amqp,c-parser,kafka,nats,redis]'
+		--disable-pip-version-check --constraint requirements.txt --wheel-dir build/wheelhouse \
+		'.[amqp,c-parser,kafka,nats,redis]'
 	@echo "make: $$(ls build/wheelhouse | wc -l) wheels are in build/wheelhouse; on a host, in a virtual environment:"
 	@echo "      pip install --no-index --find-links wheelhouse zapfs"
 

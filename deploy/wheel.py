@@ -1,21 +1,10 @@
-"""What hatchling asks when it builds ZapFS: the packages it needs, and where its files are stored in a wheel."""
+"""Tells hatchling where the files of ZapFS are stored in a wheel."""
 
-from pathlib import Path
 from typing import Any, Final
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
-from hatchling.metadata.plugin.interface import MetadataHookInterface
 
 _WITHIN_ZAPFS: Final = ("app", "roles", "migrations", "wsgi.py", "gunicorn.conf.py")
-
-
-class Requirements(MetadataHookInterface):
-    """Takes the dependencies from requirements.txt, which every way of installing shares."""
-
-    def update(self, metadata: dict[str, Any]) -> None:
-        """Called once for each build."""
-        lines = Path(self.root, "requirements.txt").read_text(encoding="utf-8").splitlines()
-        metadata["dependencies"] = [line for line in lines if line and not line.startswith("#")]
 
 
 class Layout(BuildHookInterface[Any]):

@@ -32,7 +32,8 @@ RUN /build/bin/pip --python /opt/zapfs/.venv/bin/python install --no-cache-dir -
     && cd /opt/zapfs/.venv/lib/python3*/site-packages && strip --strip-debug zstandard/*.so _awscrt*.so
 COPY . .
 # The extras (20 MB) are included because they cannot be added at run time.
-RUN /build/bin/pip --python /opt/zapfs/.venv/bin/python install --no-cache-dir '.[amqp,c-parser,kafka,nats,redis]'
+RUN /build/bin/pip --python /opt/zapfs/.venv/bin/python install --no-cache-dir --constraint requirements.txt \
+    '.[amqp,c-parser,kafka,nats,redis]'
 
 FROM python AS zapfs
 COPY --from=build /opt/zapfs /opt/zapfs

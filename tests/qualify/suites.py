@@ -91,6 +91,7 @@ def all_suites(s3_tests: str) -> list[Suite]:
     conformance = f"{PYTHON} -m tests.integration.s3_tests {shlex.quote(s3_tests)} --output build/s3-tests.md"
     return [
         *map(_on_python, PYTHONS),
+        Suite("lowest-versions", f"{PYTHON} -m tests.qualify.lowest"),
         *(Suite(f"mysql/{version}", f"make mysql MYSQL={version}") for version in _make_variable("MYSQL")),
         *(Suite(target, f"make {target}") for target in ("kubernetes", "sources")),
         Suite("vitess", "make vitess", programs=("vtcombo",)),

@@ -26,7 +26,8 @@ from tests.support.wire.connection import RawClient
 from tests.support.wire.signer import Credentials
 
 ROOT = Path(__file__).resolve().parents[2]
-ZAPFS = (sys.executable, "-m", "app.cli")
+SERVER_PYTHON_VARIABLE = "ZAPFS_TESTS_SERVER_PYTHON"  # runs servers in another environment than their clients
+ZAPFS = (os.environ.get(SERVER_PYTHON_VARIABLE, sys.executable), "-m", "app.cli")
 DEVELOPMENT = Credentials("AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY")
 START_SECONDS_MAX = 40.0
 STOP_SECONDS_MAX = 40.0

@@ -1,4 +1,7 @@
-"""Everything that is installed is pinned: no package that moves by itself changes what the tests find."""
+"""Everything that is installed is pinned: no package that moves by itself changes what the tests find.
+
+Only the wheel declares ranges, because it is installed into other projects.
+"""
 
 import re
 import tomllib
@@ -8,6 +11,7 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from tests.qualify.lowest import declared_dependencies, lowest_pin
 from tests.tidy.source import ROOT
 
 FILES = ("requirements.txt", "tests/requirements-quick.txt", "tests/requirements.txt")
@@ -60,6 +64,31 @@ def test_extras_are_pinned_as_in_the_tests_and_have_their_reason():
         assert [pin for pin in pins if pin not in LINES["tests/requirements.txt"]] == []
         names = {canonicalize_name(pin.partition("==")[0]) for pin in pins}
         assert needed(names) - pinned("requirements.txt") - names == set()
+
+
+def test_wheel_accepts_the_pins_and_has_a_lower_bound_for_each_dependency():
+    pins = dict(line.split("==") for line in LINES["requirements.txt"] if "==" in line)
+    declared = declared_dependencies()
+    assert [str(dependency) for dependency in declared if pins[dependency.name] not in dependency.specifier] == []
+    direct = (ROOT / "requirements.txt").read_text().partition("# What those need")[0]
+    assert set(re.findall(r"^(\S+)==", direct, re.MULTILINE)) <= {
+        lowest_pin(dependency).partition("==")[0] for dependency in declared
+    }
+
+
+def test_wheel_pins_exactly_the_libraries_whose_private_members_are_used():
+    table = (ROOT / "docs/internals/architecture.md").read_text().partition("### Private APIs")[2]
+    private = set(re.findall(r"^\| ([\w-]+) \|", table, re.MULTILINE))
+    declared = declared_dependencies()
+    exact = {dependency.name for dependency in declared if "==" in str(dependency.specifier)}
+    assert exact == private & {dependency.name for dependency in declared}
+
+
+@pytest.mark.parametrize("file", ["Makefile", "deploy/docker/Dockerfile"])
+def test_wheelhouse_and_images_are_built_with_the_pins(file):
+    commands = [line for line in (ROOT / file).read_text().replace("\\\n", " ").splitlines() if "'.[" in line]
+    assert commands
+    assert [command for command in commands if "--constraint requirements.txt" not in command] == []
 
 
 def test_build_dependencies_are_pinned():

@@ -10,18 +10,16 @@ from app.core.placement.database_report import BackupReport, DatabaseMember, Dat
 from app.core.placement.savings import Savings
 from app.proto import control_pb2 as pb
 from app.proto.control import METHODS, HealthMessages, health_values
+from tests.support.generated_proto import generate
 from tests.support.server import ROOT
 
 
 @pytest.mark.system
 def test_the_generated_code_is_that_of_the_description(tmp_path):
-    from grpc_tools import protoc  # not installed for `make test`
-
     description = tmp_path / "app/proto/control.proto"
     description.parent.mkdir(parents=True)
     shutil.copy(ROOT / "app/proto/control.proto", description)
-    arguments = ["protoc", f"-I{tmp_path}", f"--python_out={tmp_path}", f"--pyi_out={tmp_path}"]
-    assert protoc.main([*arguments, "app/proto/control.proto"]) == 0
+    generate(tmp_path)
     for name in ("control_pb2.py", "control_pb2.pyi"):
         assert (ROOT / "app/proto" / name).read_bytes() == (description.parent / name).read_bytes()
 

@@ -20,6 +20,13 @@ from botocore.config import Config
 
 _HOST: Final = "127.0.0.1"
 _SECONDS_MAX: Final = 120
+# Only what Python needs to start. Other variables configure the project, or a real installation, but the server and its
+# libraries would obey them too: LOG_LEVEL, GUNICORN_CMD_ARGS, PYTHONWARNINGS and many more.
+_INHERITED: Final = (
+    *("PATH", "HOME", "TMPDIR", "TZ", "LANG", "LC_ALL", "LC_CTYPE", "LD_LIBRARY_PATH"),
+    *("PYTHONPATH", "PYTHONHOME", "PYTHONUSERBASE", "PYTHONNOUSERSITE"),
+    *("PYTHONDONTWRITEBYTECODE", "PYTHONPYCACHEPREFIX"),
+)
 # pytest runs no teardown when it is killed or times out, so the server must end by itself.
 _START: Final = """
 import sys, zapfs
@@ -70,8 +77,7 @@ def _reserved_address() -> Iterator[str]:
 
 def _serve(root: Path, s3: str, admin: str) -> Iterator[S3Server]:
     server = S3Server(f"http://{s3}", f"http://{admin}", secrets.token_hex(10).upper(), secrets.token_hex(20))
-    foreign = ("ZAPFS_", "MINIO_", "CREDENTIALS_DIRECTORY", "NOTIFY_SOCKET")  # may refer to a real installation
-    environment = {name: value for name, value in os.environ.items() if not name.startswith(foreign)}
+    environment = {name: os.environ[name] for name in _INHERITED if name in os.environ}
     environment |= {"ZAPFS_ROOT_ACCESS_KEY": server.access_key, "ZAPFS_ROOT_SECRET_KEY": server.secret_key}
     options = ["--data-dir", str(root / "data"), "--s3-bind", s3, "--admin-bind", admin, "--workers", "1"]
     command = [sys.executable, "-c", _START, str(os.getpid()), "server", *options]

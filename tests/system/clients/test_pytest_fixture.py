@@ -36,10 +36,10 @@ def test_the_server_cannot_be_started(zapfs_server):
 """
 
 
-def run_project(directory: Path, source: str) -> subprocess.CompletedProcess[str]:
+def run_project(directory: Path, source: str, **variables: str) -> subprocess.CompletedProcess[str]:
     (directory / "test_project.py").write_text(source)
     command = [sys.executable, "-m", "pytest", "-p", "zapfs.testing", "--basetemp", "temporary"]
-    environment = clean_environment(PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
+    environment = clean_environment(PYTEST_DISABLE_PLUGIN_AUTOLOAD="1", **variables)
     return subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
 
 
@@ -65,6 +65,17 @@ def test_the_server_ends_when_pytest_is_killed(tmp_path):
 def test_ports_stay_reserved_during_the_start_and_a_failure_shows_the_log(tmp_path):
     output = run_project(tmp_path, FAILING_START).stdout
     assert "workers" in output.partition("\nZapFS did not start:\n")[2], output
+
+
+def test_the_server_ignores_the_variables_of_the_project(tmp_path):
+    variables = {
+        "LOG_LEVEL": "verbose",
+        "GUNICORN_CMD_ARGS": "--unknown",
+        "WEB_CONCURRENCY": "auto",
+        "GEVENT_LOOP": "x",
+    }
+    done = run_project(tmp_path, "def test_bucket_is_created(zapfs_bucket): pass", **variables)
+    assert done.returncode == 0, done.stdout
 
 
 def test_the_client_ignores_the_aws_configuration_of_the_user(tmp_path, monkeypatch):
