@@ -207,7 +207,7 @@ class BlockStore:
     def record_damage(self) -> None:
         """Record `damaged` at the destination, so that the next backup copies these blocks again."""
         for path, keys in self.damaged.items():
-            with suppress(Missing, Corrupt):
+            with suppress(Missing, Corrupt):  # for an unreadable record, `load` has checked the whole pack
                 keys.update(self._recorded_damage(path))
             record = f"{DAMAGE_FOLDER}/{path}"
             self._files.write(record, self._encoding.encode_file(record, b"".join(sorted(keys))))
@@ -301,7 +301,7 @@ def _decode_blocks(
     found, decode = [], encoding.block_decoder(path)
     for block in blocks:
         start = block.start - blocks[0].start
-        with suppress(Corrupt, zstandard.ZstdError):
+        with suppress(Corrupt, zstandard.ZstdError):  # the caller records the blocks that are not returned as damaged
             data = decode(block.start, span[start : start + block.stored + encoding.block_overhead])
             if block.stored < block.length:
                 data = zstandard.ZstdDecompressor().stream_reader(data).read(block.length)

@@ -106,7 +106,7 @@ class DatabaseArchive:
             self._files.read(_manifest_path(name))
         except Missing:
             return False
-        except Corrupt:
+        except Corrupt:  # the file exists
             pass
         return True
 

@@ -115,7 +115,7 @@ class KeyRecord(NamedTuple):
     def unwrap(self, sealer: Sealer, more: Iterable[str] = ()) -> DestinationKey | None:
         """The key, if a master key decrypts it. That also authenticates the owner. `more`: other wrapped copies."""
         for text in (*self.wrapped.values(), *more):
-            with suppress(Corrupt, ValueError, TypeError):
+            with suppress(Corrupt, ValueError, TypeError):  # wrapped by another master key; None reports that none fits
                 key = DestinationKey(sealer.box(_PURPOSE).open(b64decode(text), self.owner.encode()), sealer.random)
                 if key.key_id == self.key_id:
                     return key

@@ -89,7 +89,7 @@ def prepare_directory(path: Path, own: Iterable[Path], mount_points: Iterable[Pa
 def on_same_disk(path: Path, own: Iterable[Path]) -> str:
     """The first of the directories `own` that would be lost with the disk of `path`; "" for none. Blocks."""
     for directory in own:
-        with suppress(OSError):  # a failed disk is reported as such
+        with suppress(OSError):  # the disk monitor reports an own disk that fails, and the backup its destination
             if directory.exists() and backing_of(directory).disks & backing_of(path).disks:
                 return str(directory.absolute())
     return ""

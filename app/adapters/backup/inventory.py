@@ -33,7 +33,7 @@ class PackCheck(NamedTuple):
 
 def is_inventory_intact(files: BackupFiles, blocks: BlockStore) -> bool:
     """Whether no backup lacked a block when the list was written, and no pack was lost or damaged since."""
-    with suppress(Corrupt):
+    with suppress(Corrupt):  # the caller then checks the backups themselves
         head, damaged = _read(files, _HEAD), blocks.catalog.damaged_packs()
         return not (head["lacking"] or head["changing"]) and all(
             (number := blocks.catalog.find_pack(path)[0]) and damaged.get(number, 0) == known
@@ -113,7 +113,7 @@ def _read(files: BackupFiles, path: str) -> dict[str, Any]:
 
 
 def _write(files: BackupFiles, path: str, content: dict[str, Any]) -> None:
-    with suppress(Corrupt):
+    with suppress(Corrupt):  # a missing or damaged file is replaced
         if _read(files, path) == content:
             return
     files.write(path, encode_document(content, ENCRYPTED_FORMAT))

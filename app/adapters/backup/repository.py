@@ -3,7 +3,7 @@
 import re
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import Final, Generic, NamedTuple, TypeVar
 
@@ -16,6 +16,7 @@ from app.core.backup.manifests import BackupManifest, KeyTree, decode_document, 
 from app.core.errors import Conflict, Corrupt, LaterRelease, Missing, StoreError
 from app.core.limits import BACKUP_LOCK_SECONDS
 from app.core.model import iso_time
+from app.runtime.telemetry.tolerated import warn_on_error
 
 MARKER: Final = "zapfs-backups.json"
 _MARKER_COPY: Final = "zapfs-backups.copy.json"  # only at an encrypted destination
@@ -253,7 +254,7 @@ class DestinationLock:
             self._files.remove_partial_files()
             yield
         finally:
-            with suppress(StoreError):
+            with warn_on_error("backup lock not released", StoreError):  # other servers wait until it expires
                 if self._read().get("token") == self._token:
                     self._files.remove(_LOCK)
 

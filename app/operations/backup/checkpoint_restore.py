@@ -28,7 +28,7 @@ from app.core import limits
 from app.core.backup.manifests import KEY_BYTES
 from app.core.backup.progress import Progress
 from app.core.cluster import ClusterState
-from app.core.errors import Corrupt, StoreError
+from app.core.errors import Corrupt, Missing, StoreError
 from app.core.garbage_collection import PAUSE_NOTE, Pause
 from app.core.harm import Harm, require_consent, summarize
 from app.core.model import ChunkEntry
@@ -48,6 +48,7 @@ from app.ports.storage import ChunkStore
 from app.runtime.durable_files import sync_directory, sync_file, write_durably
 from app.runtime.new_directories import is_litter
 from app.runtime.tasks import ThreadPool
+from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.backup.chunks import is_readable
 
 _STAGE: Final = "recovering"
@@ -115,7 +116,7 @@ def restore_checkpoint(
                 _assess(_Stored(snapshot, chunks, state), moved, report, request.progress)
             lost = moved.lost_objects(stage.database, checkpoint.manifest.database.damaged_objects)
             report.lost = offline.write_object_list(lost, stage.root / _LOST)
-            with suppress(sqlite3.Error):  # the usual reason for a recovery
+            with suppress(sqlite3.Error):  # the report then says that the replaced database cannot be read
                 replaced = newer_objects(DataDir(current).database, stage.database)
                 report.newer = offline.write_object_list(replaced, stage.root / _NEWER)
             rollback = Rollback(DataDir(current).database, stage.database, state, moved.is_lost, now_ms())
@@ -184,7 +185,11 @@ def _stopped(settings: NodeOptions, current: Path) -> Iterator[DataDir]:
         for directory in dict.fromkeys([root.resolve(), current.resolve()]):
             stack.callback(os.close, data_dir.take_lock(directory))
         for path in {*settings.devices, *stored_checkpoints.known_devices(settings)}:
-            with suppress(OSError), Path(path, "lock").open("rb") as lock:
+            with (
+                warn_on_error("the lock of a device cannot be checked", OSError),
+                suppress(FileNotFoundError),
+                Path(path, "lock").open("rb") as lock,
+            ):
                 try:
                     fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 except BlockingIOError:
@@ -278,7 +283,8 @@ def _surviving_states(
     """The readable control states of this server, newest first."""
     found = []
     for place in places:
-        with suppress(StoreError, OSError):
+        # A missing state is a reason for the restore. An unreadable one may be newer than the one that is used.
+        with warn_on_error("a copy of the control state cannot be read", StoreError, OSError), suppress(Missing):
             state = read_recovered_state(DataDir(place).cluster)
             root = root_account(state)
             if root is not None and root.canonical_id == root_id:
@@ -302,7 +308,7 @@ def _stage_devices(
     recorded = stored_checkpoints.known_devices(settings) or checkpoint.manifest.devices
     present: dict[str, str] = {}
     for path in dict.fromkeys([*settings.devices, *recorded]):
-        with suppress(OSError, StoreError):
+        with warn_on_error("a device cannot be read", OSError, StoreError):
             marker = recovery.read_marker(DeviceFiles(Path(path)))
             if marker is not None and marker.device_id in ids and marker.device_id not in present.values():
                 present[path] = marker.device_id

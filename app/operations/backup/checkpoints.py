@@ -3,7 +3,6 @@
 import math
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -30,6 +29,7 @@ from app.ports.storage import DEVICE_UP
 from app.runtime.side_thread import call_within
 from app.runtime.tasks import ThreadPool
 from app.runtime.telemetry.metrics import Readings
+from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.backup.jobs import BackupJob, BackupJobs
 
 T = TypeVar("T")
@@ -169,7 +169,7 @@ class Checkpoints:
     def _list(self, offload: ThreadPool, seconds: float = limits.DEVICE_CALL_SECONDS_MAX) -> list[Checkpoint]:
         folders = []
         for root in dict.fromkeys([*self._roots(), self._settings.data_dir]):
-            with suppress(StoreError):
+            with warn_on_error("checkpoints not listed", StoreError):
                 folders.append(_on_disk(offload, seconds, checkpoints.read_folder, root))
         self._stored_bytes = sum(checkpoints.used_bytes(folder.manifests.values()) for folder in folders)
         self._known = checkpoints.group_copies(folders)

@@ -42,6 +42,7 @@ from app.ports.remotes import Remotes
 from app.runtime.mounts import may_be_shared
 from app.runtime.outage_retries import OutageRetries
 from app.runtime.telemetry.log import Log
+from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.background.holds import BackupHold
 from app.services.background.pauses import read_pause
 from app.services.backup.independence import require_other_installation
@@ -110,7 +111,7 @@ class DatabaseBackups:
         try:
             return self._back_up(destination)
         except StoreError as error:
-            with suppress(StoreError):
+            with warn_on_error("database backup failure not recorded", StoreError):
                 self._save(destination, self.record()._replace(error=str(error)))
             raise
 

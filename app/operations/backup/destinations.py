@@ -1,7 +1,7 @@
 """Opens the destination of server backups."""
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
@@ -23,6 +23,7 @@ from app.operations.storage.known_devices import KnownDevices
 from app.ports.remotes import Remotes, RemoteStore
 from app.runtime.mounts import mount_points
 from app.runtime.outage_retries import OutageRetries
+from app.runtime.telemetry.tolerated import warn_on_error
 
 
 class BucketLogin(NamedTuple):
@@ -116,7 +117,7 @@ class DestinationAccess:
 
 def _require_outside_places(path: Path, database_directory: Path) -> None:
     """After a failover the configured data directory is one of the places. Its disk may hang, so only names count."""
-    with suppress(OSError, Corrupt):
+    with warn_on_error("backup destination not compared with the standbys", OSError, Corrupt):
         found = records.read_record(database_directory)
         for place in found.record.places.values() if found else ():
             if path.is_relative_to(place.path):

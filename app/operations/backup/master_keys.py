@@ -13,6 +13,7 @@ from app.core.cluster import ClusterState
 from app.operations.node import credentials
 from app.operations.node.data_dir import CannotStart, DataDir
 from app.operations.options import NodeOptions, SameOptions
+from app.runtime.telemetry.tolerated import warn_on_error
 
 
 def is_key_configured(settings: NodeOptions) -> bool:
@@ -49,7 +50,8 @@ def read_key_file(path: Path) -> tuple[bytes, ...]:
 def available_keys(settings: NodeOptions) -> list[bytes]:
     """The keys of the settings or the data directory, as far as they can be read."""
     found: list[bytes] = []
-    with suppress(CannotStart, OSError):
+    # CannotStart: a new machine has no key, and a caller that lacks one names it.
+    with warn_on_error("the master key of this node cannot be read", OSError), suppress(CannotStart):
         found += credentials.master_keys(settings, DataDir(settings.data_dir), create=False)
     return list(dict.fromkeys([*found, *settings.iam_master_keys_decrypt_only]))
 

@@ -19,6 +19,7 @@ from app.operations.options import StorageOptions
 from app.ports.metadata import MetadataStore
 from app.runtime import disk_space
 from app.runtime.tasks import ThreadPool
+from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.backup.jobs import BackupJob
 from app.services.leases import Lease
 from migrations.run import BACKUP_LEASE, MigrationError, migrate_sqlite
@@ -41,7 +42,7 @@ class MirrorUpdate:
         """Update and verify the copy. A damaged one is rebuilt. `seed` writes the database of the last backup, so that
         a node without a copy shares its blocks. Raises StoreError, OSError."""
         self._path.parent.mkdir(mode=0o700, exist_ok=True)
-        with suppress(Corrupt), self._discarding():
+        with warn_on_error("backup cache rebuilt", Corrupt), self._discarding():
             if not self._path.exists():
                 seed(self._path)
             if self._path.exists():

@@ -10,6 +10,7 @@ from app.core.errors import StoreError
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.ports.metadata import MetadataStore
+from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.lookups import read_note
 
 _NOTE: Final = "backup/problem"
@@ -28,7 +29,8 @@ class ScheduleState:
 
     def refresh(self) -> None:
         """Read the note, which another gateway may have written. Without the database, the known state stays."""
-        with suppress(StoreError, ValueError, TypeError, LookupError):
+        # Readiness reports a database that cannot be read.
+        with suppress(StoreError), warn_on_error("backup status note damaged", ValueError, TypeError, LookupError):
             document = read_note(self._store, _NOTE, bytes, None)
             if document != self._saved and not self._is_changed:
                 self._saved, self._error, self._failed_ms, self.is_damaged = document, "", 0, False

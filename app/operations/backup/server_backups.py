@@ -47,6 +47,7 @@ from app.runtime.mounts import may_be_shared
 from app.runtime.outage_retries import OutageRetries
 from app.runtime.tasks import ThreadPool, Throttle
 from app.runtime.telemetry.metrics import Readings
+from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.background.holds import BackupHold
 from app.services.background.pauses import read_pause
 from app.services.backup.chunks import HeldReads
@@ -138,7 +139,7 @@ class ServerBackups:
         destination, offload, jobs = self.destination(""), self._source.running.offload, self._job_states()
         watchdog = CallWatchdog(str(destination), limits.BACKUP_CANCEL_SECONDS)
         with (
-            suppress(StoreError),  # the next backup reports a destination that cannot be used
+            warn_on_error("backup destination not checked", StoreError),
             self._access.open(destination, watchdog, offload.call, create=False) as repository,
         ):
             is_new = repository is not None and repository.damage_report() and not self._state.is_damaged

@@ -3,7 +3,7 @@
 import os
 import shutil
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -30,6 +30,7 @@ from app.ports.cluster import Cluster
 from app.ports.metadata import MetadataStore
 from app.runtime.tasks import ThreadPool
 from app.runtime.telemetry.log import Log
+from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.backup.jobs import BackupJob
 from app.services.lookups import read_note
 
@@ -194,7 +195,7 @@ class MetadataSource:
         except Corrupt as error:
             self.damage = f"the database failed its integrity check ({error}); see `zapfs checkpoint list`"
             self.running.log.write("error", "database integrity check failed", reason=str(error))
-            with suppress(StoreError):  # a database that cannot be written cannot collect garbage either
+            with warn_on_error("garbage collection not paused", StoreError):
                 if not self.note(PAUSE_NOTE):
                     self.store.note_put(PAUSE_NOTE, Pause("the database failed its integrity check", now_ms()).encode())
             raise Corrupt(self.damage) from error

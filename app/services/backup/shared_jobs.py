@@ -11,6 +11,7 @@ from gevent.event import Event
 from app.core.errors import Conflict, StoreError
 from app.core.limits import JOBS_REMEMBERED
 from app.ports.metadata import MetadataStore
+from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.backup.jobs import DONE, FAILED, RUNNING, BackupJob, BackupJobs
 from app.services.context import ClockAndIds
 from app.services.leases import Lease
@@ -94,7 +95,7 @@ class SharedBackupJobs(BackupJobs):
         finally:
             done.set()
             publisher.get()
-            with suppress(StoreError):  # the lease expires, and other gateways then show the job as interrupted
+            with warn_on_error("backup result not published", StoreError):  # others show the job as interrupted
                 if self._publish(job) and self.running is None:
                     self._lease.release()
 
