@@ -178,10 +178,14 @@ def _file_layer(config: Path | None, environ: Mapping[str, str], mistakes: list[
     return {name: (f"{path}: {name}", value) for name, value in content.items() if name in ACCEPTED_NAMES}
 
 
+_COMMON_LEVELS: Final = {"trace": "debug", "notice": "info", "warn": "warning", "critical": "error", "fatal": "error"}
+"""Applications share LOG_LEVEL, and use these names too."""
+
+
 def _environment_layer(environ: Mapping[str, str], mistakes: list[str]) -> SettingsLayer:
     layer: SettingsLayer = {}
-    if environ.get("LOG_LEVEL"):
-        layer["log_level"] = ("LOG_LEVEL", environ["LOG_LEVEL"].lower())
+    if level := environ.get("LOG_LEVEL", "").lower():
+        layer["log_level"] = ("LOG_LEVEL", _COMMON_LEVELS.get(level, level))
     known = {variable_of(name): name for name in ACCEPTED_NAMES}
     for variable in sorted(environ):
         if not variable.startswith(ENVIRONMENT_PREFIX) or variable in (CONFIG_VARIABLE, *CLIENT_VARIABLES):

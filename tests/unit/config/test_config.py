@@ -122,6 +122,7 @@ def test_byte_counts_take_binary_units():
 
 def test_unprefixed_log_level_applies_unless_zapfs_variable_is_set():
     assert resolve_settings({}, {"LOG_LEVEL": "DEBUG"}).log_level == "debug"
+    assert resolve_settings({}, {"LOG_LEVEL": "CRITICAL"}).log_level == "error"
     assert resolve_settings({}, {"LOG_LEVEL": "DEBUG", "ZAPFS_LOG_LEVEL": "error"}).log_level == "error"
 
 
