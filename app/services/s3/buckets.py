@@ -53,10 +53,10 @@ from app.ports.version_reader import VersionReader
 from app.runtime.tasks import take_turn
 from app.services.auth.acls import ACL_HINT, AclResolver, BucketRef, amend_bucket
 from app.services.auth.authorization import Authorizer, ignores_acl
-from app.services.bucket_migration.origin import any_migrated
 from app.services.context import ClockAndIds, RequestContext
 from app.services.deferred.principals import PRINCIPAL_SUFFIX, principal_record, put_named_record
 from app.services.lookups import all_buckets, configured_buckets
+from app.services.s3.bucket_origin import any_migrated
 
 _REVEAL_BUCKET: Final = ("s3:ListBucket", "s3:GetBucketLocation")
 

@@ -6,7 +6,7 @@ import pytest
 
 from app.adapters.metadata.store import SqliteStore
 from app.core.s3.migration import MIGRATION_NOTES, Migration
-from app.services.bucket_migration.origin import any_migrated
+from app.services.s3.bucket_origin import any_migrated
 from tests.support.empty_database import ensure_database
 from tests.support.metadata_values import bucket
 
