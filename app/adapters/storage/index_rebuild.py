@@ -23,10 +23,11 @@ import xxhash
 from app.adapters.storage import deletion, segments, system_calls
 from app.adapters.storage.contents import ID_BYTES, ROW_BYTES, ContentsFile, decode_row, encode_row
 from app.adapters.storage.device_files import DeviceFiles
-from app.adapters.storage.index import Index
+from app.adapters.storage.index import TRIMMED_ALL, Index
 from app.adapters.storage.journal import locked_journal
 from app.adapters.storage.segment_format import SegmentHead, SegmentSize
 from app.adapters.storage.segments import SegmentContents
+from app.adapters.storage.trimming import trim_segment
 from app.core.errors import Corrupt
 from app.runtime import disk_space
 from app.runtime.durable_files import sync_directory, write_durably
@@ -113,6 +114,8 @@ def rebuild(device: DeviceFiles, index: Index, progress: Progress, found: Callab
         device.delete_segments(replaced)
         _load(device, index, runs, {source.to_bytes(8) for source in replaced}, progress)
         index.set_sealed({segment_id: size for segment_id, size in sizes.items() if segment_id not in replaced})
+        if not done:  # otherwise release 0.4.0 may have read the first segments
+            index.set_trim_position(TRIMMED_ALL)
         index.declare_complete()
     while index.extend_digests():
         progress("rebuilding the index: computing digests")
@@ -130,6 +133,7 @@ def _read_segments(
         if segment_id in done:
             continue
         progress(f"rebuilding the index: {number} of {len(present)} segments read")
+        trim_segment(device, segment_id)
         with device.open_for_update(segment_id) as fd:
             head = segments.read_head(fd)
             end = None if head is None or head.segment_id != segment_id else segments.read_end(fd, head)

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from app.adapters.storage import compaction, deletion, device_state, index_check, index_location, index_rebuild, replay
 from app.adapters.storage.device_files import CREATING_SUFFIX, MERGING_SUFFIX, DeviceFiles
 from app.adapters.storage.device_state import CLOSED, INDEXING, INTERRUPTED, OPEN, UNVERIFIED, DeviceState, write_state
-from app.adapters.storage.index import TRIMMED_ALL, Index
+from app.adapters.storage.index import Index
 from app.adapters.storage.index_check import IndexSummary
 from app.adapters.storage.index_rebuild import Progress
 from app.adapters.storage.index_walk import RECENT_FILE, SAVED_FILE, has_recent
@@ -156,8 +156,6 @@ class IndexRecovery:
         self._report.rebuilt = True
         (self._device.index / RECENT_FILE).unlink(missing_ok=True)
         with closing(Index(self._device)) as index:
-            if not self._device.segment_ids():
-                index.set_trim_position(TRIMMED_ALL)
             index_rebuild.rebuild(self._device, index, self._progress, self._report.add)
             self._replay(index, None)
 

@@ -34,27 +34,30 @@ class SegmentTrimming:
             return 0
         first = max(stored, self._position)
         remaining = [segment_id for segment_id in self._device.segment_ids() if segment_id >= first]
-        freed = 0
-        for segment_id in remaining[:_STEP_SEGMENTS]:
-            path = str(self._device.root)
-            with warn_on_error("the unused space of a segment could not be freed", OSError, path=path):
-                freed += self._trim(segment_id)
+        freed = sum(map(self._trim, remaining[:_STEP_SEGMENTS]))
         self._position = remaining[_STEP_SEGMENTS] if len(remaining) > _STEP_SEGMENTS else TRIMMED_ALL
         with suppress(Full):  # the next step stores the position
             self._index.set_trim_position(self._position)
         return freed
 
     def _trim(self, segment_id: int) -> int:
-        with suppress(FileNotFoundError), self._device.open_for_update(segment_id) as fd:
-            # A segment that has a writer is cut when it is sealed.
-            if not disk_space.has_blocks_beyond_end(fd) or not system_calls.try_lock_file(fd):
-                return 0
+        freed, allocated = trim_segment(self._device, segment_id)
+        if freed:
+            with suppress(Full):  # only statistics depend on it
+                self._index.set_allocated(segment_id, allocated)
+        return freed
+
+
+def trim_segment(device: DeviceFiles, segment_id: int) -> tuple[int, int]:
+    """The bytes that were freed, and if any were, those that the file still occupies. A failure is only logged."""
+    failures = warn_on_error("the unused space of a segment could not be freed", OSError, path=str(device.root))
+    with failures, suppress(FileNotFoundError), device.open_for_update(segment_id) as fd:
+        # A segment that has a writer is cut when it is sealed.
+        if disk_space.has_blocks_beyond_end(fd) and system_calls.try_lock_file(fd):
             contents.exclude_deletions(fd)  # the size must not change between the next two calls
             before = os.fstat(fd)
             os.ftruncate(fd, before.st_size)
             os.fsync(fd)
             allocated = system_calls.allocated_bytes(fd)
-            with suppress(Full):  # only statistics depend on it
-                self._index.set_allocated(segment_id, allocated)
-            return max(0, before.st_blocks * 512 - allocated)
-        return 0
+            return max(0, before.st_blocks * 512 - allocated), allocated
+    return 0, 0

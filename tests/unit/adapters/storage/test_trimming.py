@@ -2,6 +2,7 @@
 
 import errno
 import os
+import shutil
 from unittest.mock import Mock
 
 import lmdb
@@ -47,6 +48,14 @@ def test_trimming_resumes_after_a_restart_and_ends(device, monkeypatch):
     with opened(device) as store:
         assert store.maintain() == 0
     assert recovered_blobs(device)[1] == BLOBS
+
+
+def test_rebuild_of_the_index_trims_all_segments(device, monkeypatch):
+    shutil.rmtree(device.index)
+    with opened(device) as store:
+        assert wasteful(device) == 0
+        monkeypatch.setattr(disk_space, "has_blocks_beyond_end", Mock(side_effect=AssertionError))
+        assert store.maintain() == 0
 
 
 def test_trimming_advances_while_the_index_cannot_be_written(device, monkeypatch):
