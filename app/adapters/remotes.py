@@ -7,6 +7,7 @@ without boto3.
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import cached_property, partial
+from io import UnsupportedOperation
 from typing import Any, Final
 
 import gevent.local
@@ -174,7 +175,7 @@ def _translating_errors(remote: Remote) -> Iterator[None]:
 
 
 class _PacedBody:
-    """A body to send, read no faster than the remote's rate. Without `seek`, so that boto3 reads it once."""
+    """A body to send, read no faster than the remote's rate. It cannot seek, so boto3 reads it once."""
 
     def __init__(self, body: Readable, throttle: Throttle) -> None:
         self._body = body
@@ -184,6 +185,10 @@ class _PacedBody:
         data = self._body.read(size)
         self._throttle.spend(len(data))
         return data
+
+    def seek(self, *_: int) -> int:
+        """The signer of older botocore releases takes a body without this method for bytes. It never calls it."""
+        raise UnsupportedOperation("the body can be read only once")
 
 
 class _ResponseBody:
