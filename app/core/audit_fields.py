@@ -23,7 +23,7 @@ def _names(text: str) -> frozenset[str]:
 RECORDED: Final = _names(
     # The admin API
     "access_key account account_id after alias allow arn base boundary bucket buckets canonical_id client_ids code "
-    "compression content_type description destination display_name document dry_run duration email every filter "
+    "compression content_type description destination display_name document dry_run duration email every filter force "
     "grpc_address hosts hours keep keep_undo key key_id keys kind lock metadata modified_before modified_since name "
     "new_name new_path new_username node_id nodes operation path paths policy prefix prefixes raft_address rates "
     "reason region remote remote_class remove_tags replaced service service_key snapshot status storage_class subject "
