@@ -1,6 +1,7 @@
 """Promotes a restored copy, unless its original may still be running. See docs/recovery.md#promotion."""
 
 from collections.abc import Collection
+from itertools import chain
 from typing import Final
 
 from app.adapters.backup.heartbeat import read_signs
@@ -76,23 +77,23 @@ class Promotion:
         """For a copy of files or of the control state, and for one that 0.4.0 restored."""
         known_ms = max(self._history.last_used().values(), default=0)
         backup_name = self._source.note(ISOLATION_NOTE).decode(errors="replace")
-        return RestoreRecord("", "" if "/" in backup_name else backup_name, known_ms, Observations(0, {}))
+        return RestoreRecord("", "" if "/" in backup_name else backup_name, known_ms, Observations({}, {}))
 
     def _observe(self, record: RestoreRecord) -> OriginalStatus:
         """The main destination must be readable. The others may be retired or unreachable, but their signs count."""
         used = list(self._history.last_used())[:_RECENT_DESTINATIONS]
         scheduled = self._source.settings.server_backup_to
         main = record.destination or (scheduled if self._history.was_used(scheduled) else next(iter(used), ""))
-        signs: list[SignOfLife] = []
+        found: dict[str, list[SignOfLife]] = {}
         failure = None
         for name in dict.fromkeys(filter(None, [main, scheduled, *used])):
             try:
-                signs += self._read_signs(name, record, is_main=name == main)
+                found[name] = self._read_signs(name, record, is_main=name == main)
             except StoreError as error:
                 failure = error if name == main else failure
         at_ms = now_ms()
-        earlier = record.observations if record.observations.began_ms else Observations(at_ms, {})
-        observations = earlier.updated(signs, at_ms)
+        signs = list(chain.from_iterable(found.values()))
+        observations = record.observations.updated(found, signs, at_ms)
         if failure is None:
             self._store.note_put(RESTORE_NOTE, record._replace(observations=observations).encode())
         status = _judge(decisive_signs(signs), observations, at_ms)

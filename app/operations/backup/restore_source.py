@@ -134,7 +134,8 @@ def _observe_original(request: RestoreRequest) -> RestoreRecord:
     name = request.repository.name
     signs = read_signs(request.repository, name, manifest.name, manifest.created_ms)
     at_ms = now_ms()
-    return RestoreRecord(name, manifest.name, manifest.created_ms, Observations(at_ms, {}).updated(signs, at_ms), at_ms)
+    observations = Observations({}, {}).updated([name], signs, at_ms)
+    return RestoreRecord(name, manifest.name, manifest.created_ms, observations, at_ms)
 
 
 def without_object_data(manifest: BackupManifest) -> CannotStart:

@@ -54,8 +54,8 @@ class Site:
         copy.zapfs.accounts._state = replace(copy.zapfs.accounts.state(), tiers=copy.tiers.known)
         backup = self.repository().list_backups().backups[index]
         at_ms = self.now_ms()
-        seen = Observations(at_ms, {}).updated(
-            read_signs(self.repository(), self.name, backup.name, backup.created_ms), at_ms
+        seen = Observations({}, {}).updated(
+            [self.name], read_signs(self.repository(), self.name, backup.name, backup.created_ms), at_ms
         )
         notes = dict(self.original.store.notes_scan("backup/", "", 100))
         notes |= {"database": b"copy", OWNER_NOTE: b"own", ISOLATION_NOTE: backup.name.encode()}
@@ -188,11 +188,18 @@ def test_copy_without_a_record_of_its_restore_checks_the_destination_too(site):
     site.promote()
 
 
+def test_heartbeat_is_not_new_under_another_name_of_its_destination(site):
+    (site.root / "alias").symlink_to(site.original.destination)
+    site.restore(server_backup_to=str(site.root / "alias"))
+    site.ahead_ms += 150_000
+    assert site.state() == "silent"
+
+
 def test_date_of_a_heartbeat_in_a_bucket_counts_beyond_the_skew_that_s3_accepts():
     sign = SignOfLife(HEARTBEAT, "https://s3/bucket", "a", DAY_MS, 150_000)
     for age_ms, remaining_ms in ((1_800_000, 150_000), (1_950_000, 0)):
         at_ms = DAY_MS + age_ms
-        assert Observations(at_ms, {}).updated([sign], at_ms).remaining_ms(sign, at_ms) == remaining_ms
+        assert Observations({}, {}).updated([sign.destination], [sign], at_ms).remaining_ms(sign, at_ms) == remaining_ms
 
 
 @pytest.mark.parametrize(("response", "interval_s"), [({}, 60), ({"VersionId": "null"}, 60), ({"VersionId": "1"}, 900)])
