@@ -76,6 +76,11 @@ def test_wheel_accepts_the_pins_and_has_a_lower_bound_for_each_dependency():
     }
 
 
+def test_wheel_installs_every_pinned_package():
+    declared = {canonicalize_name(dependency.name) for dependency in declared_dependencies()}
+    assert pinned("requirements.txt") - needed(declared) == set()
+
+
 def test_wheel_pins_exactly_the_libraries_whose_private_members_are_used():
     table = (ROOT / "docs/internals/architecture.md").read_text().partition("### Private APIs")[2]
     private = set(re.findall(r"^\| ([\w-]+) \|", table, re.MULTILINE))
