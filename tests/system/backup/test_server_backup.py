@@ -300,6 +300,7 @@ def test_restored_copy_leaves_the_tier_of_the_original_alone_until_it_is_promote
         assert (
             "1 objects have their data only in a tier" in zapfs(server, "backup", "create", tmp_path / "backup").stdout
         )
+        server.stop()  # ends its heartbeat
     drill = server_at(tmp_path, "drill")
     restore(drill, tmp_path / "backup", server)
     shutil.rmtree(server.data_dir)
