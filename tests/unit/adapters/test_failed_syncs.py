@@ -13,6 +13,7 @@ import pytest
 from app.adapters.backup.chunk_map import finish_database
 from app.adapters.cluster.local import StateFileFollower, StateFileWriter
 from app.adapters.storage.index import Index
+from app.adapters.storage.recovery import recover
 from app.core.cluster.commands import FoundCluster, RegisterNode
 from app.core.errors import Unavailable
 from app.operations.database import database_run
@@ -22,9 +23,10 @@ from tests.support.storage.chunk_stores import device_at, name_of, opened, recov
 
 def test_recent_index_changes_are_not_trusted_after_their_sync_failed(tmp_path, monkeypatch):
     device = device_at(tmp_path)
+    recover(device)
     with monkeypatch.context() as patched:
         patched.setattr(Index, "sync", Mock(side_effect=Unavailable("injected")))
-        with pytest.raises(Unavailable, match="injected"), opened(device) as store:
+        with pytest.raises(Unavailable, match="injected"), opened(device, recovering=False) as store:
             store.put(name_of(1), memoryview(b"data"))
     (device.index / "recent.mdb").write_bytes(b"pages that were never written")
     report, blobs = recovered_blobs(device)
