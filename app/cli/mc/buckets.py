@@ -11,7 +11,7 @@ from typing import Any, Final
 from urllib.parse import parse_qsl
 
 from app.cli.mc.call import ANY, AliasPath, Call, Failed, McCommand
-from app.cli.mc.migrated_data import Change, Withheld, check_bucket, read_policy
+from app.cli.mc.migrated_data import Change, Withheld, check_bucket, check_removal, read_policy
 from app.cli.mc.objects import delete_entries
 from app.cli.output import printable
 from app.core.policy.anonymous_access import LEVELS, as_list, level_of, with_level
@@ -55,6 +55,7 @@ def _make(call: Call) -> None:
 
 def _remove(call: Call) -> None:
     at = _bucket(call)
+    check_removal(call, at)
     if call.has("force"):
         if not at.unless("404", "head_bucket"):
             return
@@ -119,7 +120,10 @@ def _get_policy(call: Call) -> None:
 
 
 def _set_versioning(status: str, call: Call) -> None:
-    _bucket(call).call("put_bucket_versioning", VersioningConfiguration={"Status": status})
+    at = _bucket(call)
+    if status == "Suspended":
+        check_removal(call, at)
+    at.call("put_bucket_versioning", VersioningConfiguration={"Status": status})
     call.say(f"{call.arguments[0]} versioning is {status.lower()}")
 
 
@@ -135,6 +139,7 @@ def _tags(text: str) -> list[dict[str, str]]:
 
 def _add_rule(call: Call) -> None:
     at = call.remote()
+    check_removal(call, at)
     prefix, tags = {"Prefix": call.flags.get("prefix", at.key)}, _tags(call.flags.get("tags", ""))
     rule: dict[str, Any] = {"ID": call.flags.get("id") or os.urandom(10).hex(), "Status": "Enabled"}
     rule["Filter"] = {"And": {**prefix, "Tags": tags}} if tags else prefix
@@ -150,7 +155,9 @@ def _add_rule(call: Call) -> None:
 
 
 def _import_rules(call: Call) -> None:
-    _bucket(call).call("put_bucket_lifecycle_configuration", LifecycleConfiguration=json.load(sys.stdin.buffer))
+    at = _bucket(call)
+    check_removal(call, at)
+    at.call("put_bucket_lifecycle_configuration", LifecycleConfiguration=json.load(sys.stdin.buffer))
     call.say(f"Lifecycle configuration imported successfully to `{call.arguments[0]}`.")
 
 

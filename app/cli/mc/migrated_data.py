@@ -1,13 +1,15 @@
-"""Keeps an init job from granting, after a change of image, what it did not grant with MinIO's current client.
+"""Keeps an init job from granting or deleting, after a change of image, what it did not with MinIO's current client.
 
 This `mc` accepts forms that MinIO's ignores or rejects; `Call.legacy_forms` lists those of an invocation. With any of
-them, a command must not widen the access to a bucket that came from another store. Manual: docs/minio.md.
+them, a command must not widen the access to a bucket that came from another store, or destroy its data.
+
+Manual: docs/minio.md.
 """
 
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from app.cli.mc.call import Call, Failed, Server
+from app.cli.mc.call import AliasPath, Call, Failed, Server
 from app.core.policy.anonymous_access import Statement
 from app.core.policy.minio_syntax import doubtful_parts
 from app.core.policy.widening import ANY_BUCKET, statements_of, widened_buckets
@@ -19,7 +21,7 @@ Change = tuple[Iterable[Statement], Iterable[Statement]]
 
 
 class Withheld(Failed):
-    """The command would widen the access to migrated data, and has changed nothing."""
+    """The command would widen the access to migrated data or destroy it, and has changed nothing."""
 
 
 def read_policy(call: Call, path: str, *, of_bucket: bool) -> str:
@@ -53,6 +55,21 @@ def check_bucket(call: Call, server: Server, bucket: str) -> None:
         raise Withheld(
             f"access was not changed: {reason}, and this command may have had no effect with MinIO. "
             f"To grant the access, {', and '.join(dict.fromkeys(call.legacy_forms))}."
+        )
+
+
+def check_removal(call: Call, at: AliasPath) -> None:
+    """For a command that deletes or replaces objects, now or later. Raises Withheld if it has a legacy form and the
+    server reports the bucket as migrated; other servers than ZapFS do not."""
+    if not call.legacy_forms or not at.bucket:
+        return
+    status, migrated = at.server.report("HEAD", f"/{at.bucket}", MIGRATED_HEADER)
+    if status not in (200, 403, 404):
+        raise Failed(f"`{at}` was not changed: {at.server.url} returned HTTP {status} for its bucket; try again")
+    if migrated == "true":
+        raise Withheld(
+            f"`{at}` was not changed: the bucket {at.bucket} was taken over or migrated, and this command may have had "
+            f"no effect with MinIO. To run it, {', and '.join(dict.fromkeys(call.legacy_forms))}."
         )
 
 

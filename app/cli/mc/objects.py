@@ -15,6 +15,7 @@ from typing import Any, Final
 from urllib.parse import quote, urlsplit
 
 from app.cli.mc.call import ANY, AliasPath, Call, Failed, McCommand
+from app.cli.mc.migrated_data import Withheld, check_removal
 from app.cli.output import format_size, printable
 from app.core.auth import sigv4
 
@@ -96,6 +97,7 @@ def _remove(call: Call) -> None:
         raise Failed(f"`{at}` is not an object; use --recursive --force with ALIAS/BUCKET, or `mc rb`")
     if not (call.has("force") or at.unless("404", "head_object", Key=at.key)):
         raise Failed(f"`{at}` does not exist")
+    check_removal(call, at)
     entries = at.entries("list_object_versions") if call.has("versions") else at.entries()
     delete_entries(at, (entry for entry in entries if is_recursive or entry["Key"] == at.key))
     call.say(f"Removed `{at}`.", key=str(at))
@@ -148,6 +150,17 @@ def _upload(call: Call, body: Any, target: AliasPath, options: dict[str, Any]) -
     target.call("upload_fileobj", Fileobj=body, Key=target.key, ExtraArgs=options, Config=config)
 
 
+def _may_replace(call: Call, target: AliasPath) -> bool:
+    """False for an existing object of a migrated bucket. That is no failure, so that a job can seed a bucket again."""
+    try:
+        check_removal(call, target)
+    except Withheld as withheld:
+        if target.head():
+            sys.stderr.write(f"mc: warning: {printable(str(withheld))}\n")
+            return False
+    return True
+
+
 def _content_type(name: str) -> dict[str, Any]:
     kind, encoding = mimetypes.guess_type(name)
     return {"ContentType": kind if kind and not encoding else "application/octet-stream"}
@@ -162,6 +175,8 @@ def _open(source: AliasPath | Path) -> tuple[Any, dict[str, Any]]:
 
 
 def _transfer(call: Call, source: AliasPath | Path, target: AliasPath | Path) -> None:
+    if isinstance(target, AliasPath) and not _may_replace(call, target):
+        return
     body, options = _open(source)
     with closing(body):
         if isinstance(target, AliasPath):
@@ -229,7 +244,9 @@ def _cat(call: Call) -> None:
 
 
 def _pipe(call: Call) -> None:
-    _upload(call, sys.stdin.buffer, call.remote(), _content_type(call.arguments[0]))
+    target = call.remote()
+    if _may_replace(call, target):
+        _upload(call, sys.stdin.buffer, target, _content_type(call.arguments[0]))
 
 
 def _share(call: Call) -> None:

@@ -216,6 +216,23 @@ def test_repeated_job_has_the_effect_that_it_had_with_minio(server, with_minio, 
     assert access(server) == allowed
 
 
+def test_job_with_an_alias_that_minio_rejects_destroys_no_data(server, capsys):
+    assert mc(f"config host add old {keys_of(server)}") == 0
+    refused = (
+        "rm -r --force old/app",
+        "rb --force old/app",
+        "ilm add --expire-days 1 old/app",
+        "version suspend old/history",
+    )
+    for line in (*refused, "cp own.json old/app/folder/key"):
+        assert mc(line) == (line in refused), line
+        assert "mc alias set old" in capsys.readouterr().err, line
+    s3 = server.client(ROOT_KEYS)
+    assert s3.get_object(Bucket="app", Key="folder/key")["Body"].read() == b"private"
+    assert mc("cp own.json old/app/seed") == mc(f"alias set s {keys_of(server)}") == mc("rm s/app/seed") == 0
+    assert mc("mb old/scratch") == mc("cp own.json old/scratch") == mc("rb --force old/scratch") == 0
+
+
 def test_new_buckets_and_grants_that_exist_already_work_as_before(server, capsys):
     for line in 2 * (
         f"config host add old {keys_of(server)}",
