@@ -308,7 +308,7 @@ def finish_merge(device: DeviceFiles, index: Index, segment_id: int) -> bool:
     except FileNotFoundError:
         return True
     try:
-        if not system_calls.try_lock_file(fd):
+        if not (system_calls.try_lock_file(fd) or device.is_exclusive):
             return False
         head = read_head(fd)
         if head is not None and _is_merge_indexed(index, fd, head):

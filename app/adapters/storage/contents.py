@@ -39,9 +39,10 @@ def decode_row(row: bytes) -> IndexEntry:
     return decode_entry(row[:ID_BYTES], row[ID_BYTES:])
 
 
-def exclude_deletions(fd: int) -> None:
+def exclude_deletions(device: DeviceFiles, fd: int) -> None:
     """Wait until no other descriptor deletes records of the segment or writes its table. Closing `fd` unlocks."""
-    system_calls.wait_for_byte(fd, _LOCK_BYTE)
+    if not device.is_exclusive:
+        system_calls.wait_for_byte(fd, _LOCK_BYTE)
 
 
 class ContentsTable:

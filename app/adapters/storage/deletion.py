@@ -87,7 +87,7 @@ def finish_deletions(device: DeviceFiles, index: Index | None, journal: DeviceJo
         if index is not None and not device.has_segment(segment_id):
             index.remove(group)
         with suppress(FileNotFoundError), device.open_for_update(segment_id) as fd:
-            exclude_deletions(fd)
+            exclude_deletions(device, fd)
             if (head := read_head(fd)) is None:
                 continue
             found = {record: _read_header(fd, head, record[1]) for record in group}
@@ -116,7 +116,7 @@ def is_intact(device: DeviceFiles, blob_id: BlobId, place: RecordLocation) -> bo
 def discard_duplicate(device: DeviceFiles, blob_id: BlobId, place: RecordLocation) -> None:
     """Durably mark one of two records of a blob dead. Raises OSError."""
     with suppress(FileNotFoundError), device.open_for_update(place.segment_id) as fd:
-        exclude_deletions(fd)
+        exclude_deletions(device, fd)
         head = read_head(fd)
         found = None if head is None else _read_header(fd, head, place)
         if head is None or (found is not None and found.name.blob_id != blob_id):
@@ -213,7 +213,7 @@ def _delete_in_segment(
             or _has_sources_left(device, head)
         ):
             return in_use
-        exclude_deletions(fd)
+        exclude_deletions(device, fd)
         locked = [(blob_id, place) for blob_id, place in group if system_calls.try_lock_byte(fd, place.offset)]
         current = index.locations(blob_id for blob_id, _ in locked)
         deleted = [(blob_id, place) for blob_id, place in locked if current.get(blob_id) == place]

@@ -47,6 +47,7 @@ class DeviceFiles:
     crash_log: Path | None = None
     has_groups: bool = True
     small_index_bytes: int = INDEX_SMALL_BYTES
+    is_exclusive: bool = False  # during a recovery: only killed processes that cannot end may still lock segments
 
     def with_open_directory(self) -> "DeviceFiles":
         """The same device, its files reached through a descriptor of the directory, until `close_directory`.

@@ -88,7 +88,7 @@ def _scrub_segment(device: DeviceFiles, index: Index, file: SegmentFile, at: Dis
 def _count_headers(device: DeviceFiles, index: Index, file: SegmentFile) -> bool:
     """Whether the segment has a header for each entry of the index. If so, it gets a table of contents."""
     with device.open_for_update(file.head.segment_id) as fd:
-        contents.exclude_deletions(fd)
+        contents.exclude_deletions(device, fd)
         counts = index.count(file.head.segment_id)
         entries = list(_entries(file, None, PAGE, counts.end or os.fstat(fd).st_size))
         is_whole = counts.is_sealed and os.fstat(fd).st_size >= counts.end

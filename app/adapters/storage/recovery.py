@@ -13,7 +13,7 @@ import os
 import uuid
 from collections.abc import Callable
 from contextlib import closing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 from uuid import UUID
@@ -84,7 +84,7 @@ def recover(
     device = device if isinstance(device, DeviceFiles) else DeviceFiles(device)
     try:
         _create_directories(device)
-        device = device.with_open_directory()
+        device = replace(device.with_open_directory(), is_exclusive=True)
     except OSError as error:
         raise system_calls.store_error(error, f"recovering {device.root}") from error
     try:
@@ -161,7 +161,7 @@ def _device_id(device: DeviceFiles) -> str:
 
 def abandon_locks(root: Path) -> None:
     """Free a device from processes that were killed but cannot end, because a call to another disk hangs. They run no
-    further code, yet keep their locks. Raises OSError."""
+    further code, yet keep their locks; a recovery ignores those on segments. Raises OSError."""
     for name in ("lock", "upkeep", journal.LOCK_FILE):
         (root / name).unlink(missing_ok=True)
 

@@ -19,7 +19,8 @@ def settle_segment(device: DeviceFiles, index: Index, segment_id: int) -> Segmen
     """
     try:
         with device.open_for_update(segment_id) as fd:
-            if not system_calls.try_lock_file(fd) or not system_calls.try_lock_byte(fd, MERGE_LOCK_BYTE):
+            is_unused = system_calls.try_lock_file(fd) and system_calls.try_lock_byte(fd, MERGE_LOCK_BYTE)
+            if not (is_unused or device.is_exclusive):
                 return None
             head = segments.read_head(fd)
             if head is None or head.segment_id != segment_id:

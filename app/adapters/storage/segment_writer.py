@@ -61,7 +61,7 @@ class SegmentWriter:
             with closing(segment), suppress(Full):  # maintenance then records it
                 if segment.is_lost():
                     return
-                contents.exclude_deletions(segment.fd)
+                contents.exclude_deletions(self._device, segment.fd)
                 allocated = contents.seal_file(
                     self._device, segment.fd, segment.head, segment.end, self._live_rows(segment)
                 )

@@ -54,7 +54,7 @@ def trim_segment(device: DeviceFiles, segment_id: int) -> tuple[int, int]:
     with failures, suppress(FileNotFoundError), device.open_for_update(segment_id) as fd:
         # A segment that has a writer is cut when it is sealed.
         if disk_space.has_blocks_beyond_end(fd) and system_calls.try_lock_file(fd):
-            contents.exclude_deletions(fd)  # the size must not change between the next two calls
+            contents.exclude_deletions(device, fd)  # the size must not change between the next two calls
             before = os.fstat(fd)
             os.ftruncate(fd, before.st_size)
             os.fsync(fd)

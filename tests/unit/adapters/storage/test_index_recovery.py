@@ -5,7 +5,7 @@ import os
 import shutil
 import threading
 import time
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
@@ -15,6 +15,7 @@ import pytest
 
 from app.adapters.storage import (
     cold_index,
+    contents,
     deletion,
     index_check,
     index_rebuild,
@@ -22,6 +23,7 @@ from app.adapters.storage import (
     recovery,
     reopening,
     segments,
+    system_calls,
 )
 from app.adapters.storage.device import IsolatedDevice
 from app.adapters.storage.index import Index
@@ -101,6 +103,21 @@ def test_unsynced_changes_are_not_trusted_after_a_disk_was_reconnected(tmp_path,
     assert not recover(failed).rebuilt
     with opened(failed, recovering=False) as store:
         assert [name.blob_id for name in store.names()] == list(blobs(range(5, 65)))
+
+
+def test_recovery_ignores_the_segment_locks_of_a_killed_process_that_cannot_end(tmp_path):
+    device = filled(tmp_path / "device")
+    with opened(device) as store:
+        put(store, range(40, 55))
+        assert store.delete(name_of(0).blob_id)
+        failed = rebooted_copy(device, tmp_path / "failed")
+    with ExitStack() as killed:
+        for segment_id in failed.segment_ids():
+            fd = killed.enter_context(failed.open_for_update(segment_id))
+            assert system_calls.try_lock_file(fd)
+            assert system_calls.try_lock_byte(fd, deletion.MERGE_LOCK_BYTE)
+            contents.exclude_deletions(failed, fd)
+        assert recovered_blobs(failed)[1] == blobs(range(1, 55))
 
 
 def test_index_of_a_killed_release_0_3_0_is_rebuilt_also_without_a_reboot(tmp_path):
