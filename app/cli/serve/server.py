@@ -224,7 +224,6 @@ def _prepare_start(settings: Settings, start: Start, sockets: Sockets, *, is_fai
     directory = DataDir(settings.data_dir)
     s3, admin = sockets.open(settings)
     data_dir.create_directories(directory)
-    write_health_url(directory.root, tls.scheme(settings, tls.ADMIN), local_address(admin))
     try:
         database_run.take_over(start, settings, print_line)
         sealed = (directory.cluster / STATE_FILE).exists() or (directory.secrets / credentials.ROOT_FILE).exists()
@@ -255,6 +254,7 @@ def _prepare_start(settings: Settings, start: Start, sockets: Sockets, *, is_fai
         raise CannotStart(
             f"data directory {directory.root}: {error}{disk_checks.full_disk_hint(directory.root)}"
         ) from error
+    write_health_url(directory.root, tls.scheme(settings, tls.ADMIN), local_address(admin))
     server_address.write_server_address(directory, local_address(admin), settings)
     disk_checks.warn_about_disks([directory.root], settings.disk_reserve_bytes)
     ports = (s3.getsockname()[1], admin.getsockname()[1])
