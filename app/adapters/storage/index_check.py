@@ -20,8 +20,9 @@ from app.adapters.storage.index_layers import FILES
 from app.adapters.storage.index_rebuild import Progress
 from app.adapters.storage.segment_format import PAGE
 from app.adapters.storage.segments import Damage
-from app.core.errors import Corrupt, Full, Unavailable
+from app.core.errors import Corrupt, Full
 from app.core.limits import MIB
+from app.ports.storage import DiskError
 
 _Poll: Any = monkey.get_original("select", "poll")
 _POLL_MS: Final = 200
@@ -60,7 +61,7 @@ def note_checked(device: DeviceFiles, crash: int) -> None:
 def walk_index(device: DeviceFiles, progress: Progress) -> IndexSummary:
     """Read the whole index in a child process. The device's directory must be open; others may use it meanwhile.
 
-    Raises Corrupt when the index is damaged, Unavailable or OSError when the check could not run.
+    Raises Corrupt when the index is damaged, DiskError or OSError when the check could not run.
     """
     map_bytes = max(index_maps.map_bytes(device.index / name) for name in FILES)
     arguments = [sys.executable, "-P", index_walk.__file__, f"/proc/self/fd/{_CHILD_DIRECTORY}/index", str(map_bytes)]
@@ -74,13 +75,13 @@ def walk_index(device: DeviceFiles, progress: Progress) -> IndexSummary:
             os.close(writing)
         output = _read_output(pid, reading, progress)
     if not output.startswith(index_walk.STARTED):
-        raise Unavailable(f"the check of the index of {device.root} could not be started")
+        raise DiskError(f"the check of the index of {device.root} could not be started")
     try:
         found = json.loads(output.removeprefix(index_walk.STARTED))
     except ValueError:
         raise Corrupt("reading it crashes the process") from None
     if "inconclusive" in found:
-        raise Unavailable(f"the check of the index of {device.root} did not finish: {found['inconclusive']}")
+        raise DiskError(f"the check of the index of {device.root} did not finish: {found['inconclusive']}")
     if "damage" in found:
         raise Corrupt(found["damage"])
     note_checked(device, crash)

@@ -17,7 +17,7 @@ from typing import Any, Final
 import lmdb
 
 from app.adapters.storage import index_maps
-from app.adapters.storage.index_walk import DELETED, RECENT_FILE, SAVED_FILE, TABLES
+from app.adapters.storage.index_walk import DELETED, RECENT_FILE, SAVED_FILE, TABLES, is_address_space_limited
 from app.core.errors import Unavailable
 from app.core.limits import INDEX_READERS_MAX, MIB
 from app.ports.storage import DiskError
@@ -201,8 +201,8 @@ def _open(file: Path, **options: object) -> Any:
     try:
         return lmdb.open(str(file.parent if options.get("subdir", True) else file), map_size=map_bytes, **shared)
     except lmdb.MemoryError as error:
-        if index_maps.can_map(map_bytes):
-            raise
+        if not is_address_space_limited() and index_maps.can_map(map_bytes):
+            raise  # a damaged file claims to be larger
         raise DiskError(
             f"the chunk index needs {map_bytes // MIB} MiB of address space, which this process does not have; raise "
             "its limit (ulimit -v, LimitAS), or use fewer devices"

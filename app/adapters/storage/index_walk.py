@@ -58,6 +58,11 @@ def has_recent(path: str) -> bool:
     return os.path.exists(f"{path}/{RECENT_FILE}") and os.path.getsize(f"{path}/{RECENT_FILE}") > 0
 
 
+def is_address_space_limited() -> bool:
+    """Whether a failed allocation can be explained without damage."""
+    return resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY
+
+
 def _walk(path: str, map_bytes: int) -> dict[str, Any]:
     """Read the whole index and return its summary.
 
@@ -135,7 +140,8 @@ def _main() -> None:
     except lmdb.MapResizedError:
         found = {"inconclusive": "it has outgrown the memory map of the check"}
     except (lmdb.Error, ValueError, KeyError, struct.error, MemoryError) as error:
-        found = {"damage": str(error) or type(error).__name__}
+        is_inconclusive = isinstance(error, lmdb.MemoryError | MemoryError) and is_address_space_limited()
+        found = {"inconclusive" if is_inconclusive else "damage": str(error) or type(error).__name__}
     json.dump(found, sys.stdout)
 
 

@@ -1,6 +1,7 @@
 """The index in a small address space."""
 
 import json
+import resource
 import shutil
 import subprocess
 import sys
@@ -95,3 +96,26 @@ def test_index_that_grows_during_its_check_is_not_taken_for_damaged(tmp_path, ma
             store.maintain()
             check.stdin.close()
             assert result in json.load(check.stdout)
+
+
+def test_failed_map_under_a_limit_is_no_damage_even_if_there_is_space_again(tmp_path, monkeypatch):
+    device = device_at(tmp_path)
+    recover(device)
+    monkeypatch.setattr(index_maps, "map_bytes", lambda _: 1 << 60)
+    monkeypatch.setattr(index_maps, "can_map", lambda _: True)
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (GIB, GIB))
+    with pytest.raises(DiskError, match="address space"):
+        recover(device)
+    monkeypatch.undo()
+    assert not recover(device).rebuilt
+
+
+def test_check_that_cannot_run_does_not_discard_the_index(tmp_path, monkeypatch):
+    device = device_at(tmp_path)
+    recover(device)
+    (tmp_path / "state").write_text("open")
+    with monkeypatch.context() as patched:
+        patched.setattr(sys, "executable", shutil.which("false"))
+        with pytest.raises(DiskError, match="could not be started"):
+            recover(device)
+    assert not recover(device).rebuilt
