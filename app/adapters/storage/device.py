@@ -437,6 +437,8 @@ class IsolatedDevice:
         """The result of a call, or its error, counted and raised."""
         if error is not None:
             self._count_error(error)
+            if isinstance(error, OSError):  # callers continue with the other devices only after a StoreError
+                raise system_calls.store_error(error, f"using {self.root}") from error
             raise error
         return result
 

@@ -49,6 +49,8 @@ class SegmentWriter:
                 outcomes += self._commit(group)
             except StoreError as error:
                 outcomes += [error] * len(group)
+            except OSError as error:
+                outcomes += [system_calls.store_error(error, "writing a segment")] * len(group)
             at += len(group)
         return outcomes
 

@@ -67,3 +67,10 @@ def test_new_database_is_not_installed_without_its_log(tmp_path, monkeypatch):
     with pytest.raises(OSError, match="could not be written"):
         database_run._create_database(tmp_path / "zapfs.db")
     assert not (tmp_path / "zapfs.db").exists()
+
+
+def test_io_error_before_a_write_is_a_store_error(tmp_path, monkeypatch):
+    with opened(device_at(tmp_path)) as store:
+        monkeypatch.setattr(os, "fstatvfs", Mock(side_effect=OSError(errno.EIO, "Input/output error")))
+        with pytest.raises(Unavailable, match="Input/output error"):
+            store.put(name_of(1), memoryview(b"data"))
