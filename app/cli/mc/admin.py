@@ -265,5 +265,5 @@ COMMANDS: Final = (
     McCommand("admin policy ls", partial(_list, "GET list-canned-policies", "policy")),
     _named("admin policy info", "GET info-canned-policy", "name", v="2"),
     _named("admin policy rm", "DELETE remove-canned-policy", "name"),
-    McCommand("quota set|admin bucket quota", _set_quota, flags="size,hard="),
+    McCommand("quota set|admin bucket quota", _set_quota, flags="size,hard=", legacy="admin bucket quota|--hard"),
 )

@@ -52,6 +52,8 @@ def _set(call: Call) -> None:
     if _is_legacy(call) and saved.get(alias) != entry:
         entry[LEGACY_ALIAS] = "true"
     _save(call, saved | {alias: entry})
+    if not _is_legacy(call):
+        call.legacy_mark.unlink(missing_ok=True)
     call.say(f"Added `{alias}` successfully.", alias=alias, URL=url)
 
 

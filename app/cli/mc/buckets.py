@@ -11,7 +11,7 @@ from typing import Any, Final
 from urllib.parse import parse_qsl
 
 from app.cli.mc.call import ANY, AliasPath, Call, Failed, McCommand
-from app.cli.mc.migrated_data import Change, Withheld, check_bucket, check_removal, read_policy
+from app.cli.mc.migrated_data import Change, Withheld, check_bucket, check_removal, is_migrated, read_policy
 from app.cli.mc.objects import delete_entries
 from app.cli.output import printable
 from app.core.policy.anonymous_access import LEVELS, as_list, level_of, with_level
@@ -87,7 +87,9 @@ def _set_access(call: Call) -> None:
     if level not in LEVELS:
         raise Failed(f"the permission must be one of {', '.join(LEVELS)}; for a file, use `mc anonymous set-json`")
     policy = _policy(at) or {"Version": "2012-10-17", "Statement": []}
-    statements = with_level(as_list(policy["Statement"]), at.bucket, at.key.removesuffix("*"), level)
+    # For MinIO's client, a final * is part of the prefix, so that it grants no listing.
+    prefix = at.key if at.key.endswith("*") and is_migrated(at) else at.key.removesuffix("*")
+    statements = with_level(as_list(policy["Statement"]), at.bucket, prefix, level)
     if not _may_change(call, at, lambda: (statements_of(policy), statements)):
         return
     if statements:
@@ -156,8 +158,11 @@ def _add_rule(call: Call) -> None:
 
 def _import_rules(call: Call) -> None:
     at = _bucket(call)
+    content = sys.stdin.buffer.read()
+    if re.search(rb'"Date"\s*:\s*(?!"[\d-]+T[\d:.]+(Z|[+-][\d:]+)")\S', content):
+        call.legacy_forms.append("write each Date as 2030-01-01T00:00:00Z")
     check_removal(call, at)
-    at.call("put_bucket_lifecycle_configuration", LifecycleConfiguration=json.load(sys.stdin.buffer))
+    at.call("put_bucket_lifecycle_configuration", LifecycleConfiguration=json.loads(content))
     call.say(f"Lifecycle configuration imported successfully to `{call.arguments[0]}`.")
 
 
@@ -236,7 +241,7 @@ COMMANDS: Final = (
     McCommand("version enable", partial(_set_versioning, "Enabled")),
     McCommand("version suspend", partial(_set_versioning, "Suspended")),
     McCommand("version info", _get_versioning),
-    McCommand("ilm rule add|ilm add", _add_rule, flags=_RULE_FLAGS),
+    McCommand("ilm rule add|ilm add", _add_rule, flags=_RULE_FLAGS, legacy="--id"),
     McCommand("ilm rule import|ilm import", _import_rules),
     McCommand("ilm rule export|ilm export|ilm rule ls|ilm ls", _export_rules),
     McCommand("event add", _add_event, 2, 2, "event= prefix= suffix= ignore-existing,p"),

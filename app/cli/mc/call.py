@@ -151,6 +151,10 @@ class Call:
     legacy_forms: list[str] = field(default_factory=list)
     _servers: dict[str, Server] = field(default_factory=dict)
 
+    def servers(self) -> list[Server]:
+        """Those that the command has used."""
+        return list(self._servers.values())
+
     def has(self, switch: str) -> bool:
         """Whether a switch is on."""
         return self.flags.get(switch) == "true"
@@ -159,6 +163,11 @@ class Call:
         """Print the text or, with --json, the fields."""
         document = {"status": "success", **fields}
         print_lines([json.dumps(document, separators=(",", ":"), default=str) if self.has("json") else text])
+
+    @property
+    def legacy_mark(self) -> Path:
+        """Exists after a command that would have ended a script with MinIO's client; see migrated_data.py."""
+        return self.config.with_name("zapfs-older-command")
 
     @cached_property
     def config(self) -> Path:

@@ -1,5 +1,6 @@
 """Parses and runs an `mc` command. As in MinIO's client, flags can be anywhere, and every failure exits with 1."""
 
+import os
 import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -10,6 +11,7 @@ from urllib3.exceptions import HTTPError
 
 from app.cli.mc import admin, aliases, buckets, objects
 from app.cli.mc.call import Call, Failed, McCommand
+from app.cli.mc.migrated_data import mark_script
 from app.cli.output import print_lines, printable
 from app.core.errors import S3Error, Unavailable
 
@@ -40,9 +42,12 @@ def run(words: Sequence[str]) -> int:
         command = _parse(iter(words), call)
     except Failed as error:
         return _report(call, error)
+    if os.path.exists(call.legacy_mark) and not call.name.startswith("alias"):
+        call.legacy_forms.append("replace the older commands before this one, then run `mc alias set` again")
     for arguments in [[each] for each in call.arguments] if command.for_each else [call.arguments]:
         try:
             command.run(replace(call, arguments=arguments))
+            mark_script(call)
         except _ERRORS as error:
             code = _report(replace(call, arguments=arguments), error)
     return code
@@ -82,6 +87,8 @@ def _parse(words: Iterator[str], call: Call) -> McCommand:
         elif word.startswith("-") and word != "-":
             _parse_flag(name, word, words, call)
         elif not call.arguments and any(f"{known} ".startswith(f"{longer} ") for known in _COMMANDS):
+            if not name and word in _SYNONYMS:
+                call.legacy_forms.append(f"use `mc {longer}`")
             name = longer
         elif name in _COMMANDS:
             call.arguments.append(word)
@@ -106,10 +113,13 @@ def _parse_flag(name: str, word: str, words: Iterator[str], call: Call) -> None:
             found = value if equals else next(words, None) if flag[-1] == "=" else "true"
             if found is None or (flag[-1] != "=" and found not in ("true", "false")):
                 raise Failed(f"{given} requires {'a value' if found is None else 'no value, true or false'}")
+            if given.startswith("---"):
+                call.legacy_forms.append(f"replace {given} with --{spellings[0]}")
             if spellings[0] in call.flags:
                 call.legacy_forms.append(f"give --{spellings[0]} only once")
             call.flags[spellings[0]] = found
             if f"--{given.lstrip('-')}" in (*_LEGACY_GLOBAL_FLAGS, *legacy.split("|")):
-                call.legacy_forms.append(f"replace {given} with --{spellings[0]}")
+                is_renamed = given.lstrip("-") != spellings[0]
+                call.legacy_forms.append(f"replace {given} with --{spellings[0]}" if is_renamed else f"omit {given}")
             return
     raise _unsupported(f"{name} {given}".lstrip())

@@ -61,16 +61,31 @@ def check_bucket(call: Call, server: Server, bucket: str) -> None:
 def check_removal(call: Call, at: AliasPath) -> None:
     """For a command that deletes or replaces objects, now or later. Raises Withheld if it has a legacy form and the
     server reports the bucket as migrated; other servers than ZapFS do not."""
-    if not call.legacy_forms or not at.bucket:
-        return
-    status, migrated = at.server.report("HEAD", f"/{at.bucket}", MIGRATED_HEADER)
-    if status not in (200, 403, 404):
-        raise Failed(f"`{at}` was not changed: {at.server.url} returned HTTP {status} for its bucket; try again")
-    if migrated == "true":
+    if call.legacy_forms and is_migrated(at):
         raise Withheld(
             f"`{at}` was not changed: the bucket {at.bucket} was taken over or migrated, and this command may have had "
             f"no effect with MinIO. To run it, {', and '.join(dict.fromkeys(call.legacy_forms))}."
         )
+
+
+def is_migrated(at: AliasPath) -> bool:
+    """Whether the server reports the bucket as taken over or migrated. Raises Failed."""
+    if not at.bucket:
+        return False
+    status, migrated = at.server.report("HEAD", f"/{at.bucket}", MIGRATED_HEADER)
+    if status not in (200, 403, 404):
+        raise Failed(f"`{at}` was not changed: {at.server.url} returned HTTP {status} for its bucket; try again")
+    return migrated == "true"
+
+
+def mark_script(call: Call) -> None:
+    """After a command that succeeded. If MinIO's client fails it, a script may have stopped here, and its next lines
+    may never have run. They count as legacy forms until the next `mc alias set`. Raises OSError, Unavailable."""
+    if not call.legacy_forms or call.name.startswith(("policy", "alias", "config")) or call.legacy_mark.exists():
+        return  # MinIO's `mc policy` exits with 0, and an alias has its own mark
+    if any(server.report("GET", "/?max-buckets=1", MIGRATED_HEADER)[1] == "true" for server in call.servers()):
+        call.legacy_mark.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        call.legacy_mark.touch()
 
 
 def _why_protected(server: Server, bucket: str) -> str:

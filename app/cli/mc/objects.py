@@ -8,6 +8,7 @@ import sys
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import closing
+from dataclasses import replace
 from datetime import UTC, datetime
 from itertools import islice
 from pathlib import Path
@@ -203,6 +204,9 @@ def _check_separate(source: AliasPath | Path, target: AliasPath | Path) -> None:
 def _copy(call: Call) -> None:
     *words, last = call.arguments
     target = call.destination(last)
+    is_extended_put = call.name == "put" and bool({"recursive", "attr", "tags"} & call.flags.keys())
+    if is_extended_put or (call.name == "get" and isinstance(target, AliasPath)):
+        call.legacy_forms.append("use `mc cp`")
     is_folder = len(words) > 1 or last.endswith("/")
     if not is_folder:
         is_folder = target.is_dir() if isinstance(target, Path) else not target.key or _has_entries(target)
@@ -224,6 +228,14 @@ def _has_entries(at: AliasPath) -> bool:
     return bool(at.unless("AccessDenied", "list_objects_v2", Prefix=at.folder().key, MaxKeys=1).get("Contents"))
 
 
+def _is_newer_with_same_size(copy: AliasPath | Path, original: AliasPath | Path) -> bool:
+    head = copy.head() if isinstance(copy, AliasPath) else {}
+    if not head or head["ContentLength"] != _size(original):
+        return False
+    modified = original.stat().st_mtime if isinstance(original, Path) else original.head()["LastModified"].timestamp()
+    return bool(head["LastModified"].timestamp() >= int(modified))
+
+
 def _mirror(call: Call) -> None:
     source, target = call.locate(call.arguments[0]), call.destination(call.arguments[1])
     _check_separate(source, target)
@@ -231,7 +243,9 @@ def _mirror(call: Call) -> None:
         raise Failed(f"`{source}` does not exist, or is not a folder")
     for name in _names(source):
         original, copy = _below(source, name), _below(target, name)
-        if call.has("overwrite") or (size := _size(copy)) is None:
+        if call.has("overwrite") and _is_newer_with_same_size(copy, original):  # MinIO's client keeps such a copy
+            _transfer(replace(call, legacy_forms=[*call.legacy_forms, "use `mc cp`"]), original, copy)
+        elif call.has("overwrite") or (size := _size(copy)) is None:
             _transfer(call, original, copy)
         elif size != _size(original):
             sys.stderr.write(printable(f"mc: `{copy}` differs and was kept; use --overwrite to replace it") + "\n")

@@ -85,6 +85,9 @@ def _is_known(action: str, actions: list[str]) -> bool:
 def _bucket_statement_parts(statement: Statement, actions: list[str], resources: list[str]) -> Iterator[str]:
     if "NotAction" in statement:
         yield "NotAction"
+    principal = statement.get("Principal")
+    if principal != "*" and not (isinstance(principal, dict) and principal.keys() == {"AWS"} and principal["AWS"]):
+        yield 'a Principal other than "*" or {"AWS": ...}'
     names_objects = any("/" in arn or "*" in arn for arn in resources)
     names_bucket = any("/" not in arn for arn in resources)
     for action in actions:

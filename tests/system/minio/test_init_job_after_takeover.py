@@ -1,6 +1,8 @@
 """An init job grants no more access to taken-over or migrated buckets than it did with MinIO and its current client."""
 
+import io
 import json
+import os
 import shlex
 import subprocess
 import urllib.error
@@ -231,6 +233,44 @@ def test_job_with_an_alias_that_minio_rejects_destroys_no_data(server, capsys):
     assert s3.get_object(Bucket="app", Key="folder/key")["Body"].read() == b"private"
     assert mc("cp own.json old/app/seed") == mc(f"alias set s {keys_of(server)}") == mc("rm s/app/seed") == 0
     assert mc("mb old/scratch") == mc("cp own.json old/scratch") == mc("rb --force old/scratch") == 0
+
+
+@pytest.mark.parametrize(
+    ("job", "code"),
+    [
+        ("ilm add --id x --expiry-days 1 s/app", 1),
+        ("ilm import s/app", 1),
+        ("remove --recursive --force s/app", 1),
+        ("rm ---recursive ---force s/app", 1),
+        ("mirror --overwrite seed s/app/folder", 0),
+        ("put --attr a=b seed/key s/app/folder/key", 0),
+        ("get seed/key s/app/folder/key", 0),
+        ("anonymous set-json service.json s/app", 1),
+        ("admin bucket quota s/app --hard 1GB && anonymous set download s/app", 1),
+        ("admin policy add s elsewhere own.json && anonymous set public s/app", 1),
+        ("admin policy add s elsewhere own.json && rm s/app/folder/key", 1),
+    ],
+)
+def test_job_that_failed_or_stopped_with_minio_changes_neither_access_nor_data(
+    server, directory, monkeypatch, job, code
+):
+    (directory / "seed").mkdir(exist_ok=True)
+    (directory / "seed/key").write_text("initial")  # as long as the object
+    os.utime(directory / "seed/key", (1e9, 1e9))
+    document = json.loads((directory / "everyone.json").read_text())
+    document["Statement"].append(document["Statement"][0] | {"Principal": {"Service": "cloudfront.amazonaws.com"}})
+    (directory / "service.json").write_text(json.dumps(document))
+    rule = {"ID": "due", "Status": "Enabled", "Filter": {}, "Expiration": {"Date": "2020-01-01"}}
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(json.dumps({"Rules": [rule]}).encode())))
+    *earlier, last = (f"alias set s {keys_of(server)}", *job.split(" && "))
+    assert [mc(line) for line in (*earlier, last)] == [0] * len(earlier) + [code]
+    assert server.client(ROOT_KEYS).get_object(Bucket="app", Key="folder/key")["Body"].read() == b"private"
+    assert not anonymous(server, "GET", "app/folder/key")
+
+
+def test_final_asterisk_grants_no_listing_as_with_minio(server):
+    assert mc(f"alias set s {keys_of(server)}") == mc("anonymous set download s/empty/*") == 0
+    assert (anonymous(server, "GET", "empty"), mc("anonymous set none s/empty/*")) == (False, 0)
 
 
 def test_new_buckets_and_grants_that_exist_already_work_as_before(server, capsys):
