@@ -3,8 +3,9 @@
 # and replication targets, and resumes garbage collection and lifecycle rules. Never run it in a drill.
 # It fails while the original shows signs of life.
 #   -e installation=NAME  a server, or `cluster`, if the inventory has several installations
-#   -e dry_run=true       only show the original's state and the queued deletions
-#   -e allow=deleted      accept the deletions that were queued since the restore
+#   -e dry_run=true       only show the original's state, the remotes and the queued deletions
+#   -e allow=deleted      confirm that the original is permanently stopped, which a copy with remotes needs,
+#                         and accept the deletions that were queued since the restore
 #   -e force=true         promote although the original may still be running
 - name: Installation
   hosts: servers:gateways

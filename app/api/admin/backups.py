@@ -99,9 +99,10 @@ class PromotionShape(Shape):
     """The preview of a promotion.
 
     `original`: "running", "recent" or "unreadable", which need `force`; "silent" if its heartbeat has ended; "unknown"
-    if it leaves none; "none" if this is not a copy. `evidence`: the reason. `retry_after_s`: until its signs of life
-    expire. `harm`: the queued deletions; only the operator's root user gets examples. `refusal`: why a promotion with
-    these parameters would be refused, else an empty string. `scheduled`: the setting server_backup_to.
+    if none was found; "none" if this is not a copy. `evidence`: the reason. `retry_after_s`: until its signs of life
+    expire. `harm`: the remotes that pass to the copy, and the queued deletions; only the operator's root user gets
+    examples. `refusal`: why a promotion with these parameters would be refused, else an empty string. `scheduled`: the
+    setting server_backup_to.
     """
 
     original: str
@@ -115,7 +116,7 @@ class PromotionShape(Shape):
 class PromotionActions(Protocol):
     """Methods raise CommandRefused and StoreError."""
 
-    def preview(self, allow: Collection[str]) -> PromotionPreview: ...
+    def preview(self, allow: Collection[str], *, force: bool) -> PromotionPreview: ...
 
     def promote(self, allow: Collection[str], *, force: bool) -> None: ...
 
@@ -210,7 +211,7 @@ def promotion_endpoints(promotion: PromotionActions) -> list[Endpoint]:
 
     def preview(request: AdminRequest) -> PromotionShape:
         force = is_forced(request)
-        found = promotion.preview(allowed(request))
+        found = promotion.preview(allowed(request), force=force)
         refusal = ""
         try:
             found.require_safe(force=force)

@@ -97,7 +97,7 @@ def _add_backup(verbs: Any, connection: argparse.ArgumentParser, add_settings: A
 def _add_promote(verbs: Any, connection: argparse.ArgumentParser) -> None:
     text = "allow a restored server to write to the original server's tiers, targets and backups"
     promote = _parser(verbs, "promote", text, connection)
-    promote.add_argument("--dry-run", action="store_true", help="only show the original's state and queued deletions")
+    promote.add_argument("--dry-run", action="store_true", help="only show the original's state and the harm")
     promote.add_argument(
         "--allow", action="append", metavar="KIND[,KIND]", help="accept these kinds of harm, which --dry-run shows"
     )

@@ -33,7 +33,7 @@ def run(client: AdminClient, given: argparse.Namespace) -> int:
         if not str(error).startswith("NoSuchPath"):
             raise
         return _promote_unchecked(client, given)
-    if not (given.dry_run or given.force):
+    if not (given.dry_run or given.force) and all(harm["allowed"] for harm in preview["harm"]):
         preview = _await_silence(client, query, preview)
     if not given.json:
         print_lines(

@@ -9,8 +9,9 @@ from app.adapters.backup.watchdog import CallWatchdog
 from app.core import limits
 from app.core.backup import promotion
 from app.core.backup.destination import parse_destination
-from app.core.backup.promotion import OriginalStatus, PromotionPreview
+from app.core.backup.promotion import OriginalStatus, PromotionPreview, shared_remotes_harm
 from app.core.backup.signs_of_life import BACKUP, HEARTBEAT, LOCK, Observations, SignOfLife, decisive_signs
+from app.core.cluster import ClusterState
 from app.core.errors import Missing, StoreError
 from app.core.garbage_collection import RESTORED_DATABASE
 from app.core.harm import summarize
@@ -24,6 +25,7 @@ from app.operations.clock import new_id, now_ms
 from app.services.background.pauses import end_pause, read_pause
 from app.services.backup.isolation import ISOLATION_NOTE, RESTORE_PAUSE, confirm_restore, is_isolated
 from app.services.backup.queued_deletions import replica_deletions, tier_deletions
+from app.services.replication.routes import routes
 
 _RECENT_DESTINATIONS: Final = 2  # of the original, which are checked besides the restored and the scheduled one
 _ACTIONS: Final = {HEARTBEAT: "left a heartbeat at", LOCK: "locked", BACKUP: "made a newer backup at"}
@@ -41,7 +43,7 @@ class Promotion:
         self._access = access
         self._schedule = schedule
 
-    def preview(self, allow: Collection[str]) -> PromotionPreview:
+    def preview(self, allow: Collection[str], *, force: bool = False) -> PromotionPreview:
         """Changes nothing at any destination. The copy remembers what it has seen there."""
         state = self._source.cluster.state()
         scheduled = self._source.settings.server_backup_to
@@ -52,6 +54,7 @@ class Promotion:
         record = RestoreRecord.decode(self._source.note(RESTORE_NOTE)) or self._first_record()
         original = self._observe(record)
         harms = [
+            shared_remotes_harm(self._shared_remotes(state), force=force),
             *tier_deletions(self._store, state.tiers, record.tier_deletions),
             *replica_deletions(self._store, record.restored_ms),
         ]
@@ -59,7 +62,7 @@ class Promotion:
 
     def promote(self, allow: Collection[str], *, force: bool) -> None:
         """End the isolation and the pause of a restore, durably. Raises CommandRefused too."""
-        preview = self.preview(allow)
+        preview = self.preview(allow, force=force)
         preview.require_safe(force=force)
         if preview.original.may_be_running:
             self._source.running.log.write("warning", "promotion forced", reason=preview.original.evidence)
@@ -73,6 +76,14 @@ class Promotion:
         self._store.note_put(ISOLATION_NOTE, None)
         self._store.note_put(RESTORE_NOTE, None)
 
+    def _shared_remotes(self, state: ClusterState) -> set[str]:
+        """All remotes, except those that are used only for backups."""
+        destinations = filter(None, [self._source.settings.server_backup_to, *self._history.last_used()])
+        names = set(state.remotes) - {parse_destination(name).remote for name in destinations}
+        names.update(tier.remote for tier in state.tiers.values())
+        names.update(route.destination.remote for route in routes(self._store) if route.destination.remote)
+        return names
+
     def _first_record(self) -> RestoreRecord:
         """For a copy of files or of the control state, and for one that 0.4.0 restored."""
         known_ms = max(self._history.last_used().values(), default=0)
@@ -85,21 +96,21 @@ class Promotion:
         scheduled = self._source.settings.server_backup_to
         main = record.destination or (scheduled if self._history.was_used(scheduled) else next(iter(used), ""))
         found: dict[str, list[SignOfLife]] = {}
-        failure = None
+        failures: dict[str, str] = {}
         for name in dict.fromkeys(filter(None, [main, scheduled, *used])):
             try:
                 found[name] = self._read_signs(name, record, is_main=name == main)
             except StoreError as error:
-                failure = error if name == main else failure
+                failures[name] = f"its backup destination {name} cannot be read ({error})"
         at_ms = now_ms()
         signs = list(chain.from_iterable(found.values()))
         observations = record.observations.updated(found, signs, at_ms)
-        if failure is None:
+        if main not in failures:
             self._store.note_put(RESTORE_NOTE, record._replace(observations=observations).encode())
         status = _judge(decisive_signs(signs), observations, at_ms)
-        if failure is not None and not status.may_be_running:
-            return OriginalStatus(promotion.UNREADABLE, f"its backup destination {main} cannot be read ({failure})")
-        return status
+        if main in failures and not status.may_be_running:
+            return OriginalStatus(promotion.UNREADABLE, "; ".join(failures.values()))
+        return status._replace(evidence="; ".join([status.evidence, *failures.values()]))
 
     def _read_signs(self, name: str, record: RestoreRecord, *, is_main: bool) -> list[SignOfLife]:
         url = parse_destination(name).url
@@ -133,4 +144,4 @@ def _judge(signs: list[SignOfLife], observations: Observations, at_ms: int) -> O
         return OriginalStatus(state, evidence, -(-remaining_ms[longest] // 1000))
     if signs and all(sign.kind == HEARTBEAT for sign in signs):
         return OriginalStatus(promotion.SILENT, f"its heartbeat at {signs[0].destination} has ended")
-    return OriginalStatus(promotion.UNKNOWN, "it leaves no heartbeat, so only you can tell whether it is stopped")
+    return OriginalStatus(promotion.UNKNOWN, "no heartbeat was found, so only you can tell whether it is stopped")

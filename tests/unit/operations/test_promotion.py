@@ -16,6 +16,7 @@ from app.adapters.backup.repository import DestinationLock, Repository
 from app.adapters.metadata.store import SqliteStore
 from app.core.backup.destination import parse_destination
 from app.core.backup.signs_of_life import HEARTBEAT, Observations, SignOfLife
+from app.core.cluster.remotes import Remote
 from app.core.errors import CommandRefused, Unavailable
 from app.core.model import Versioning
 from app.core.s3.replication import Destination, tasks_for
@@ -48,10 +49,10 @@ class Site:
     def repository(self):
         return Repository(DirectoryFiles(self.original.destination, lambda call, *arguments: call(*arguments)))
 
-    def restore(self, index=0, **options):
+    def restore(self, index=0, *, has_tiers=False, **options):
         """Give the copy the notes that a restore gives it."""
         self.copy = copy = BackedUpServer(self.root / "copy", **{"server_backup_to": ""} | options)
-        copy.zapfs.accounts._state = replace(copy.zapfs.accounts.state(), tiers=copy.tiers.known)
+        copy.zapfs.accounts._state = replace(copy.zapfs.accounts.state(), tiers=copy.tiers.known if has_tiers else {})
         backup = self.repository().list_backups().backups[index]
         at_ms = self.now_ms()
         seen = Observations({}, {}).updated(
@@ -121,6 +122,43 @@ def test_shutdown_ends_the_heartbeat_and_a_start_resumes_it(site):
     site.original.writer.heartbeats.step()
     assert site.state() == "running"
     site.promote(force=True)
+
+
+@pytest.mark.parametrize("state", ["silent", "unknown"])
+@pytest.mark.parametrize("force", [False, True])
+def test_copy_with_tiers_needs_a_confirmation_without_any_sign_of_life(site, state, force):
+    """The original may have been restarted with another destination."""
+    site.original.writer.heartbeats.stop()
+    if state == "unknown":
+        site.remove_heartbeat()
+    site.restore(has_tiers=True)
+    assert site.state() == state
+    assert "Make sure that the original is permanently stopped, and then add --allow deleted." in site.refusal()
+    site.promote(*[] if force else ["deleted"], force=force)
+
+
+def test_confirmation_does_not_override_a_sign_of_life(site):
+    site.restore(has_tiers=True)
+    assert "with --allow deleted. If you are sure" in site.refusal()
+    assert "may still be running" in site.refusal("deleted")
+
+
+def test_every_remote_needs_a_confirmation_unless_it_is_only_for_backups(site):
+    site.restore()
+    accounts = site.copy.zapfs.accounts
+    remotes = {name: Remote(name, "https://s3", "", "key", b"", 0, "") for name in ("vault", "other")}
+    accounts._state = replace(accounts.state(), remotes=remotes)
+    site.copy.writer.history.record("remote:vault/backups", complete_ms=1)
+    (harm,) = site.copy.writer.promotion.preview(()).harm
+    assert (harm.examples, harm.allowed) == (("other",), False)
+
+
+def test_evidence_names_another_destination_that_cannot_be_read(site):
+    site.remove_heartbeat()
+    site.restore(server_backup_to=str(site.root / "unmounted"))
+    original = site.copy.writer.promotion.preview(()).original
+    assert original.state == "unknown"
+    assert f"{site.root / 'unmounted'} cannot be read" in original.evidence
 
 
 def test_damaged_heartbeat_is_a_sign_of_life(site):
@@ -223,11 +261,11 @@ def test_backup_succeeds_if_the_heartbeat_cannot_be_written(site, monkeypatch):
 
 def test_tier_deletions_need_consent_unless_the_original_had_queued_them(site):
     site.original.writer.heartbeats.stop()
-    site.restore()
+    site.restore(has_tiers=True)
     copy = site.copy
     copy.tiers.put(bytes(50_000))
     copy.tiers.work()
-    assert copy.writer.promotion.preview(()).harm == ()
+    assert all(harm.allowed for harm in copy.writer.promotion.preview((), force=True).harm)
     copy.zapfs.delete(b"k")
     assert "deleted from tiers: 1" in site.refusal(force=True)
     assert count_tier_deletions(copy.directory.database) == 1
@@ -252,7 +290,8 @@ def test_delete_markers_for_replicas_need_consent_unless_the_original_had_queued
         for queue, tasks in tasks_for(bucket, version, [route.destination], at_ms, "test").items():
             copy.store.tasks_put(queue, tasks)
     harms = copy.writer.promotion.preview(()).harm
-    assert {harm.examples: harm.allowed for harm in harms} == {("bucket/inherited",): True, ("bucket/own",): False}
+    expected = {("bucket/inherited",): True, ("bucket/own",): False, ("there",): False}
+    assert {harm.examples: harm.allowed for harm in harms} == expected
     assert "--allow deleted" in site.refusal()
     monkeypatch.setattr(queued_deletions, "TASKS_EXAMINED_MAX", 1)
     assert not copy.writer.promotion.preview(()).harm[0].complete
