@@ -8,7 +8,8 @@ HISTORY_NOTE: Final = "backup/to/"
 """Followed by a destination that was initialized. JSON: `complete_ms`, when the newest complete backup began;
 `copied_ms`, the same for the newest one with all chunks; `same_disk`, 1 if it shared a disk with the server;
 `data_ms`, the same as `copied_ms` for backups with object data; `writer`, CRC-32 of that backup's database id;
-`gone`, 1 while the destination is empty or taken over; `doubted_ms`, a `complete_ms` whose backup may not exist."""
+`gone`, 1 while the destination is empty or taken over; `doubted_ms`, a `complete_ms` whose backup may not exist;
+`lost_ms`, a `complete_ms` whose backup was found to be missing or damaged."""
 
 
 def decode_history(document: bytes) -> dict[str, int]:
@@ -22,6 +23,11 @@ def decode_history(document: bytes) -> dict[str, int]:
 def doubted(history: Mapping[str, int]) -> dict[str, int]:
     """The note in a restored database: its backup may have been pruned since. The next backup ends the doubt."""
     return {**history, "doubted_ms": history.get("complete_ms", 0)}
+
+
+def is_lost(history: Mapping[str, int]) -> bool:
+    """Whether the newest complete backup was found to be missing or damaged. The next complete backup ends this."""
+    return bool(history.get("lost_ms")) and history["lost_ms"] == history.get("complete_ms")
 
 
 def is_confirmed(history: Mapping[str, int]) -> bool:

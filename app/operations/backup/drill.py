@@ -41,6 +41,10 @@ _OBJECT_BYTES: Final = 256 * MIB  # only the beginning of a larger object is rea
 _SPACE_CHECK_STEPS: Final = 32  # blocks or packs
 
 
+class IncompleteBackup(Corrupt):
+    """The destination is intact, but its newest backup lacks objects that were damaged before it was made."""
+
+
 class _EnoughRead(Exception):
     """Ends the reading of a large object."""
 
@@ -107,7 +111,7 @@ class Drill:
                 raise Corrupt(f"the control state of backup {manifest.name} cannot be decrypted: {reason}")
             self._read_sample(StoredBackup(manifest, store), state)
         if not manifest.is_complete:
-            raise Corrupt(f"backup {manifest.name} is incomplete, because objects were already damaged")
+            raise IncompleteBackup(f"backup {manifest.name} is incomplete, because objects were already damaged")
 
     def _require_chunks(self, manifest: BackupManifest) -> None:
         """A sample would seldom find a lost pack, but the indexes do."""

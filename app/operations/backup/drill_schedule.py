@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from app.core.backup.destination import BackupDestination
-from app.core.errors import Conflict, StoreError
+from app.core.errors import Conflict, Corrupt, Missing, StoreError
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.operations.backup.server_backups import DRILL, ServerBackups
@@ -74,7 +74,7 @@ class Drills:
                 job.result = {"scheduled": True}
 
     def _run(self, destination: BackupDestination, job: BackupJob) -> None:
-        from app.operations.backup.drill import Drill  # an idle process does not need it
+        from app.operations.backup.drill import Drill, IncompleteBackup  # an idle process does not need them
 
         self._update(job.destination, attempted_ms=job.started_ms)
         try:
@@ -87,7 +87,10 @@ class Drills:
         except Exception as error:
             if not job.is_cancelled:
                 self._update(job.destination, error=str(error) if isinstance(error, StoreError) else "internal error")
+                if isinstance(error, Missing | Corrupt) and not isinstance(error, IncompleteBackup):
+                    self._backups.history.record_loss(job.destination)
             raise
+        self._backups.history.record_restorable(job.destination)
         self._update(job.destination, restored_ms=now_ms(), error="")
 
     def _read(self, name: str) -> DrillRecord:
@@ -101,8 +104,9 @@ class Drills:
 
     def status(self) -> dict[str, Any]:
         """Fields of ServerBackupStatusShape."""
-        protection = self._backups.history.protection()
-        record = self._read(protection["protected_at"] or self._scheduled)
+        history = self._backups.history
+        protection = history.protection()
+        record = self._read(protection["protected_at"] or self._scheduled or history.main_destination())
         return protection | {"restored_ms": record.restored_ms, "drill_warning": _warning(record)}
 
     def conditions(self) -> Iterator[Condition]:

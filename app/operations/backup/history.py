@@ -8,7 +8,7 @@ from zlib import crc32
 
 from app.adapters.backup.repository import Repository
 from app.adapters.backup.snapshot import DATABASE_NOTE
-from app.core.backup.history import HISTORY_NOTE, decode_history, doubted, is_confirmed
+from app.core.backup.history import HISTORY_NOTE, decode_history, doubted, is_confirmed, is_lost
 from app.core.backup.manifests import BackupManifest
 from app.core.errors import StoreError
 from app.core.health import codes
@@ -99,6 +99,17 @@ class BackupHistory:
         if (history := self.of(destination)) and bool(history.get("gone")) != is_gone:
             self.record(destination, gone=int(is_gone))
 
+    def record_loss(self, destination: str) -> None:
+        """The backups there are missing or damaged."""
+        if complete_ms := self.own(destination).get("complete_ms", 0):
+            self.record(destination, lost_ms=complete_ms)
+
+    def record_restorable(self, destination: str) -> None:
+        """A drill has succeeded there. Writes only a change."""
+        history = self.own(destination)
+        if is_lost(history) or history.get("gone"):
+            self.record(destination, lost_ms=0, gone=0)
+
     def is_taken_over(self, destination: str, repository: Repository, database_id: str) -> bool:
         """Whether a promoted copy has written there since this installation did. Usually reads no manifest."""
         history = self.of(destination)
@@ -144,6 +155,7 @@ class BackupHistory:
             used = [each for each in self._present().values() if each.get("complete_ms") or each.get("copied_ms")]
             if not is_isolated(self._store):
                 yield from self._schedule_conditions(has_backup=bool(used))
+                yield from self._loss_conditions(max((history.get("complete_ms", 0) for history in used), default=0))
             with_data = [each for each in used if each.get("data_ms", True)]
             if used and (self._settings.server_backup_metadata_only or not with_data):
                 yield codes.NO_BACKUP(
@@ -161,6 +173,18 @@ class BackupHistory:
                     f"the newest backup lacks the objects that the migration {names[0]} had not copied yet",
                     remedy="keep the source until the migration has finished, and then run `zapfs backup create`",
                 )
+
+    def _loss_conditions(self, present_ms: int) -> Iterator[Condition]:
+        """For a backup outside the schedule that is newer than all remaining ones. The schedule reports its own."""
+        if any(
+            (is_lost(history) or history.get("gone")) and history.get("complete_ms", 0) > present_ms
+            for name, history in self._all().items()
+            if name != self._settings.server_backup_to and not self._is_inherited(history)
+        ):
+            yield codes.SERVER_BACKUP_FAILED(
+                "the newest backup is missing or damaged",
+                remedy="if its disk was not mounted, run `zapfs backup drill DESTINATION`; otherwise create a backup",
+            )
 
     def _schedule_conditions(self, *, has_backup: bool) -> Iterator[Condition]:
         age_ms_max = max(_SCHEDULED_AGE_MS_MIN, 2 * self._settings.server_backup_interval_s * 1000)
@@ -182,7 +206,7 @@ class BackupHistory:
         return {
             name: history
             for name, history in self._all().items()
-            if is_confirmed(history) and not history.get("gone") and not self._is_inherited(history)
+            if is_confirmed(history) and not (history.get("gone") or is_lost(history) or self._is_inherited(history))
         }
 
     def _has_unconfirmed(self) -> bool:

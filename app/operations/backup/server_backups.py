@@ -146,6 +146,7 @@ class ServerBackups:
             if is_new and jobs == self._job_states():  # a backup that ran meanwhile may have repaired it
                 self._log.write("warning", "server backups damaged", reason=str(destination))
                 self._state.record_damage()
+                self.history.record_loss(str(destination))
             names = repository.names() if repository and self._is_own(str(destination), repository) else []
             is_gone = not names
             if jobs == self._job_states():

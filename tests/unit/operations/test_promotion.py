@@ -344,6 +344,39 @@ def test_backup_that_is_missing_at_the_destination_protects_nothing(site, monkey
     assert protected(site.original) == "everything"
 
 
+@pytest.mark.parametrize("is_scheduled", [False, True])
+@pytest.mark.parametrize("folder", ["", "packs"])
+def test_backup_that_a_drill_finds_lost_protects_nothing_until_a_drill_succeeds(tmp_path, is_scheduled, folder):
+    with closing(BackedUpServer(tmp_path, **{} if is_scheduled else {"server_backup_to": ""})) as server:
+        destination = parse_destination(str(server.destination))
+        server.wait(server.writer.start_backup(destination))
+        lost = server.destination / folder
+        lost.rename(tmp_path / "aside")
+        lost.mkdir()
+        assert server.wait(server.drills.start(destination)).error
+        assert protected(server) == "nothing"
+        assert "drill failed" in server.drills.status()["drill_warning"]
+        assert codes_of(server) == (set() if is_scheduled else {"server_backup_failed"})
+        assert bool(list(server.drills.conditions())) == is_scheduled
+        shutil.copytree(tmp_path / "aside", lost, dirs_exist_ok=True)
+        assert not server.wait(server.drills.start(destination)).error
+        assert (protected(server), codes_of(server)) == ("everything", set())
+
+
+def test_reported_damage_ends_the_protection_until_the_next_backup(site):
+    site.repository().report_damage(1, now_ms())
+    site.original.writer.step()
+    assert protected(site.original) == "nothing"
+    site.original.wait(site.original.writer.jobs.latest()[0])
+    assert protected(site.original) == "everything"
+
+
+def test_outage_during_a_drill_is_not_a_loss(site):
+    site.original.outage = Unavailable("timed out")
+    assert site.original.drill().error
+    assert protected(site.original) == "everything"
+
+
 def test_database_that_is_restored_in_place_does_not_claim_the_backup_in_its_note(site):
     database = site.root / "restored.db"
     with closing(sqlite3.connect(site.original.directory.database)) as live, closing(sqlite3.connect(database)) as copy:
