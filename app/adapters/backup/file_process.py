@@ -60,6 +60,10 @@ class ProcessFiles:
         self.name = directory
         self._call = child.call
 
+    def await_start(self) -> None:
+        """Returns when the child is ready. Does not access the directory."""
+        self._call("ping", [])
+
     def open(self, own: Iterable[Path], mount_points: Iterable[Path], create: bool, reserve_bytes: int) -> bool:
         """See `prepare_directory` and DirectoryFiles."""
         arguments = [self.name, list(map(str, own)), list(map(str, mount_points)), create, reserve_bytes]

@@ -36,11 +36,14 @@ def read_message(stream: IO[bytes]) -> tuple[Any, bytes]:
 
 
 class _Operations:
-    """Those of ProcessFiles. `open` comes first."""
+    """Those of ProcessFiles. `open` precedes all that access files."""
 
     def __init__(self) -> None:
         self._files: DirectoryFiles
         self._scans: list[Iterator[tuple[str, int]]] = []
+
+    def ping(self) -> bool:
+        return True
 
     def open(self, root: str, own: list[str], mount_points: list[str], create: bool, reserve_bytes: int) -> bool:
         exists = prepare_directory(Path(root), map(Path, own), map(Path, mount_points), create=create)

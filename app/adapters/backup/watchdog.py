@@ -27,6 +27,10 @@ class CallWatchdog:
         self._is_cancelled = is_cancelled
         self._has_given_up = False
 
+    def at_least(self, seconds: float) -> "CallWatchdog":
+        """Another watchdog, whose time limit is not below `seconds`."""
+        return CallWatchdog(self._name, max(self._seconds, seconds), self._is_cancelled)
+
     def call(self, function: Callable[..., T], *arguments: Any) -> T:
         """Call `function` under the time limit.
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from app.adapters.backup.file_process import FileProcesses
 from app.adapters.backup.files import BackupFiles, BucketFiles, DirectoryFiles
@@ -24,6 +24,8 @@ from app.ports.remotes import Remotes, RemoteStore
 from app.runtime.mounts import mount_points
 from app.runtime.outage_retries import OutageRetries
 from app.runtime.telemetry.tolerated import warn_on_error
+
+_PROCESS_START_SECONDS: Final = 10.0  # on a busy machine, Python needs longer to start than a disk to respond
 
 
 class BucketLogin(NamedTuple):
@@ -110,6 +112,7 @@ class DestinationAccess:
         _require_outside_places(Path(destination.directory), settings.data_dir)
         own = [settings.data_dir, *map(Path, KnownDevices(settings.data_dir).read())]
         with self._processes.started(destination.directory) as files:
+            watchdog.at_least(_PROCESS_START_SECONDS).call(files.await_start)
             exists = retries.call(watchdog.call, files.open, own, mount_points(), create, settings.disk_reserve_bytes)
             same_disk_as = watchdog.call(files.on_same_disk, own) if exists else ""
             yield Repository(WatchedFiles(files, retries, watchdog), same_disk_as) if exists else None

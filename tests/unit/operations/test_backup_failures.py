@@ -137,6 +137,18 @@ def test_destination_in_the_configured_data_directory_is_refused_after_a_failove
         pass
 
 
+def test_start_of_the_child_process_does_not_count_against_a_short_time_limit(tmp_path, monkeypatch):
+    python = tmp_path / "slow-python"
+    python.write_text(f'#!/bin/sh\nsleep 1.5\nexec "{sys.executable}" "$@"\n')
+    python.chmod(0o700)
+    monkeypatch.setattr(sys, "executable", str(python))
+    unused: Any = None
+    access = DestinationAccess(Settings(data_dir=tmp_path / "data"), unused)
+    destination = parse_destination(str(tmp_path / "absent"))
+    with access.open(destination, CallWatchdog("/b", 1), unused, create=False) as repository:
+        assert repository is None
+
+
 def test_a_server_with_a_new_host_name_recognizes_the_lock_of_its_interrupted_backup(tmp_path, monkeypatch):
     with lock_holder(tmp_path) as interrupted:
         monkeypatch.setattr("socket.gethostname", lambda: "new")
