@@ -56,7 +56,8 @@ def test_segments_take_one_byte_for_each_byte_of_data(tmp_path, kind):
 
 def test_space_that_release_0_4_0_wasted_returns_on_a_full_xfs(tmp_path):
     released = releases.unpack("da679f99", tmp_path / "release")
-    with closing(LoopDisk(tmp_path / "disk", DISK_BYTES, "xfs")) as disk:
+    # XFS wastes at most one free extent for each file, so its allocation groups must be much larger than a segment.
+    with closing(LoopDisk(tmp_path / "disk", 8 * DISK_BYTES, "xfs")) as disk:
         growth_by_uploads(Server(disk.path, workers=1, dev=True, zapfs=released), disk)
         assert segment_bytes(disk.path) > STORED * 1.9
         disk.fill()
