@@ -4,7 +4,7 @@ import pytest
 
 from app.core.policy.minio_syntax import doubtful_parts
 
-READ = {"Effect": "Allow", "Action": ["s3:GetObject"], "Resource": ["arn:aws:s3:::app/*"]}
+READ = {"Effect": "Allow", "Principal": "*", "Action": ["s3:GetObject"], "Resource": ["arn:aws:s3:::app/*"]}
 
 
 @pytest.mark.parametrize(
@@ -16,6 +16,8 @@ READ = {"Effect": "Allow", "Action": ["s3:GetObject"], "Resource": ["arn:aws:s3:
         ({"Condition": {"IpAddress": {"aws:SourceIp": "127.0.0.1"}}}, True, ""),
         ({"Action": ["s3:GetObject", "s3:ListBucket"]}, True, "s3:ListBucket without a resource"),
         ({"Action": ["s3:GetObject", "s3:PutObjectAcl"]}, False, "the action s3:PutObjectAcl"),
+        ({"Principal": {"AWS": ["*"]}}, True, ""),
+        ({"Principal": {"Service": "cloudfront.amazonaws.com"}}, True, "a Principal other than"),
         ({"Action": "s3:getobject"}, False, "the action s3:getobject"),
         ({"Action": ["s3:GetObject", "admin:ServerInfo"]}, False, "the action admin:ServerInfo"),
         ({"Resource": "*"}, False, 'the resource "*"'),
