@@ -52,8 +52,8 @@ def _set(call: Call) -> None:
     if _is_legacy(call) and saved.get(alias) != entry:
         entry[LEGACY_ALIAS] = "true"
     _save(call, saved | {alias: entry})
-    if not _is_legacy(call):
-        call.legacy_mark.unlink(missing_ok=True)
+    if _is_legacy(call):  # a script stops here with MinIO's client; the server need not be running yet
+        call.legacy_mark.touch()
     call.say(f"Added `{alias}` successfully.", alias=alias, URL=url)
 
 

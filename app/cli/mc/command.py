@@ -42,8 +42,8 @@ def run(words: Sequence[str]) -> int:
         command = _parse(iter(words), call)
     except Failed as error:
         return _report(call, error)
-    if os.path.exists(call.legacy_mark) and not call.name.startswith("alias"):
-        call.legacy_forms.append("replace the older commands before this one, then run `mc alias set` again")
+    if os.path.exists(call.legacy_mark) and not call.name.startswith(("alias", "config")):
+        call.legacy_forms.append(f"replace the older commands before this one and delete {call.legacy_mark}")
     for arguments in [[each] for each in call.arguments] if command.for_each else [call.arguments]:
         try:
             command.run(replace(call, arguments=arguments))

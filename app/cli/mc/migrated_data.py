@@ -80,9 +80,9 @@ def is_migrated(at: AliasPath) -> bool:
 
 def mark_script(call: Call) -> None:
     """After a command that succeeded. If MinIO's client fails it, a script may have stopped here, and its next lines
-    may never have run. They count as legacy forms until the next `mc alias set`. Raises OSError, Unavailable."""
+    may never have run. They count as legacy forms until the mark is deleted. Raises OSError, Unavailable."""
     if not call.legacy_forms or call.name.startswith(("policy", "alias", "config")) or call.legacy_mark.exists():
-        return  # MinIO's `mc policy` exits with 0, and an alias has its own mark
+        return  # MinIO's `mc policy` exits with 0, and the definition of an alias sets the mark itself
     if any(server.report("GET", "/?max-buckets=1", MIGRATED_HEADER)[1] == "true" for server in call.servers()):
         call.legacy_mark.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         call.legacy_mark.touch()

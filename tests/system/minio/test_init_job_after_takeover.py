@@ -218,7 +218,7 @@ def test_repeated_job_has_the_effect_that_it_had_with_minio(server, with_minio, 
     assert access(server) == allowed
 
 
-def test_job_with_an_alias_that_minio_rejects_destroys_no_data(server, capsys):
+def test_job_with_an_alias_that_minio_rejects_destroys_no_data(server, tmp_path, capsys):
     assert mc(f"config host add old {keys_of(server)}") == 0
     refused = (
         "rm -r --force old/app",
@@ -231,7 +231,10 @@ def test_job_with_an_alias_that_minio_rejects_destroys_no_data(server, capsys):
         assert "mc alias set old" in capsys.readouterr().err, line
     s3 = server.client(ROOT_KEYS)
     assert s3.get_object(Bucket="app", Key="folder/key")["Body"].read() == b"private"
-    assert mc("cp own.json old/app/seed") == mc(f"alias set s {keys_of(server)}") == mc("rm s/app/seed") == 0
+    assert mc("cp own.json old/app/seed") == mc(f"alias set s {keys_of(server)}") == 0
+    assert mc("rm s/app/seed") == 1
+    (tmp_path / "config/zapfs-older-command").unlink()
+    assert mc("rm s/app/seed") == 0
     assert mc("mb old/scratch") == mc("cp own.json old/scratch") == mc("rb --force old/scratch") == 0
 
 
@@ -248,6 +251,8 @@ def test_job_with_an_alias_that_minio_rejects_destroys_no_data(server, capsys):
         ("anonymous set-json service.json s/app", 1),
         ("admin bucket quota s/app --hard 1GB && anonymous set download s/app", 1),
         ("admin policy add s elsewhere own.json && anonymous set public s/app", 1),
+        ("admin policy add s elsewhere own.json && alias set s {keys} && anonymous set public s/app", 1),
+        ("config host add old {keys} && anonymous set public s/app", 1),
         ("admin policy add s elsewhere own.json && rm s/app/folder/key", 1),
     ],
 )
@@ -262,7 +267,7 @@ def test_job_that_failed_or_stopped_with_minio_changes_neither_access_nor_data(
     (directory / "service.json").write_text(json.dumps(document))
     rule = {"ID": "due", "Status": "Enabled", "Filter": {}, "Expiration": {"Date": "2020-01-01"}}
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(json.dumps({"Rules": [rule]}).encode())))
-    *earlier, last = (f"alias set s {keys_of(server)}", *job.split(" && "))
+    *earlier, last = (f"alias set s {keys_of(server)}", *job.format(keys=keys_of(server)).split(" && "))
     assert [mc(line) for line in (*earlier, last)] == [0] * len(earlier) + [code]
     assert server.client(ROOT_KEYS).get_object(Bucket="app", Key="folder/key")["Body"].read() == b"private"
     assert not anonymous(server, "GET", "app/folder/key")
