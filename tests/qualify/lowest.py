@@ -17,6 +17,11 @@ from tests.support.server import ROOT, SERVER_PYTHON_VARIABLE
 
 WITH_SERVERS = ("tests/integration", "tests/released")
 IN_PROCESS = ("tests/unit", "tests/contract")
+NEED_PINNED_BOTOCORE = (  # their reference is its service model or its signer
+    "tests/unit/test_iam_coverage.py",
+    "tests/unit/test_s3_coverage.py",
+    "tests/unit/core/auth/test_sigv4.py",
+)
 
 
 def declared_dependencies() -> list[Requirement]:
@@ -38,7 +43,8 @@ def main() -> int:
         pytest = ["-m", "pytest", "--suite", "quick", "-n", "3", *sys.argv[1:]]
         variables = os.environ | {SERVER_PYTHON_VARIABLE: str(python)}
         with_servers = subprocess.call([sys.executable, *pytest, *WITH_SERVERS], cwd=ROOT, env=variables)
-        in_process = subprocess.call([python, *pytest, *IN_PROCESS], cwd=ROOT)
+        ignored = [f"--ignore={module}" for module in NEED_PINNED_BOTOCORE]
+        in_process = subprocess.call([python, *pytest, *ignored, *IN_PROCESS], cwd=ROOT)
     return with_servers or in_process
 
 
