@@ -163,7 +163,9 @@ def test_destroyed_cluster_is_restored_as_a_cluster_and_as_a_server(tmp_path):
 
         with cluster_at(tmp_path / "new", buckets=["plain"]) as new:
             assert len(SCENARIOS["everything"]) <= 3
-            for line in SCENARIOS["everything"]:
+            *restoring, promoting = SCENARIOS["everything"]
+            assert promoting == "zapfs backup promote"  # a pasted procedure must not confirm anything
+            for line in (*restoring, f"{promoting} --allow deleted"):  # the original has a tier
                 run_line(line, tmp_path, tmp_path, {"ZAPFS_CONFIG": str(new.members["gateway-1"].config)})
             check_with_aws_cli(stored, new.url("gateway-1", "s3_bind"), stored.root, tmp_path / "cluster-home")
             stored.complete_upload(new.client())
