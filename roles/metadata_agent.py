@@ -26,9 +26,7 @@ from app.operations.database import gateway_database
 from app.operations.node.credentials import command_submitter
 from app.operations.node.data_dir import DataDir
 from app.ports.storage import ChunkStore
-from app.services.background.garbage_collection import (
-    ClusterReadTracker,
-)
+from app.services.background.shared_reads import ClusterReadTracker
 from app.services.backup.chunks import HeldReads
 from app.services.backup.isolation import IsolatedRemotes, is_isolated
 from app.services.cluster import census_exchange

@@ -9,15 +9,13 @@ interrupted and repeated. See docs/internals/storage.md.
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from time import monotonic
-from typing import Final
 
 from gevent.lock import Semaphore
 
 from app.core import limits
 from app.core.callbacks import always_false
-from app.core.cluster.state import FORMATS
 from app.core.errors import CommandRefused, StoreError
-from app.core.garbage_collection import FORMATS_NOTE_PREFIX, READS_NOTE_PREFIX, TOTALS_NOTE_PREFIX, Pause
+from app.core.garbage_collection import Pause
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.health.verdict import joined, line_of
@@ -130,15 +128,13 @@ class GarbageCollector:
     ) -> None:
         self._store = store
         self._chunks = chunks
-        self._reads = reads
         self._sources = sources
         self._lease = Lease(store, LEASE, settings.holder, sources.now_ms, ttl_ms=60_000)
         self._grace_ms = settings.grace_ms
         self._settings = settings
         self.counting = RowCounter(store)
         self._quarantine = Quarantine(store, chunks, lambda: self.counting.rows().chunks, settings.warn)
-        tolerance_ms = settings.grace_ms + limits.SHARED_READS_LAG_MS
-        self.holds = HoldKeeper(store, chunks, sources.now_ms, tolerance_ms, settings.warn)
+        self.holds = HoldKeeper(store, chunks, reads, sources.now_ms, settings.grace_ms, settings.warn)
         self._warned: list[str] = []
         self._scan = OrphanScan(store, chunks, settings.warn, settings.is_window)
         self._scanning = Semaphore()  # an operator's run may overlap the periodic one
@@ -264,7 +260,7 @@ class GarbageCollector:
         """Delete the blobs that are due. Those that cannot be deleted stay queued, and the run continues without them;
         returns the last error."""
         failure: StoreError | None = None
-        due_ms = self._due_ms(hurry)
+        due_ms = self.holds.due_ms(hurry)
         removed = in_use = held = 0
         seen: set[BlobId] = set()
         for _ in range(steps_max):
@@ -289,17 +285,6 @@ class GarbageCollector:
         else:
             self._has_more |= removed + held > 0
         return replace(report, blobs_removed=removed, blobs_in_use=in_use), failure
-
-    def _due_ms(self, hurry: bool) -> int:
-        """Blobs that were queued for deletion before this time may be deleted now.
-
-        A blob released at time T is queued for T + grace, and a read that began before T may still need it.
-        READ_TRACKER_LAG_MS covers the delay of the read tracker, and of a transaction that committed some time after it
-        had read the clock.
-        """
-        now_ms = self._sources.now_ms()
-        released_before = min(self._reads.oldest_ms(), now_ms) - limits.READ_TRACKER_LAG_MS
-        return min(now_ms + (self._grace_ms if hurry else 0), released_before + self._grace_ms)
 
     def _collect_orphans(self, report: GcReport, steps_max: int, now_ms: int, hurry: bool) -> GcReport:
         """Continue the orphan scan, and queue the blobs whose quarantine is over."""
@@ -345,61 +330,3 @@ class GarbageCollector:
                 return total
         self._has_more = True
         return total
-
-
-_NO_READER_MS: Final = 2**62
-_NOTES_PER_PAGE: Final = 1_000
-_GONE_MS: Final = 24 * limits.SHARED_READS_DEAD_MS
-
-
-class ClusterReadTracker:
-    """app.ports.storage.ReadTracker over all gateways, which publish their oldest reads in the shared database.
-
-    Used by the one process of a gateway that collects garbage; its workers use `own`, the tracker of this node."""
-
-    def __init__(self, store: MetadataStore, own: ReadTracker, node_id: str, sources: ClockAndIds) -> None:
-        self._store = store
-        self._own = own
-        self._note = READS_NOTE_PREFIX + node_id
-        self._formats_note = FORMATS_NOTE_PREFIX + node_id
-        self._totals_note = TOTALS_NOTE_PREFIX + node_id
-        self._formats_ms: int | None = None  # when these two were written
-        self._sources = sources
-        self._published = (0, 0)  # oldest read, and when it was published
-
-    def publish(self, oldest_ms: int | None) -> None:
-        """Publish the oldest read of this process to the tracker of this node."""
-        self._own.publish(oldest_ms)
-
-    def publish_to_gateways(self) -> None:
-        """Publish the oldest read of this node to the other gateways. To be called every SHARED_READS_SECONDS.
-
-        Writes only when it changed, and before the last entry is too old to count."""
-        oldest, now_ms = min(self._own.oldest_ms(), _NO_READER_MS), self._sources.now_ms()
-        refresh_ms = limits.SHARED_READS_DEAD_MS // 4
-        if self._formats_ms is None or abs(now_ms - self._formats_ms) > refresh_ms:
-            self._store.note_put(self._formats_note, b"%d" % FORMATS)
-            self._store.note_put(self._totals_note, b"%d" % now_ms)
-            self._formats_ms = now_ms
-        if oldest != self._published[0] or now_ms - self._published[1] > refresh_ms:
-            self._store.note_put(self._note, b"%d %d" % (oldest, now_ms))
-            self._published = oldest, now_ms
-
-    def oldest_ms(self) -> int:
-        """When the oldest read in progress on any gateway began. Raises StoreError.
-
-        Entries of gateways that are gone are removed: where each start has a new name, there would be ever more."""
-        now_ms = self._sources.now_ms()
-        oldest = min(self._own.oldest_ms(), now_ms - limits.SHARED_READS_LAG_MS)
-        name = ""
-        while page := self._store.notes_scan(READS_NOTE_PREFIX, name, _NOTES_PER_PAGE):
-            for name, document in page:
-                read_ms, published_ms = map(int, document.split())
-                silent_ms = now_ms - published_ms
-                if name != self._note and silent_ms < limits.SHARED_READS_DEAD_MS:
-                    oldest = min(oldest, read_ms)
-                elif silent_ms > _GONE_MS:
-                    self._store.note_put(name, None)
-                    for prefix in (FORMATS_NOTE_PREFIX, TOTALS_NOTE_PREFIX):
-                        self._store.note_put(prefix + name.removeprefix(READS_NOTE_PREFIX), None)
-        return oldest

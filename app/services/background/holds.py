@@ -19,7 +19,7 @@ from app.core.model import BlobId, Task, id_time_ms, iso_time
 from app.core.placement.cluster_map import blob_id_time_ms
 from app.core.s3.tiers import OBJECT_QUEUE
 from app.ports.metadata import MetadataStore
-from app.ports.storage import ChunkStore
+from app.ports.storage import ChunkStore, ReadTracker
 from app.services.context import ClockAndIds
 from app.services.lookups import has_note, notes_below, read_note
 from app.services.placement.former_disk import GrownChunkStore, placed_store
@@ -141,22 +141,36 @@ class BackupHold:
 
 
 class HoldKeeper:
-    """Applies and ends holds, in the process that collects garbage. `tolerance_ms`: for differences between clocks."""
+    """Applies and ends holds, in the process that collects garbage."""
 
     def __init__(
         self,
         store: MetadataStore,
         chunks: ChunkStore,
+        reads: ReadTracker,
         now_ms: Callable[[], int],
-        tolerance_ms: int,
+        grace_ms: int,
         warn: Callable[[str, int, str], object],
     ) -> None:
         self._store = store
         self._chunks = chunks
         self._now_ms = now_ms
-        self._tolerance_ms = tolerance_ms
+        self._reads = reads
+        self._grace_ms = grace_ms
+        self._tolerance_ms = grace_ms + limits.SHARED_READS_LAG_MS  # for differences between clocks
         self._warn = warn
         self._overdue_since: dict[Hold, int] = {}  # uptime in ms
+
+    def due_ms(self, hurry: bool) -> int:
+        """Blobs that were queued for deletion before this time may be deleted now.
+
+        A blob released at time T is queued for T + grace, and a read that began before T may still need it.
+        READ_TRACKER_LAG_MS covers the delay of the read tracker, and of a transaction that committed some time after it
+        had read the clock.
+        """
+        now_ms = self._now_ms()
+        released_before = min(self._reads.oldest_ms(), now_ms) - limits.READ_TRACKER_LAG_MS
+        return min(now_ms + (self._grace_ms if hurry else 0), released_before + self._grace_ms)
 
     def unheld(self, due: Sequence[BlobId]) -> list[BlobId]:
         """Postpone the due blobs that a backup may need, and return the others. The holds are read after the queue, so

@@ -13,7 +13,7 @@ from app.core.errors import CommandRefused
 from app.core.health.verdict import joined
 from app.core.model import Bucket
 from app.core.snapshot_rules import SCHEDULES_CONFIG, Schedule
-from app.services.background.garbage_collection import ClusterReadTracker
+from app.services.background.shared_reads import ClusterReadTracker
 from app.services.s3.buckets import NewBucket
 from app.services.snapshots import gate
 from app.services.snapshots.admin import Snapshots

@@ -8,7 +8,7 @@ import pytest
 
 from app.adapters.metadata.store import SqliteStore
 from app.core import limits
-from app.services.background.garbage_collection import ClusterReadTracker
+from app.services.background.shared_reads import ClusterReadTracker
 from app.services.context import ClockAndIds
 from migrations.run import migrate_sqlite
 
