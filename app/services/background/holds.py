@@ -8,6 +8,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from enum import StrEnum
 from typing import Final
 
 from app.core import limits
@@ -34,13 +35,34 @@ _FIRST_ID_MS: Final = 1_500_000_000_000  # before the first release
 _FREE_PERCENT_MIN: Final = 5  # of each device
 
 
+class HoldReason(StrEnum):
+    """Why deleted data is kept."""
+
+    READ = "read"
+    RUNNING_BACKUP = "running_backup"
+    RETAINED_BACKUP = "retained_backup"
+    OLDER_GATEWAY = "older_gateway"
+
+
+@dataclass(frozen=True, slots=True)
+class DataHold:
+    """A hold that keeps deleted data on the devices."""
+
+    reason: HoldReason
+    description: str  # the node of a read, or the destination of a backup
+    stored_bytes: int  # with redundancy; 0 if the data still counts as live or as awaiting deletion
+    since_ms: int  # when the read or the backup began
+
+
 @dataclass(frozen=True, slots=True)
 class HeldData:
-    """Deleted data that backups need. `stored_bytes` includes redundancy. `warning`: why a hold ended early."""
+    """Deleted data that is kept. `stored_bytes`: for backups, including redundancy. `warning`: why a hold ended early.
+    `holds`: those of backups and of reads, oldest first."""
 
     stored_bytes: int
     tiered_bytes: int
     warning: str
+    holds: list[DataHold]
 
     def conditions(self) -> Iterator[Condition]:
         """Report a hold that ended early, until a later backup is complete."""
@@ -61,7 +83,17 @@ def held_data(store: MetadataStore) -> HeldData:
     """The cost does not depend on the amount of held data."""
     totals = _totals(store)
     stored = sum(size for (_, queue), size in totals.items() if queue == BLOB_QUEUE)
-    return HeldData(stored, sum(totals.values()) - stored, _warning(store))
+    holds = [
+        DataHold(
+            HoldReason.RETAINED_BACKUP if hold.finished_ms else HoldReason.RUNNING_BACKUP,
+            hold.destination,
+            totals[hold.number, BLOB_QUEUE],
+            hold.created_ms,
+        )
+        for hold in (read_holds(store) if stored else ())
+        if hold.keeps_blobs and (hold.number, BLOB_QUEUE) in totals
+    ]
+    return HeldData(stored, sum(totals.values()) - stored, _warning(store), holds)
 
 
 def was_released(store: MetadataStore, destination: str, created_ms: int, *, needs_blobs: bool) -> bool:
@@ -252,7 +284,11 @@ def _is_space_low(chunks: ChunkStore) -> bool:
 
 def _totals(store: MetadataStore) -> dict[tuple[int, str], int]:
     notes = ((*name.partition("/"), size) for name, size in notes_below(store, TOTALS_NOTE).items())
-    return {(int(n), queue): int(size) if size.isdigit() else 0 for n, _, queue, size in notes if n.isdecimal()}
+    return {
+        (int(number), queue): int(size) if size.isdigit() else 0
+        for number, _, queue, size in notes
+        if number.isdecimal() and int(number)  # 0 marks deletions that wait for a device
+    }
 
 
 def _warning(store: MetadataStore) -> str:
