@@ -34,14 +34,30 @@ class BlobName:
 
 
 @dataclass(frozen=True, slots=True)
+class DeviceSpace:
+    """A device's space in bytes. All but `index` are parts of `bytes_allocated`, whose rest is unexplained."""
+
+    records: int  # live records, with their headers and padding
+    tables: int  # the first pages and tables of contents of the segments; an estimate
+    preallocated: int  # reserved ahead in open segments
+    dead: int  # deleted records that only compaction can free
+    index: int  # index and journal, outside the segments; without an index that is in `index_dir`
+
+
+@dataclass(frozen=True, slots=True)
 class ChunkStoreStats:
-    """Counts and bytes. `bytes_free`: what can be written before Full."""
+    """Counts and bytes.
+
+    `bytes_allocated`: the blocks of the segment files. `bytes_free`: what can be written before Full. `space`: None if
+    it is unknown, as on a host of 0.4.0, until the first maintenance step after an upgrade, and in sums over devices.
+    """
 
     blobs: int
     bytes_live: int
     bytes_allocated: int
     bytes_free: int
     segments: int
+    space: DeviceSpace | None = None
 
 
 class BlobRange(NamedTuple):

@@ -88,6 +88,7 @@ class SegmentMaintenance:
             self._finish_abandoned()
             self._survey()
             index.extend_digests()
+            index.count_space()
         self._steps_left -= 1
         freed = self._unlink_empty() or self._merge_sparse() if self._steps_left > 0 else 0
         if not freed and (self._listed or self._idle_at != index.versions()):

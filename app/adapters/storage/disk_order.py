@@ -20,7 +20,7 @@ from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index import Index
 from app.adapters.storage.segment_format import PAGE, IndexEntry
 from app.adapters.storage.segments import Damage, SegmentFile
-from app.core.errors import Corrupt
+from app.core.errors import Corrupt, Full
 from app.ports.storage import DiskError, DiskPage, DiskPosition, ScrubPage, StoredFragment
 
 _SEARCH: Final = 1 << 56  # added to a blob id, it is the offset of a position within a search of the index
@@ -63,6 +63,7 @@ def _scrub_segment(device: DeviceFiles, index: Index, file: SegmentFile, at: Dis
         os.posix_fadvise(file.fd, 0, 0, os.POSIX_FADV_DONTNEED)
         if segments.read_head(file.fd) != file.head:
             raise Corrupt("the first page of the segment is damaged")
+        _refresh_allocated(index, file)
     table, end = _table(device, index, file), _end(index, file)
     stop = max(at.offset, min(end, at.offset + size // PAGE * PAGE))
     data = b"" if table else _read(file, at.offset, stop)  # the headers are then read from the cache
@@ -85,6 +86,14 @@ def _scrub_segment(device: DeviceFiles, index: Index, file: SegmentFile, at: Dis
     )
 
 
+def _refresh_allocated(index: Index, file: SegmentFile) -> None:
+    """A file system may allocate or free blocks by itself, and a table of contents that the scrub writes takes some."""
+    counts = index.count(file.head.segment_id)
+    if counts.is_sealed and counts.bytes_allocated != system_calls.allocated_bytes(file.fd):
+        with suppress(Full):  # the next pass records it
+            index.measure({file.head.segment_id: file.fd})
+
+
 def _count_headers(device: DeviceFiles, index: Index, file: SegmentFile) -> bool:
     """Whether the segment has a header for each entry of the index. If so, it gets a table of contents."""
     with device.open_for_update(file.head.segment_id) as fd:
@@ -96,6 +105,7 @@ def _count_headers(device: DeviceFiles, index: Index, file: SegmentFile) -> bool
         if is_whole and len(entries) == counts.blobs and device.free_bytes():
             rows = [contents.encode_row(entry) for entry in entries]
             contents.seal_file(device, fd, file.head, counts.end, rows)
+            _refresh_allocated(index, file)
         return len(entries) >= counts.blobs
 
 

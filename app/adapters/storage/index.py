@@ -17,10 +17,10 @@ from typing import Final
 
 import lmdb
 
-from app.adapters.storage import index_digests, system_calls
+from app.adapters.storage import index_counts, index_digests, system_calls
 from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index_counts import DeviceTotals, IndexChange, SegmentCounts, decode_counts, decode_totals
-from app.adapters.storage.index_layers import CurrentTables, IndexLayers, SavedTables
+from app.adapters.storage.index_layers import SPARE_BYTES, CurrentTables, IndexLayers, SavedTables
 from app.adapters.storage.index_walk import (
     BLOBS,
     COMPLETE,
@@ -33,12 +33,12 @@ from app.adapters.storage.index_walk import (
     TOTALS,
     TOTALS_KEY,
 )
-from app.adapters.storage.journal import TOKEN_BYTES, DeviceJournal, locked_journal
+from app.adapters.storage.journal import JOURNAL_BYTES, TOKEN_BYTES, DeviceJournal, locked_journal
 from app.adapters.storage.segment_format import IndexEntry, RecordLocation, SegmentSize
 from app.core.errors import Full, StoreError, Unavailable
 from app.core.limits import INDEX_PAGE_NAMES
 from app.core.model import BlobId
-from app.ports.storage import BlobName, GroupDigests
+from app.ports.storage import BlobName, DeviceSpace, GroupDigests
 
 _ERRORS: Final = (lmdb.Error, struct.error, LookupError)
 _TOKENS: Final = b"tokens"  # of the last checkpoint, and of the journal when that checkpoint began
@@ -61,6 +61,7 @@ class Index:
         self.is_suspect = False
         self._device = device
         try:
+            self._is_on_device = not device.index.is_symlink()
             self._layers = IndexLayers(device.index)
         except (lmdb.Error, OSError) as error:
             raise self._failure(error, "opened") from error
@@ -148,6 +149,24 @@ class Index:
         with self._read() as tables:
             return decode_totals(tables.get(META, TOTALS_KEY))
 
+    def totals_and_space(self) -> tuple[DeviceTotals, DeviceSpace | None]:
+        """Both at one moment, from counters. The space is None until `count_space` has run after an upgrade."""
+        with self._read() as tables:
+            totals = tables.get(META, TOTALS_KEY)
+            space = index_counts.read_space(tables, totals)
+            index_bytes = JOURNAL_BYTES + (self._layers.used_bytes() + SPARE_BYTES if self._is_on_device else 0)
+            return decode_totals(totals), None if space is None else DeviceSpace(*space, index_bytes)
+
+    def count_space(self) -> None:
+        """Count the space of all segments if an earlier release has changed the index."""
+        if self.totals_and_space()[1] is not None:
+            return
+        with self._read() as tables:
+            index_counts.count_space(tables)  # so that writers do not wait while the rows are read from the disk
+        with self._write() as change:
+            tables = change.tables
+            index_counts.write_space(tables, index_counts.count_space(tables), tables.get(META, TOTALS_KEY))
+
     def count(self, segment_id: int) -> SegmentCounts:
         """The live blobs of one segment."""
         with self._read() as tables:
@@ -180,6 +199,14 @@ class Index:
     def set_allocated(self, segment_id: int, bytes_allocated: int) -> None:
         with self._write() as change:
             change.segment(segment_id).bytes_allocated = bytes_allocated
+
+    def measure(self, fds: Mapping[int, int]) -> None:
+        """Record the blocks of open segment files, by id. They are measured within the transaction, so that an older
+        value never replaces a newer one. Segments that the index has forgotten are ignored."""
+        with self._write() as change:
+            for segment_id, fd in fds.items():
+                if (counts := change.segment(segment_id)) != SegmentCounts():
+                    counts.bytes_allocated = system_calls.allocated_bytes(fd)
 
     def forget_segments(self, segment_ids: Iterable[int]) -> None:
         """Drop the counts of deleted segments, except those with live blobs."""

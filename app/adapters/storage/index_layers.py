@@ -24,6 +24,7 @@ from app.ports.storage import DiskError
 
 FILES: Final = (SAVED_FILE, RECENT_FILE)
 LOCK_FILES: Final = ("lock.mdb", RECENT_FILE + "-lock")
+SPARE_BYTES: Final = MIB  # allocated for the next RECENT_FILE; for about 5,000 changes
 
 Rows = Iterator[tuple[bytes, bytes]]
 
@@ -167,6 +168,10 @@ class IndexLayers:
     def versions(self) -> tuple[int, int]:
         """The number of the last commit to each of FILES, by any process. They never decrease."""
         return self._saved.info()["last_txnid"], self._recent.info()["last_txnid"]
+
+    def used_bytes(self) -> int:
+        """The size of both files, without a system call."""
+        return _used_bytes(self._saved) + _used_bytes(self._recent)
 
     def is_outgrown(self) -> bool:
         """Whether a file is close to the end of its map in this process."""

@@ -14,7 +14,7 @@ from typing import Final
 import xxhash
 
 from app.adapters.storage.device_files import DeviceFiles
-from app.adapters.storage.index_layers import FILES, LOCK_FILES
+from app.adapters.storage.index_layers import FILES, LOCK_FILES, SPARE_BYTES
 from app.adapters.storage.index_rebuild import Progress
 from app.adapters.storage.index_walk import RECENT_FILE
 from app.adapters.storage.system_calls import is_full
@@ -26,7 +26,6 @@ from app.runtime.side_thread import call_within
 
 _LOCK_BYTES: Final = 64 * (INDEX_READERS_MAX + 4)
 _SPARE_FILE: Final = "recent.spare"
-_SPARE_BYTES: Final = MIB  # for about 5,000 changes
 
 
 def place_index(device: DeviceFiles, device_id: str, warn: Callable[[str], object], progress: Progress) -> None:
@@ -86,7 +85,7 @@ def _return_from_overflow(device: DeviceFiles, name: str, progress: Progress) ->
 
 def _has_room(device: DeviceFiles, directory: Path) -> bool:
     size = sum(path.stat().st_size for name in FILES if (path := device.index / name).exists())
-    return disk_space.free_bytes(directory) > 2 * size + max(device.reserve_bytes, 2 * _SPARE_BYTES)
+    return disk_space.free_bytes(directory) > 2 * size + max(device.reserve_bytes, 2 * SPARE_BYTES)
 
 
 def is_own_link(device: DeviceFiles, device_id: str) -> bool:
@@ -171,11 +170,11 @@ def discard_recent(device: DeviceFiles) -> None:
 def reserve_spare(device: DeviceFiles) -> None:
     """Create an empty file with allocated blocks for the next `discard_recent`, if there is space."""
     path = device.index / _SPARE_FILE
-    if path.exists() and not path.stat().st_size and path.stat().st_blocks * 512 >= _SPARE_BYTES:
+    if path.exists() and not path.stat().st_size and path.stat().st_blocks * 512 >= SPARE_BYTES:
         return
     try:
         with path.open("wb") as file:
-            disk_space.reserve(file.fileno(), 0, _SPARE_BYTES)
+            disk_space.reserve(file.fileno(), 0, SPARE_BYTES)
             os.fsync(file.fileno())
     except OSError as error:
         if not is_full(error):

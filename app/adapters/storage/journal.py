@@ -30,6 +30,8 @@ _HEADER: Final = struct.Struct(f">8s{TOKEN_BYTES}sH??")
 _ENTRY: Final = struct.Struct(">16sQQI")
 _ENTRIES_AT: Final = 512
 
+JOURNAL_BYTES: Final = _ENTRIES_AT + DELETIONS_MAX * _ENTRY.size
+
 Deletion = tuple[BlobId, RecordLocation]
 
 

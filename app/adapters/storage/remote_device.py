@@ -41,6 +41,7 @@ from app.ports.storage import (
     BlobName,
     BlobRange,
     ChunkStoreStats,
+    DeviceSpace,
     DeviceStore,
     DiskPage,
     DiskPosition,
@@ -286,9 +287,11 @@ class RemoteDevice:
 
     def stats(self) -> ChunkStoreStats:
         """See DeviceStore."""
-        response = verified_body(self._peer.call("GET", f"{self._root}/stats"))
+        response = verified_body(self._peer.call("GET", f"{self._root}/stats?space=1"))
         try:
-            return ChunkStoreStats(**json.loads(response))
+            stats = {**json.loads(response)}
+            space = stats.pop("space", None)
+            return ChunkStoreStats(**stats, space=None if space is None else DeviceSpace(**space))
         except (ValueError, TypeError, RecursionError) as error:
             raise Unavailable(f"invalid response from file host: {type(error).__name__}") from error
 

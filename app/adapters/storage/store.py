@@ -271,9 +271,9 @@ class SegmentStore:
 
     def stats(self, bytes_free: int | None = None) -> ChunkStoreStats:
         """See ChunkStore. Reads only counters. `bytes_free`: a recent value, to be used without a system call."""
-        totals = self._index.totals()
+        totals, space = self._index.totals_and_space()
         free = self.bytes_free() if bytes_free is None else bytes_free
-        return ChunkStoreStats(totals.blobs, totals.bytes_live, totals.bytes_allocated, free, totals.segments)
+        return ChunkStoreStats(totals.blobs, totals.bytes_live, totals.bytes_allocated, free, totals.segments, space)
 
     def bytes_free(self) -> int:
         """See ChunkStore."""

@@ -376,8 +376,12 @@ class BlobHandlers:
         return _checksummed_response(pack_names((name.blob_id, name.chunk_id, name.ref_id) for name in fragments))
 
     def stats(self, request: Request, blob: BlobRequest) -> Response:
-        """The device's ChunkStoreStats (app/ports/storage.py), as JSON."""
-        return _checksummed_response(json.dumps(asdict(self._device(blob).stats())).encode())
+        """The device's ChunkStoreStats (app/ports/storage.py), as JSON. The field `space` is sent only on request,
+        because release 0.4.0 rejects unknown fields."""
+        stats = asdict(self._device(blob).stats())
+        if not blob.number("space", 1):
+            del stats["space"]
+        return _checksummed_response(json.dumps(stats).encode())
 
     def status(self, request: Request, blob: BlobRequest) -> Response:
         """The health of every device as this process knows it: JSON by device id."""
