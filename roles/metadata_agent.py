@@ -50,7 +50,7 @@ from roles.node.components import Component, endpoints_of
 from roles.node.gateway_heartbeat import GatewayHeartbeat
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
-from roles.storage import cluster_stores, conversion, declared_buckets, savings
+from roles.storage import cluster_stores, conversion, declared_buckets, savings, space
 from roles.storage.census import CensusStores, NodeCensus
 from roles.storage.database_binding import start_binding
 
@@ -84,6 +84,7 @@ def build(config: InheritedConfig) -> Application:
     authenticator = admin_api.build_authenticator(running, cluster, sealer)
     health = node_health.registry(running, cluster, _readiness(running, deps, sealer, database).conditions)
     meter = savings.start(running, store, opened.chunks)
+    space_meter = space.start(running, store, opened.chunks, meter)
 
     def view() -> ClusterView:
         return ClusterView(cluster.state().placement, frozenset(), cluster.health())
@@ -95,7 +96,8 @@ def build(config: InheritedConfig) -> Application:
         *_start_census(running, deps, cluster, heartbeat),
         conversion.start_relinking(running, store, opened.chunks),
         Component("database disks", conditions=heartbeat.space.conditions),
-        agent_components.start_collection(running, deps, _track_reads(running, store, reads), database),
+        agent_components.start_collection(running, deps, _track_reads(running, store, reads), database, space_meter),
+        space.component(space_meter),
         backup_schedules.start_backups(running, backups, source, deps),
         *agent_components.start(running, deps, sealer, meter, partial(is_isolated, store)),
     ]
@@ -108,6 +110,7 @@ def build(config: InheritedConfig) -> Application:
     ]
     api = AdminApi(node_health.publish(running, health, components), endpoints)
     heartbeat.savings = lambda: meter.last
+    heartbeat.used_space = lambda: space_meter.last.summary if space_meter.last else None
     heartbeat.watch(health.verdict)
     return _application(running, cluster, authenticator, sealer, api, store)
 

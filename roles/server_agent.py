@@ -48,7 +48,7 @@ from roles.node import state_files
 from roles.node.components import Component, endpoints_of
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
-from roles.storage import declared_buckets, manager_disks, savings
+from roles.storage import declared_buckets, manager_disks, savings, space
 from roles.storage.census import CensusStores, NodeCensus
 from roles.storage.database_binding import start_binding
 from roles.storage.server_storage import open_storage
@@ -81,15 +81,17 @@ def build(config: InheritedConfig) -> Application:
     preconditions = partial(_preconditions, binding, declared_buckets.start(running, store, cluster))
     health = node_health.registry(running, cluster, Readiness(config, store, preconditions).conditions)
     meter = savings.start(running, store, storage.chunks)
+    space_meter = space.start(running, store, storage.chunks, meter, storage.disks.known if storage.disks else dict)
 
     census = NodeCensus(
         running, CensusStores(deps.store, deps.chunks, cluster, deps.sealing), is_responsible=lambda: True
     )
-    sources = manager_disks.StatusSources(health.verdict, meter.current, census)
+    sources = manager_disks.StatusSources(health.verdict, meter.current, space_meter.current, census)
     disks, devices = manager_disks.start(running, submitter, store, storage, sources)
     components = [
         disks,
-        agent_components.start_collection(running, deps, reads, binding),
+        agent_components.start_collection(running, deps, reads, binding, space_meter),
+        space.component(space_meter),
         *agent_components.start(running, deps, sealer, meter, partial(is_isolated, store)),
         backup_schedules.start_checkpoints(running, source, storage.disks),
         backup_schedules.start_backups(running, ServerBackups(source, storage.chunks, reads, remotes), source, deps),

@@ -13,6 +13,7 @@ from app.config import values
 from app.core.harm import Harm, consent_flag
 from app.core.health.verdict import Verdict, line_of
 from app.core.limits import TIB
+from app.core.sizes import rounded_size
 from app.services.cluster.redundancy_history import has_stalled
 
 ProgressOf = Callable[[Any], tuple[float, str] | None]
@@ -141,14 +142,7 @@ def parse_size(text: str) -> int:
 
 def format_size(count: int | None) -> str:
     """Format a size: 12.5 GiB."""
-    if count is None:
-        return "-"
-    value, unit = float(count), "B"
-    for larger in ("KiB", "MiB", "GiB", "TiB", "PiB"):
-        if value < 1_024:
-            break
-        value, unit = value / 1_024, larger
-    return f"{value:.0f} {unit}" if unit == "B" else f"{value:.1f} {unit}"
+    return "-" if count is None else rounded_size(count)
 
 
 def format_time(at_ms: int) -> str:
@@ -181,6 +175,7 @@ def format_status(response: Row) -> list[str]:
         *_node_tls(response.get("node_tls")),
         f"devices     {states or 'none'}; {filled}",
         *_capacity(devices, response, 12),
+        *_space(response.get("space"), 12),
         *_savings(response, 12),
         f"transition  {_transition(transition)}",
         "",
@@ -231,6 +226,18 @@ def format_profile_change(response: Row | None) -> list[str]:
     if response.get("dry_run"):
         return format_rehearsal(response)
     return ["existing objects are being converted; `zapfs admin cluster status` shows the progress"]
+
+
+def _space(summary: Row | None, width: int) -> list[str]:
+    """None from an earlier release, and before the first measurement."""
+    if summary is None:
+        return []
+    labels = {"live": "live", "overhead": "redundancy and overhead", "pending": "awaiting deletion"}
+    labels |= {"metadata": "metadata", "unexplained": "unexplained"}
+    text = ", ".join(f"{format_size(summary[name + '_bytes'])} {label}" for name, label in labels.items())
+    if summary["unreachable_devices"]:
+        text += f"; unknown on {summary['unreachable_devices']} unreachable device(s)"
+    return ["space".ljust(width) + ("about " if summary["estimated"] else "") + text]
 
 
 def _savings(response: Row, width: int) -> list[str]:
@@ -389,6 +396,7 @@ def format_disks(response: Row) -> list[str]:
         *heads,
         *_metadata(response.get("metadata"), 14, problems="health" not in response),
         *_capacity(response.get("capacity", {}), response, 14),
+        *_space(response.get("space"), 14),
         *_savings(response, 14),
         *_health(response, 14),
         "",

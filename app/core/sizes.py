@@ -39,3 +39,13 @@ def exact_size(count: int) -> str:
     while count and count % 1024 == 0 and power < len(_PREFIXES) - 1:
         count, power = count // 1024, power + 1
     return f"{count} {_PREFIXES[power].upper()}iB" if power else str(count)
+
+
+def rounded_size(count: int) -> str:
+    """A size for people: 12.5 GiB."""
+    value, unit = float(count), "B"
+    for larger in ("KiB", "MiB", "GiB", "TiB", "PiB"):
+        if value < 1_024:
+            break
+        value, unit = value / 1_024, larger
+    return f"{value:.0f} {unit}" if unit == "B" else f"{value:.1f} {unit}"

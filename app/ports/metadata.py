@@ -40,6 +40,7 @@ from app.core.model import (
     VersionRef,
 )
 from app.core.placement.savings import ChunkTotals
+from app.core.space.measurements import QueuedBlobs, ReleaseSample
 from app.ports.search import ObjectScans
 from app.ports.snapshots import SnapshotStore
 
@@ -530,6 +531,18 @@ class MetadataStore(SnapshotStore, Protocol):
 
     def chunks_sample(self, limit: int) -> dict[BlobId, int]:
         """The blobs and lengths of the first live chunks. Chunk ids are hashes, so this is a uniform sample."""
+
+    def blobs_measure(self, first_ms: int, end_ms: int, most: int) -> QueuedBlobs:
+        """Count up to `most` queued blobs that are due in [first_ms, end_ms), and sample some thousand of them."""
+
+    def outbox_sample(self, limit: int) -> ReleaseSample:
+        """Measure the first `limit` objects that wait for release."""
+
+    def quarantine_oldest_ms(self) -> int:
+        """Since when the oldest quarantined blob has waited; 0 without one."""
+
+    def database_server_bytes(self) -> int:
+        """The size of the tables and indexes, as a database server estimates it. Not for SQLite."""
 
     def count_step(self, kind: str, after: CountCursor, limit: int) -> tuple[int, CountCursor | None]:
         """Count up to `limit` rows of one kind (a field of GcCounts, or "events") behind `after`. Returns the count

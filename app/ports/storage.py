@@ -19,6 +19,7 @@ import xxhash
 from app.core.errors import StoreError, Unavailable
 from app.core.limits import BULK_BYTES_MAX, BULK_FRAGMENTS_MAX
 from app.core.model import BlobId, ChunkId, FileSpan, RefId
+from app.core.space.measurements import DeviceBlocks
 
 T = TypeVar("T")
 
@@ -226,6 +227,14 @@ class ScrubbedDevice(Protocol):
     def list_fragments(self, first: bytes, end: bytes | None, after: BlobId, limit: int) -> list[BlobName]: ...
 
     def stats(self) -> ChunkStoreStats: ...
+
+
+@runtime_checkable
+class MeasuredDevice(Protocol):
+    """A device that reports the blocks which it occupies."""
+
+    def blocks(self) -> DeviceBlocks:
+        """Takes bounded time, and does not wake an idle disk. Raises Unavailable."""
 
 
 @runtime_checkable

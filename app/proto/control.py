@@ -23,6 +23,7 @@ from app.core.placement.cluster_map import (
 )
 from app.core.placement.database_report import BackupReport, DatabaseMember, DatabaseReport
 from app.core.placement.savings import Savings
+from app.core.space.report import SpaceSummary
 from app.proto import control_pb2 as pb
 
 
@@ -92,6 +93,7 @@ def report_value(message: pb.NodeReport) -> NodeReport:
         uses_database=message.uses_database,
         damaged=tuple(message.damaged),
         savings=_savings_value(message.savings) if message.HasField("savings") else None,
+        space=_space_value(message.space) if message.HasField("space") else None,
     )
 
 
@@ -115,6 +117,10 @@ def _condition_value(message: pb.Condition) -> Condition:
 
 def _census_value(message: pb.CensusReport) -> CensusReport:
     return CensusReport(*(getattr(message, field.name) for field in fields(CensusReport)))
+
+
+def _space_value(message: pb.SpaceSummary) -> SpaceSummary:
+    return SpaceSummary(*(getattr(message, field.name) for field in fields(SpaceSummary)))
 
 
 def _savings_value(message: pb.Savings) -> Savings:

@@ -299,6 +299,20 @@ CLUSTER: Final = [
     ),
     Panel("Nodes", {"": 'zapfs_ready{job="$job"}'}, kind="table", words={1: ("yes", GREEN), 0: ("no", RED)}),
     Panel(
+        "Used space",
+        {"{{category}}": 'max by (category) (zapfs_space_bytes{job="$job"})'},
+        "The used space of the reachable devices. Other: files of other programs, and the file systems themselves.",
+        unit="bytes",
+        stacked=True,
+    ),
+    Panel(
+        "Awaiting deletion or held",
+        {"{{reason}}": 'max by (reason) (zapfs_space_pending_bytes{job="$job"})'},
+        "Deleted data that still occupies space, including its redundancy.",
+        unit="bytes",
+        stacked=True,
+    ),
+    Panel(
         "Background queues",
         {
             "events": 'max(zapfs_notifications_waiting{job="$job"})',

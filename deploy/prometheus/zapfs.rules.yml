@@ -333,7 +333,7 @@ groups:
           summary: "The fullest device of {{ $labels.job }} has {{ $value | humanizePercentage }} free"
           description: >-
             Without free space, repair after a failure is impossible, and uploads eventually fail. Add disks or hosts,
-            or delete objects.
+            or delete objects. `zapfs admin gc status` shows whether deleted data is waiting or held.
           runbook_url: docs/monitoring.md#a-machine-needs-attention
 
       - alert: ZapfsDataDirFull
@@ -434,6 +434,36 @@ groups:
           description: >-
             The task has been failing, hung or backlogged for {{ $value | humanizeDuration }}. For the reason, search
             the log for "task": "{{ $labels.task }}".
+          runbook_url: docs/monitoring.md#background-work
+
+      - alert: ZapfsDeletionBacklog
+        expr: max by (job, subject) (zapfs_condition{code="deletion_backlog"})
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Deleted data of {{ $labels.job }} is not being freed fast enough"
+          description: >-
+            Deletions are falling behind, or wait for a device. `zapfs admin gc status` shows the amount and the cause.
+          runbook_url: docs/monitoring.md#background-work
+
+      - alert: ZapfsOldHold
+        expr: max by (job, subject) (zapfs_condition{code="old_hold"})
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Deleted data of {{ $labels.job }} has been held for a long time: {{ $labels.subject }}"
+          description: >-
+            A read or a backup keeps its space in use. `zapfs admin gc status` shows the holder, the amount and the age.
+          runbook_url: docs/monitoring.md#background-work
+
+      - alert: ZapfsSpaceUnexplained
+        expr: max by (job, subject) (zapfs_condition{code="space_unexplained"})
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The devices of {{ $labels.job }} occupy space that no data accounts for"
+          description: >-
+            `zapfs admin check` shows the amount, the likely cause and the next step.
           runbook_url: docs/monitoring.md#background-work
 
       - alert: ZapfsEventsNotDelivered

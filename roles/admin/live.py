@@ -45,6 +45,7 @@ _ABOUT: Final[Mapping[str, str]] = {
     "key service tokens": "renews the tokens of key services",
     "usage": "records the size of each bucket for the history",
     "savings": "measures the space that deduplication and compression save",
+    "space": "measures what occupies the disk space",
     "rollout": "performs format upgrades once every node runs the new release",
     "backup": "creates scheduled backups of the control state",
     "checkpoints": "starts scheduled metadata checkpoints",

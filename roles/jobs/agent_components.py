@@ -16,6 +16,7 @@ from app.services.background.savings import SavingsMeter
 from app.services.cluster.database_binding import DatabaseBinding
 from app.services.iam.policy_review import REVIEW_SECONDS, PolicyReview
 from app.services.leases import Lease
+from app.services.space.meter import SpaceMeter
 from roles.admin import admin_api, sign_in
 from roles.jobs import background, snapshots
 from roles.jobs.transfers import BackgroundDeps
@@ -44,7 +45,7 @@ def start(
 
 
 def start_collection(
-    running: WorkerProcess, deps: BackgroundDeps, reads: ReadTracker, binding: DatabaseBinding | None
+    running: WorkerProcess, deps: BackgroundDeps, reads: ReadTracker, binding: DatabaseBinding | None, meter: SpaceMeter
 ) -> Component:
     """Start garbage collection. With a `binding`, it runs only while the database is verified."""
     gc = background.garbage_collector(running, deps.store, deps.chunks, reads)
@@ -55,11 +56,12 @@ def start_collection(
         return gc.run(hurry=hurry)
 
     running.run_every_until_idle("gc", running.config.settings.gc_interval_s, lambda: collect().more)
+    meter.queues.rows = gc.counting.rows
     running.run_every("counts", limits.COUNT_SECONDS, gc.counting.run).run_now()
     lease = Lease(deps.store, "totals", background.lease_holder(running.config.settings), now_ms, ttl_ms=60_000)
     running.run_job("totals", _TOTALS_SECONDS, TotalsBuilder(deps.store, lease).run).run_now()
     endpoints = [
-        *garbage_collection_endpoints(gc, collect),
+        *garbage_collection_endpoints(gc, collect, meter),
         *(cluster_database_endpoints(binding, deps.store) if binding else ()),
     ]
     return Component("garbage collection", endpoints, partial(background.garbage_collection_gauges, gc), gc.conditions)

@@ -14,6 +14,7 @@ from app.core.health.verdict import Verdict, joined, judge, kind_of
 from app.core.placement.cluster_map import NodeReport
 from app.core.placement.database_report import SYNCED, UNKNOWN, BackupReport, DatabaseMember, DatabaseReport
 from app.core.placement.savings import Savings
+from app.core.space.report import SpaceSummary
 from app.operations.clock import now_ms
 from app.operations.database.member_space import MemberSpace
 from app.operations.node.data_dir import DataDir
@@ -40,6 +41,7 @@ class GatewayHeartbeat:
         self._backup = _configured_backup(running.config.settings)
         self.space = MemberSpace(DataDir(running.config.settings.data_dir), monotonic)
         self.savings: Callable[[], Savings | None] = lambda: None
+        self.used_space: Callable[[], SpaceSummary | None] = lambda: None
         self.census: Callable[[], CensusReport] = CensusReport
         running.run_every("heartbeat", limits.HEARTBEAT_SECONDS, self._beat)
 
@@ -102,6 +104,7 @@ class GatewayHeartbeat:
                 database_report=observed,
                 uses_database=not any(kind_of(each) in _WITHOUT_DATABASE for each in verdict.conditions),
                 savings=self.savings(),
+                space=self.used_space(),
                 census=self.census(),
                 snapshot_warning=overdue[: limits.NODE_NAME_CHARS_MAX],  # for managers before 0.4.0
                 conditions=for_heartbeat(verdict, settings.node_id),

@@ -3,7 +3,7 @@
 import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import asdict, replace
 from functools import partial
 from importlib.metadata import version
 from time import monotonic
@@ -34,6 +34,7 @@ from app.core.placement.cluster_map import (
 )
 from app.core.placement.local_disks import NODE_ID
 from app.core.placement.savings import Savings, status_field
+from app.core.space.report import SpaceReport
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node import server_places
 from app.operations.node.data_dir import DataDir
@@ -95,11 +96,20 @@ class StatusSources(NamedTuple):
 
     verdict: Callable[[], Verdict]
     savings: Callable[[], Savings | None]
+    space: Callable[[], SpaceReport | None]
     census: NodeCensus
 
     def added_to(self, summary: Callable[[], Mapping[str, Any]]) -> Callable[[], Mapping[str, Any]]:
         """Extend a summary of the disks to the whole status."""
-        return lambda: server_status(self.verdict(), {"savings": status_field(self.savings()), **summary()})
+
+        def status() -> Mapping[str, Any]:
+            measuring = gevent.spawn(self.space)  # both wait for a store that hangs
+            savings = status_field(self.savings())
+            report = measuring.get()
+            space = None if report is None else asdict(report.summary)
+            return server_status(self.verdict(), {"savings": savings, "space": space, **summary()})
+
+        return status
 
 
 def start(

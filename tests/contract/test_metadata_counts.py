@@ -9,11 +9,12 @@ from app.adapters.metadata.store import SqliteStore
 from app.core import limits
 from app.core.model import GcCounts, Task
 from app.core.placement.savings import ChunkTotals
+from app.core.space.measurements import QueuedBlobs, ReleaseSample
 from app.ports.metadata import EVENT_QUEUE, MetadataStore
 from app.services.background.counting import RowCounter, TotalsBuilder, are_totals_provisional
 from app.services.leases import Lease
 from migrations.run import migrate_sqlite
-from tests.support.metadata_values import BUCKET, chunked, entry, new_id
+from tests.support.metadata_values import BUCKET, chunked, drain, entry, new_id, part, upload
 
 CHUNKS, SHARED = 7, 3
 
@@ -46,6 +47,28 @@ def test_counting_steps_of_any_size_give_correct_total(filled: MetadataStore) ->
                 found, after = filled.count_step(kind, after, limit)
                 counted += found
             assert counted == rows, (kind, limit)
+
+
+def test_queues_are_measured_by_range_and_by_sample(filled: MetadataStore) -> None:
+    assert filled.outbox_sample(10) == ReleaseSample(objects=2, chunk_bytes=100)
+    drain(filled, now_ms=1_000, grace_ms=10)
+    filled.commit(chunked(b"all", entry("new")))
+    drain(filled, now_ms=2_000, grace_ms=10)
+    queued = filled.blobs_measure(-(2**61), 2**61, 100)
+    assert (queued.blobs, queued.first_ms, queued.last_ms) == (1 + CHUNKS - SHARED, 1_010, 2_010)
+    assert sorted(queued.sample) == sorted(filled.blobs_due(3_000, 100))
+    assert filled.blobs_measure(1_011, 2**61, 2)[:3] == (2, 2_010, 2_010)
+    assert filled.blobs_measure(0, 1_010, 100) == QueuedBlobs()
+    assert filled.quarantine_oldest_ms() == 0
+
+
+def test_parts_of_an_aborted_upload_are_in_the_sample_of_unreleased_objects(store: MetadataStore) -> None:
+    opened = upload()
+    store.upload_create(opened)
+    for number in (1, 2):
+        store.part_commit(part(opened.upload_id, number, entry(f"p{number}")))
+    store.upload_abort(opened.upload_id)
+    assert store.outbox_sample(10) == ReleaseSample(objects=1, chunk_bytes=200)
 
 
 def recount(store: MetadataStore, limit: int = 1_000) -> ChunkTotals:

@@ -72,3 +72,8 @@ def totals(db: SqlSession, after_ms: int) -> QuarantineTotals:
         "SELECT count(*), sum(bytes), min(ref_id) FROM blob_quarantine WHERE since_ms > ?", (after_ms,)
     ).fetchall()
     return QuarantineTotals(int(blobs), int(stored_bytes), id_time_ms(oldest)) if blobs else QuarantineTotals()
+
+
+def oldest_ms(db: SqlSession) -> int:
+    """See MetadataStore.quarantine_oldest_ms."""
+    return int(db.execute("SELECT min(since_ms) FROM blob_quarantine").fetchall()[0][0] or 0)

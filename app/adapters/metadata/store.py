@@ -18,6 +18,7 @@ from app.adapters.metadata import (
     references,
     snapshot_reads,
     snapshots,
+    space,
     tier_moves,
     tiers,
     totals,
@@ -56,6 +57,7 @@ from app.core.model import (
 )
 from app.core.placement.savings import ChunkTotals
 from app.core.snapshot_model import DataHolder, DiffPage, HolderCursor, Snapshot
+from app.core.space.measurements import QueuedBlobs, ReleaseSample
 from app.ports.metadata import (
     EVERY_ROW,
     AbortUpload,
@@ -453,6 +455,18 @@ class SqlStore:
 
     def chunks_sample(self, limit: int) -> dict[BlobId, int]:
         return self._database.read_aside(background.chunks_sample, limit)
+
+    def blobs_measure(self, first_ms: int, end_ms: int, most: int) -> QueuedBlobs:
+        return self._database.read_aside(space.queued_blobs, first_ms, end_ms, most)
+
+    def outbox_sample(self, limit: int) -> ReleaseSample:
+        return self._database.read_aside(space.release_sample, limit)
+
+    def quarantine_oldest_ms(self) -> int:
+        return self._database.read(quarantine.oldest_ms)
+
+    def database_server_bytes(self) -> int:
+        return self._database.read_aside(space.server_bytes)
 
     def count_step(self, kind: str, after: CountCursor, limit: int) -> tuple[int, CountCursor | None]:
         return self._database.read_aside(background.count_step, kind, after, limit)

@@ -26,6 +26,7 @@ from app.adapters.storage.index_watch import MustReopen
 from app.adapters.storage.recovery import DeviceMarker
 from app.adapters.storage.reopening import StillRecovering, StoreOpener
 from app.adapters.storage.small_records import SmallRead
+from app.adapters.storage.space_scan import SpaceScan
 from app.adapters.storage.store import SegmentReader, SegmentStore
 from app.core import limits
 from app.core.callbacks import always_zero
@@ -33,6 +34,7 @@ from app.core.errors import Overloaded, StoreError, Unavailable
 from app.core.limits import FRAGMENT_BYTES_MAX
 from app.core.model import BlobId, FileSpan
 from app.core.placement.shared_disks import Backing
+from app.core.space.measurements import DeviceBlocks
 from app.ports.storage import (
     DEVICE_DOWN,
     DEVICE_FAILING,
@@ -209,6 +211,7 @@ class IsolatedDevice:
         self._checking = BoundedSemaphore(1)
         self._reading_batch = BoundedSemaphore(1)
         self._opener = StoreOpener(self._offload)
+        self._scan = SpaceScan(device, self.stats, self._offload)
         self._bytes_free = 0
         self.neighbours: Callable[[], Iterable[IsolatedDevice]] = lambda: ()
         """The devices of the same server. A file host has none: while it stalls, other hosts serve."""
@@ -338,6 +341,10 @@ class IsolatedDevice:
         """See DeviceStore. Never waits for the disk: the free space is that of the last `check_health`."""
         return self._require_up().stats(self._bytes_free)
 
+    def blocks(self) -> DeviceBlocks:
+        """See MeasuredDevice."""
+        return self._call_device(lambda _: self._scan.measure())
+
     def health(self) -> DeviceHealth:
         """See LocalDevice."""
         return self._health
@@ -460,6 +467,7 @@ class IsolatedDevice:
         self.backing = self._offload.call(physical_disks.backing_of, self._device.root)
         self._offload.call(recovery.claim_device, self._device, *self._owner)
         self._opened = SegmentDevice(self.device_id, self._opener.open(self._device), self.clock)
+        self._scan = SpaceScan(self._device, self.stats, self._offload)
         self.times_opened += 1
         self._identity = self._offload.call(_directory_identity, self._device)
 

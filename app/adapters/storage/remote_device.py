@@ -36,6 +36,7 @@ from app.core.errors import Corrupt, StoreError, Unavailable, copy_error, result
 from app.core.limits import BLOCK_BYTES, FRAGMENT_BYTES_MAX, FRAGMENT_NAMES_MAX
 from app.core.model import BlobId, FileSpan
 from app.core.placement.cluster_map import DEFAULT_GROUP_COUNT, OUT, Placement, group_range
+from app.core.space.measurements import DeviceBlocks, FileSystemSpace
 from app.ports import bulk_messages
 from app.ports.storage import (
     BlobName,
@@ -284,6 +285,21 @@ class RemoteDevice:
         if len(found) != count:
             raise ValueError(f"{len(found)} entries, expected {count}")
         return found
+
+    def blocks(self) -> DeviceBlocks:
+        """See MeasuredDevice. A host of 0.4.0 or earlier knows only its counters, and counts as a disk of its own."""
+        response = verified_body(self._peer.call("GET", f"{self._root}/stats?blocks=1"))
+        try:
+            fields = json.loads(response)
+            if "file_system" not in fields:
+                live, allocated = int(fields["bytes_live"]), int(fields["bytes_allocated"])
+                disk = FileSystemSpace(self.device_id, self.device_id, allocated, int(fields["bytes_free"]))
+                return DeviceBlocks(disk, live, max(0, allocated - live))
+            name, pool, used, free = fields["file_system"][:4]
+            disk = FileSystemSpace(str(name), str(pool), int(used), int(free))
+            return DeviceBlocks(disk, *(int(fields[field]) for field in DeviceBlocks._fields[1:]))
+        except (ValueError, TypeError, LookupError, OverflowError, RecursionError) as error:
+            raise Unavailable(f"invalid response from file host: {type(error).__name__}") from error
 
     def stats(self) -> ChunkStoreStats:
         """See DeviceStore."""

@@ -2,13 +2,14 @@
 
 from collections.abc import Callable
 from dataclasses import asdict
-from typing import Annotated
+from typing import Annotated, Any
 
 from pydantic import Field
 
 from app.api.admin.endpoints import SYSTEM_FIELDS, AdminRequest, Endpoint, Shape, UntypedResponse, build_endpoints
 from app.core.limits import GC_PAUSE_REASON_CHARS_MAX
 from app.services.background.garbage_collection import GarbageCollector, GcReport
+from app.services.space.meter import SpaceMeter
 
 
 class CollectionPauseShape(Shape):
@@ -33,11 +34,13 @@ class CollectionResumeShape(Shape):
     release_holds: bool = False
 
 
-def garbage_collection_endpoints(gc: GarbageCollector, collect: Callable[..., GcReport]) -> list[Endpoint]:
+def garbage_collection_endpoints(
+    gc: GarbageCollector, collect: Callable[..., GcReport], space: SpaceMeter
+) -> list[Endpoint]:
     """Nodes with the metadata database serve them. `collect`: calls `gc.run` if this node may."""
 
     def status(_: AdminRequest) -> UntypedResponse:
-        return UntypedResponse(asdict(gc.status()))
+        return UntypedResponse({"space": _space_field(space), **asdict(gc.status())})
 
     def run(_: AdminRequest) -> UntypedResponse:
         return UntypedResponse(asdict(collect(hurry=True)))
@@ -52,7 +55,7 @@ def garbage_collection_endpoints(gc: GarbageCollector, collect: Callable[..., Gc
             gc.holds.end_all()
         return status(request)
 
-    shown = "Get the garbage collection backlog, the reason for any pause, and the result of the last run."
+    shown = "Get the used space by category, the garbage collection backlog, any pause, and the last run's result."
     paused = "Pause garbage collection: nothing is deleted until it is resumed."
     resumed = "Resume garbage collection. Returns 409 if it remains paused for a reason that was not confirmed."
     return build_endpoints(
@@ -62,3 +65,21 @@ def garbage_collection_endpoints(gc: GarbageCollector, collect: Callable[..., Gc
         ("POST", "/gc/pause", "PauseCollection", paused, pause, CollectionPauseShape, UntypedResponse),
         ("POST", "/gc/resume", "ResumeCollection", resumed, resume, CollectionResumeShape, UntypedResponse),
     )
+
+
+def _space_field(meter: SpaceMeter) -> dict[str, Any] | None:
+    """None until the first measurement has finished."""
+    report = meter.current()
+    if report is None:
+        return None
+    return {
+        **asdict(report.summary),
+        "other_bytes": report.other_bytes,
+        "used_bytes": report.used_bytes,
+        "free_bytes": report.free_bytes,
+        "external_metadata_bytes": report.external_metadata_bytes,
+        "file_system_saved_bytes": report.file_system_saved_bytes,
+        "pending": [asdict(part) for part in report.pending],
+        "unreachable": list(report.unreachable),
+        "measured_ms": meter.measured_ms,
+    }

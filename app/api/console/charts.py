@@ -1,4 +1,4 @@
-"""Computes the points, axes and legends of time series charts. `templates/charts.html` renders them as SVG.
+"""Computes the points, axes and legends of charts. `templates/charts.html` renders them as SVG.
 
 Line colours and dash patterns are defined in `static/charts.css`.
 """
@@ -68,6 +68,16 @@ class Chart(NamedTuple):
     levels: Sequence[str]
 
 
+class Share(NamedTuple):
+    """One part of a stacked bar. `key`: its CSS class. `start`, `percent`: its position and width in the bar."""
+
+    key: str
+    name: str
+    text: str
+    start: float
+    percent: float
+
+
 class Scale(NamedTuple):
     """The units of an axis.
 
@@ -132,3 +142,15 @@ def usage_charts(response: Mapping[str, Any]) -> list[Chart]:
         draw("stored", span, times, {say("charts.bytes"): [step["bytes"] for step in steps]}, SIZES),
         draw("objects", span, times, {say("charts.objects"): [step["objects"] for step in steps]}, Scale()),
     ]
+
+
+def space_shares(space: Mapping[str, Any]) -> list[Share]:
+    """The categories of the used space, from the field `space` of GET /v1/gc."""
+    sizes = {key: space[f"{key}_bytes"] for key in ("live", "overhead", "pending", "metadata", "unexplained", "other")}
+    total = max(1, sum(sizes.values()))
+    shares = []
+    start = 0.0
+    for key, size in sizes.items():
+        shares.append(Share(key, say(f"charts.space.{key}"), formats.size(size), start, 100 * size / total))
+        start += shares[-1].percent
+    return shares

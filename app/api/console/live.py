@@ -9,7 +9,7 @@ from urllib.parse import urlencode
 from flask import request
 
 from app.api.console import formats
-from app.api.console.charts import SIZES, Chart, Scale, Span, draw, usage_charts
+from app.api.console.charts import SIZES, Chart, Scale, Span, draw, space_shares, usage_charts
 from app.api.console.context import ApiError, ConsoleContext
 from app.api.console.texts import say
 from app.runtime.telemetry.activity import LATENCY_BOUNDS_S, latency
@@ -117,9 +117,23 @@ def show_storage(console: ConsoleContext) -> Any:
     last = request.args.get("last", "")
     last = last if last in _STORAGE_RANGES else "30d"
     charts = usage_charts(console.admin("GET", f"/v1/usage?last={last}"))
+    space = _space(console)
     return console.page(
-        "live/storage.html", ranges=_STORAGE_RANGES, last=last, charts=charts, savings=_savings(console)
+        "live/storage.html", ranges=_STORAGE_RANGES, last=last, charts=charts, savings=_savings(console), space=space
     )
+
+
+def _space(console: ConsoleContext) -> Mapping[str, Any] | None:
+    """None if the person may not see it, or the gateway runs an earlier release; empty until it is measured."""
+    try:
+        status = console.admin("GET", "/v1/gc")
+    except ApiError as error:
+        if error.status not in (403, 404):
+            raise
+        return None
+    if "space" not in status:
+        return None
+    return {**status["space"], "shares": space_shares(status["space"])} if status["space"] else {}
 
 
 def _savings(console: ConsoleContext) -> str:

@@ -35,7 +35,7 @@ from app.core.blob_protocol import (
 from app.core.errors import S3Error, StoreError, Unavailable, result_or_error
 from app.core.model import BlobId, BodyPiece, FileSpan
 from app.ports import bulk_messages
-from app.ports.storage import BlobName, BlobRange, DeviceTimeout, DiskPosition, LocalDevice, RepairQueue
+from app.ports.storage import BlobName, BlobRange, DeviceTimeout, DiskPosition, LocalDevice, MeasuredDevice, RepairQueue
 from app.runtime.buffers import BufferPool
 from app.runtime.greenlets import run_beside
 from app.runtime.tasks import ThreadPool
@@ -377,7 +377,9 @@ class BlobHandlers:
 
     def stats(self, request: Request, blob: BlobRequest) -> Response:
         """The device's ChunkStoreStats (app/ports/storage.py), as JSON. The field `space` is sent only on request,
-        because release 0.4.0 rejects unknown fields."""
+        because release 0.4.0 rejects unknown fields. With `blocks=1`, its DeviceBlocks instead."""
+        if blob.number("blocks", 1) and isinstance(device := self._device(blob), MeasuredDevice):
+            return _checksummed_response(json.dumps(device.blocks()._asdict()).encode())
         stats = asdict(self._device(blob).stats())
         if not blob.number("space", 1):
             del stats["space"]

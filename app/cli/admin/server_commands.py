@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import Final
 
+from app.cli.admin.space_output import format_collection
 from app.cli.admin.spec import (
     AdminCommand,
     Arguments,
@@ -49,7 +50,12 @@ LIMIT_COMMANDS: Final[Mapping[str, AdminCommand]] = {
     "delete": AdminCommand("remove the limits", "DELETE", _LIMIT, ("kind", "name?"), check=_check_scope),
 }
 GC_COMMANDS: Final[Mapping[str, AdminCommand]] = {
-    "status": AdminCommand("show pending garbage, the quarantine and any pauses", "GET", "/v1/gc"),
+    "status": AdminCommand(
+        "show what occupies the disk space, pending garbage, the quarantine and any pauses",
+        "GET",
+        "/v1/gc",
+        shown=format_collection,
+    ),
     "pause": AdminCommand(
         "stop deleting data until `gc resume`; deleted objects continue to use space",
         "POST",

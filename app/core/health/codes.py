@@ -8,6 +8,11 @@ from typing import Final
 
 from app.core.health.conditions import CRITICAL, INFO, READS, SERVING, UNKNOWN, WARNING, WRITES, ConditionKind
 
+_FREE_SPACE: Final = (
+    "check with `zapfs admin gc status` whether deleted data is waiting or held; otherwise free space on the disk, "
+    "delete objects, or add disks"
+)
+
 NO_DEVICES: Final = ConditionKind(
     "no_devices",
     CRITICAL,
@@ -214,12 +219,8 @@ DISK_DOWN: Final = ConditionKind(
     "check its mount, its cable and `smartctl -a`; replace it if it has failed",
     has_field=True,
 )
-DISK_FULL: Final = ConditionKind(
-    "disk_full", WARNING, "a disk is full", "free space on it, delete objects, or add disks", has_field=True
-)
-DISK_NEARLY_FULL: Final = ConditionKind(
-    "disk_nearly_full", WARNING, "a disk is nearly full", "free space on it, delete objects, or add disks"
-)
+DISK_FULL: Final = ConditionKind("disk_full", WARNING, "a disk is full", _FREE_SPACE, has_field=True)
+DISK_NEARLY_FULL: Final = ConditionKind("disk_nearly_full", WARNING, "a disk is nearly full", _FREE_SPACE)
 DATABASE_DISK_NEARLY_FULL: Final = ConditionKind(
     "database_disk_nearly_full",
     WARNING,
@@ -319,6 +320,26 @@ CHECKPOINT_FAILED: Final = ConditionKind(
 )
 GC_PAUSED: Final = ConditionKind(
     "gc_paused", WARNING, "garbage collection is paused", "check the reason with `zapfs admin gc status`"
+)
+DELETION_BACKLOG: Final = ConditionKind(
+    "deletion_backlog",
+    WARNING,
+    "deleted data is not freed as fast as it accumulates",
+    "look for errors of garbage collection with `zapfs admin work`; if there are none, delete more slowly or add disks",
+    is_private=True,
+)
+OLD_HOLD: Final = ConditionKind(
+    "old_hold",
+    WARNING,
+    "deleted data has been held for a long time",
+    "find the holder with `zapfs admin gc status`",
+    is_private=True,
+)
+SPACE_UNEXPLAINED: Final = ConditionKind(
+    "space_unexplained",
+    WARNING,
+    "the devices occupy space that no data accounts for",
+    'see "Where is my space?" in docs/garbage-collection.md',
 )
 SERVER_ISOLATED: Final = ConditionKind(
     "server_isolated",

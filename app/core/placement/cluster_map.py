@@ -13,6 +13,7 @@ from app.core.health.conditions import Condition
 from app.core.model import BlobId, ChunkId
 from app.core.placement.database_report import DatabaseReport
 from app.core.placement.savings import Savings
+from app.core.space.report import SpaceSummary
 
 OMITTED_IF_DEFAULT: Final = {"omitted_if_default": True}
 """Metadata of a field that is stored only where it is used, so that earlier releases can read everything else."""
@@ -419,6 +420,7 @@ class NodeReport:
     census: CensusReport | None = None
     damaged: tuple[str, ...] = ()
     uses_database: bool = False
+    space: SpaceSummary | None = None  # of the whole cluster, as the gateway last measured it; since 0.5.0
 
 
 class NodeRelease(NamedTuple):

@@ -36,7 +36,8 @@ class QuarantineSummary(NamedTuple):
     too_many: bool = False
 
 
-def _read_summary(store: MetadataStore) -> QuarantineSummary:
+def read_summary(store: MetadataStore) -> QuarantineSummary:
+    """The counts that the collector last published. Raises StoreError."""
     try:
         blobs, stored_bytes, too_many = json.loads(store.note_get(_SUMMARY_NOTE))
         return QuarantineSummary(int(blobs), int(stored_bytes), bool(too_many))
@@ -55,7 +56,7 @@ def is_garbage(store: MetadataStore, name: BlobName) -> bool:
             store.chunks_live([name.chunk_id]).get(name.chunk_id) == name.blob_id
             or any(hold.keeps_blobs for hold in read_holds(store))
             or read_pause(store)
-            or _read_summary(store).too_many
+            or read_summary(store).too_many
         )
     except StoreError:
         return False
@@ -75,7 +76,7 @@ class Quarantine:
 
     def summary(self) -> QuarantineSummary:
         """The counts as of the last `assess`, on any node."""
-        return _read_summary(self._store)
+        return read_summary(self._store)
 
     def admit(self, blobs: Sequence[FoundBlob], now_ms: int) -> tuple[int, list[FoundBlob]]:
         """Quarantine the orphans among these blobs, and release those that are in use again.

@@ -1,5 +1,6 @@
 """Computes the savings: of deduplication from the chunk totals, and of compression from a sample of the chunks."""
 
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -12,6 +13,7 @@ from app.core.errors import StoreError
 from app.core.model import BlobId
 from app.core.placement.cluster_map import ZSTD, fragment_id
 from app.core.placement.savings import ChunkTotals, Savings
+from app.core.space.measurements import LiveSample
 from app.ports.metadata import MetadataStore
 from app.runtime.tasks import take_turn
 from app.services.background.counting import are_totals_provisional
@@ -48,11 +50,12 @@ class SavingsMeter:
         self._gate = IdleGate(store)
         self._measuring: Any = None
         self.last: Savings | None = None
+        self.live: LiveSample | None = None
 
     def run(self) -> None:
         """Measure, then rest for COUNT_REST_FACTOR times the time that it took. Raises StoreError."""
         if (begun_s := self._monotonic()) >= self._next_s:
-            self._measure()
+            self.measure()
             self._next_s = begun_s + limits.COUNT_REST_FACTOR * (self._monotonic() - begun_s)
 
     def current(self) -> Savings | None:
@@ -65,9 +68,10 @@ class SavingsMeter:
 
     def _measure_quietly(self) -> None:
         with suppress(StoreError):  # `run` reports it
-            self._measure()
+            self.measure()
 
-    def _measure(self) -> None:
+    def measure(self) -> None:
+        """Update `last` and `live`. Raises StoreError."""
         totals, is_provisional = inputs = self._store.chunk_totals(), are_totals_provisional(self._store)
         if not totals.is_complete:
             return
@@ -82,8 +86,23 @@ class SavingsMeter:
         is_estimate = is_provisional or len(known) < len(sample) or (saved > 0 and examined < totals.chunk_bytes)
         total = max(totals.content_bytes, totals.chunk_bytes)  # an upload in progress has chunks, but no chunk list
         self.last = Savings(total, total - totals.chunk_bytes, saved, is_estimate, self._now_ms())
+        self.live = self._live_sample(sample, known, is_exact=not is_estimate)
         self._inputs = inputs
         self._gate.rest()
+
+    def _live_sample(self, sample: Mapping[BlobId, int], saved: Mapping[BlobId, int], *, is_exact: bool) -> LiveSample:
+        placement = None if self._placed is None else self._placed.placement()
+        unplaced = {} if self._own is None or placement is None else self._own(list(saved))
+        data_by_ratio = Counter[float]()
+        for blob_id, saved_bytes in saved.items():
+            profile = None if placement is None or blob_id in unplaced else placement.profile(blob_id)
+            data_by_ratio[profile.width / profile.data if profile else 1] += sample[blob_id] - saved_bytes
+        return LiveSample(
+            sum(sample[blob_id] for blob_id in saved),
+            data_by_ratio.total(),
+            sum(ratio * size for ratio, size in data_by_ratio.items()),
+            is_exact and (len(data_by_ratio) <= 1 or len(sample) < _PROBES_MAX),
+        )
 
     def _examine(self, sample: Mapping[BlobId, int]) -> dict[BlobId, int]:
         """The bytes that compression saves for each blob that is reachable."""

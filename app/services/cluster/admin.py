@@ -145,6 +145,7 @@ class ClusterStatus:
             "releases": {node_id: release_text(release) for node_id, release in releases.items()},
             "formats": state.written_formats,
             **({} if self._copies else {"node_tls": node_tls, "savings": _newest_savings(health)}),
+            **({} if self._copies else {"space": _space(health)}),
             "nodes": {node_id: _node_status(health.get(node_id)) for node_id in sorted({*placement.nodes, *health})},
             "devices": _devices_summed(placement, health) | self.capacity(),
             "conversions": self.conversions(),
@@ -611,6 +612,14 @@ def _device_counts(placement: Placement, health: Mapping[str, NodeHealth]) -> di
     reports = reports_by_device(placement, health)
     counts = Counter((d.state, _device_status(d, health, reports.get(n))) for n, d in placement.devices.items())
     return {(("state", state), ("status", status)): float(count) for (state, status), count in counts.items()}
+
+
+def _space(health: Mapping[str, NodeHealth]) -> JsonObject | None:
+    """From the gateway that reaches the most devices."""
+    measured = [
+        node.report.space for _, node in sorted(health.items()) if node.up and node.report and node.report.space
+    ]
+    return asdict(min(measured, key=lambda space: space.unreachable_devices)) if measured else None
 
 
 def _newest_savings(health: Mapping[str, NodeHealth]) -> JsonObject | None:

@@ -129,6 +129,9 @@ CASES: Mapping[str, Case] = {
     ),
     "ZapfsClockJumped": Case(1, {"zapfs_clock_jump_seconds": "400000+0x9"}, {"zapfs_clock_jump_seconds": "0+0x9"}),
     "ZapfsCollectionPaused": Case(360, {"zapfs_gc_paused": "1+0x400"}, {"zapfs_gc_paused": "1+0x350 0"}),
+    "ZapfsDeletionBacklog": condition("deletion_backlog", 15),
+    "ZapfsOldHold": condition("old_hold", 15),
+    "ZapfsSpaceUnexplained": condition("space_unexplained", 15),
     "ZapfsNodeDown": Case(5, {'zapfs_ready{role="file"}': "0+0x9"}, {'up{job="other"}': "0+0x9"}),
     "ZapfsDiskFails": Case(
         6,

@@ -1,0 +1,1 @@
+"""Where the disk space is: the categories, and the conditions that they raise."""

@@ -1,0 +1,140 @@
+"""Collects the measurements of the database and the devices into one report of the used space."""
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any, Final, NamedTuple
+
+import gevent
+
+from app.core import limits
+from app.core.errors import StoreError
+from app.core.space.measurements import (
+    BACKLOG,
+    GRACE_PERIOD,
+    OLDER_GATEWAY,
+    PAUSED,
+    QUARANTINE,
+    DeviceBlocks,
+    LiveData,
+    MetadataSpace,
+    PendingSpace,
+)
+from app.core.space.report import SpaceReport, account
+from app.core.space.watch import SpaceWatch, Workload
+from app.ports.metadata import MetadataStore
+from app.services.background.holds import held_data, read_holds
+from app.services.background.pauses import read_pause
+from app.services.background.quarantine import read_summary
+from app.services.background.savings import SavingsMeter
+from app.services.space.queues import QueueMeter
+
+_REST_SECONDS_MAX: Final = 300  # a device that hangs makes a measurement slow, but not expensive
+
+
+class SpaceSources(NamedTuple):
+    """What the database cannot report. The functions may raise StoreError."""
+
+    devices: Callable[[], Mapping[str, DeviceBlocks | None]]  # by name; None if unreachable
+    device_name: Callable[[int], str]
+    metadata: Callable[[], Sequence[MetadataSpace]]
+    is_rebalancing: Callable[[], bool]
+    grace_ms: int
+    now_ms: Callable[[], int]
+    monotonic: Callable[[], float]
+
+
+class SpaceMeter:
+    """Reads counters and bounded samples, and writes nothing. `last`: None until the chunk totals are complete."""
+
+    def __init__(self, store: MetadataStore, savings: SavingsMeter, queues: QueueMeter, sources: SpaceSources) -> None:
+        self._store = store
+        self._savings = savings
+        self.queues = queues
+        self._sources = sources
+        self._measuring: Any = None
+        self._next_s = 0.0
+        self._backlog_since_ms = 0  # when this process first saw the present backlog
+        self.watch = SpaceWatch()
+        self.last: SpaceReport | None = None
+        self.measured_ms = 0
+
+    def run(self) -> None:
+        """Measure, then rest for COUNT_REST_FACTOR times the time that it took. Raises StoreError."""
+        monotonic = self._sources.monotonic
+        if (begun_s := monotonic()) >= self._next_s:
+            self._measure()
+            self._next_s = begun_s + min(limits.COUNT_REST_FACTOR * (monotonic() - begun_s), _REST_SECONDS_MAX)
+
+    def current(self) -> SpaceReport | None:
+        """A new report. The status must be available while a store hangs or fails, so callers share one measurement,
+        limit their wait, and then get the last report."""
+        if self._measuring is None or self._measuring.dead:
+            self._measuring = gevent.spawn(self._measure_quietly)
+        self._measuring.join(limits.PROBE_SECONDS_MAX)
+        return self.last
+
+    def _measure_quietly(self) -> None:
+        with suppress(StoreError):  # `run` reports it
+            self._measure()
+
+    def _measure(self) -> None:
+        sources = self._sources
+        with suppress(StoreError):  # its own task reports it, and the last sample still serves
+            self._savings.measure()
+        if self._savings.live is None:
+            return
+        now_ms = sources.now_ms()
+        rows = self.queues.rows()
+        held = self._held()
+        due, waiting = self.queues.blobs(now_ms, sum(part.bytes for part in held))
+        devices = sources.devices()
+        live, unreleased = self._live_and_unreleased(rows.outbox)
+        is_estimate = due.estimated or unreleased > 0
+        backlog = PendingSpace(BACKLOG, due.stored_bytes + unreleased, due.first_ms, estimated=is_estimate)
+        released_ms = min(now_ms, waiting.first_ms - sources.grace_ms)
+        pending = [
+            PendingSpace(GRACE_PERIOD, waiting.stored_bytes, released_ms, estimated=waiting.estimated),
+            self._with_cause(backlog, held, now_ms),
+            *held,
+            *self._quarantined(),
+        ]
+        self.last = account(devices, live, pending, sources.metadata())
+        self.measured_ms = now_ms
+        workload = Workload(rows.outbox, due.blobs, rows.intents, sources.is_rebalancing(), self._backup_intervals())
+        self.watch.observe(self.last, workload, now_ms, sources.monotonic())
+
+    def _live_and_unreleased(self, objects: int) -> tuple[LiveData, int]:
+        """The chunk totals include deleted objects until garbage collection releases them."""
+        sample = self._savings.live
+        assert sample is not None
+        total = self._store.chunk_totals().chunk_bytes
+        unreleased = min(total, self.queues.unreleased_bytes(objects))
+        live = sample.scaled_to(total - unreleased)
+        return live._replace(estimated=live.estimated or unreleased > 0), sample.scaled_to(unreleased).stored_bytes
+
+    def _with_cause(self, backlog: PendingSpace, held: Sequence[PendingSpace], now_ms: int) -> PendingSpace:
+        """A pause stops the whole queue, and an older gateway everything that was deleted after its read began.
+        Unreleased objects, and blobs that a hold has let go, record no time."""
+        self._backlog_since_ms = (self._backlog_since_ms or now_ms) if backlog.bytes else 0
+        if (pause := read_pause(self._store)) is not None:
+            return replace(backlog, reason=PAUSED, since_ms=pause.since_ms, holder=pause.reason)
+        released_ms = backlog.since_ms - self._sources.grace_ms + limits.READ_TRACKER_LAG_MS
+        for hold in held:
+            if hold.reason == OLDER_GATEWAY and hold.since_ms <= released_ms:
+                return replace(hold, bytes=backlog.bytes, estimated=backlog.estimated)
+        return replace(backlog, since_ms=backlog.since_ms or self._backlog_since_ms)
+
+    def _held(self) -> list[PendingSpace]:
+        return [
+            PendingSpace(hold.reason.value, hold.stored_bytes, hold.since_ms, hold.description)
+            for hold in held_data(self._store).holds
+        ]
+
+    def _quarantined(self) -> Iterator[PendingSpace]:
+        if stored_bytes := read_summary(self._store).stored_bytes:
+            yield PendingSpace(QUARANTINE, stored_bytes, self._store.quarantine_oldest_ms())
+
+    def _backup_intervals(self) -> dict[str, float]:
+        """Slow backups are scheduled three durations apart."""
+        return {hold.destination: max(hold.interval_s, 3 * hold.duration_ms / 1000) for hold in read_holds(self._store)}
