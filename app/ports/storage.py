@@ -130,7 +130,8 @@ class ChunkStore(Protocol):
         try again later."""
 
     def delete_many(self, blob_ids: list[BlobId]) -> list[bool]:
-        """Perform `delete` for each blob, in order, made durable together."""
+        """Perform `delete` for each blob, in order, made durable together. This is background work: a store may yield
+        to clients, and return False for the blobs that it did not reach in a few seconds."""
         ...
 
     def footprints(self, blob_ids: Sequence[BlobId]) -> list[BlobFootprint]:
@@ -311,7 +312,10 @@ class DeviceStore(OrderedDevice, Protocol):
         """As `put_many`, for any number of fragments of any size, within the budget for background work."""
 
     def delete_bulk(self, fragment_ids: Sequence[BlobId]) -> list[bool]:
-        """As `delete_many`; on a local device, within the budget for background work."""
+        """As `delete_many`, in disk order and within the budget for background work, unless the disk is nearly full.
+
+        Returns within about five seconds, with False for the fragments that it did not reach.
+        """
 
     def verify_bulk(self, fragment_ids: Sequence[BlobId]) -> list[int]:
         """As `read_bulk`: the length of each intact fragment, 0 in place of None."""

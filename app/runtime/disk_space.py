@@ -17,6 +17,10 @@ from typing import Final
 from app.runtime import mounts
 from app.runtime.durable_files import sync_directory
 
+EXT4_MAGIC: Final = 0xEF53
+XFS_MAGIC: Final = 0x58465342
+BTRFS_MAGIC: Final = 0x9123683E
+
 _KEEP_SIZE: Final = 1
 _PUNCH_HOLE: Final = 2
 _UNSUPPORTED: Final = (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
@@ -51,8 +55,24 @@ def reserve(fd: int, offset: int, length: int) -> bool:
 
 def punch(fd: int, offset: int, length: int) -> bool:
     """Free the whole blocks within [offset, offset + length); the range then reads as zeros. False when the file system
-    does not support it."""
-    return length <= 0 or _libc.fallocate64(fd, _PUNCH_HOLE | _KEEP_SIZE, offset, length) == 0
+    does not support it, or has no space for its own records of the hole. Raises OSError."""
+    while length > 0 and _libc.fallocate64(fd, _PUNCH_HOLE | _KEEP_SIZE, offset, length) != 0:
+        error = ctypes.get_errno()
+        if error in (*_UNSUPPORTED, errno.EPERM, errno.ENOSPC, errno.EDQUOT):
+            return False
+        if error != errno.EINTR:
+            raise OSError(error, os.strerror(error))
+    return True
+
+
+def is_hole(fd: int, offset: int) -> bool:
+    """Whether the file system reports a byte within the file as part of a hole. Reads no data. Raises OSError."""
+    try:
+        return os.lseek(fd, offset, os.SEEK_DATA) > offset
+    except OSError as error:
+        if error.errno not in (errno.ENXIO, *_UNSUPPORTED):
+            raise
+        return error.errno == errno.ENXIO
 
 
 def has_blocks_beyond_end(fd: int) -> bool:

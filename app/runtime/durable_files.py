@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 _WAIT_BEFORE: Final = 1  # sync_file_range(2)
+_WRITE: Final = 2
 _BEYOND_ANY_END: Final = 1 << 40
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -51,10 +52,29 @@ def writeback_error(path: Path) -> int:
     """The errno of a failed writeback of the file that the kernel has not reported yet; 0 for none, and where the
     system call is unavailable. Does no I/O, unlike a sync. Raises OSError if the file cannot be opened."""
     with path.open("rb", buffering=0) as file:
-        if _libc.sync_file_range(file.fileno(), _BEYOND_ANY_END, 1, _WAIT_BEFORE) == 0:
-            return 0
-        error = ctypes.get_errno()
-    return 0 if error in (errno.ENOSYS, errno.EPERM, errno.EINVAL, errno.ESPIPE) else error
+        return _sync_range(file.fileno(), _BEYOND_ANY_END, 1, _WAIT_BEFORE) or 0
+
+
+def check_writeback(fd: int) -> bool:
+    """Raises OSError if a writeback of the open file has failed. False where the kernel cannot be asked."""
+    error = _sync_range(fd, _BEYOND_ANY_END, 1, _WAIT_BEFORE)
+    if error:
+        raise OSError(error, os.strerror(error))
+    return error is not None
+
+
+def start_writeback(fd: int, offset: int, length: int) -> None:
+    """Begin to write a range to the disk, where the system call is available. Not durable. Raises OSError."""
+    if error := _sync_range(fd, offset, length, _WRITE):
+        raise OSError(error, os.strerror(error))
+
+
+def _sync_range(fd: int, offset: int, length: int, flags: int) -> int | None:
+    """The errno of sync_file_range(2); 0 for success, None if the call is unavailable."""
+    if _libc.sync_file_range(fd, offset, length, flags) == 0:
+        return 0
+    error = ctypes.get_errno()
+    return None if error in (errno.ENOSYS, errno.EPERM, errno.EINVAL, errno.ESPIPE) else error
 
 
 def write_synced(path: Path, data: bytes, dir_fd: int | None = None, mode: int = 0o600) -> None:

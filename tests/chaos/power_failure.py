@@ -1,9 +1,11 @@
 """Power failures of a device: `python -m tests.chaos.power_failure [--seeds N] [--first SEED]`. Needs root.
 
+`--phases delete compact` limits the phases, and `--file-system` chooses ext4, xfs or btrfs.
+
 A process writes, deletes, merges and recovers on a file system of its own. It is killed at a seeded point, the kernel
 writes a random part of the unsynced pages, and the rest is dropped, as when a disk is reconnected without a reboot. No
 acknowledged change may be lost, every fragment that counts as present must be readable, and the index must not need a
-rebuild.
+rebuild. A rebuild from the tables of contents must have the same result.
 """
 
 import argparse
@@ -21,14 +23,16 @@ from dataclasses import replace
 from functools import reduce
 from operator import xor
 
-from app.adapters.storage import deletion, index_rebuild, recovery, segments
+from app.adapters.storage import deletion, index_rebuild, recovery, segments, shared_sync
 from app.adapters.storage.compaction import SegmentMaintenance
 from app.adapters.storage.contents import ContentsFile, decode_row
 from app.adapters.storage.index import Index
 from app.adapters.storage.index_watch import check_index
+from app.adapters.storage.segment_format import PAGE
 from app.adapters.storage.segment_writer import BlobWrite, SegmentWriter
 from app.core.checksums import block_checksums
 from app.ports.storage import BlobName, FragmentDigest, fragment_checksum
+from app.runtime import disk_space, page_cache
 from app.runtime.durable_files import sync_file_system
 from tests.chaos.accidents.sandbox import run_in_sandbox
 from tests.support.server import temporary_directory
@@ -72,12 +76,29 @@ class Victim:
         signal.signal(signal.SIGALRM, signal.SIG_DFL)
         for name in _CALLS:
             setattr(os, name, counted(getattr(os, name)))
+        disk_space.punch = counted(self._in_two_steps(counted(disk_space.punch)))
+        shared_sync.sync_file_system = counted(sync_file_system)
+        page_cache._is_in_use = self._sometimes(page_cache._is_in_use)
         index_rebuild._RUN_SEGMENTS, index_rebuild._LOAD_ROWS, index_rebuild._BLOCK_BYTES = 5, 20, 7 * 84
         self.device = replace(self.device, sync=os.fdatasync, entropy=random.Random(self.dice.random()).randbytes)
         assert not recovery.recover(self.device).index_damage
         if phase != "recover":
             self._work()
         signal.raise_signal(signal.SIGALRM)
+
+    def _in_two_steps(self, punch):
+        """A file system frees a range from its end, and may need several transactions."""
+
+        def punching(fd, offset, length):
+            kept = self.dice.randrange(1 + length // PAGE) * PAGE
+            return punch(fd, offset + kept, length - kept) and punch(fd, offset, kept)
+
+        return punching
+
+    def _sometimes(self, is_in_use):
+        """Pages that a socket still refers to prevent a hole, so the record is marked dead instead."""
+        share = self.dice.choice((0, 0, 0.2, 1))
+        return lambda fd, offset: self.dice.random() < share or is_in_use(fd, offset)
 
     def _work(self):
         device, _ = recovery.join_device(self.device)
@@ -156,15 +177,15 @@ def _live_records(device, segment_id):
     return live
 
 
-def survive(directory, seeds):
+def survive(directory, seeds, phases=PHASES, file_system="ext4"):
     """Run the seeds one after another on one device; returns the number of power failures in each phase."""
     failures, stored = Counter(), set()
-    with closing(LoopDisk(directory / "disk", 128 << 20)) as disk:
+    with closing(LoopDisk(directory / "disk", (128 if file_system == "ext4" else 512) << 20, file_system)) as disk:
         device = device_at(disk.path / "device", segment_bytes_max=128 << 10, step_bytes=32 << 10, small_index_bytes=0)
         recovery.recover(device)
         for seed in seeds:
             print(f"seed {seed}", end="\r", file=sys.stderr)
-            dice, last, expected = random.Random(seed), PHASES[seed % len(PHASES)], dict.fromkeys(stored, "+")
+            dice, last, expected = random.Random(seed), phases[seed % len(phases)], dict.fromkeys(stored, "+")
             for phase in [last] if last in PHASES[:3] else [dice.choice(PHASES[:3]), last]:
                 if phase == "rebuild":
                     shutil.rmtree(device.index)
@@ -174,8 +195,11 @@ def survive(directory, seeds):
                     disk.flush_some_pages(dice)
                     disk.fail_power()
                     failures[phase] += 1
+            loses_index = last in ("delete", "compact") and dice.random() < 0.25
+            if loses_index:
+                shutil.rmtree(device.index)
             report = recovery.recover(device)
-            assert last == "rebuild" or not report.rebuilt, report
+            assert last == "rebuild" or loses_index or not report.rebuilt, report
             stored = _verify(device, expected)
     return failures
 
@@ -184,11 +208,15 @@ def main():
     parser = argparse.ArgumentParser(prog="python -m tests.chaos.power_failure", description=__doc__)
     parser.add_argument("--seeds", type=int, default=200)
     parser.add_argument("--first", type=int, default=0)
+    parser.add_argument("--phases", nargs="+", choices=PHASES, default=PHASES)
+    parser.add_argument("--file-system", choices=("ext4", "xfs", "btrfs"), default="ext4")
     given = parser.parse_args()
     with temporary_directory() as directory:
         # A mount namespace that another program creates would inherit a public mount, and keep it shut down.
         seeds = [*range(given.first, given.first + given.seeds)]
-        failures = Counter(run_in_sandbox(survive, directory, seeds, seconds=60 * given.seeds))
+        failures = Counter(
+            run_in_sandbox(survive, directory, seeds, given.phases, given.file_system, seconds=60 * given.seeds)
+        )
     print(f"{given.seeds} seeds passed, with {failures.total()} power failures: {dict(failures)}")
 
 

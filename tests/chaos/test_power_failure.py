@@ -4,6 +4,8 @@ import errno
 import os
 from contextlib import closing, suppress
 
+import pytest
+
 from app.runtime.durable_files import writeback_error
 from tests.chaos.accidents.sandbox import call, run_in_sandbox
 from tests.chaos.power_failure import PHASES, survive
@@ -14,6 +16,12 @@ from tests.support.waiting import wait_until
 
 def test_power_failure_in_each_phase_keeps_acknowledged_changes(tmp_path):
     assert run_in_sandbox(survive, tmp_path, [*range(2 * len(PHASES))]).keys() == set(PHASES)
+
+
+@pytest.mark.parametrize("file_system", ["xfs", "btrfs"])
+def test_power_failure_during_deletion_or_compaction_keeps_acknowledged_changes(tmp_path, file_system):
+    phases = ["delete", "compact"]
+    assert run_in_sandbox(survive, tmp_path, [*range(6)], phases, file_system).keys() == set(phases)
 
 
 def recover_on_a_full_disk(directory):

@@ -16,15 +16,11 @@ from typing import Final
 
 from app.adapters.storage import deletion, device_files, index_check, replay, segment_format, segments, system_calls
 from app.adapters.storage.contents import encode_row, seal_file
-from app.adapters.storage.deletion import (
-    MERGE_LOCK_BYTE,
-    punch_records,
-)
+from app.adapters.storage.deletion import MERGE_LOCK_BYTE
 from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.device_state import mark_damaged
 from app.adapters.storage.index import Index
 from app.adapters.storage.index_counts import SegmentCounts
-from app.adapters.storage.journal import locked_journal
 from app.adapters.storage.open_segment import OpenSegment
 from app.adapters.storage.replay import is_indexed
 from app.adapters.storage.segment_format import (
@@ -101,9 +97,7 @@ class SegmentMaintenance:
     def _finish_abandoned(self) -> None:
         """Finish the deletions, merges and segments of processes that have died."""
         device, index = self._device, self._index
-        with locked_journal(device) as journal:
-            if journal.is_unfinished:
-                deletion.finish_deletions(device, index, journal)
+        deletion.finish_abandoned(device, index)
         for segment_id in device.pending_ids():
             finish_merge(device, index, segment_id)
             self._settle(segment_id)
@@ -232,6 +226,7 @@ def merge(device: DeviceFiles, index: Index, sources: list[SegmentHead]) -> bool
             fds[source.segment_id] = os.open(device.path(source.segment_id), os.O_RDWR | os.O_CLOEXEC)
             if not system_calls.try_lock_byte(fds[source.segment_id], MERGE_LOCK_BYTE):
                 return False
+        deletion.finish_abandoned(device, index)  # a record that is partly deleted would look damaged
         copy = OpenSegment(device, tuple(source.segment_id for source in sources), device_files.MERGING_SUFFIX)
         try:
             moves = _copy(device, index, sources, fds, copy)
@@ -246,7 +241,7 @@ def merge(device: DeviceFiles, index: Index, sources: list[SegmentHead]) -> bool
             copy.close()
         for _, old in moves:
             if system_calls.try_lock_byte(fds[old.segment_id], old.offset):
-                punch_records(fds[old.segment_id], [old])
+                deletion.punch_payload(fds[old.segment_id], old)
         return True
     finally:
         for fd in fds.values():

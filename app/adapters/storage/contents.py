@@ -1,11 +1,16 @@
 """The table of contents that follows the records of a sealed segment.
 
 It lists the live records without a read of each header. It is optional: if it is missing or damaged, the headers are
-read instead. A record is marked deleted in the table only after its header is durably marked dead.
+read instead. A record counts as deleted if its bit is cleared, or if its header is a hole and the table has a trailer.
+Most deletions therefore neither read nor write the table. A bit is cleared only after the record is durably deleted.
+
+The trailer is a hole itself. It shows that the file system reports holes, and that no copy of the file has filled them.
+Release 0.4.0 ignores holes, and takes a table with a trailer for damaged.
 
 Functions block and raise OSError. Format: docs/internals/device-index.md.
 """
 
+import errno
 import os
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
@@ -18,6 +23,7 @@ from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index import decode_entry, encode_entry
 from app.adapters.storage.index_walk import ENTRY
 from app.adapters.storage.segment_format import PAGE, IndexEntry, SegmentHead
+from app.runtime import disk_space
 
 ID_BYTES: Final = 16
 ROW_BYTES: Final = ID_BYTES + ENTRY.size
@@ -27,6 +33,7 @@ _SECTOR: Final = 512  # written atomically, so each sector of the bitmap has its
 _CHECKSUM_BYTES: Final = 8
 _SECTOR_BITS: Final = 8 * (_SECTOR - _CHECKSUM_BYTES)
 _OFFSET_AT: Final = ID_BYTES + 8
+_TRAILER_BYTES: Final = 2 * PAGE + 1  # the length of a table is even, so the size of the file shows a trailer
 
 
 def encode_row(entry: IndexEntry) -> bytes:
@@ -74,9 +81,16 @@ class ContentsFile:
         self._sectors = -(-end // (PAGE * _SECTOR_BITS))
         self._seed = xxhash.xxh3_64_intdigest(head.key + end.to_bytes(8) + device.contents_salt())
 
-    def read(self) -> ContentsTable | None:
-        """The table, with one read. None if it is missing or damaged."""
-        size, rows_at = os.fstat(self._fd).st_size - self._end, self._sectors * _SECTOR
+    def read(self, within: range | None = None) -> ContentsTable | None:
+        """The table, with one read. None if it is missing or damaged.
+
+        `within`: the offsets of interest. Holes elsewhere are not searched for, so deleted records may be listed there.
+        """
+        size = os.fstat(self._fd).st_size - self._end
+        rows_at = self._sectors * _SECTOR
+        has_trailer = size % 2 == 1
+        if has_trailer:
+            size -= _TRAILER_BYTES
         if not rows_at < size <= rows_at + self._end // PAGE * ROW_BYTES:
             return None
         data = os.pread(self._fd, size, self._end)
@@ -84,7 +98,15 @@ class ContentsFile:
         bodies = [part[:-_CHECKSUM_BYTES] for part in parts]
         if parts != [self._with_checksum(number, body) for number, body in enumerate(bodies)]:
             return None
-        return ContentsTable(b"".join(bodies[:-1]), bodies[-1])
+        bitmap = b"".join(bodies[:-1])
+        if not has_trailer:
+            return ContentsTable(bitmap, bodies[-1])
+        if not self._has_intact_trailer():
+            return None
+        live = bytearray(bitmap)
+        for hole in _holes(self._fd, range(self._end) if within is None else within):
+            _clear_bits(live, range(-(-hole.start // PAGE), hole.stop // PAGE))
+        return ContentsTable(bytes(live), bodies[-1])
 
     def write(self, rows: Sequence[bytes]) -> None:
         """Replace the table; not durable yet. `rows`: in disk order. Without free space, the segment gets none."""
@@ -97,26 +119,52 @@ class ContentsFile:
         os.ftruncate(self._fd, self._end)
         try:
             # If the write extended the file, XFS would allocate the file's size again beyond its end, and keep it.
-            os.ftruncate(self._fd, self._end + len(table))
+            os.ftruncate(self._fd, self._end + len(table) + _TRAILER_BYTES)
             system_calls.write_all(self._fd, [table], self._end)
+            if not self._has_intact_trailer():
+                os.ftruncate(self._fd, self._end + len(table))
         except OSError as error:
             if not system_calls.is_full(error):
                 raise
             os.ftruncate(self._fd, self._end)
 
     def remove(self, offsets: Iterable[int]) -> bool:
-        """Mark records as deleted; not durable yet. Returns whether the file must be synced."""
+        """Record that records were durably deleted. Returns whether the file must be synced."""
+        size = os.fstat(self._fd).st_size
         is_written = False
         for offset in offsets:
+            if offset >= self._end or (disk_space.is_hole(self._fd, offset) and self._ensure_trailer()):
+                continue
             number, bit = divmod(offset // PAGE, _SECTOR_BITS)
             at = self._end + number * _SECTOR
-            stored = os.pread(self._fd, _SECTOR, at) if offset < self._end else b""
+            stored = os.pread(self._fd, _SECTOR, at)
             bits = bytearray(stored[:-_CHECKSUM_BYTES])
             if stored == self._with_checksum(number, bytes(bits)):
                 bits[bit // 8] &= ~(1 << bit % 8)
                 system_calls.write_all(self._fd, [self._with_checksum(number, bytes(bits))], at)
                 is_written = True
-        return is_written
+        return is_written or os.fstat(self._fd).st_size != size
+
+    def _ensure_trailer(self) -> bool:
+        """Append the trailer to a table of release 0.4.0. False if the table has no intact trailer."""
+        size = os.fstat(self._fd).st_size
+        if size <= self._end:
+            return False
+        if size % 2 == 1:
+            return self._has_intact_trailer()
+        try:
+            os.ftruncate(self._fd, size + _TRAILER_BYTES)
+        except OSError as error:
+            if not system_calls.is_full(error):
+                raise
+            return False
+        if self._has_intact_trailer():
+            return True
+        os.ftruncate(self._fd, size)
+        return False
+
+    def _has_intact_trailer(self) -> bool:
+        return disk_space.is_hole(self._fd, os.fstat(self._fd).st_size - 1)
 
     def discard(self) -> None:
         """Remove the table durably."""
@@ -126,6 +174,25 @@ class ContentsFile:
 
     def _with_checksum(self, number: int, body: bytes) -> bytes:
         return body + xxhash.xxh3_64_digest(body, seed=self._seed ^ number)
+
+
+def _holes(fd: int, within: range) -> Iterator[range]:
+    """The holes in a range of offsets before the table. They end early if another process removes the table."""
+    stop = within.start
+    try:
+        while stop < within.stop and (start := os.lseek(fd, stop, os.SEEK_HOLE)) < within.stop:
+            stop = os.lseek(fd, start, os.SEEK_DATA)
+            yield range(start, min(stop, within.stop))
+    except OSError as error:
+        if error.errno != errno.ENXIO:
+            raise
+
+
+def _clear_bits(bitmap: bytearray, bits: range) -> None:
+    first = bits.start // 8
+    part = bitmap[first : -(-bits.stop // 8)]
+    kept = int.from_bytes(part, "little") & ~(((1 << len(bits)) - 1) << bits.start % 8)
+    bitmap[first : first + len(part)] = kept.to_bytes(len(part), "little")
 
 
 def seal_file(device: DeviceFiles, fd: int, head: SegmentHead, end: int, rows: Sequence[bytes] | None) -> int:

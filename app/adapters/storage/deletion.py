@@ -1,14 +1,18 @@
 """Deletes blobs from a device. Functions block; they run in native threads.
 
-A deletion is noted in the journal, marks the record dead, removes it from the index and from the table of contents, and
-frees its pages. If it is interrupted, the record's header decides whether it took place.
+A batch of records is locked, confirmed by their headers, and noted in the journal. Each record is then punched out, or
+marked dead where that is impossible. One sync covers all segments, and only then does the index forget the records.
+
+If a batch is interrupted, the record decides: an intact one stays, and any other is deleted again. Manual:
+docs/internals/storage.md.
 """
 
 import errno
 import os
 from collections import defaultdict
-from collections.abc import Iterable
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import ExitStack, closing, suppress
+from dataclasses import dataclass, field
 from typing import Final
 
 from app.adapters.storage import segment_format, segments, system_calls
@@ -18,68 +22,204 @@ from app.adapters.storage.index import Index
 from app.adapters.storage.journal import DELETIONS_MAX, Deletion, DeviceJournal, locked_journal
 from app.adapters.storage.segment_format import PAGE, RecordHead, RecordLocation, SegmentHead
 from app.adapters.storage.segments import SegmentFile, read_end, read_head
+from app.adapters.storage.shared_sync import sync_segments
 from app.core.errors import Corrupt, Full, StoreError
-from app.core.limits import (
-    CHUNK_BYTES_MAX,
-)
 from app.core.model import BlobId
-from app.ports.storage import BlobName
+from app.ports.storage import BlobName, DiskPosition
 from app.runtime import disk_space, page_cache
 
 MERGE_LOCK_BYTE = 0
 """The byte of a segment that deletions lock shared and a merge locks exclusively."""
 DeleteOutcome = bool | StoreError
 
-_BATCH_S: Final = 4.0  # then the rest of a batch is deferred, so that a slow disk is not taken for one that hangs
+_CALL_S: Final = 4.0  # then the rest of a call is deferred, so that a slow disk is not taken for one that hangs
+_BATCH_S: Final = 1.5  # for reading the headers of one batch; the other records are deferred
+_BATCH_SEGMENTS_MAX: Final = 64  # each has a descriptor and locks; about one second of a hard disk
+
+
+@dataclass(slots=True)
+class _LockedSegment:
+    """An open segment, and its locked records that are to be deleted."""
+
+    fd: int
+    head: SegmentHead
+    entries: list[Deletion] = field(default_factory=list)  # to be removed from the index
+    confirmed: list[Deletion] = field(default_factory=list)  # their header agrees with the entry
+    headless: list[Deletion] = field(default_factory=list)  # their space is freed with the segment
+
+
+def in_batches(positions: Mapping[BlobId, DiskPosition | RecordLocation]) -> Iterator[list[BlobId]]:
+    """The blobs in disk order, in groups that share a sync."""
+    batch: list[BlobId] = []
+    segment_ids: set[int] = set()
+    for blob_id, position in sorted(positions.items(), key=lambda item: item[1]):
+        segment_ids.add(position.segment_id)
+        if len(batch) == DELETIONS_MAX or len(segment_ids) > _BATCH_SEGMENTS_MAX:
+            yield batch
+            batch = []
+            segment_ids = {position.segment_id}
+        batch.append(blob_id)
+    if batch:
+        yield batch
 
 
 def delete_blobs(device: DeviceFiles, index: Index, blob_ids: list[BlobId]) -> list[DeleteOutcome]:
-    """Delete blobs. For each, in order: True when it is gone, False when it is to be tried again, or the error.
-
-    The journal takes one fdatasync, and each segment at most two.
-    """
+    """Delete blobs. For each, in order: True when it is gone, False when it is to be tried again, or the error."""
     outcomes: dict[BlobId, DeleteOutcome] = {}
-    deadline_s = device.clock() + _BATCH_S
+    deadline_s = device.clock() + _CALL_S
     try:
         places = index.locations(blob_ids)
         outcomes = {blob_id: True for blob_id in blob_ids if blob_id not in places}
-        stored = sorted(places.items(), key=lambda record: record[1])
-        for at in range(0, len(stored), DELETIONS_MAX):
-            if not at or device.clock() < deadline_s:
-                outcomes.update(_delete_batch(device, index, stored[at : at + DELETIONS_MAX], deadline_s))
+        for number, batch in enumerate(in_batches(places)):
+            if not number or device.clock() < deadline_s:
+                outcomes.update(_delete_batch(device, index, [(blob_id, places[blob_id]) for blob_id in batch]))
     except (StoreError, OSError) as error:
         return [outcomes.get(blob_id, _store_error(error)) for blob_id in blob_ids]
     return [outcomes.get(blob_id, False) for blob_id in blob_ids]
 
 
-def _delete_batch(
-    device: DeviceFiles, index: Index, batch: list[Deletion], deadline_s: float
-) -> dict[BlobId, DeleteOutcome]:
+def _delete_batch(device: DeviceFiles, index: Index, batch: list[Deletion]) -> dict[BlobId, DeleteOutcome]:
     outcomes: dict[BlobId, DeleteOutcome] = {}
-    with locked_journal(device) as journal:
-        with suppress(Full):  # only deletions can free the space; the journal then overflows
+    with locked_journal(device) as journal, ExitStack() as files:
+        with suppress(Full):  # only deletions can free the space; the journal then grows
             if journal.is_unfinished:
                 finish_deletions(device, index, journal)
             if len(journal) + len(batch) > DELETIONS_MAX:
                 index.checkpoint_with(journal)
-        has_failed, journal.is_unfinished = journal.is_unfinished, True
-        journal.add(batch)
-        journal.write()
-        for segment_id, group in _by_segment(batch).items():
+        locked = []
+        deadline_s = device.clock() + _BATCH_S
+        for fd, group in _open_segments(device, files, batch, outcomes):
             try:
-                outcomes.update(_delete_in_segment(device, index, segment_id, group))
+                if segment := _lock_records(device, index, fd, group):
+                    locked.append(segment)
             except (StoreError, OSError) as error:
                 outcomes.update((blob_id, _store_error(error)) for blob_id, _ in group)
-                has_failed = True
             if device.clock() > deadline_s:
                 break
-        journal.is_unfinished = has_failed
-        journal.write(sync=False)
-    return outcomes
+        if locked:
+            outcomes.update(_delete_locked(device, index, journal, locked))
+        undecided = [blob_id for blob_id, _ in batch if blob_id not in outcomes]
+        remaining = index.locations(undecided)  # another process may have deleted some
+    return outcomes | {blob_id: blob_id not in remaining for blob_id in undecided}
+
+
+def _open_segments(
+    device: DeviceFiles, files: ExitStack, batch: list[Deletion], outcomes: dict[BlobId, DeleteOutcome]
+) -> Iterable[tuple[int, list[Deletion]]]:
+    """A descriptor for each segment, and its records. Failures are added to `outcomes`.
+
+    Headers are read one at a time, so that clients do not wait behind them. When space is low, all are requested at
+    once, so that they do not each wait behind the writes of clients.
+    """
+    opened = _open_each(device, files, batch, outcomes)
+    if not device.is_space_low():
+        return opened
+    groups = list(opened)
+    for fd, group in groups:
+        for offset in (0, *(place.offset for _, place in group if place.offset < segment_format.OFFSET_MAX)):
+            os.posix_fadvise(fd, offset, PAGE, os.POSIX_FADV_WILLNEED)
+    return groups
+
+
+def _open_each(
+    device: DeviceFiles, files: ExitStack, batch: list[Deletion], outcomes: dict[BlobId, DeleteOutcome]
+) -> Iterator[tuple[int, list[Deletion]]]:
+    for segment_id, group in _by_segment(batch).items():
+        try:
+            # Only by its final name: undoing a merge would restore what was deleted in the merged segment.
+            fd = files.enter_context(device.open_for_update(segment_id))
+        except FileNotFoundError:
+            continue
+        except OSError as error:
+            outcomes.update((blob_id, _store_error(error)) for blob_id, _ in group)
+            continue
+        yield fd, group
+
+
+def _lock_records(device: DeviceFiles, index: Index, fd: int, group: list[Deletion]) -> _LockedSegment | None:
+    """None if all of the records are in use.
+
+    Only a record whose header confirms its entry is overwritten: a damaged entry may point into another record.
+    """
+    head = read_head(fd)
+    if head is None or not system_calls.try_lock_byte_shared(fd, MERGE_LOCK_BYTE) or _has_sources_left(device, head):
+        return None
+    segment = _LockedSegment(fd, head)
+    locked = [(blob_id, place) for blob_id, place in group if system_calls.try_lock_byte(fd, place.offset)]
+    current = index.locations(blob_id for blob_id, _ in locked)
+    for blob_id, place in locked:
+        if current.get(blob_id) != place:
+            continue
+        segment.entries.append((blob_id, place))
+        found = _read_header(fd, head, place)
+        if _confirms(found, blob_id, place):
+            segment.confirmed.append((blob_id, place))
+            continue
+        index.is_suspect = True
+        if found is None:
+            segment.headless.append((blob_id, place))
+    return segment if segment.entries else None
+
+
+def _delete_locked(
+    device: DeviceFiles, index: Index, journal: DeviceJournal, locked: list[_LockedSegment]
+) -> dict[BlobId, DeleteOutcome]:
+    """After a failure, the journal stays unfinished."""
+    outcomes: dict[BlobId, DeleteOutcome] = {}
+    was_unfinished = journal.is_unfinished
+    journal.is_unfinished = True
+    journal.add([entry for segment in locked for entry in segment.entries])
+    journal.write()
+    erased = _change_segments(device, locked, _erase, outcomes)
+    erased = _change_segments(device, erased, _update_contents, outcomes)
+    gone = [entry for segment in erased for entry in segment.entries]
+    index.remove(gone)
+    with suppress(Full):  # the scrub corrects the statistics
+        index.measure({segment.head.segment_id: segment.fd for segment in erased})
+    journal.is_unfinished = was_unfinished or bool(outcomes)
+    journal.write(sync=False)
+    return outcomes | {blob_id: True for blob_id, _ in gone}
+
+
+def _change_segments(
+    device: DeviceFiles,
+    locked: list[_LockedSegment],
+    change: Callable[[DeviceFiles, _LockedSegment], bool],
+    failures: dict[BlobId, DeleteOutcome],
+) -> list[_LockedSegment]:
+    """Change each segment durably, and return those that did not fail. `change` returns whether it has written."""
+    done = []
+    written = []
+    for segment in locked:
+        try:
+            if change(device, segment):
+                written.append(segment.fd)
+            done.append(segment)
+        except OSError as error:
+            failures.update((blob_id, _store_error(error)) for blob_id, _ in segment.entries)
+    sync_segments(device, written)
+    return done
+
+
+def _erase(device: DeviceFiles, segment: _LockedSegment) -> bool:
+    exclude_deletions(device, segment.fd)
+    erase_records(segment.fd, segment.head, segment.confirmed)
+    return True
+
+
+def _update_contents(device: DeviceFiles, segment: _LockedSegment) -> bool:
+    return _remove_from_contents(device, segment.fd, segment.head, segment.confirmed + segment.headless)
+
+
+def finish_abandoned(device: DeviceFiles, index: Index) -> None:
+    """Finish a batch that failed, or whose process has died. Raises StoreError, OSError."""
+    with locked_journal(device) as journal:
+        if journal.is_unfinished:
+            finish_deletions(device, index, journal)
 
 
 def finish_deletions(device: DeviceFiles, index: Index | None, journal: DeviceJournal) -> None:
-    """Remove the journal's records from the index and the tables of contents, unless they are still live.
+    """Remove the journal's records from the index and the tables of contents, unless they are still live and intact.
 
     `index`: None before a rebuild. Raises StoreError, OSError.
     """
@@ -90,17 +230,43 @@ def finish_deletions(device: DeviceFiles, index: Index | None, journal: DeviceJo
             exclude_deletions(device, fd)
             if (head := read_head(fd)) is None:
                 continue
-            found = {record: _read_header(fd, head, record[1]) for record in group}
-            gone = [record for record, header in found.items() if header is None or header.dead]
+            if journal.is_unfinished:
+                _erase_again(device, fd, head, group)
+            gone = [record for record in group if (found := _read_header(fd, head, record[1])) is None or found.dead]
             if journal.is_unfinished:
                 device.sync(fd)
-                if _remove_from_contents(device, fd, head, gone):
-                    device.sync(fd)
+                _remove_from_contents(device, fd, head, gone)
+                device.sync(fd)  # the table may have been changed by the process that died
             if index is not None:
                 index.remove(gone)
-                index.set_allocated(segment_id, system_calls.allocated_bytes(fd))
+                index.measure({segment_id: fd})
     journal.is_unfinished = False
     journal.write(sync=False)
+
+
+def _erase_again(device: DeviceFiles, fd: int, head: SegmentHead, records: list[Deletion]) -> None:
+    """Complete the deletion of records that are dead or partly punched out. A reader may have leased one since."""
+    for blob_id, place in records:
+        found = _read_header(fd, head, place)
+        if found is None or not _confirms(found, blob_id, place):
+            continue
+        if not found.dead and _has_intact_payload(fd, place, found):
+            continue
+        if device.is_exclusive or system_calls.try_lock_byte(fd, place.offset):
+            erase_records(fd, head, [(blob_id, place)])
+        else:
+            mark_dead(fd, head, [(blob_id, place)])
+
+
+def _has_intact_payload(fd: int, place: RecordLocation, found: RecordHead) -> bool:
+    """False also for a bad sector, as in `_read_header`."""
+    try:
+        with segments.with_readahead(fd) as source:
+            return segments.payload_matches(source, place.offset, found)
+    except OSError as error:
+        if error.errno != errno.EIO:
+            raise
+        return False
 
 
 def is_intact(device: DeviceFiles, blob_id: BlobId, place: RecordLocation) -> bool:
@@ -138,6 +304,10 @@ def _read_header(fd: int, head: SegmentHead, place: RecordLocation) -> RecordHea
         return None
 
 
+def _confirms(found: RecordHead | None, blob_id: BlobId, place: RecordLocation) -> bool:
+    return found is not None and (found.name.blob_id, found.length) == (blob_id, place.length)
+
+
 def _remove_from_contents(device: DeviceFiles, fd: int, head: SegmentHead, records: list[Deletion]) -> bool:
     end = read_end(fd, head)
     return end is not None and ContentsFile(device, fd, head, end).remove(place.offset for _, place in records)
@@ -164,96 +334,37 @@ def mark_dead(fd: int, segment: SegmentHead, records: Iterable[tuple[BlobId, Rec
         system_calls.write_all(fd, [segment_format.encode_record_head(segment, place.offset, dead)], place.offset)
 
 
-def join_adjacent_records(records: Iterable[tuple[BlobId, RecordLocation]]) -> list[tuple[BlobId, RecordLocation]]:
-    """Join adjacent dead records into longer ones, each under the id of its first and up to the longest valid length.
+def erase_records(fd: int, segment: SegmentHead, records: list[Deletion]) -> None:
+    """Punch out locked records. Not durable yet. Raises OSError.
 
-    Scans then read fewer heads, and the freed range has no gaps.
+    A record that cannot be freed completely keeps a dead header, so that a scan can skip its remains. A merge frees it.
     """
-    joined: list[tuple[BlobId, RecordLocation]] = []
+    for run in _adjacent_runs(records):
+        if len(run) > 1 and _punch_whole(fd, run[0][1].offset, run[-1][1].end):
+            continue
+        for blob_id, place in run:
+            if not _punch_whole(fd, place.offset, place.end):
+                punch_payload(fd, place)  # first, because a hole must spare the folio of a header that was just written
+                mark_dead(fd, segment, [(blob_id, place)])
+
+
+def punch_payload(fd: int, place: RecordLocation) -> None:
+    """Free as much of a locked record's payload as is safe. Raises OSError."""
+    start, end = page_cache.safe_hole(fd, place.offset + PAGE, place.end)
+    disk_space.punch(fd, start, end - start)
+
+
+def _punch_whole(fd: int, start: int, end: int) -> bool:
+    return page_cache.safe_hole(fd, start, end) == (start, end) and disk_space.punch(fd, start, end - start)
+
+
+def _adjacent_runs(records: list[Deletion]) -> list[list[Deletion]]:
+    runs: list[list[Deletion]] = []
     for blob_id, place in sorted(records, key=lambda record: record[1].offset):
-        if joined:
-            first_id, first = joined[-1]
-            length = place.offset + segment_format.record_size(place.length) - first.offset - PAGE
-            if first.offset + segment_format.record_size(first.length) == place.offset and length <= CHUNK_BYTES_MAX:
-                joined[-1] = first_id, RecordLocation(first.segment_id, first.offset, length)
-                continue
-        joined.append((blob_id, place))
-    return joined
-
-
-def punch_records(fd: int, places: Iterable[RecordLocation]) -> None:
-    """Free the pages of dead records. A merge later frees what cannot be punched out now."""
-    for place in places:
-        if _punch_payload(fd, place):
-            disk_space.punch(fd, place.offset, PAGE)
-
-
-def _punch_payload(fd: int, place: RecordLocation) -> bool:
-    """Whether all of the payload was freed. If not, the record needs its head, so that a scan can skip the rest."""
-    payload = place.offset + PAGE, place.offset + segment_format.record_size(place.length)
-    start, end = page_cache.safe_hole(fd, *payload)
-    return disk_space.punch(fd, start, end - start) and (start, end) == payload
-
-
-def _delete_in_segment(
-    device: DeviceFiles, index: Index, segment_id: int, group: list[tuple[BlobId, RecordLocation]]
-) -> Iterable[tuple[BlobId, DeleteOutcome]]:
-    in_use = [(blob_id, False) for blob_id, _ in group]
-    try:
-        # Only by its final name: undoing a merge would restore what was deleted in the merged segment.
-        fd = os.open(device.path(segment_id), os.O_RDWR | os.O_CLOEXEC)
-    except FileNotFoundError:
-        return in_use
-    try:
-        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_RANDOM)
-        head = read_head(fd)
-        if (
-            head is None
-            or not system_calls.try_lock_byte_shared(fd, MERGE_LOCK_BYTE)
-            or _has_sources_left(device, head)
-        ):
-            return in_use
-        exclude_deletions(device, fd)
-        locked = [(blob_id, place) for blob_id, place in group if system_calls.try_lock_byte(fd, place.offset)]
-        current = index.locations(blob_id for blob_id, _ in locked)
-        deleted = [(blob_id, place) for blob_id, place in locked if current.get(blob_id) == place]
-        _delete_records(device, index, fd, head, deleted)
-    finally:
-        os.close(fd)
-    gone = {blob_id for blob_id, _ in deleted}
-    gone.update(blob_id for blob_id, _ in locked if blob_id not in current)
-    return [(blob_id, blob_id in gone) for blob_id, _ in group]
-
-
-def _delete_records(
-    device: DeviceFiles, index: Index, fd: int, head: SegmentHead, entries: list[tuple[BlobId, RecordLocation]]
-) -> None:
-    """Only a record whose head confirms its entry is overwritten: a damaged entry may point into another record. The
-    space of a record with a damaged head is freed with its segment."""
-    records, damaged = [], []
-    for blob_id, place in entries:
-        found = _read_header(fd, head, place)
-        if found is not None and (found.name.blob_id, found.length) == (blob_id, place.length):
-            records.append((blob_id, place))
-        else:
-            index.is_suspect = True
-            damaged += [(blob_id, place)] if found is None else []
-    mark_dead(fd, head, records)
-    device.sync(fd)
-    try:
-        index.remove(entries)
-    except Full:  # the index needs pages even to remove entries; the payloads provide them
-        for _, place in records:
-            _punch_payload(fd, place)
-        index.remove(entries)
-    joined = join_adjacent_records(records)
-    if len(joined) < len(records):
-        mark_dead(fd, head, joined)
-    if _remove_from_contents(device, fd, head, records + damaged) or len(joined) < len(records):
-        device.sync(fd)
-    punch_records(fd, [place for _, place in joined])
-    with suppress(Full):  # only statistics depend on it
-        index.set_allocated(head.segment_id, system_calls.allocated_bytes(fd))
+        if not runs or runs[-1][-1][1].end != place.offset:
+            runs.append([])
+        runs[-1].append((blob_id, place))
+    return runs
 
 
 def _has_sources_left(device: DeviceFiles, head: SegmentHead) -> bool:

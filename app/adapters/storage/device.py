@@ -20,7 +20,7 @@ from typing import Any, TypeVar
 from gevent.event import AsyncResult, Event
 from gevent.lock import BoundedSemaphore
 
-from app.adapters.storage import recovery, system_calls
+from app.adapters.storage import bulk_deletion, recovery, system_calls
 from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index_watch import MustReopen
 from app.adapters.storage.recovery import DeviceMarker
@@ -58,7 +58,6 @@ from app.runtime.tasks import ThreadPool
 T = TypeVar("T")
 _STEPS = 10  # of DEVICE_CALL_SECONDS_MAX
 _STALLED_STEPS_MAX = 120
-_DELETION_BYTES = 64 * limits.KIB  # what a deletion counts as: the disk passes over the record to the next header
 
 
 class SegmentDevice:
@@ -117,6 +116,10 @@ class SegmentDevice:
     def delete_many(self, fragment_ids: Sequence[BlobId]) -> list[bool]:
         """See DeviceStore."""
         return self._store.delete_many(list(fragment_ids)) if fragment_ids else []
+
+    def is_space_low(self) -> bool:
+        """See SegmentStore."""
+        return self._store.is_space_low()
 
     def has_many(self, fragment_ids: Sequence[BlobId]) -> list[bool]:
         """See DeviceStore."""
@@ -237,11 +240,11 @@ class IsolatedDevice:
 
     def delete_bulk(self, fragment_ids: Sequence[BlobId]) -> list[bool]:
         """See DeviceStore."""
-        deleted: list[bool] = []
-        size = self._require_up().budget.request_bytes(limits.BATCH_BYTES_MAX)
-        for some in in_portions(fragment_ids, lambda _: _DELETION_BYTES, size):
-            deleted += self._in_background(partial(SegmentDevice.delete_many, fragment_ids=some))
-        return deleted
+        return bulk_deletion.delete_bulk(self, self._require_up().budget, fragment_ids, self.clock)
+
+    def is_space_low(self) -> bool:
+        """See SegmentStore."""
+        return self._call_device(SegmentDevice.is_space_low)
 
     def _counted(self, outcomes: list[StoreError | None]) -> list[StoreError | None]:
         for error in filter(None, outcomes):

@@ -9,12 +9,14 @@ from pathlib import Path
 
 from app.adapters.storage.segment_format import KEY_BYTES
 from app.core.limits import (
+    DISK_NEARLY_FULL_PERCENT,
     DISK_RESERVE_BYTES,
     INDEX_SMALL_BYTES,
     SEGMENT_BYTES_MAX,
     SEGMENT_STEP_BYTES,
     SLICE_BYTES,
 )
+from app.runtime import disk_space
 from app.runtime.durable_files import sync_directory, write_durably
 
 SEGMENT_SUFFIX = ".seg"
@@ -149,6 +151,17 @@ class DeviceFiles:
             space = os.statvfs(f"{self._where}/index")
             return space.f_bavail * space.f_frsize < max(self.reserve_bytes, SLICE_BYTES)
         return False
+
+    def is_btrfs(self) -> bool:
+        """Btrfs frees an extent only when all of it is punched out, although the file's block count falls at once. The
+        directory must be open."""
+        return disk_space.file_system_magic(self.directory) == disk_space.BTRFS_MAGIC
+
+    def is_space_low(self) -> bool:
+        """Whether the disk is so full that freeing space takes precedence over clients. Raises OSError."""
+        space = os.statvfs(self.files)
+        free = space.f_bavail * space.f_frsize - self.reserve_bytes
+        return free * 100 < space.f_blocks * space.f_frsize * (100 - DISK_NEARLY_FULL_PERCENT)
 
     def free_bytes(self) -> int:
         """Bytes that may still be written before the reserve is touched; never negative."""

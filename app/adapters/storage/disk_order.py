@@ -64,8 +64,9 @@ def _scrub_segment(device: DeviceFiles, index: Index, file: SegmentFile, at: Dis
         if segments.read_head(file.fd) != file.head:
             raise Corrupt("the first page of the segment is damaged")
         _refresh_allocated(index, file)
-    table, end = _table(device, index, file), _end(index, file)
+    end = _end(index, file)
     stop = max(at.offset, min(end, at.offset + size // PAGE * PAGE))
+    table = _table(device, index, file, range(at.offset, stop))
     data = b"" if table else _read(file, at.offset, stop)  # the headers are then read from the cache
     entries = list(_entries(file, table, at.offset, stop))
     stop = max([stop, *(entry.place.end for entry in entries[-1:])])
@@ -79,7 +80,7 @@ def _scrub_segment(device: DeviceFiles, index: Index, file: SegmentFile, at: Dis
             damaged.append(entry.name)
     if stop < end:
         return ScrubPage(intact, damaged, len(data), at._replace(offset=stop))
-    is_complete = table is not None or _count_headers(device, index, file)
+    is_complete = _table(device, index, file) is not None or _count_headers(device, index, file)
     os.posix_fadvise(file.fd, 0, 0, os.POSIX_FADV_DONTNEED)  # a pass would otherwise evict the indexes
     return ScrubPage(
         intact, damaged, len(data), _next_segment(index, at) if is_complete else at._replace(offset=_SEARCH)
@@ -162,14 +163,16 @@ def _read(file: SegmentFile, start: int, stop: int) -> bytes:
         return b""
 
 
-def _table(device: DeviceFiles, index: Index, file: SegmentFile) -> ContentsTable | None:
-    """The table of contents, if it agrees with the index."""
+def _table(device: DeviceFiles, index: Index, file: SegmentFile, within: range | None = None) -> ContentsTable | None:
+    """The table of contents, if it agrees with the index. With `within` (see ContentsFile), it may list more."""
     counts, table = index.count(file.head.segment_id), None
     try:
-        table = ContentsFile(device, file.fd, file.head, counts.end).read() if counts.is_sealed else None
+        table = ContentsFile(device, file.fd, file.head, counts.end).read(within) if counts.is_sealed else None
     except OSError as error:
         _raise_unless_damage(error)
-    return table if table is not None and table.live == counts.blobs else None
+    if table is None or table.live < counts.blobs or (within is None and table.live > counts.blobs):
+        return None
+    return table
 
 
 def _entries(file: SegmentFile, table: ContentsTable | None, start: int, stop: int) -> Iterator[IndexEntry]:

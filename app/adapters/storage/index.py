@@ -33,7 +33,7 @@ from app.adapters.storage.index_walk import (
     TOTALS,
     TOTALS_KEY,
 )
-from app.adapters.storage.journal import JOURNAL_BYTES, TOKEN_BYTES, DeviceJournal, locked_journal
+from app.adapters.storage.journal import JOURNAL_RESERVED_BYTES, TOKEN_BYTES, DeviceJournal, locked_journal
 from app.adapters.storage.segment_format import IndexEntry, RecordLocation, SegmentSize
 from app.core.errors import Full, StoreError, Unavailable
 from app.core.limits import INDEX_PAGE_NAMES
@@ -154,7 +154,9 @@ class Index:
         with self._read() as tables:
             totals = tables.get(META, TOTALS_KEY)
             space = index_counts.read_space(tables, totals)
-            index_bytes = JOURNAL_BYTES + (self._layers.used_bytes() + SPARE_BYTES if self._is_on_device else 0)
+            index_bytes = JOURNAL_RESERVED_BYTES + (
+                self._layers.used_bytes() + SPARE_BYTES if self._is_on_device else 0
+            )
             return decode_totals(totals), None if space is None else DeviceSpace(*space, index_bytes)
 
     def count_space(self) -> None:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator, Sequence
 
+from app.adapters.storage.bulk_deletion import delete_bulk
 from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index_watch import MustReopen
 from app.adapters.storage.reopening import StillRecovering, StoreOpener
@@ -99,8 +100,9 @@ class OnlyDevice:
         return self._open_store().delete(blob_id)
 
     def delete_many(self, blob_ids: list[BlobId]) -> list[bool]:
-        """See ChunkStore."""
-        return self._open_store().delete_many(blob_ids)
+        """See ChunkStore, and `DeviceStore.delete_bulk`."""
+        store = self._open_store()
+        return delete_bulk(store, store.budget, blob_ids, self._device.clock)
 
     def names(self, after: BlobId = b"") -> Iterator[BlobName]:
         """See ChunkStore."""

@@ -69,6 +69,7 @@ from app.runtime.batches import BatchLimits, BatchQueue
 from app.runtime.page_cache import fill_without_waiting, is_evicted, read_without_waiting
 from app.runtime.reused_memory import ReusedMemory, new_buffer
 from app.runtime.tasks import ThreadPool
+from app.runtime.telemetry.tolerated import warn
 
 T = TypeVar("T")
 
@@ -174,7 +175,7 @@ class SegmentStore:
         return self.delete_many([blob_id])[0]
 
     def delete_many(self, blob_ids: list[BlobId]) -> list[bool]:
-        """Delete blobs, with one fdatasync per segment. True for each that is gone, in order.
+        """Delete blobs, with shared syncs. True for each that is gone, in order.
 
         False: the blob is being read or moved, or its deletion failed. Raises the first error when all of them failed.
         """
@@ -182,7 +183,13 @@ class SegmentStore:
         errors = [outcome for outcome in outcomes if isinstance(outcome, StoreError)]
         if errors and len(errors) == len(outcomes):
             raise copy_error(errors[0])
+        if errors:
+            warn("some fragments could not be deleted", errors[0], path=str(self._device.root))
         return [outcome is True for outcome in outcomes]
+
+    def is_space_low(self) -> bool:
+        """Whether the disk is so full that deletions do not yield to clients."""
+        return self._read(self._device.is_space_low)
 
     def footprints(self, blob_ids: Sequence[BlobId]) -> list[BlobFootprint]:
         """See ChunkStore."""

@@ -49,8 +49,15 @@ class LoopDisk:
         _run(f"mkfs.{kind}", "-q", *_FORMAT_OPTIONS[kind], self._image)
         self._mount()
 
+    def block_device(self) -> int:
+        """The number of the loop device. On btrfs, that of the files is another one."""
+        source = (
+            subprocess.check_output(["findmnt", "-no", "SOURCE", self.path], text=True) if self._kind == "btrfs" else ""
+        )
+        return os.stat(source.strip()).st_rdev if source else self.path.stat().st_dev
+
     def counts(self) -> DiskCounts:
-        device = self.path.stat().st_dev
+        device = self.block_device()
         fields = [
             int(one) for one in Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read_text().split()
         ]
@@ -119,4 +126,4 @@ class LoopDisk:
 
 
 def _run(*command):
-    subprocess.run(command, check=True)
+    subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
