@@ -3,6 +3,7 @@
 Gateways share one database. Leases in it let one gateway at a time do each kind of background work.
 """
 
+import time
 from collections.abc import Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -10,7 +11,8 @@ from typing import TYPE_CHECKING, Final
 from app.adapters.cluster.client import RemoteCluster
 from app.adapters.kms.local import Sealer
 from app.adapters.metadata.store import SqlStore
-from app.adapters.shared_counters import FileReadTracker
+from app.adapters.read_sockets import NodeReadTracker
+from app.adapters.shared_counters import OldestReads
 from app.api.admin import buckets
 from app.api.admin.app import AdminApi, AdminAuthenticator, admin_application
 from app.core import limits
@@ -27,7 +29,6 @@ from app.operations.node.credentials import command_submitter
 from app.operations.node.data_dir import DataDir
 from app.ports.storage import ChunkStore
 from app.services.background.shared_reads import ClusterReadTracker
-from app.services.backup.chunks import HeldReads
 from app.services.backup.isolation import IsolatedRemotes, is_isolated
 from app.services.cluster import census_exchange
 from app.services.cluster.admin import ClusterStatus
@@ -74,10 +75,9 @@ def build(config: InheritedConfig) -> Application:
     rate_limits.count_gateways(running, cluster)
     sealer = build_sealer(running)
     deps = _background_deps(running, store, opened.chunks, cluster, sealer)
-    reads = HeldReads(FileReadTracker(DataDir(settings.data_dir).reads))
     process = BackupProcess(settings, running.log, running.offload, config.master_keys, cluster.read_barrier)
     source = MetadataSource(process, store, cluster, sealer)
-    backups = ServerBackups(source, opened.chunks, reads, deps.remotes)
+    backups = ServerBackups(source, opened.chunks, deps.remotes)
     if settings.server_backup_to and not settings.database_backup_to:
         heartbeat.watch_backups(backups.record)
     _start_database_backups(running, deps, sealer, heartbeat)
@@ -96,7 +96,7 @@ def build(config: InheritedConfig) -> Application:
         *_start_census(running, deps, cluster, heartbeat),
         conversion.start_relinking(running, store, opened.chunks),
         Component("database disks", conditions=heartbeat.space.conditions),
-        agent_components.start_collection(running, deps, _track_reads(running, store, reads), database, space_meter),
+        agent_components.start_collection(running, deps, _track_reads(running, store), database, space_meter),
         space.component(space_meter),
         backup_schedules.start_backups(running, backups, source, deps),
         *agent_components.start(running, deps, sealer, meter, partial(is_isolated, store)),
@@ -214,11 +214,14 @@ def _application(
     return Application(flask.wsgi_app, running, viewer_seal(sealer))
 
 
-def _track_reads(running: WorkerProcess, store: SqlStore, own: HeldReads) -> ClusterReadTracker:
-    """Each gateway publishes its oldest running read; nothing that any gateway may still read is collected."""
+def _track_reads(running: WorkerProcess, store: SqlStore) -> ClusterReadTracker:
+    """Report the reads of this gateway to the one that collects garbage."""
     settings = running.config.settings
-    reads = ClusterReadTracker(store, own, settings.node_id, CLOCK_AND_IDS)
-    running.run_every("reads", limits.SHARED_READS_SECONDS, reads.publish_to_gateways)
+    directory = DataDir(settings.data_dir).reads
+    oldest = OldestReads(directory)
+    reads = ClusterReadTracker(store, NodeReadTracker(directory), settings.node_id, CLOCK_AND_IDS, time.monotonic)
+    running.run_every("reads", limits.SHARED_READS_SECONDS, lambda: reads.publish(oldest.oldest_ms())).run_now()
+    running.run_every("read holds", limits.SHARED_READS_SECONDS, reads.answer)
     return reads
 
 

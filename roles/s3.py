@@ -7,7 +7,6 @@ from typing import NamedTuple
 
 from app.adapters.cluster.local import CommandSocketClient, StateFileFollower
 from app.adapters.kms.local import Sealer, SessionTokens
-from app.adapters.shared_counters import FileReadTracker
 from app.api.iam import app
 from app.api.iam.app import QueryApplication
 from app.api.iam.request import IamUseCases
@@ -71,7 +70,7 @@ from roles.control.key_services import build_key_services
 from roles.control.sealing import build_sealer, viewer_seal
 from roles.jobs import background
 from roles.jobs.read_through import CopierDeps, reading_through
-from roles.jobs.transfers import build_reader
+from roles.jobs.transfers import build_reader, report_reads
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
 from roles.storage import declared_buckets
@@ -176,8 +175,7 @@ def _handler_table(
         store, chunks, BufferPool(settings.buffer_pool_bytes, spill_directory=spill), running.offload, CLOCK_AND_IDS
     )
     reading = build_reader(running, store, chunks, remotes)
-    reads = FileReadTracker(DataDir(settings.data_dir).reads)
-    running.run_every("reads", limits.READ_TRACKER_SECONDS, lambda: reads.publish(reading.oldest_ms()))
+    report_reads(running, reading, "reads")
     objects = Objects(store, blobs, reading, guard, builder, settings.inline_bytes)
     copying = ObjectCopier(objects, blobs, reading, guard, builder)
     use_cases = S3UseCases(

@@ -6,7 +6,7 @@ from functools import partial
 from app.adapters.cluster.local import StateFileWriter
 from app.adapters.kms.local import Sealer
 from app.adapters.metadata.store import ServerAgentStore, SqlStore
-from app.adapters.shared_counters import FileReadTracker
+from app.adapters.read_sockets import NodeReadTracker
 from app.adapters.standby.files import CONTROL_STATE
 from app.api.admin import permissions, system
 from app.api.admin.app import AdminApi, admin_application
@@ -25,7 +25,6 @@ from app.operations.node import credentials
 from app.operations.node.data_dir import DataDir
 from app.operations.node.server_places import copied_files
 from app.ports.metadata import MetadataStore
-from app.services.backup.chunks import HeldReads
 from app.services.backup.isolation import IsolatedRemotes, is_isolated, isolate_copy
 from app.services.cluster.database_binding import DatabaseBinding
 from app.services.cluster.silences import Silences
@@ -65,7 +64,7 @@ def build(config: InheritedConfig) -> Application:
     cluster = _open_control_state(running)
     store, binding = _open_database(running, cluster)
     storage = open_storage(running, cluster)
-    reads = HeldReads(FileReadTracker(DataDir(settings.data_dir).reads))
+    reads = NodeReadTracker(DataDir(settings.data_dir).reads)
     key_services = build_key_services(running, cluster.state)
     encryption = background_encryption(running.config.settings, sealer, cluster.state, key_services)
     profiles = ProfileSelector(lambda: cluster.state().placement, lambda: cluster.state().tiers)
@@ -94,7 +93,7 @@ def build(config: InheritedConfig) -> Application:
         space.component(space_meter),
         *agent_components.start(running, deps, sealer, meter, partial(is_isolated, store)),
         backup_schedules.start_checkpoints(running, source, storage.disks),
-        backup_schedules.start_backups(running, ServerBackups(source, storage.chunks, reads, remotes), source, deps),
+        backup_schedules.start_backups(running, ServerBackups(source, storage.chunks, remotes), source, deps),
         admin_api.start_backups(running, submitter, sealer, lambda: not is_isolated(store), store),
         *census.components(),
         Component("health", health_endpoints(health.verdict, Silences(submitter, CLOCK_AND_IDS.now_ms))),

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from app.core.limits import RATE_CELLS, RATE_COLUMNS
+from app.core.read_holds import NO_READ_MS
 from app.runtime.durable_files import write_volatile
 from app.runtime.memory_file import create_memory_file
 
@@ -149,11 +150,9 @@ def _reserve_space(fd: int) -> int:
     return fd
 
 
-NO_READ_MS: Final = 2**62
-
-
-class FileReadTracker:
-    """app.ports.storage.ReadTracker: one file per process, in a directory that every start of the server empties."""
+class OldestReads:
+    """The start of each process's oldest read, for the other gateways: one file per process, in a directory that every
+    start of the server empties."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory

@@ -235,6 +235,10 @@ SHARED_READS_SECONDS: Final = 1.0  # between two publications of a gateway's old
 SHARED_READS_LAG_MS: Final = 3_000  # delay of such a publication, clock differences included
 SHARED_READS_DEAD_MS: Final = 3_600_000  # a gateway silent for longer has no reads under way
 READ_TRACKER_LAG_MS: Final = 3_000  # delay until a read under way is visible; published every second
+READ_QUESTION_BLOBS: Final = 16_384  # due blobs about which the collector asks the readers at once: 256 KiB
+READ_LOOKUP_SECONDS_MAX: Final = 5  # a worker waits this long for lookups in progress before it declines to answer
+READ_ANSWER_SECONDS_MAX: Final = 10  # the collector waits this long for the answers of the gateways
+READ_HOLD_EXPIRY_MS: Final = 60_000  # the reads of a gateway that does not answer for this long lose their holds
 BLOB_GRACE_SECONDS: Final = 300  # between the loss of the last reference and the removal from disk
 
 # --- encryption (docs/internals/encryption.md)

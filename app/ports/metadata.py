@@ -11,7 +11,7 @@ Rules for every implementation (the suites in tests/contract check them):
 docs/internals/storage.md describes the protocol of references and garbage collection.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from app.core.errors import S3Error, StoreError
@@ -471,8 +471,11 @@ class MetadataStore(SnapshotStore, Protocol):
     def blobs_queued(self, blob_ids: Sequence[BlobId]) -> dict[BlobId, int]:
         """When each of these blobs is due for deletion, if it is queued."""
 
+    def contents_released(self, ref_ids: Collection[RefId]) -> set[RefId]:
+        """Those of these contents and uploads that are queued for release, or whose rows are gone."""
+
     def deletions_hold(self, queue: str, number: int, sizes: Mapping[bytes, int]) -> None:
-        """Postpone queued deletions for a backup's hold, and add their sizes to its total. `queue`: BLOB_QUEUE or that
+        """Postpone queued deletions for a hold, and add their sizes to its total. `queue`: BLOB_QUEUE or that
         of a tier's objects. `sizes`: bytes by id. See app/core/backup/holds.py."""
 
     def deletions_release_step(self, queue: str, number: int, limit: int) -> int:

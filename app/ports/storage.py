@@ -9,7 +9,7 @@ Rules for every store (tests/contract/test_chunk_store.py checks them):
 - Only subclasses of StoreError are raised: Full, Missing, Corrupt, Unavailable. See docs/internals/storage.md.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from types import TracebackType
 from typing import Final, NamedTuple, Protocol, TypeVar, runtime_checkable
@@ -19,6 +19,7 @@ import xxhash
 from app.core.errors import StoreError, Unavailable
 from app.core.limits import BULK_BYTES_MAX, BULK_FRAGMENTS_MAX
 from app.core.model import BlobId, ChunkId, FileSpan, RefId
+from app.core.read_holds import ReadHold
 from app.core.space.measurements import DeviceBlocks
 
 T = TypeVar("T")
@@ -395,18 +396,15 @@ class LocalDevice(DeviceStore, Protocol):
         ...
 
 
-# Read tracking: garbage collection waits for reads that began before a blob was freed.
+# Read tracking: garbage collection keeps the blobs that reads in progress need.
 
 
 class ReadTracker(Protocol):
-    """The start of the oldest read under way, over all processes. Entries of dead processes do not count."""
+    """The reads in progress in a process, a node or a cluster. Those of dead processes do not count."""
 
-    def publish(self, oldest_ms: int | None) -> None:
-        """Publish, about once a second, when this process's oldest read began (ms since the epoch); None when there
-        is none."""
-
-    def oldest_ms(self) -> int:
-        """The start of the oldest read of any living process; a time far in the future when there is none."""
+    def holds(self, blob_ids: Collection[BlobId]) -> list[ReadHold] | None:
+        """Every read that began before this call and has not ended, with those of `blob_ids` that it needs. None if
+        they are not all known. May wait for several seconds."""
         ...
 
 

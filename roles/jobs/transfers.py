@@ -4,7 +4,8 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from app.adapters.kms.local import Sealer
-from app.adapters.shared_counters import FileReadTracker
+from app.adapters.read_sockets import ReadSocket
+from app.adapters.shared_counters import OldestReads
 from app.core import limits
 from app.operations.clock import CLOCK_AND_IDS
 from app.operations.node.data_dir import DataDir
@@ -14,6 +15,7 @@ from app.ports.remotes import Remotes, RemoteStore
 from app.ports.storage import ChunkStore
 from app.runtime.buffers import BufferPool
 from app.runtime.telemetry import metrics
+from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.auth.acls import AclResolver
 from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import Authorizer
@@ -71,6 +73,22 @@ def build_reader(
     return ObjectReader(store, chunks, CLOCK_AND_IDS, remotes, failed.note)
 
 
+def report_reads(running: WorkerProcess, reader: ObjectReader, task: str) -> None:
+    """Make garbage collection keep what a reader still needs. For one reader of a process."""
+    directory = DataDir(running.config.settings.data_dir).reads
+    socket = ReadSocket(directory, reader.reads)
+    oldest = OldestReads(directory)
+
+    def publish() -> None:
+        socket.listen()
+        oldest.publish(reader.reads.oldest_ms())
+
+    with warn_on_error("reads in progress not reported", OSError):  # deleting objects on a full disk needs a server
+        socket.listen()
+    running.at_end(socket.close)
+    running.run_every(task, limits.READ_TRACKER_SECONDS, publish)
+
+
 def build_transfers(running: WorkerProcess, deps: BackgroundDeps) -> Transfers:
     """Garbage collection keeps what these still read."""
     settings, store = running.config.settings, deps.store
@@ -81,8 +99,7 @@ def build_transfers(running: WorkerProcess, deps: BackgroundDeps) -> Transfers:
     pool = BufferPool(limits.TRANSFER_CHUNKS * limits.CHUNK_BYTES_MAX)
     blobs = ObjectWriter(store, deps.chunks, pool, running.offload, CLOCK_AND_IDS)
     reader = build_reader(running, store, deps.chunks, lambda: deps.remotes)
-    reads = FileReadTracker(DataDir(settings.data_dir).reads)
-    running.run_every("reads here", limits.READ_TRACKER_SECONDS, lambda: reads.publish(reader.oldest_ms()))
+    report_reads(running, reader, "reads here")
     return Transfers(
         Objects(store, blobs, reader, authorizer, builder, settings.inline_bytes),
         OutgoingObjects(store, reader, deps.sealing),

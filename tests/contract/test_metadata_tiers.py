@@ -7,6 +7,7 @@ import pytest
 from app.core.backup.holds import BLOB_QUEUE, TOTALS_NOTE
 from app.core.errors import Conflict, Missing
 from app.core.model import NULL_VERSION_REF, Content, FoundBlob, RemoteObject, Task, TierState, Version
+from app.core.read_holds import CONTENT_HOLDS
 from app.core.s3.tiers import MOVE_QUEUE, NEEDED, OBJECT_QUEUE, SentObject, TierTask
 from app.ports.metadata import Completion, MetadataStore, ReturnedContent, TierChange
 from tests.support.metadata_values import BUCKET, chunk, chunked, drain, entry, new_id, part, upload, version
@@ -78,6 +79,27 @@ def test_an_overwritten_version_frees_its_object_and_a_restored_one_keeps_it(sto
     move(store, put(store, b"other"), second := send(store))
     put(store, b"other")
     assert due(store, second) == 0
+
+
+@pytest.mark.parametrize("is_moved", [False, True])
+def test_parts_of_a_version_that_a_read_holds_are_not_released(store: MetadataStore, is_moved: bool) -> None:
+    store.upload_create(begun := upload(b"k"))
+    store.part_commit(sent := part(begun.upload_id, 1, entry("three")))
+    made = store.complete_upload(Completion(tiered(version(b"k", begun.upload_id, 100)), [replace(sent.part, start=0)]))
+    store.tasks_put(CONTENT_HOLDS, [Task(made.ref_id, 0, b"read")])
+    other = put(store, b"other")
+    if is_moved:
+        move(store, made, send(store))
+    else:
+        store.delete_version(BUCKET, b"k", NULL_VERSION_REF)
+    store.delete_version(BUCKET, b"other", NULL_VERSION_REF)
+    drain(store)
+    assert [row.chunk_id for row in store.chunks_walk(b"", 10)] == [chunk("three")]
+    released = store.contents_released([made.ref_id, sent.part.ref_id, other.ref_id])
+    assert released == {sent.part.ref_id if is_moved else made.ref_id, other.ref_id}
+    store.tasks_finish(CONTENT_HOLDS, store.tasks_scan(CONTENT_HOLDS, b"", 10))
+    drain(store)
+    assert store.chunks_walk(b"", 10) == []
 
 
 def test_parts_leave_and_come_back_under_their_ids(store: MetadataStore) -> None:

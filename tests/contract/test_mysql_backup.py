@@ -68,7 +68,7 @@ def contents(database: str) -> dict[str, list]:
             table: sorted(query(cursor, f"SELECT * FROM {table}"), key=repr)
             for table in existing_tables(cursor) - NOT_COPIED
         }
-    own = ("database-backup/", "backup/hold/", PAUSE_NOTE, "cluster/accept-database")
+    own = ("database-backup/", "backup/hold/", "backup/hold-running/", PAUSE_NOTE, "cluster/accept-database")
     return found | {"note": [row for row in found["note"] if not row[0].startswith(own)]}
 
 

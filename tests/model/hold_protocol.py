@@ -49,7 +49,7 @@ class ReadState:
 
 
 class Reads:
-    """`small`: the reader has its whole chunk list. `large`: it needs the rows of its content until the end."""
+    """A small read has its whole chunk list. A large one needs the rows of its content until the end."""
 
     def __init__(self, kind: ReadKind, mutant: ReadMutant | None = None) -> None:
         self.kind = kind

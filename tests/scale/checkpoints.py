@@ -99,7 +99,7 @@ def back_up(machine: Machine) -> None:
     """With the prune that follows a scheduled backup. The files are written by this process, so that they count."""
     (directory := machine.root / "backup").mkdir(exist_ok=True)
     with source_of(machine) as source:
-        backups = ServerBackups(source, Mock(), Mock(held=nullcontext), Mock())
+        backups = ServerBackups(source, Mock(), Mock())
         repository = Repository(DirectoryFiles(directory, source.running.offload.call))
         backups._access = Mock(open=Mock(return_value=nullcontext(repository)))
         for start in (backups.start_backup, backups.start_prune):

@@ -17,6 +17,7 @@ from app.core.garbage_collection import ClockReading
 from app.core.model import make_id
 from app.core.s3.headers import NO_WRITE_OPTIONS
 from app.ports.remotes import Remotes
+from app.ports.storage import ReadTracker
 from app.runtime.buffers import BufferPool
 from app.runtime.tasks import ThreadPool
 from app.services.auth.acls import AclResolver
@@ -63,19 +64,6 @@ class BytesBody:
         return step
 
 
-class Board:
-    """A read board of one process."""
-
-    def __init__(self) -> None:
-        self.oldest: int | None = None
-
-    def publish(self, oldest_ms: int | None) -> None:
-        self.oldest = oldest_ms
-
-    def oldest_ms(self) -> int:
-        return 2**62 if self.oldest is None else self.oldest
-
-
 class Accounts:
     """The control state of two accounts, which never changes."""
 
@@ -118,7 +106,6 @@ class InProcessServer:
         self.store = SqliteStore(root / "zapfs.db")
         self.chunks = chunks or MemoryStore()
         self.offload = ThreadPool(4)
-        self.board = Board()
         self.accounts = Accounts()
         self.sealing = ObjectEncryption(Keyring(self.accounts.state, self.accounts.sealer.open_material), urandom)
         directory = AccountDirectory(self.accounts)
@@ -146,12 +133,12 @@ class InProcessServer:
             self.store, holder, lambda: ClockReading(self.now_ms, self.boot_id, self.now_ms - self.clock_error_ms)
         )
 
-    def new_collector(self, sources: ClockAndIds) -> GarbageCollector:
+    def new_collector(self, sources: ClockAndIds, reads: ReadTracker | None = None) -> GarbageCollector:
         """As after a restart."""
         settings = GcSettings(
             "test", 300_000, QUARANTINE_S * 1000, self.new_clock_guard(), lambda event, *_: self.warnings.append(event)
         )
-        return GarbageCollector(self.store, self.chunks, self.board, sources, settings)
+        return GarbageCollector(self.store, self.chunks, reads or self.reading.reads, sources, settings)
 
     def call(self, caller: Caller = OWNER) -> RequestContext:
         return RequestContext(caller, "REQUEST", self.now_ms, RequestTrace())

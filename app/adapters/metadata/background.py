@@ -45,7 +45,11 @@ def outbox_step(db: SqlSession, now_ms: int, grace_ms: int, limit: int) -> int:
     """Release the oldest queued contents and parts, at most `limit` rows. The number released; 0 when none is left."""
     handled = 0
     while handled < limit:
-        row = db.execute(f"SELECT ref_id, kind FROM release_outbox ORDER BY ref_id LIMIT 1{SKIP_LOCKED}").fetchone()
+        # Rows that a large read holds must stay: it looks up their chunks as it proceeds.
+        row = db.execute(
+            f"SELECT ref_id, kind FROM release_outbox WHERE {references.NOT_BEING_READ} "
+            f"ORDER BY ref_id LIMIT 1{SKIP_LOCKED}"
+        ).fetchone()
         if row is None:
             break
         ref_id, kind = row

@@ -1,17 +1,27 @@
-"""SQL that postpones queued deletions for the holds of backups. The caller begins and commits the transaction."""
+"""SQL that postpones queued deletions for backups and reads. The caller begins and commits the transaction."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from app.adapters.metadata.background import note_put
 from app.adapters.metadata.database import FOR_UPDATE, SqlSession
 from app.core.backup.holds import BLOB_QUEUE, HELD_MS, TOTALS_NOTE
-from app.core.model import BlobId
+from app.core.model import BlobId, RefId
 
 
 def blobs_queued(db: SqlSession, blob_ids: Sequence[BlobId]) -> dict[BlobId, int]:
     """See MetadataStore.blobs_queued."""
     results = [db.execute("SELECT blob_id, not_before_ms FROM blob_gc WHERE blob_id = ?", (one,)) for one in blob_ids]
     return dict(row for result in results for row in result.fetchall())
+
+
+def contents_released(db: SqlSession, ref_ids: Collection[RefId]) -> set[RefId]:
+    """See MetadataStore.contents_released."""
+    statement = (
+        "SELECT EXISTS (SELECT 1 FROM release_outbox WHERE ref_id = ?) "
+        "OR NOT (EXISTS (SELECT 1 FROM content WHERE ref_id = ?) OR EXISTS (SELECT 1 FROM part WHERE upload_id = ?))"
+    )
+    results = {ref_id: db.execute(statement, (ref_id,) * 3) for ref_id in ref_ids}
+    return {ref_id for ref_id, result in results.items() if result.fetchall()[0][0]}
 
 
 def hold(db: SqlSession, queue: str, number: int, sizes: Mapping[bytes, int]) -> None:

@@ -26,8 +26,12 @@ from app.adapters.metadata.totals import Tally
 from app.core.errors import Conflict
 from app.core.limits import MANIFEST_PAGE_ENTRIES
 from app.core.model import BlobId, ChunkEntry, ChunkId, Content, RefId
+from app.core.read_holds import CONTENT_HOLDS
 
 AT_ONCE: Final = 0  # not_before_ms of a blob that no committed row ever named: no reader can be using it
+NOT_BEING_READ: Final = (  # of a row of release_outbox: no large read holds it
+    f"(SELECT 1 FROM task t WHERE t.queue = '{CONTENT_HOLDS}' AND t.task_id = release_outbox.ref_id) IS NULL"
+)
 
 _INTENT_HELD: Final = f"SELECT 1 FROM intent WHERE ref_id = ? AND state = ?{FOR_UPDATE}"
 _CHUNK_HELD: Final = f"SELECT 1 FROM chunk WHERE chunk_id = ?{FOR_UPDATE}"

@@ -5,7 +5,7 @@ The port, app/ports/metadata.py, says what each operation promises. Manual: docs
 """
 
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TypeVar
 
 from app.adapters.metadata import (
@@ -401,6 +401,9 @@ class SqlStore:
 
     def blobs_queued(self, blob_ids: Sequence[BlobId]) -> dict[BlobId, int]:
         return self._database.read(holds.blobs_queued, blob_ids)
+
+    def contents_released(self, ref_ids: Collection[RefId]) -> set[RefId]:
+        return self._database.read(holds.contents_released, ref_ids)
 
     def deletions_hold(self, queue: str, number: int, sizes: Mapping[bytes, int]) -> None:
         self._database.change(holds.hold, queue, number, sizes)

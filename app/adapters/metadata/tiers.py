@@ -9,6 +9,7 @@ from app.adapters.metadata.totals import Tally
 from app.core import limits
 from app.core.errors import Conflict
 from app.core.model import RefId, RemoteObject, Version
+from app.core.read_holds import CONTENT_HOLDS
 from app.core.s3.tiers import MOVE_QUEUE, NEEDED, OBJECT_QUEUE, TierTask
 from app.ports.metadata import ReturnedContent, TierChange
 
@@ -58,6 +59,11 @@ def release_bytes(db: SqlSession, version: Version) -> None:
         "INSERT INTO release_outbox (kind, ref_id, shard) "
         "SELECT ?, ref_id, 0 FROM part WHERE upload_id = ? ON CONFLICT DO NOTHING",
         (RELEASED_CONTENT, version.ref_id),
+    )
+    db.execute(  # a read that holds the upload now needs a hold on each part
+        "REPLACE INTO task (queue, task_id, due_ms, body) SELECT t.queue, p.ref_id, 0, t.body "
+        "FROM task t JOIN part p ON p.upload_id = t.task_id WHERE t.queue = ? AND t.task_id = ?",
+        (CONTENT_HOLDS, version.ref_id),
     )
 
 

@@ -32,6 +32,7 @@ from app.core.callbacks import do_nothing
 from app.core.cluster.database import DatabaseMark, wrong_database_reason
 from app.core.errors import Conflict, StoreError, Unavailable, WrongDatabase
 from app.core.garbage_collection import RESTORED_DATABASE, Pause
+from app.core.model import BlobId
 from app.operations.backup.destinations import DestinationAccess
 from app.operations.backup.published_holds import place_of, settle_holds
 from app.operations.clock import CLOCK_AND_IDS, now_ms
@@ -152,7 +153,9 @@ class DatabaseBackups:
                 )
                 hold = BackupHold(self._deps.store, CLOCK_AND_IDS, wanted)
                 with hold.writing():
-                    manifest = self._write(repository, archive, mark.database_id, began_ms, hold)
+                    manifest = self._write(
+                        repository, archive, mark.database_id, began_ms, partial(self._narrow, hold, lock)
+                    )
                     archive.verify(manifest)
                     lock.confirm()
                 archive.commit(manifest)
@@ -172,16 +175,32 @@ class DatabaseBackups:
         return manifest
 
     def _write(
-        self, repository: Repository, archive: DatabaseArchive, database_id: str, began_ms: int, hold: BackupHold
+        self,
+        repository: Repository,
+        archive: DatabaseArchive,
+        database_id: str,
+        began_ms: int,
+        on_snapshot: Callable[[MysqlSnapshot], object],
     ) -> DatabaseManifest:
         sequence = 1 + max((one.sequence for one in list_database_backups(repository.files).backups), default=0)
         with verified_snapshot(self._settings, self._deps.expected()) as (snapshot, mark):
             if mark.database_id != database_id:
                 raise WrongDatabase("the database was replaced during the backup")
-            hold.snapshot_opened()
+            on_snapshot(snapshot)
             name, backup_id = copy_name(began_ms, sequence), os.urandom(16).hex()
             begun = DatabaseManifest(name, sequence, began_ms, backup_id, *mark, snapshot.schema)
             return archive.write(begun, snapshot.lines(migrations.mysql_tables(snapshot.schema)))
+
+    def _narrow(self, hold: BackupHold, lock: DestinationLock, snapshot: MysqlSnapshot) -> None:
+        """Limit the hold to the blobs of the snapshot."""
+
+        def blob_ids() -> Iterator[BlobId]:
+            for rows in snapshot.batches("SELECT blob_id FROM chunk WHERE blob_id IS NOT NULL"):
+                lock.renew()
+                self._lease.hold()
+                yield from (blob_id for (blob_id,) in rows)
+
+        hold.snapshot_opened(blob_ids())
 
     @contextmanager
     def _open(self, destination: BackupDestination, seconds: float, *, create: bool) -> Iterator[Repository | None]:

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from dataclasses import asdict
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -27,6 +28,7 @@ from app.core.backup.retention import Retention
 from app.core.errors import Conflict, Corrupt, Missing, StoreError, Unavailable
 from app.core.health import codes
 from app.core.health.conditions import Condition
+from app.core.model import BlobId
 from app.operations.backup import destination_keys, master_keys
 from app.operations.backup.copying import BackupWriter
 from app.operations.backup.destinations import DestinationAccess
@@ -36,7 +38,7 @@ from app.operations.backup.promotion import Promotion
 from app.operations.backup.published_holds import PublishedHolds, place_of, settle_holds
 from app.operations.backup.safeguards import Safeguards
 from app.operations.backup.schedule_state import ScheduleState
-from app.operations.backup.source import CACHE_FOLDER, MetadataSource
+from app.operations.backup.source import CACHE_FOLDER, MetadataCopy, MetadataSource
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node.data_dir import tolerating_full_disk
 from app.ports.remotes import Remotes
@@ -50,7 +52,6 @@ from app.runtime.telemetry.metrics import Readings
 from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.background.holds import BackupHold
 from app.services.background.pauses import read_pause
-from app.services.backup.chunks import HeldReads
 from app.services.backup.independence import require_other_installation
 from app.services.backup.isolation import ISOLATED, is_isolated
 from app.services.backup.jobs import RUNNING, BackupJob, BackupJobs
@@ -59,6 +60,7 @@ from app.services.storage.reader import ChunkOpener
 
 _BACKUP: Final = "backup"
 DRILL: Final = "drill"
+_CHUNKS_AT_ONCE: Final = 2_048  # examined without yielding: about 5 ms
 
 
 class _Session(NamedTuple):
@@ -74,11 +76,10 @@ class _Session(NamedTuple):
 class ServerBackups:
     """app.api.admin.backups.ServerBackupActions."""
 
-    def __init__(self, source: MetadataSource, chunks: ChunkStore, reads: HeldReads, remotes: Remotes) -> None:
+    def __init__(self, source: MetadataSource, chunks: ChunkStore, remotes: Remotes) -> None:
         self._source = source
         self._settings = source.settings
         self._opener = ChunkOpener(source.store, chunks)
-        self._reads = reads
         self._access = DestinationAccess(self._settings, remotes)
         self._log = source.running.log
         self.history = BackupHistory(source.store, source.settings)
@@ -254,16 +255,15 @@ class ServerBackups:
         with self._session(job, destination, initialize=initialize) as session:
             self.heartbeats.before_backup(job.destination, session.repository)
             self.history.record_schedule()
-            with self._reads.held(now_ms()):
-                hold = self._new_hold(job, session.repository)
-                with hold.writing():
-                    writer, manifest = self._write(job, session, hold)
-                    session.lock.confirm()
-                session.repository.commit(manifest)
-                hold.finish(is_complete=manifest.is_complete)
-                settle_holds(session.repository, self._source.store, session.repository.list_backups())
-                job.result = {**job.result, **self._result(manifest)}
-                self._record_backup(job, session, manifest)
+            hold = self._new_hold(job, session.repository)
+            with hold.writing():
+                writer, manifest = self._write(job, session, hold)
+                session.lock.confirm()
+            session.repository.commit(manifest)
+            hold.finish(is_complete=manifest.is_complete)
+            settle_holds(session.repository, self._source.store, session.repository.list_backups())
+            job.result = {**job.result, **self._result(manifest)}
+            self._record_backup(job, session, manifest)
             if manifest.counts.missing_chunks:
                 job.progress.begin("finding the damaged objects")
                 names = self._source.objects_with(writer.unreadable, job, session.offload)
@@ -304,7 +304,7 @@ class ServerBackups:
                 contents.assemble_file(session.blocks, backups[0].database_blocks, path, job.progress)
 
         with self._source.copy(job, session.offload, seed) as copy:
-            hold.snapshot_opened()
+            hold.snapshot_opened(_blob_ids(copy, job, session))
             spend = self._pace(job, session.lock)
             writer = BackupWriter(copy, session.blocks, self._opener, session.offload, job.progress, spend.spend)
             sequence = backups[0].sequence + 1 if backups else 1
@@ -469,6 +469,14 @@ def lock_holder(data_dir: Path) -> Iterator[str]:
         yield holder
     finally:
         file.unlink(missing_ok=True)
+
+
+def _blob_ids(copy: MetadataCopy, job: BackupJob, session: _Session) -> Iterator[BlobId]:
+    chunks = copy.snapshot.chunks()
+    while entries := session.offload.call(lambda: list(islice(chunks, _CHUNKS_AT_ONCE))):
+        job.progress.advance(0)
+        session.lock.renew()
+        yield from (entry.blob_id for entry in entries)
 
 
 def _no_backups(name: str, *, was_used: bool) -> StoreError:

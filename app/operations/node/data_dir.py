@@ -122,7 +122,7 @@ class DataDir:
 
     @property
     def reads(self) -> Path:
-        """The start time of each worker's oldest running read."""
+        """Each worker's socket for questions about its reads, and the start time of its oldest read."""
         return self.run / "reads"
 
 

@@ -1,41 +1,13 @@
-"""Reads the chunks that a copy of the database refers to, and keeps them from garbage collection meanwhile."""
-
-from collections.abc import Iterator
-from contextlib import contextmanager
+"""Reads the chunks that a copy of the database refers to."""
 
 from app.core import limits
 from app.core.checksums import hasher
 from app.core.errors import Corrupt, Overloaded, StoreError
 from app.core.model import ChunkEntry
-from app.ports.storage import ChunkStore, ReadTracker
+from app.ports.storage import ChunkStore
 from app.runtime.tasks import ThreadPool
 from app.services.storage.reader import ChunkOpener
 from app.services.storage.writer import CHUNK_ID_ALGORITHM
-
-
-class HeldReads:
-    """app.ports.storage.ReadTracker for the garbage collector of this process: a backup counts as one long read."""
-
-    def __init__(self, tracker: ReadTracker) -> None:
-        self._tracker = tracker
-        self._since_ms: list[int] = []
-
-    @contextmanager
-    def held(self, since_ms: int) -> Iterator[None]:
-        """Blobs released from `since_ms` on are not deleted within the context."""
-        self._since_ms.append(since_ms)
-        try:
-            yield
-        finally:
-            self._since_ms.remove(since_ms)
-
-    def publish(self, oldest_ms: int | None) -> None:
-        """See ReadTracker."""
-        self._tracker.publish(oldest_ms)
-
-    def oldest_ms(self) -> int:
-        """See ReadTracker."""
-        return min([self._tracker.oldest_ms(), *self._since_ms])
 
 
 def read_chunk(opener: ChunkOpener, entry: ChunkEntry, offload: ThreadPool) -> bytes:

@@ -6,11 +6,11 @@ one piece is sent, the next chunk is opened. See docs/internals/storage.md.
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from itertools import chain, islice
 from types import TracebackType
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from gevent.event import AsyncResult
 
@@ -32,27 +32,36 @@ from app.core.model import (
     FileSpan,
     Part,
     RefId,
+    Task,
     Version,
     Versioning,
 )
+from app.core.read_holds import CONTENT_HOLDS
 from app.core.s3.versions import version_ref_of
 from app.ports.metadata import MetadataStore, VersionCheck
 from app.ports.remotes import Remotes
 from app.ports.storage import ChunkReader, ChunkStore, read_pieces
 from app.runtime.greenlets import run_beside
 from app.runtime.reused_memory import Allocate, ReusedMemory
+from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.context import ClockAndIds
+from app.services.storage.active_reads import ActiveRead, ActiveReads
 from app.services.storage.decryption import FrameDecryptor
 from app.services.storage.remote_ranges import SEALED_PIECE_BYTES, RemoteRange
 
+_DELETED: Final = "the object was deleted or replaced while it was read"
+
 
 class ChunkRange(NamedTuple):
-    """Bytes [start, start + length) of one chunk. `decryptor`: decrypts them, None for plaintext."""
+    """Bytes [start, start + length) of one chunk. `decryptor`: decrypts them, None for plaintext. `ref_id`, `page`:
+    the content page that lists the chunk, if known."""
 
     entry: ChunkEntry
     start: int
     length: int
     decryptor: FrameDecryptor | None = None
+    ref_id: RefId = b""
+    page: int = 0
 
 
 class InlineRange(NamedTuple):
@@ -149,10 +158,10 @@ class ObjectReader:
 
     Reading a version of an archive tier raises InvalidObjectState until it has been restored.
 
-    A long read opens one chunk after another. If its version is replaced meanwhile, garbage collection keeps every
-    blob released after `oldest_ms`. Rows of parts and manifests are deleted at once, so the positions of the first
-    MANIFEST_PAGE_ENTRIES chunks (at most 0.5 MiB of memory) are read before the first byte is returned. Only a read
-    of more chunks can be cut short by the replacement.
+    A read opens one chunk after another. If its version is replaced meanwhile, the rows of its parts and manifests are
+    deleted at once. So the first MANIFEST_PAGE_ENTRIES chunks (at most 0.5 MiB of memory) are looked up before the
+    first byte is returned, and garbage collection learns their blobs from `reads`. A read of more chunks keeps the rows
+    from being released instead, which costs one commit.
     """
 
     def __init__(
@@ -169,18 +178,9 @@ class ObjectReader:
         self._open_chunk = open_chunk or ChunkOpener(store, chunks).open
         self._sources = sources
         self._remotes = remotes
-        self._active: dict[int, int] = {}  # read -> its start in ms; in order of start
-        self._reads = 0
+        self._is_live = open_chunk is None  # otherwise `store` is a backup, in which nothing is moved or released
+        self.reads = ActiveReads(sources)
         self._plaintext_memory = ReusedMemory(limits.RECEIVE_IDLE_BYTES_MAX)
-
-    def oldest_ms(self) -> int | None:
-        """When the oldest read in progress in this process began; None when there is none."""
-        return next(iter(self._active.values()), None)
-
-    def _begin(self) -> int:
-        self._reads += 1
-        self._active[self._reads] = self._sources.now_ms()
-        return self._reads
 
     def read(
         self, version: Version, page: ContentPage | None, start: int, length: int, spans: bool = True
@@ -215,19 +215,33 @@ class ObjectReader:
         _require_readable(version.attributes)
         return self._pieces(version, self._ranges(version, page, start, start + length, data_key), spans=False)
 
-    def _pieces(self, version: Version | None, ranges: Iterator[StoredRange], spans: bool) -> ByteStream:
-        read = self._begin()
+    def _pieces(
+        self, version: Version | None, ranges: Iterator[StoredRange], spans: bool, *, is_listed: bool = False
+    ) -> ByteStream:
+        """Begin a read. `is_listed`: look up all ranges at once, because their number is limited."""
+        read = self.reads.begin()
         try:
-            ahead = list(islice(ranges, limits.MANIFEST_PAGE_ENTRIES))
-            chunks = sum(type(stored) is ChunkRange for stored in ahead)
-            return ByteStream(
-                self._read_ahead(version, chain(ahead, ranges), spans), lambda: self._active.pop(read, None), chunks
-            )
+            ahead = list(ranges if is_listed else islice(ranges, limits.MANIFEST_PAGE_ENTRIES))
+            if version is not None and not is_listed and len(ahead) == limits.MANIFEST_PAGE_ENTRIES:
+                read.ref_id = self._hold_rows(version)
+            read.blob_ids = [stored.entry.blob_id for stored in ahead if type(stored) is ChunkRange]
+            pieces = self._read_ahead(read, version, chain(ahead, ranges), spans)
+            return ByteStream(pieces, chunks=len(read.blob_ids))
         except BaseException as error:
-            del self._active[read]
+            self.reads.end(read)
             if isinstance(error, Corrupt):
                 self._failed(version, b"")
             raise
+
+    def _hold_rows(self, version: Version) -> RefId:
+        """Keep the rows of a version from being released; returns their id. Raises Missing if it is too late."""
+        if not self._is_live:
+            return b""
+        with warn_on_error("large read not protected from deletion", StoreError):  # a full database must serve reads
+            self._store.tasks_put(CONTENT_HOLDS, [Task(version.ref_id, 0, version.ref_id + self._sources.new_id())])
+        if self._store.contents_released([version.ref_id]):
+            raise Missing(_DELETED)
+        return version.ref_id
 
     def contents(self, version: Version) -> Iterator[ChunkEntry | bytes]:
         """Everything a version consists of, in order: whole chunks, and the bytes of inline parts. Raises TypeError
@@ -243,7 +257,7 @@ class ObjectReader:
     def verify(self, contents: Iterable[ChunkEntry | bytes]) -> None:
         """Read every chunk and check it against its checksums. Raises as `read`."""
         ranges = (ChunkRange(each, 0, each.length) for each in contents if isinstance(each, ChunkEntry))
-        with closing(self._pieces(None, ranges, spans=True)) as pieces:
+        with closing(self._pieces(None, ranges, spans=True, is_listed=True)) as pieces:
             deque(pieces, 0)
 
     def verify_replacement(
@@ -279,11 +293,8 @@ class ObjectReader:
         """As `read_stored`, for one whole content. The other parts of a local version are not looked up."""
         if not version.attributes.is_here:
             return self.read_stored(version, content.stored_start, content.stored_size)
-        entries = self.stored_entries(version, content) if content.stored_size else []
-        ranges = (
-            ChunkRange(one, 0, one.length) if isinstance(one, ChunkEntry) else InlineRange(one) for one in entries
-        )
-        return self._pieces(version, ranges, spans=False)
+        ranges = self._whole_content(version, content) if content.stored_size else iter(())
+        return self._pieces(version, ranges, spans=False, is_listed=True)
 
     def stored_contents(self, version: Version) -> Iterator[StoredContent]:
         """The contents of a version, in order."""
@@ -301,11 +312,13 @@ class ObjectReader:
 
     def stored_entries(self, version: Version, content: StoredContent) -> list[ChunkEntry | bytes]:
         """The chunks of one local content of a version, or its inline bytes, encrypted or not. Raises as `read`."""
+        ranges = self._whole_content(version, content)
+        return [stored.data if isinstance(stored, InlineRange) else stored.entry for stored in ranges]
+
+    def _whole_content(self, version: Version, content: StoredContent) -> Iterator[ChunkRange | InlineRange]:
         digests = (content.checksum, content.etag) if version.attributes.encryption is None else (None, "")
-        ranges = self._content_ranges(
-            _Content(content.ref_id, content.stored_size, None, *digests), None, 0, content.stored_size
-        )
-        return [each.data if isinstance(each, InlineRange) else each.entry for each in ranges]
+        whole = _Content(content.ref_id, content.stored_size, None, *digests)
+        return self._content_ranges(whole, None, 0, content.stored_size)
 
     def _stored_ranges(self, version: Version, start: int, end: int) -> Iterator[StoredRange]:
         tier = version.attributes.tier
@@ -436,12 +449,14 @@ class ObjectReader:
             for entry in page.chunks:
                 low, high = max(start, offset), min(end, offset + entry.length)
                 if low < high:
-                    yield ChunkRange(entry, low - offset, high - low, decryptor)
+                    yield ChunkRange(entry, low - offset, high - low, decryptor, content.ref_id, page.page)
                 offset += entry.length
             page = following if offset < end else None
 
-    def _read_ahead(self, version: Version | None, ranges: Iterator[StoredRange], spans: bool) -> Iterator[BodyPiece]:
-        """Open and verify the next chunk while the last pieces of the present one are being sent."""
+    def _read_ahead(
+        self, read: ActiveRead, version: Version | None, ranges: Iterator[StoredRange], spans: bool
+    ) -> Iterator[BodyPiece]:
+        """Open and verify the next chunk while the last pieces of the present one are being sent. Ends `read`."""
         upcoming = next(ranges, None)
         next_opened: AsyncResult[_OpenedRange] | None = None
         try:
@@ -466,17 +481,50 @@ class ObjectReader:
                         yield piece
         except (Missing, Corrupt, DataUnavailable) as error:
             if isinstance(current, ChunkRange):
+                if self._was_released(current):
+                    raise Missing(_DELETED) from error
                 self._failed(version, current.entry.chunk_id)
             elif isinstance(error, Corrupt):
                 self._failed(version, b"")
             raise
         finally:
+            self.reads.end(read)
             if next_opened is not None:
                 _release(next_opened)
 
+    def _was_released(self, chunk_range: ChunkRange) -> bool:
+        """Whether an unreadable chunk is known to be garbage: the read has lost its hold, and no data is lost."""
+        if self._is_live:
+            with suppress(StoreError):  # the failure is then reported, and the census examines it
+                if chunk_range.ref_id:
+                    return bool(self._store.contents_released([chunk_range.ref_id]))
+                return not self._store.chunks_live([chunk_range.entry.chunk_id])
+        return False
+
+    def _open_listed(self, chunk_range: ChunkRange) -> ChunkReader:
+        """Open a chunk, also if it is moved to another profile after its page was read."""
+        if not (self._is_live and chunk_range.ref_id):
+            return self._open_chunk(chunk_range.entry)
+        try:
+            return _FailoverReader(self._open_chunk(chunk_range.entry), partial(self._open_moved, chunk_range))
+        except StoreError as error:
+            return self._open_moved(chunk_range, error)
+
+    def _open_moved(self, chunk_range: ChunkRange, error: StoreError) -> ChunkReader:
+        """Open the chunk with the same bytes that the page lists now. Raises `error` when there is none."""
+        old = chunk_range.entry
+        entries: Sequence[ChunkEntry] = ()
+        if not isinstance(error, Overloaded):
+            with suppress(StoreError):  # `error` is raised instead
+                entries = self._store.content_page(chunk_range.ref_id, chunk_range.page).chunks
+        for entry in entries:
+            if entry.chunk_id[:-1] == old.chunk_id[:-1] and entry != old:  # the last byte may be a profile number
+                return self._open_chunk(entry)
+        raise error
+
     def _open(self, chunk_range: ChunkRange, spans: bool) -> "_OpenedRange":
         try:
-            reader = self._open_chunk(chunk_range.entry)
+            reader = self._open_listed(chunk_range)
             with ExitStack() as held:
                 held.callback(reader.close)
                 opened = _OpenedRange(reader, chunk_range, held)
@@ -563,7 +611,9 @@ class ChunkOpener:
     def open(self, entry: ChunkEntry) -> ChunkReader:
         """As ChunkStore.open. The chunk's row is read only when the manifest's blob cannot be opened."""
         try:
-            return _FailoverReader(self, entry, self._chunks.open(entry.blob_id, entry.length))
+            return _FailoverReader(
+                self._chunks.open(entry.blob_id, entry.length), partial(self.open_replacement, entry)
+            )
         except StoreError as error:
             return self.open_replacement(entry, error)
 
@@ -589,13 +639,12 @@ class ChunkOpener:
 
 
 class _FailoverReader:
-    """A ChunkReader that switches once to the replacement blob when its own cannot be read."""
+    """A ChunkReader that switches once to the result of `reopen` when its blob cannot be read."""
 
-    __slots__ = ("_chunks", "_entry", "_reader", "length")
+    __slots__ = ("_reader", "_reopen", "length")
 
-    def __init__(self, chunks: ChunkOpener, entry: ChunkEntry, reader: ChunkReader) -> None:
-        self._chunks: ChunkOpener | None = chunks
-        self._entry = entry
+    def __init__(self, reader: ChunkReader, reopen: Callable[[StoreError], ChunkReader]) -> None:
+        self._reopen: Callable[[StoreError], ChunkReader] | None = reopen
         self._reader = reader
         self.length = reader.length
 
@@ -627,10 +676,10 @@ class _FailoverReader:
         self.close()
 
     def _switch_to_replacement(self, error: StoreError) -> ChunkReader:
-        chunks, self._chunks = self._chunks, None
-        if chunks is None:
+        reopen, self._reopen = self._reopen, None
+        if reopen is None:
             raise error
-        replacement = chunks.open_replacement(self._entry, error)
+        replacement = reopen(error)
         self._reader.close()
         self._reader = replacement
         return replacement

@@ -1,7 +1,7 @@
 """A JobServer with real backups, restores of objects and drills."""
 
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock, patch
@@ -43,7 +43,7 @@ class BackedUpServer(JobServer):
         source = MetadataSource(BackupProcess(settings, log, zapfs.offload, ()), self.store, zapfs.accounts, sealer)
         self.source = source
         with patch.object(server_backups, "DestinationAccess", return_value=self):
-            self.writer = server_backups.ServerBackups(source, zapfs.chunks, Mock(held=nullcontext), self.tiers.remote)
+            self.writer = server_backups.ServerBackups(source, zapfs.chunks, self.tiers.remote)
         self.here = LiveStores(self.store, zapfs.chunks, self.tiers.remote, zapfs.offload, zapfs.sources)
         self.library = DestinationLibrary(settings, self.store, self, sealer)
         self.drills = Drills(self.writer, source, self.here, zapfs.sealing)

@@ -61,7 +61,7 @@ def test_backup_without_progress_is_a_warning(store, monkeypatch):
         SimpleNamespace(log=SimpleNamespace(write=print)),
     )
     source: Any = SimpleNamespace(settings=settings, store=store, running=running)
-    backups = ServerBackups(source, source, source, source)
+    backups = ServerBackups(source, source, source)
     backups.jobs = BackupJobs(CLOCK_AND_IDS, bool, print)
     released = Event()
     backups.jobs.start("backup", "/b", lambda _: released.wait())

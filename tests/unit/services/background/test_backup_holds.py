@@ -1,16 +1,19 @@
 """Deleted blobs and tier objects are kept while a backup needs them, and no longer."""
 
+import json
 import sqlite3
 from contextlib import closing
 
+import gevent
 import pytest
 
 from app.core.backup.holds import Hold
-from app.core.errors import CommandRefused, Unavailable
+from app.core.errors import CommandRefused, Conflict, Unavailable
 from app.core.model import make_id
 from app.core.placement.cluster_map import blob_id_for
 from app.ports.storage import BlobName
-from app.services.background.holds import BackupHold, blob_written_ms, drop_pruned, held_data, read_holds
+from app.services.background import holds
+from app.services.background.holds import BackupHold, HoldReason, blob_written_ms, drop_pruned, held_data, read_holds
 from app.services.s3.buckets import NewBucket
 from tests.support.in_process_server import InProcessServer, noise
 from tests.support.remotes.memory_remote import MemoryRemote
@@ -38,12 +41,14 @@ def tiers(tmp_path):
         yield made
 
 
-def back_up(zapfs, place="/b", *, at_snapshot=bool, needs_blobs=True, is_complete=True):
+def back_up(zapfs, place="/b", *, at_snapshot=bool, meanwhile=bool, needs_blobs=True, is_complete=True):
     created_ms = zapfs.now_ms
     hold = BackupHold(zapfs.store, zapfs.sources, Hold(place, place, created_ms, DAY_S, needs_blobs))
     with hold.writing():
+        blob_ids = [row.blob_id for row in zapfs.store.chunks_walk(b"", 1_000)]
         at_snapshot()
-        hold.snapshot_opened()
+        hold.snapshot_opened(blob_ids)
+        meanwhile()
     hold.finish(is_complete=is_complete)
     zapfs.later(HOUR_S)
     return created_ms
@@ -108,7 +113,7 @@ def test_restored_database_reads_overwritten_data_and_still_holds_it(zapfs, tmp_
         again.now_ms = zapfs.now_ms
         assert again.get(b"k") == OLD
         again.delete(b"k")
-        assert collect(again) == (1, SIZE)
+        assert {collect(again, 30) for _ in range(5)} == {(1, SIZE)}  # although the backup seems to have died
         back_up(again)
         assert collect(again) == (0, 0)
 
@@ -133,14 +138,116 @@ def test_clock_jump_ends_no_hold(zapfs):
     assert collect(zapfs, 400 * DAY_S) == collect(zapfs, DAY_S) == (1, SIZE)
 
 
-def test_full_store_frees_space_even_during_a_backup(zapfs):
+def test_full_store_ends_the_hold_of_a_backup_only_after_it_has_finished(zapfs):
+    def delete_and_collect():
+        zapfs.delete(b"large")
+        assert collect(zapfs) == collect(zapfs) == (2, 195 * SIZE)
+
     zapfs.put(b"large", noise(195 * SIZE, 2))
     back_up(zapfs)
     collect(zapfs)
     assert not held_data(zapfs.store).warning
-    back_up(zapfs, at_snapshot=lambda: (zapfs.delete(b"large"), collect(zapfs), collect(zapfs)))
+    back_up(zapfs, meanwhile=delete_and_collect)
+    collect(zapfs)
     assert zapfs.blob_count() == 1
     assert "free space" in held_data(zapfs.store).warning
+
+
+def test_running_full_backup_holds_only_the_data_of_its_snapshot(zapfs):
+    def churn():
+        zapfs.now_ms += 1
+        zapfs.put(b"k", noise(SIZE, 3))
+        zapfs.delete(b"k")
+        assert collect(zapfs) == (1, SIZE)
+        assert [(hold.reason, hold.description, hold.stored_bytes) for hold in held_data(zapfs.store).holds] == [
+            (HoldReason.RUNNING_BACKUP, "/b", SIZE)
+        ]
+
+    zapfs.put(b"deleted before", noise(SIZE, 2))
+    zapfs.delete(b"deleted before")
+    zapfs.gc.run()
+    back_up(zapfs, meanwhile=churn, needs_blobs=False)
+    assert (collect(zapfs), zapfs.store.notes_scan("backup/", "", 10)) == ((0, 0), [])
+
+
+def test_release_that_is_dated_before_the_backup_is_held(zapfs):
+    def release_slowly():
+        zapfs.delete(b"k")
+        zapfs.store.outbox_step(zapfs.now_ms - HOUR_S * 1000, 300_000, 256)
+        assert collect(zapfs) == (1, SIZE)
+
+    back_up(zapfs, meanwhile=release_slowly, needs_blobs=False)
+
+
+@pytest.mark.parametrize("ahead_s", [400, 1_000, DAY_S])
+def test_data_from_a_clock_that_was_ahead_is_held(zapfs, ahead_s):
+    zapfs.later(ahead_s)
+    zapfs.put(b"ahead", noise(SIZE, 2))
+    zapfs.later(-ahead_s)
+    back_up(zapfs)
+    zapfs.delete(b"ahead")
+    assert collect(zapfs, DAY_S - HOUR_S) == (2, SIZE)
+
+
+@pytest.mark.parametrize("needs_blobs", [False, True])
+def test_hold_of_a_silent_backup_expires_and_the_backup_fails(zapfs, needs_blobs):
+    def stall():
+        zapfs.delete(b"k")
+        assert collect(zapfs) == collect(zapfs, HOUR_S) == (1, SIZE)  # one long gap may be an outage of the database
+        assert [collect(zapfs, 30) for _ in range(2)][-1] == (0, 0)
+
+    with pytest.raises(Conflict, match="released while it ran"):
+        back_up(zapfs, meanwhile=stall, needs_blobs=needs_blobs)
+    assert zapfs.store.notes_scan("backup/", "", 10) == []
+
+
+def test_backup_that_expires_just_before_it_saves_its_hold_fails(zapfs, monkeypatch):
+    save = BackupHold._save
+
+    def expire_and_save(hold):
+        while not hold._hold.is_running and read_holds(zapfs.store):
+            collect(zapfs, 30)
+        save(hold)
+
+    monkeypatch.setattr(BackupHold, "_save", expire_and_save)
+    with pytest.raises(Conflict, match="released while it ran"):
+        back_up(zapfs)
+
+
+def test_hold_of_a_living_backup_does_not_expire(zapfs, monkeypatch):
+    def last_for_days():
+        zapfs.delete(b"k")
+        for _ in range(6):
+            notes = zapfs.store.notes_scan("backup/hold/", "", 10)
+            while zapfs.store.notes_scan("backup/hold/", "", 10) == notes:
+                gevent.sleep(0.001)
+            assert collect(zapfs, DAY_S // 2) == (1, SIZE)
+
+    monkeypatch.setattr(holds, "_ALIVE_SECONDS", 0.001)
+    with gevent.Timeout(60):
+        back_up(zapfs, meanwhile=last_for_days)
+
+
+def test_older_collector_obeys_a_running_full_backup_or_fails_it(zapfs):
+    def end_for_space_as_0_4_0():
+        ((name, document),) = zapfs.store.notes_scan("backup/hold/", "", 10)
+        assert json.loads(document)["needs_blobs"]
+        zapfs.store.note_put(f"{name}/released", b"1")
+
+    with pytest.raises(Conflict, match="released while it ran"):
+        back_up(zapfs, meanwhile=end_for_space_as_0_4_0, needs_blobs=False)
+
+
+def test_hold_of_0_4_0_is_obeyed(zapfs):
+    fields = {"destination": "/b", "place": "/b", "interval_s": DAY_S, "needs_blobs": True, "number": 0}
+    fields |= dict.fromkeys(("created_ms", "opened_ms", "finished_ms"), zapfs.now_ms)
+    document = json.dumps(fields | {"is_complete": True, "blobs_released": False})
+    zapfs.store.note_put(f"backup/hold/{zapfs.now_ms * 1000}", document.encode())
+    zapfs.later(HOUR_S)
+    zapfs.put(b"k", noise(SIZE, 2))
+    zapfs.delete(b"k")
+    assert collect(zapfs) == (1, SIZE)
+    assert [(hold.reason, hold.description) for hold in held_data(zapfs.store).holds] == [("retained_backup", "/b")]
 
 
 def test_damaged_hold_keeps_everything(zapfs):

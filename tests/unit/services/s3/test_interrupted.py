@@ -186,7 +186,6 @@ def test_read_started_during_sweep_protects_chunks_that_sweep_releases(zapfs: In
             read = zapfs.objects.get(zapfs.call(), KEY, ReadSelection())
             assert read.pieces is not None
             pieces.append(read.pieces)
-            zapfs.board.publish(zapfs.reading.oldest_ms())
             zapfs.put(b"key", b"another")
         return now_ms
 

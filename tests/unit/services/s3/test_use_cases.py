@@ -71,11 +71,10 @@ def test_a_blob_waits_for_its_grace_unless_in_a_hurry(zapfs: InProcessServer) ->
     assert zapfs.gc.run(hurry=True).blobs_removed == 1
 
 
-def test_a_read_under_way_keeps_the_blobs_released_after_it_began(zapfs: InProcessServer) -> None:
+def test_a_read_under_way_keeps_its_blobs(zapfs: InProcessServer) -> None:
     data = noise(20 * MIB)
     zapfs.put(b"key", data)
     read = zapfs.objects.get(zapfs.call(), ObjectRef("bucket", b"key"), ReadSelection())
-    zapfs.board.publish(zapfs.reading.oldest_ms())
     zapfs.later(1)
     zapfs.delete(b"key")
     zapfs.gc.run()
@@ -84,7 +83,6 @@ def test_a_read_under_way_keeps_the_blobs_released_after_it_began(zapfs: InProce
     assert read.pieces is not None
     assert b"".join(bytes(piece) for piece in read.pieces) == data  # type: ignore[arg-type]
     read.pieces.close()
-    zapfs.board.publish(zapfs.reading.oldest_ms())
     assert zapfs.gc.run().blobs_removed == 3
 
 

@@ -154,7 +154,7 @@ def test_gateway_of_an_older_release_blocks_snapshots_until_upgraded_or_forgotte
     for change in (lambda: node.snapshots.create(node.bucket, "one"), lambda: node.schedule("1h", "1d")):
         with pytest.raises(CommandRefused, match=r"UpgradeInProgress.*cut-off, retired"):
             change()
-    ClusterReadTracker(store, zapfs.board, "cut-off", zapfs.sources).publish_to_gateways()
+    ClusterReadTracker(store, zapfs.reading.reads, "cut-off", zapfs.sources, float).publish(zapfs.now_ms)
     assert gate.older_gateways(store) == ["retired"]
     with pytest.raises(CommandRefused, match="NoSuchEntity"):
         gate.forget_gateway(store, "cut-off")
