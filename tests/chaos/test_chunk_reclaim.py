@@ -11,7 +11,7 @@ from pathlib import Path
 import gevent
 import pytest
 
-from app.adapters.storage import compaction
+from app.adapters.storage import merge_policy
 from app.adapters.storage.device_files import CREATING_SUFFIX, MERGING_SUFFIX, DeviceFiles
 from app.adapters.storage.index import Index
 from app.adapters.storage.store import SegmentStore
@@ -94,7 +94,7 @@ def test_empty_segments_are_deleted_and_sparse_ones_merged(tmp_path: Path) -> No
 
 
 def test_one_segment_scan_plans_many_reclaim_steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(compaction, "COMPACT_SOURCES_MAX", 2)
+    monkeypatch.setattr(merge_policy, "COMPACT_SOURCES_MAX", 2)
     scans: list[Index] = []
     counts = Index.sparse_segments
     monkeypatch.setattr(Index, "sparse_segments", lambda index, *page: scans.append(index) or counts(index, *page))

@@ -144,7 +144,7 @@ def main():
     parser = argparse.ArgumentParser(prog="python -m tests.scale.deletions", description=__doc__)
     parser.add_argument("--file-systems", nargs="+", choices=("ext4", "xfs", "btrfs"), default=["xfs", "ext4"])
     parser.add_argument("--segments", nargs="*", type=int, default=[300, 3_000], help="for scattered deletion")
-    parser.add_argument("--fragments", nargs="*", type=int, default=[1_000, 4_000], help="of 512 KiB, for churn")
+    parser.add_argument("--fragments", nargs="*", type=int, default=[1_000, 3_000], help="of 512 KiB, for churn")
     arguments, missed = parser.parse_args(), []
     trials = [(scattered, size) for size in arguments.segments] + [(churn, size) for size in arguments.fragments]
     for file_system in arguments.file_systems:

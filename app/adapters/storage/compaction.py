@@ -2,6 +2,7 @@
 
 - One process at a time maintains a device (the lock `upkeep`), in bounded steps. It may be killed at any point: the
   next step, or a recovery, finishes or undoes what it began. A step without work does not access the disk.
+- merge_policy.py chooses the segments to merge. A merge yields to clients unless space is low.
 - A merge copies live records into a new segment, switches the index in one transaction, writes a checkpoint, renames
   the new segment to its final name, then deletes the sources. Nothing is deleted in a segment while it is being merged.
 - Functions block; they run in native threads.
@@ -10,6 +11,7 @@ Manual: docs/internals/storage.md.
 """
 
 import os
+from collections.abc import Callable
 from contextlib import suppress
 from itertools import islice
 from typing import Final
@@ -20,7 +22,7 @@ from app.adapters.storage.deletion import MERGE_LOCK_BYTE
 from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.device_state import mark_damaged
 from app.adapters.storage.index import Index
-from app.adapters.storage.index_counts import SegmentCounts
+from app.adapters.storage.merge_policy import MergePolicy
 from app.adapters.storage.open_segment import OpenSegment
 from app.adapters.storage.replay import is_indexed
 from app.adapters.storage.segment_format import (
@@ -34,36 +36,41 @@ from app.adapters.storage.segment_format import (
     padding,
 )
 from app.adapters.storage.segments import Damage, SegmentContents, id_and_location, read_end, read_head
+from app.adapters.storage.shared_sync import release_freed_space
 from app.adapters.storage.trimming import SegmentTrimming
+from app.core.callbacks import do_nothing
 from app.core.errors import Corrupt, Full
-from app.core.limits import (
-    COMPACT_BYTES_MAX,
-    COMPACT_LIVE_PERCENT,
-    COMPACT_SOURCES_MAX,
-    SURVEY_STEPS,
-    UNLINK_SEGMENTS_MAX,
-)
+from app.core.limits import MIB, SURVEY_STEPS, UNLINK_SEGMENTS_MAX
+from app.runtime import disk_space
 
+Rest = Callable[[float], object]
+"""Gets the seconds for which a merge has used the disk, and may block to leave it to clients."""
 RecordMove = tuple[IndexEntry, RecordLocation]
 """The new entry and the old location."""
 
 
 _LISTED_MAX: Final = 1_024  # sparse segments that one listing considers
 _SURVEYED_MAX: Final = 64  # segment files that one step of a survey opens
+_DEAD_DIVISOR: Final = 200  # a smaller share of dead space is not worth reading the counts of every segment
+_RESERVE_DIVISOR: Final = 8  # this fraction of the disk's reserve is left for the database and the index
+_PORTION_BYTES: Final = 8 * MIB  # copied between two rests
+_PORTION_S: Final = 0.2  # or for this long, because each record may cost a seek
 
 
 class SegmentMaintenance:
     """Maintains one device. Not thread-safe."""
 
-    def __init__(self, device: DeviceFiles, index: Index) -> None:
+    def __init__(self, device: DeviceFiles, index: Index, rest: Rest = do_nothing) -> None:
         self._device = device
+        self._rest = rest
         self._index = index
         self._trimming = SegmentTrimming(device, index)
         self._listed = 0  # the id from which sparse segments are listed next
         self._idle_at = (0, 0)  # the version of the index in which the last listing found no work
+        self._was_space_low = False  # at the last listing
         self._damaged: set[int] = set()  # never merged, so that their data can still be recovered by hand
         self._empty: list[int] = []  # found by the last listing: to be deleted
-        self._sparse: list[list[int]] = []  # found by the last listing: to be merged, one group per step
+        self._groups: list[list[int]] = []  # found by the last listing: to be merged, one group per step
         self._steps_left = 0  # until the next listing
 
     def step(self) -> int:
@@ -86,10 +93,14 @@ class SegmentMaintenance:
             index.extend_digests()
             index.count_space()
         self._steps_left -= 1
-        freed = self._unlink_empty() or self._merge_sparse() if self._steps_left > 0 else 0
-        if not freed and (self._listed or self._idle_at != index.versions()):
-            self._list_sparse()
-            freed = self._unlink_empty() or self._merge_sparse()
+        policy = self._policy()
+        freed = self._unlink_empty() or self._merge_next(policy) if self._steps_left > 0 else 0
+        has_changed = self._idle_at != index.versions() or self._was_space_low != policy.is_space_low
+        if not freed and (self._listed or has_changed):
+            self._list_work(policy)
+            freed = self._unlink_empty() or self._merge_next(policy)
+        if freed:
+            release_freed_space(self._device)
         with suppress(Full):  # the next step tries again; the journal and the pending segments cover the changes
             index.checkpoint()
         return trimmed + freed
@@ -120,14 +131,25 @@ class SegmentMaintenance:
             self._settle(segment_id)
         self._index.set_survey_position(next(unknown, None))
 
-    def _list_sparse(self) -> None:
-        """Find work for many steps."""
+    def _policy(self) -> MergePolicy:
+        """A merge may use most of the reserve: on a full disk without holes, nothing else frees space."""
+        device = self._device
+        room = disk_space.free_bytes(device.files) - device.reserve_bytes // _RESERVE_DIVISOR
+        return MergePolicy(device.segment_bytes_max, room, device.is_space_low(), device.is_btrfs())
+
+    def _list_work(self, policy: MergePolicy) -> None:
+        """Find work for many steps. When space is low, segments that are more than half live are considered too."""
         self._idle_at = self._index.versions()
-        counts = self._index.sparse_segments(self._listed, _LISTED_MAX)
+        self._was_space_low = policy.is_space_low
+        totals, space = self._index.totals_and_space()
+        if policy.is_space_low and space is not None and space.dead * _DEAD_DIVISOR > totals.bytes_allocated:
+            counts = self._index.wasteful_segments(self._listed, _LISTED_MAX)
+        else:
+            counts = self._index.sparse_segments(self._listed, _LISTED_MAX)
         self._listed = max(counts) if len(counts) == _LISTED_MAX else 0
         counts = {key: live for key, live in counts.items() if key not in self._damaged}
         self._empty = [key for key, live in counts.items() if not live.blobs]
-        self._sparse = self._group_sparse(counts)
+        self._groups = policy.groups(counts)
         self._steps_left = SURVEY_STEPS
 
     def _head(self, segment_id: int) -> SegmentHead | None:
@@ -168,39 +190,25 @@ class SegmentMaintenance:
         _require_indexed(self._device, self._index, head, contents)
         return not contents.live
 
-    def _group_sparse(self, counts: dict[int, SegmentCounts]) -> list[list[int]]:
-        """Sparse segments in groups that one step may merge. The last group has the least live bytes."""
-        sparse = [(live.bytes_taken, segment_id) for segment_id, live in counts.items() if live.blobs]
-        groups: list[list[int]] = []
-        size = 0
-        for taken, segment_id in sorted(sparse):
-            if not groups or len(groups[-1]) == COMPACT_SOURCES_MAX or size + taken > COMPACT_BYTES_MAX:
-                groups.append([])
-                size = 0
-            groups[-1].append(segment_id)
-            size += taken
-        return groups[::-1]
-
-    def _merge_sparse(self) -> int:
-        """Merge the next group of sparse segments; the bytes freed."""
-        while self._sparse:
-            counts = {key: live for key in self._sparse.pop() if (live := self._index.count(key)).blobs}
+    def _merge_next(self, policy: MergePolicy) -> int:
+        """Merge the next group of segments; the bytes freed."""
+        while self._groups:
+            counts = {key: live for key in self._groups.pop() if (live := self._index.count(key)).blobs}
+            if not policy.is_worthwhile(counts.values()):
+                continue
             size = sum(live.bytes_taken for live in counts.values())
             taken = sum(live.bytes_allocated for live in counts.values())
-            # Rewriting a single segment frees nothing when the space of its dead records is free already.
-            worth_it = len(counts) > 1 or taken * COMPACT_LIVE_PERCENT > size * 100
-            if not worth_it:
-                continue
-            if self._device.free_bytes() < size:
-                return 0
             try:
                 chosen = [head for head in map(self._head, counts) if head is not None]
-                merged = bool(chosen) and merge(self._device, self._index, chosen)
+                rest = do_nothing if policy.is_space_low else self._rest
+                merged = bool(chosen) and merge(self._device, self._index, chosen, rest)
             except DamagedSource as error:
                 self._damaged.add(error.segment_id)
                 self._idle_at = (0, 0)
                 return 0
-            return max(1, taken - size) if merged else 0
+            if merged:
+                return max(1, taken - size)
+            self._idle_at = (0, 0)
         return 0
 
 
@@ -215,7 +223,7 @@ class DamagedSource(Corrupt):
         super().__init__(f"segment {segment_id:016x}: {reason}")
 
 
-def merge(device: DeviceFiles, index: Index, sources: list[SegmentHead]) -> bool:
+def merge(device: DeviceFiles, index: Index, sources: list[SegmentHead], rest: Rest = do_nothing) -> bool:
     """Replace sealed segments by one with their live records. False while a deletion runs in one of them.
 
     Raises DamagedSource, Full, Unavailable, OSError. Nothing has changed then, or the next step finishes the merge.
@@ -229,7 +237,7 @@ def merge(device: DeviceFiles, index: Index, sources: list[SegmentHead]) -> bool
         deletion.finish_abandoned(device, index)  # a record that is partly deleted would look damaged
         copy = OpenSegment(device, tuple(source.segment_id for source in sources), device_files.MERGING_SUFFIX)
         try:
-            moves = _copy(device, index, sources, fds, copy)
+            moves = _copy(device, index, sources, fds, copy, rest)
             system_calls.try_lock_byte(copy.fd, MERGE_LOCK_BYTE)
             index.move(moves)
         except BaseException:
@@ -249,18 +257,31 @@ def merge(device: DeviceFiles, index: Index, sources: list[SegmentHead]) -> bool
 
 
 def _copy(
-    device: DeviceFiles, index: Index, sources: list[SegmentHead], fds: dict[int, int], copy: OpenSegment
+    device: DeviceFiles,
+    index: Index,
+    sources: list[SegmentHead],
+    fds: dict[int, int],
+    copy: OpenSegment,
+    rest: Rest = do_nothing,
 ) -> list[RecordMove]:
     """Copy every live record of the sources. The copy is then sealed durably, and still locked."""
     moves: list[RecordMove] = []
     copy.batch = 1
+    portion_start = copy.end
+    begun_s = device.clock()
     for source in sources:
         fd = fds[source.segment_id]
         before = len(moves)
         contents = segments.sealed_contents(fd, source, read_end(fd, source) or os.fstat(fd).st_size)
         index.remove(id_and_location(source, found) for found in contents.dead)  # their deletion was interrupted
         _require_indexed(device, index, source, contents)
-        moves += [_copy_record(copy, fd, *found, source) for found in contents.live]
+        for found in contents.live:
+            moves.append(_copy_record(copy, fd, *found, source))
+            if copy.end - portion_start >= _PORTION_BYTES or device.clock() - begun_s >= _PORTION_S:
+                copy.sync()  # otherwise clients would wait behind all of the copy at its end
+                rest(device.clock() - begun_s)
+                portion_start = copy.end
+                begun_s = device.clock()
         if len(moves) - before != index.count(source.segment_id).blobs:
             raise DamagedSource(source.segment_id, "records that are in the index cannot be found")
     seal_file(device, copy.fd, copy.head, copy.end, [encode_row(entry) for entry, _ in moves])
@@ -284,12 +305,10 @@ def _copy_record(copy: OpenSegment, fd: int, offset: int, head: RecordHead, sour
     copy.reserve(head.size)
     new_head = RecordHead(head.name, head.length, copy.batch, False, head.table_digest)
     start = copy.end
+    new_place = RecordLocation(copy.head.segment_id, start, head.length)
     new_page = head_page(segment_format.encode_record_head(copy.head, start, new_head), table)
-    copy.append([new_page, data, padding(head.length)], head.size)
-    return (
-        IndexEntry(head.name, RecordLocation(copy.head.segment_id, start, head.length)),
-        RecordLocation(source.segment_id, offset, head.length),
-    )
+    copy.append_records([[new_page, data, padding(head.length)]])
+    return IndexEntry(head.name, new_place), RecordLocation(source.segment_id, offset, head.length)
 
 
 def finish_merge(device: DeviceFiles, index: Index, segment_id: int) -> bool:

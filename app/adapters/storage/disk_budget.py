@@ -5,20 +5,20 @@ of the time. Processes announce their activity with byte locks on the device's d
 with the process.
 """
 
-import fcntl
 import os
-import struct
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, TypeVar
 
 import gevent
+from gevent import monkey
 from gevent.lock import BoundedSemaphore
 
+from app.adapters.storage import system_calls
 from app.core import limits
 
 T = TypeVar("T")
-_FLOCK: Final = struct.Struct("hhqqi4x")
+_sleep = monkey.get_original("time", "sleep")
 _CLIENTS_BYTE: Final = 0
 _BACKGROUND_BYTES: Final = range(1, 1 << 23)  # one for each process ID
 _ACTIVE_SECONDS: Final = 2.0  # an announcement lasts for one to two such intervals
@@ -57,18 +57,27 @@ class DiskBudget:
             gevent.sleep(max(0.0, self._rested_s - self._clock()))
             begun_s = self._clock()
             result = work()
-            now_s, processes = self._clock(), 1 + _count_locks(self._directory, _BACKGROUND_BYTES)
-            self._rested_s = now_s + min(_WAIT_SECONDS_MAX, (now_s - begun_s) * (processes / _SHARE - 1))
+            now_s = self._clock()
+            self._rested_s = now_s + self._rest_seconds(now_s - begun_s)
             return result
         finally:
             if has_turn:
                 self._turn.release()
+
+    def rest(self, worked_s: float) -> None:
+        """Leave the disk to clients after a part of a long task. Blocks, and is called in a native thread."""
+        if self._has_clients():
+            _sleep(self._rest_seconds(worked_s))
 
     def close(self) -> None:
         """Stop using the descriptor."""
         self.clients.close()
         self._background.close()
         self._directory = -1
+
+    def _rest_seconds(self, worked_s: float) -> float:
+        processes = 1 + _count_locks(self._directory, _BACKGROUND_BYTES)
+        return min(_WAIT_SECONDS_MAX, worked_s * (processes / _SHARE - 1))
 
     def _has_clients(self) -> bool:
         return self.clients.is_announced or bool(_count_locks(self._directory, range(_CLIENTS_BYTE, _CLIENTS_BYTE + 1)))
@@ -88,26 +97,26 @@ class _Activity:
         """Announce activity. Only the first call after a pause makes a system call."""
         self._is_recent = True
         if not self.is_announced and self._fd >= 0:
-            self._set_lock(fcntl.F_RDLCK)
+            self._announce(is_active=True)
             self._timer.start(self._expire)
 
     def close(self) -> None:
         """Idempotent."""
         if self._fd >= 0:
             self._timer.close()
-            self._set_lock(fcntl.F_UNLCK)
+            self._announce(is_active=False)
             self._fd = -1
 
     def _expire(self) -> None:
         if not self._is_recent:
             self._timer.stop()
-            self._set_lock(fcntl.F_UNLCK)
+            self._announce(is_active=False)
         self._is_recent = False
 
-    def _set_lock(self, kind: int) -> None:
-        self.is_announced = kind != fcntl.F_UNLCK
+    def _announce(self, *, is_active: bool) -> None:
+        self.is_announced = is_active
         with suppress(OSError):  # see _count_locks
-            fcntl.fcntl(self._fd, fcntl.F_OFD_SETLK, _FLOCK.pack(kind, os.SEEK_SET, self._byte, 1, 0))
+            (system_calls.try_lock_byte_shared if is_active else system_calls.unlock_byte)(self._fd, self._byte)
 
 
 def _count_locks(fd: int, span: range) -> int:
@@ -116,11 +125,9 @@ def _count_locks(fd: int, span: range) -> int:
     if not span or fd < 0:
         return 0
     try:
-        found = fcntl.fcntl(fd, fcntl.F_OFD_GETLK, _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, span.start, len(span), 0))
+        locked = system_calls.find_lock(fd, span)
     except OSError:
         return 1
-    kind, _, start, length, _ = _FLOCK.unpack(found)
-    if kind == fcntl.F_UNLCK:
+    if locked is None:
         return 0
-    end = start + length if length else span.stop
-    return 1 + _count_locks(fd, range(span.start, start)) + _count_locks(fd, range(end, span.stop))
+    return 1 + _count_locks(fd, range(span.start, locked.start)) + _count_locks(fd, range(locked.stop, span.stop))

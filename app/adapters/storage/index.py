@@ -180,6 +180,15 @@ class Index:
             keys = [key for key, _ in islice(tables.scan(SPARSE, first.to_bytes(8)), limit)]
             return {int.from_bytes(key): decode_counts(tables.get(SEGMENTS, key)) for key in keys}
 
+    def wasteful_segments(self, first: int, limit: int) -> dict[int, SegmentCounts]:
+        """As `sparse_segments`, and other sealed ones in which dead records take space. Reads the rows of all."""
+        with self._read() as tables:
+            rows = ((int.from_bytes(key), decode_counts(row)) for key, row in tables.scan(SEGMENTS, first.to_bytes(8)))
+            found = (
+                (key, counts) for key, counts in rows if counts.is_sparse or (counts.is_sealed and counts.space.dead)
+            )
+            return dict(islice(found, limit))
+
     def live_segments(self) -> set[int]:
         """The ids of all segments with live blobs."""
         with self._read() as tables:

@@ -54,7 +54,7 @@ class SegmentCounts:
 
     @property
     def is_sparse(self) -> bool:
-        """Whether compaction should merge or delete the segment."""
+        """Whether compaction considers the segment. Release 0.4.0 maintains the table of them by the same rule."""
         return self.is_sealed and self.bytes_taken * 100 < self.end * COMPACT_LIVE_PERCENT
 
     @property

@@ -7,7 +7,13 @@ from contextlib import suppress
 from pathlib import Path
 
 from app.adapters.storage.device_files import CREATING_SUFFIX, SEGMENT_SUFFIX, DeviceFiles
-from app.adapters.storage.segment_format import KEY_BYTES, PAGE, SegmentHead, SegmentSize, encode_segment_head
+from app.adapters.storage.segment_format import (
+    KEY_BYTES,
+    PAGE,
+    SegmentHead,
+    SegmentSize,
+    encode_segment_head,
+)
 from app.adapters.storage.system_calls import is_full, store_error, try_lock_file, write_all
 from app.core.errors import Full
 from app.core.limits import (
@@ -16,8 +22,10 @@ from app.core.limits import (
     RECORD_ALIGN_BYTES,
 )
 from app.runtime import disk_space
-from app.runtime.durable_files import sync_directory
+from app.runtime.durable_files import start_writeback, sync_directory
 from app.runtime.telemetry.tolerated import warn_on_error
+
+Pieces = list[bytes | memoryview]
 
 _AHEAD_DIVISOR = 16  # of the free space
 
@@ -26,6 +34,7 @@ class OpenSegment:
     """A segment this process appends to. It holds the file's flock, which shows others that the writer is alive.
 
     Space is allocated ahead in steps: a write within it does not change the file's size, which makes the sync cheaper.
+    On btrfs it is not, and each record gets extents of its own, so that its deletion frees them.
     After a failed write or sync the segment is abandoned and never synced again: the kernel reports such an error once
     and then marks the pages clean, so a later sync would succeed without the data.
     """
@@ -45,6 +54,7 @@ class OpenSegment:
         self._allocated = PAGE
         self._prewritten = 0
         self._holes = 0
+        self._is_btrfs = device.is_btrfs()
         self._direct: DirectFile | None = None
         temporary = device.path(self.head.segment_id, CREATING_SUFFIX)
         try:
@@ -78,9 +88,16 @@ class OpenSegment:
             return not found.st_nlink or found.st_size < self.end or os.pread(self.fd, PAGE, 0) != self._first_page
         return False
 
+    def is_reserved(self, size: int) -> bool:
+        """Whether `size` more bytes need no further allocation."""
+        return self.end + size <= self._allocated
+
     def reserve(self, size: int) -> None:
         """Allocate space for `size` more bytes. Raises Full (the segment stays usable) or Unavailable."""
-        if self.end + size <= self._allocated:
+        if self.is_reserved(size):
+            return
+        if self._is_btrfs:
+            self._allocated = self.end + size
             return
         # Space that is allocated ahead counts as used, so it must not make a nearly full device refuse writes.
         ahead = min(self._device.step_bytes, self._device.free_bytes() // _AHEAD_DIVISOR // PAGE * PAGE)
@@ -109,6 +126,14 @@ class OpenSegment:
         self._direct.write_all(pieces, offset)
         self.end = offset + size
         return offset
+
+    def append_records(self, records: list[Pieces]) -> None:
+        """As `append`, for the pieces of each record. btrfs makes one extent of all adjacent pages that are dirty."""
+        for pieces in records if self._is_btrfs else [[piece for record in records for piece in record]]:
+            size = sum(map(len, pieces))
+            offset = self.append(pieces, size)
+            if self._is_btrfs:
+                start_writeback(self.fd, offset, size)
 
     def prewrite(self) -> None:
         """Write zeros into the allocated space behind the end, unless some are left. Raises as `append`."""

@@ -2,17 +2,21 @@
 
 from contextlib import closing, suppress
 from dataclasses import dataclass
+from typing import Final
 
 from app.adapters.storage import contents, deletion, segment_format, segments, system_calls
 from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index import Index
-from app.adapters.storage.open_segment import OpenSegment
+from app.adapters.storage.open_segment import OpenSegment, Pieces
 from app.adapters.storage.segment_format import IndexEntry, RecordHead, RecordLocation, SegmentSize, head_page, padding
 from app.core.errors import Conflict, Full, StoreError
-from app.core.limits import BATCH_BYTES_MAX, COMMIT_BATCH_MAX, PREWRITE_BATCH_BYTES_MAX
+from app.core.limits import BATCH_BYTES_MAX, COMMIT_BATCH_MAX, MIB, PREWRITE_BATCH_BYTES_MAX
 from app.ports.storage import BlobName
 from app.runtime.prewritten import SyncHistory
 from app.runtime.telemetry.tolerated import warn_on_error
+
+_DEAD_BYTES_MIN: Final = MIB  # that an open segment may always keep
+_DEAD_DIVISOR: Final = 8  # or this fraction of the free space
 
 
 @dataclass(slots=True)
@@ -91,7 +95,7 @@ class SegmentWriter:
         if self._segment is not None and self._segment.is_lost():
             self._segment.close()
             self._segment = None
-        if self._segment is not None and not self._segment.has_room(writes[at].size):
+        if self._segment is not None and self._must_seal(self._segment, writes[at].size):
             # Every record is durable, and maintenance seals the segment later.
             with warn_on_error("a full segment could not be sealed", StoreError, path=str(self._device.root)):
                 self.seal()
@@ -105,6 +109,17 @@ class SegmentWriter:
             group.append(write)
         return group
 
+    def _must_seal(self, segment: OpenSegment, size: int) -> bool:
+        """Only a merge frees records that could not be punched out, and only sealed segments are merged."""
+        if not segment.has_room(size):
+            return True
+        if segment.is_reserved(size):
+            return False
+        with suppress(StoreError, OSError):  # the write reports it
+            dead = segment.size().bytes_allocated - self._index.count(segment.head.segment_id).bytes_taken - size
+            return dead > _DEAD_BYTES_MIN and dead > self._device.free_bytes() // _DEAD_DIVISOR
+        return False
+
     def _commit(self, writes: list[BlobWrite]) -> list[StoreError | None]:
         size = sum(write.size for write in writes)
         if self._device.free_bytes() < size:
@@ -115,10 +130,10 @@ class SegmentWriter:
         segment = self._segment
         segment.reserve(size)
         segment.batch += 1
-        entries, pieces = _layout_records(segment, writes)
+        entries, records = _layout_records(segment, writes)
         start = segment.end
         try:
-            segment.append(pieces, size)
+            segment.append_records(records)
             if size > PREWRITE_BATCH_BYTES_MAX:
                 self._syncs.reset()
             elif self._syncs.favors_prewriting(segment.fd):
@@ -151,18 +166,16 @@ class SegmentWriter:
         return [outcome if entry in refused else None for entry in entries]
 
 
-def _layout_records(segment: OpenSegment, writes: list[BlobWrite]) -> tuple[list[IndexEntry], list[bytes | memoryview]]:
-    """The index entries of the new records, and the pieces to write one after another."""
+def _layout_records(segment: OpenSegment, writes: list[BlobWrite]) -> tuple[list[IndexEntry], list[Pieces]]:
+    """The index entries of the new records, and the pieces of each."""
     offset = segment.end
     entries: list[IndexEntry] = []
-    pieces: list[bytes | memoryview] = []
+    records: list[Pieces] = []
     for write in writes:
         length = len(write.data)
         head = RecordHead(write.name, length, segment.batch, False, segment_format.table_digest(write.table))
-        pieces.append(head_page(segment_format.encode_record_head(segment.head, offset, head), write.table))
-        pieces.append(write.data)
-        if length % segment_format.PAGE:
-            pieces.append(padding(length))
+        page = head_page(segment_format.encode_record_head(segment.head, offset, head), write.table)
+        records.append([page, write.data, padding(length)] if length % segment_format.PAGE else [page, write.data])
         entries.append(IndexEntry(write.name, RecordLocation(segment.head.segment_id, offset, length)))
         offset += write.size
-    return entries, pieces
+    return entries, records

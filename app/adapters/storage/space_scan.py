@@ -18,7 +18,7 @@ from app.runtime import disk_usage
 from app.runtime.tasks import ThreadPool
 
 _STEP_SECONDS: Final = 0.1  # about 10,000 cached segments
-_METADATA: Final = ("pending", "server")  # the second has a standby of the database
+_METADATA: Final = ("journal", "pending", "server")  # the last has a standby of the database
 
 
 @dataclass(slots=True)

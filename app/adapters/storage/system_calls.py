@@ -52,8 +52,14 @@ def try_lock_byte(fd: int, offset: int) -> bool:
 
 def is_byte_locked(fd: int, offset: int) -> bool:
     """Whether another descriptor holds a lock on the byte."""
-    found = fcntl.fcntl(fd, fcntl.F_OFD_GETLK, _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, offset, 1, 0))
-    return bool(_FLOCK.unpack(found)[0] != fcntl.F_UNLCK)
+    return find_lock(fd, range(offset, offset + 1)) is not None
+
+
+def find_lock(fd: int, span: range) -> range | None:
+    """The bytes of any one lock that another descriptor holds within a range that is not empty. Raises OSError."""
+    found = fcntl.fcntl(fd, fcntl.F_OFD_GETLK, _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, span.start, len(span), 0))
+    kind, _, start, length, _ = _FLOCK.unpack(found)
+    return None if kind == fcntl.F_UNLCK else range(start, start + length if length else span.stop)
 
 
 def wait_for_byte(fd: int, offset: int) -> None:

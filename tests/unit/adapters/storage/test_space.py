@@ -18,6 +18,8 @@ def unsupported(monkeypatch: pytest.MonkeyPatch) -> None:
     """As on FUSE, 9p and NFS before 4.2."""
 
     class Libc:
+        fstatfs = disk_space._libc.fstatfs
+
         def fallocate64(self, *_: int) -> int:
             ctypes.set_errno(errno.EOPNOTSUPP)
             return -1

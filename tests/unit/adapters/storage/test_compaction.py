@@ -1,0 +1,89 @@
+"""Compaction copies data only for a gain, and yields to clients."""
+
+import random
+from unittest.mock import Mock
+
+import pytest
+
+from app.adapters.storage import compaction, disk_budget
+from app.adapters.storage.device_files import DeviceFiles
+from app.adapters.storage.index_counts import SegmentCounts
+from app.adapters.storage.merge_policy import MergePolicy
+from app.core.limits import KIB, MIB, SEGMENT_BYTES_MAX
+from app.runtime import disk_space
+from tests.support.storage.chunk_stores import device_at, name_of, opened
+
+pytestmark = pytest.mark.real_disk
+
+DATA = memoryview(bytes(252 * KIB))  # its record has 256 KiB
+
+
+@pytest.fixture
+def space_is_low(monkeypatch):
+    monkeypatch.setattr(DeviceFiles, "is_space_low", mock := Mock(return_value=False))
+    return mock
+
+
+def with_live_share(root, kept, of):
+    """Two sealed segments of 8 MiB."""
+    device = device_at(root, segment_bytes_max=8 * MIB + 4 * KIB)
+    with opened(device) as store:
+        assert not any(store.put_many([(name_of(number), DATA) for number in range(64)]))
+        assert all(store.delete_many([name_of(number).blob_id for number in range(64) if number % of >= kept]))
+    return device
+
+
+def merges(device, store):
+    before = device.segment_ids()
+    while store.maintain():
+        pass
+    return device.segment_ids() != before
+
+
+@pytest.mark.parametrize("is_low", [False, True])
+def test_segments_whose_dead_records_are_holes_are_not_merged(tmp_path, space_is_low, is_low):
+    device, space_is_low.return_value = with_live_share(tmp_path, 1, 4), is_low
+    with opened(device) as store:
+        assert not merges(device, store)
+
+
+@pytest.mark.parametrize(("kept", "needs_low_space"), [(1, False), (3, True)])
+def test_space_returns_without_hole_punching(tmp_path, monkeypatch, space_is_low, kept, needs_low_space):
+    monkeypatch.setattr(disk_space, "punch", lambda *_: False)
+    device = with_live_share(tmp_path, kept, 4)
+    with opened(device) as store:
+        assert merges(device, store) != needs_low_space
+        space_is_low.return_value = True
+        assert merges(device, store) == needs_low_space
+        assert store.stats().bytes_allocated == pytest.approx(kept * 4 * MIB, rel=0.02)
+
+
+@pytest.mark.parametrize(("has_clients", "is_low"), [(True, False), (True, True), (False, False)])
+def test_merge_yields_to_clients_unless_space_is_low(tmp_path, monkeypatch, space_is_low, has_clients, is_low):
+    monkeypatch.setattr(disk_space, "punch", lambda *_: False)
+    monkeypatch.setattr(compaction, "_PORTION_BYTES", MIB)
+    monkeypatch.setattr(disk_budget, "_sleep", rests := Mock())
+    monkeypatch.setattr(disk_budget.DiskBudget, "_has_clients", lambda _: has_clients)
+    device, space_is_low.return_value = with_live_share(tmp_path, 1, 4), is_low
+    with opened(device) as store:
+        assert merges(device, store)
+    assert rests.call_count >= 4 if has_clients and not is_low else not rests.called
+
+
+def test_long_churn_keeps_writes_and_files_bounded():
+    """Each day, 10 % of 64 GiB in records of 8 MiB are replaced at random."""
+    dice, policy, size = random.Random(1), MergePolicy(SEGMENT_BYTES_MAX, 1 << 40), 8 * MIB
+    files, written, copied = [(32, 32)] * 256, 0, 0  # live and all records
+    for _ in range(200):
+        files = [(sum(dice.random() > 0.1 for _ in range(live)), total) for live, total in files]
+        new = 256 - sum(live for live, _ in files) // 32
+        files, written = [file for file in files if file[0]] + [(32, 32)] * new, written + 32 * new
+        counts = [SegmentCounts(live, 0, live * size, live * size, total * size, True) for live, total in files]
+        for group in policy.groups(dict(enumerate(counts))):
+            moved = sum(files[number][0] for number in group)
+            copied += moved
+            for number in group:
+                files[number] = (0, 0)
+            files.append((moved, moved))
+    assert 0 < copied < written / 16
+    assert len(files) < 4 * 256
