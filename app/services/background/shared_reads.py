@@ -49,18 +49,24 @@ def gateway_reads(store: MetadataStore) -> dict[str, GatewayReads]:
 def global_hold_ms(store: MetadataStore, now_ms: int) -> int:
     """The time from which all released blobs are kept because an older gateway is running, or NO_READ_MS.
 
-    The reads of newer gateways then count too: an older one may take over, and would end their holds. The notes of
-    gateways that are gone are removed: where each start has a new name, there would be ever more. Raises StoreError."""
+    The reads of newer gateways then count too: an older one may take over, and would end their holds. Raises
+    StoreError."""
     running = []
     for node, gateway in gateway_reads(store).items():
         if now_ms - gateway.published_ms < limits.SHARED_READS_DEAD_MS:
             running.append(gateway)
-        elif now_ms - gateway.published_ms > _GONE_MS:
-            for prefix in (_ANSWER_NOTE, READS_NOTE_PREFIX, FORMATS_NOTE_PREFIX, TOTALS_NOTE_PREFIX):
-                store.note_put(prefix + node, None)
+        elif not gateway.answers:
+            _forget_if_gone(store, node, gateway, now_ms)
     if all(gateway.answers for gateway in running):
         return NO_READ_MS
     return min(now_ms - limits.SHARED_READS_LAG_MS, *(gateway.oldest_ms for gateway in running))
+
+
+def _forget_if_gone(store: MetadataStore, node: str, gateway: GatewayReads, now_ms: int) -> None:
+    """Remove the notes of a silent gateway: where each start has a new name, there would be ever more."""
+    if now_ms - gateway.published_ms > _GONE_MS:
+        for prefix in (_ANSWER_NOTE, READS_NOTE_PREFIX, FORMATS_NOTE_PREFIX, TOTALS_NOTE_PREFIX):
+            store.note_put(prefix + node, None)
 
 
 class ClusterReadTracker:
@@ -154,6 +160,7 @@ class ClusterReadTracker:
         for node, silent_ms in silences.items():
             if gateways[node].oldest_ms < NO_READ_MS and silent_ms < limits.READ_HOLD_EXPIRY_MS:
                 return None
+            _forget_if_gone(self._store, node, gateways[node], self._sources.now_ms())
         return [
             read for node in gateways if node not in silent for read in decode_reads(answers[node][ID_BYTES:], node)
         ]

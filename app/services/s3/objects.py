@@ -346,21 +346,20 @@ class Objects:
         authorization = self._guard.authorize(call, target.bucket, action, target.key, target.expected_owner)
         tried: tuple[Version, ...] = ()
         for _ in range(READ_ATTEMPTS_MAX):
-            lookup = self._reader.reads.begin()  # garbage collection waits until the chunks that it finds are known
+            questions = self._reader.reads.questions
+            version, page = self._found_with_content(authorization, target)
+            data_key = self._new_objects.sealing.open_data_key(call, version)
+            if self._reader.reads.questions != questions and page is not None and page.inline is None:
+                page = None  # garbage collection was told meanwhile that no read needs these chunks
+            read = self._select(version, selection)
+            begun = perf_counter()
             try:
-                version, page = self._found_with_content(authorization, target)
-                data_key = self._new_objects.sealing.open_data_key(call, version)
-                read = self._select(version, selection)
-                begun = perf_counter()
-                try:
-                    pieces = self._pieces(read, page, data_key)
-                except Missing:
-                    tried += (version,)
-                    continue  # replaced and released between the row and its content
-                finally:
-                    call.stages.add("read", perf_counter() - begun)
+                pieces = self._pieces(read, page, data_key)
+            except Missing:
+                tried += (version,)
+                continue  # replaced and released between the row and its content
             finally:
-                self._reader.reads.end(lookup)
+                call.stages.add("read", perf_counter() - begun)
             call.stages.chunks += pieces.chunks
             try:
                 return self._with_visible_details(call, authorization.bucket, target, read, pieces)

@@ -26,9 +26,13 @@ class ActiveRead:
 
 
 class ActiveReads:
-    """app.ports.storage.ReadTracker of one process."""
+    """app.ports.storage.ReadTracker of one process.
+
+    `questions`: how often it was asked about blobs. Chunks that were looked up before `begin` must be looked up again
+    if this has changed since. Waiting for such a lookup could take as long as copying an object from a remote."""
 
     def __init__(self, sources: ClockAndIds) -> None:
+        self.questions = 0
         self._now_ms = sources.now_ms
         self._reads: dict[int, ActiveRead] = {}  # in order of start
         self._last_number = int.from_bytes(sources.new_id()[-8:]) % (READ_NUMBERS // 2)  # differs between processes
@@ -50,13 +54,13 @@ class ActiveReads:
     def holds(self, blob_ids: Collection[BlobId]) -> list[ReadHold] | None:
         """See ReadTracker."""
         polls_left = limits.READ_LOOKUP_SECONDS_MAX / _POLL_SECONDS
-        for _ in range(2):  # the lookup of a version ends after it has begun a read, which is a second entry
-            for read in list(self._reads.values()):
-                while read.blob_ids is None and read.number in self._reads:
-                    if polls_left <= 0:
-                        return None
-                    polls_left -= 1
-                    gevent.sleep(_POLL_SECONDS)
+        self.questions += bool(blob_ids)
+        for read in list(self._reads.values()):
+            while read.blob_ids is None and read.number in self._reads:
+                if polls_left <= 0:
+                    return None
+                polls_left -= 1
+                gevent.sleep(_POLL_SECONDS)
         asked = frozenset(blob_ids)
         holds = []
         for read in list(self._reads.values()):

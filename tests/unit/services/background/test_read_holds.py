@@ -134,20 +134,34 @@ def test_version_may_move_to_a_tier_during_a_read(tmp_path, size):
         assert (finish(stream), collect(zapfs)) == (DATA, 0)
 
 
-def test_collector_waits_for_a_lookup_in_progress(zapfs, monkeypatch):
+def test_collector_waits_until_a_read_has_looked_up_its_chunks(zapfs, monkeypatch):
     zapfs.put(b"k", DATA)
-    collecting = []
+    version = current(zapfs)
+    page = zapfs.store.content_page(version.ref_id, 0)
+    collecting = gevent.Greenlet(zapfs.gc.run)
 
-    def delete_meanwhile(*_):
+    def respond_slowly(*_):
         zapfs.delete(b"k")
         zapfs.store.outbox_step(0, 0, 256)
-        collecting.append(gevent.spawn(zapfs.gc.run))
-        collecting[0].join(0.1)
+        collecting.start()
+        collecting.join(0.1)
+        return page
 
-    monkeypatch.setattr(zapfs.sealing, "open_data_key", delete_meanwhile)
-    stream = start_read(zapfs, b"k")
-    assert collecting[0].get().blobs_removed == 0
-    assert finish(stream) == DATA
+    monkeypatch.setattr(zapfs.store, "content_page", respond_slowly)
+    stream = zapfs.reading.read(version, None, 0, version.size)
+    assert (collecting.get().blobs_removed, finish(stream)) == (0, DATA)
+
+
+def test_slow_lookup_of_a_version_delays_no_deletion_and_is_repeated(zapfs, monkeypatch):
+    zapfs.put(b"k", DATA)
+
+    def overwrite_meanwhile(*_):
+        monkeypatch.undo()
+        zapfs.put(b"k", DATA[: 9 * MIB])  # shares only the first chunk, so the read would fail after its first bytes
+        assert collect(zapfs) == 2
+
+    monkeypatch.setattr(zapfs.sealing, "open_data_key", overwrite_meanwhile)
+    assert zapfs.get(b"k") == DATA[: 9 * MIB]
 
 
 def test_nothing_is_deleted_while_a_lookup_hangs(zapfs, monkeypatch):
@@ -158,6 +172,21 @@ def test_nothing_is_deleted_while_a_lookup_hangs(zapfs, monkeypatch):
     assert collect(zapfs) == 3
     zapfs.reading.reads.end(lookup)
     assert collect(zapfs) == 0
+
+
+def test_slow_first_chunk_does_not_delay_other_deletions(zapfs, monkeypatch):
+    monkeypatch.setattr(limits, "READ_LOOKUP_SECONDS_MAX", 0)
+    zapfs.put(b"k", noise(MIB))
+    zapfs.put(b"other", noise(MIB, 2))
+    open_blob = zapfs.chunks.open
+
+    def open_slowly(*blob):
+        zapfs.delete(b"other")
+        assert collect(zapfs) == 1
+        return open_blob(*blob)
+
+    monkeypatch.setattr(zapfs.chunks, "open", open_slowly)
+    assert zapfs.get(b"k") == noise(MIB)
 
 
 def test_large_read_of_a_deleted_version_fails_before_its_first_byte(zapfs, monkeypatch):

@@ -26,6 +26,7 @@ class Gateways:
         self.zapfs = zapfs
         self.uptime_s = 0
         self.is_reachable = True
+        self.streams = []  # that stay open
         self.reader = ClusterReadTracker(zapfs.store, zapfs.reading.reads, "reader", zapfs.sources, float)
         self.collector = self.idle("collector")
         zapfs.gc = zapfs.new_collector(zapfs.sources, self.collector)
@@ -72,6 +73,21 @@ def test_read_on_another_gateway_holds_only_its_object(zapfs, gateways):
     assert collect(zapfs) == 0
 
 
+def test_gateway_whose_clock_is_days_behind_is_still_asked(zapfs, gateways):
+    stream = start_read(zapfs, b"k")
+    zapfs.store.note_put("reads/reader", b"1 1\n")
+    gateways.reader.publish = lambda _: None
+    delete_both(zapfs)
+    assert (collect(zapfs), finish(stream)) == (3, DATA)
+
+
+def test_notes_of_a_gateway_that_is_silent_for_a_day_are_removed(zapfs, gateways):
+    gateways.is_reachable = False
+    zapfs.later(2 * 86_400)
+    delete_both(zapfs)
+    assert (collect(zapfs), gateway_reads(zapfs.store)) == (0, {})
+
+
 def test_idle_gateways_and_short_reads_write_nothing(zapfs, gateways):
     collect(zapfs)
     notes = zapfs.store.notes_scan("reads/", "", 10)
@@ -101,7 +117,7 @@ def test_silent_gateway_delays_deletions_until_its_reads_expire(zapfs, gateways)
 
 
 def test_hold_of_a_gateway_that_dies_later_expires(zapfs, gateways):
-    start_read(zapfs, b"k")
+    gateways.streams.append(start_read(zapfs, b"k"))
     delete_both(zapfs)
     assert collect(zapfs) == 3
     gateways.is_reachable = False
@@ -109,7 +125,7 @@ def test_hold_of_a_gateway_that_dies_later_expires(zapfs, gateways):
     for _ in range(2):
         gateways.uptime_s += limits.READ_HOLD_EXPIRY_MS // 2_000
         remaining = collect(zapfs)
-    assert (remaining, held_data(zapfs.store).holds) == (0, [])
+    assert (remaining, held_data(zapfs.store).holds) == (1, [])  # the open chunk
 
 
 def test_stopped_gateway_is_awaited_once_and_again_after_its_return(zapfs, gateways):
@@ -119,12 +135,12 @@ def test_stopped_gateway_is_awaited_once_and_again_after_its_return(zapfs, gatew
     assert (gateways.collector.holds(()), gateways.uptime_s) == ([], waited_s)
     gateways.is_reachable = True
     gateways.tick()
-    start_read(zapfs, b"k")
+    gateways.streams.append(start_read(zapfs, b"k"))
     assert [read.node for read in gateways.collector.holds(())] == ["reader"]
 
 
 def test_collector_whose_question_was_replaced_learns_nothing(zapfs, gateways):
-    start_read(zapfs, b"k")
+    gateways.streams.append(start_read(zapfs, b"k"))
     gateways.is_reachable = False
     rival = gateways.idle("rival")
     tick = shared_reads.gevent.sleep
@@ -149,7 +165,7 @@ def test_read_on_an_older_gateway_holds_everything_until_its_upgrade(zapfs, gate
 def test_reads_stay_protected_from_an_older_gateway_that_takes_over(zapfs, gateways):
     zapfs.store.note_put("reads/old", b"%d %d" % (NO_READ_MS, zapfs.now_ms))
     began_ms = zapfs.now_ms
-    start_read(zapfs, b"k")
+    gateways.streams.append(start_read(zapfs, b"k"))
     zapfs.later(3)
     gateways.tick()
     delete_both(zapfs)
