@@ -44,7 +44,7 @@ from roles.control.cluster_client import follow_managers
 from roles.control.key_services import background_encryption, build_key_services
 from roles.control.replaced_states import ReplacedStates
 from roles.control.sealing import build_sealer, viewer_seal
-from roles.jobs import agent_components, backup_schedules, declared_endpoints
+from roles.jobs import agent_components, background, backup_schedules, declared_endpoints
 from roles.jobs.replication import remotes_and_own_store
 from roles.jobs.transfers import BackgroundDeps
 from roles.node.components import Component, endpoints_of
@@ -84,7 +84,8 @@ def build(config: InheritedConfig) -> Application:
     authenticator = admin_api.build_authenticator(running, cluster, sealer)
     health = node_health.registry(running, cluster, _readiness(running, deps, sealer, database).conditions)
     meter = savings.start(running, store, opened.chunks)
-    space_meter = space.start(running, store, opened.chunks, meter)
+    gc = background.garbage_collector(running, store, opened.chunks, _track_reads(running, store))
+    space_meter = space.start(running, store, opened.chunks, meter, gc.counting)
 
     def view() -> ClusterView:
         return ClusterView(cluster.state().placement, frozenset(), cluster.health())
@@ -96,7 +97,7 @@ def build(config: InheritedConfig) -> Application:
         *_start_census(running, deps, cluster, heartbeat),
         conversion.start_relinking(running, store, opened.chunks),
         Component("database disks", conditions=heartbeat.space.conditions),
-        agent_components.start_collection(running, deps, _track_reads(running, store), database, space_meter),
+        agent_components.start_collection(running, deps, gc, database, space_meter),
         space.component(space_meter),
         backup_schedules.start_backups(running, backups, source, deps),
         *agent_components.start(running, deps, sealer, meter, partial(is_isolated, store)),

@@ -14,6 +14,7 @@ from app.api.admin.endpoints import Endpoint
 from app.api.admin.health import health_endpoints
 from app.api.admin.iam import account_endpoints, identity_endpoints
 from app.api.admin.user_search import user_search_endpoints
+from app.core.callbacks import empty_dict
 from app.core.cluster.key_deletion import key_deletion_conditions
 from app.core.health import codes
 from app.core.health.conditions import Condition
@@ -40,7 +41,7 @@ from roles.admin.readiness import Readiness
 from roles.control import control_plane
 from roles.control.key_services import background_encryption, build_key_services
 from roles.control.sealing import build_sealer
-from roles.jobs import agent_components, backup_schedules, declared_endpoints
+from roles.jobs import agent_components, background, backup_schedules, declared_endpoints
 from roles.jobs.replication import remotes_and_own_store
 from roles.jobs.transfers import BackgroundDeps
 from roles.node import state_files
@@ -80,7 +81,9 @@ def build(config: InheritedConfig) -> Application:
     preconditions = partial(_preconditions, binding, declared_buckets.start(running, store, cluster))
     health = node_health.registry(running, cluster, Readiness(config, store, preconditions).conditions)
     meter = savings.start(running, store, storage.chunks)
-    space_meter = space.start(running, store, storage.chunks, meter, storage.disks.known if storage.disks else dict)
+    gc = background.garbage_collector(running, store, storage.chunks, reads)
+    disk_paths = storage.disks.known if storage.disks else empty_dict
+    space_meter = space.start(running, store, storage.chunks, meter, gc.counting, disk_paths)
 
     census = NodeCensus(
         running, CensusStores(deps.store, deps.chunks, cluster, deps.sealing), is_responsible=lambda: True
@@ -89,7 +92,7 @@ def build(config: InheritedConfig) -> Application:
     disks, devices = manager_disks.start(running, submitter, store, storage, sources)
     components = [
         disks,
-        agent_components.start_collection(running, deps, reads, binding, space_meter),
+        agent_components.start_collection(running, deps, gc, binding, space_meter),
         space.component(space_meter),
         *agent_components.start(running, deps, sealer, meter, partial(is_isolated, store)),
         backup_schedules.start_checkpoints(running, source, storage.disks),

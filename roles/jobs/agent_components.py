@@ -9,9 +9,8 @@ from app.api.admin.garbage_collection import garbage_collection_endpoints
 from app.api.admin.savings import savings_endpoint
 from app.core import limits
 from app.operations.clock import now_ms
-from app.ports.storage import ReadTracker
 from app.services.background.counting import TotalsBuilder
-from app.services.background.garbage_collection import GcReport
+from app.services.background.garbage_collection import GarbageCollector, GcReport
 from app.services.background.savings import SavingsMeter
 from app.services.cluster.database_binding import DatabaseBinding
 from app.services.iam.policy_review import REVIEW_SECONDS, PolicyReview
@@ -45,10 +44,13 @@ def start(
 
 
 def start_collection(
-    running: WorkerProcess, deps: BackgroundDeps, reads: ReadTracker, binding: DatabaseBinding | None, meter: SpaceMeter
+    running: WorkerProcess,
+    deps: BackgroundDeps,
+    gc: GarbageCollector,
+    binding: DatabaseBinding | None,
+    meter: SpaceMeter,
 ) -> Component:
     """Start garbage collection. With a `binding`, it runs only while the database is verified."""
-    gc = background.garbage_collector(running, deps.store, deps.chunks, reads)
 
     def collect(hurry: bool = False) -> GcReport:
         if binding is not None:
@@ -56,7 +58,6 @@ def start_collection(
         return gc.run(hurry=hurry)
 
     running.run_every_until_idle("gc", running.config.settings.gc_interval_s, lambda: collect().more)
-    meter.queues.rows = gc.counting.rows
     running.run_every("counts", limits.COUNT_SECONDS, gc.counting.run).run_now()
     lease = Lease(deps.store, "totals", background.lease_holder(running.config.settings), now_ms, ttl_ms=60_000)
     running.run_job("totals", _TOTALS_SECONDS, TotalsBuilder(deps.store, lease).run).run_now()

@@ -32,6 +32,7 @@ def start(
     store: MetadataStore,
     chunks: ChunkStore,
     savings: SavingsMeter,
+    counter: RowCounter,
     paths: Callable[[], Mapping[str, str]] = empty_dict,
 ) -> SpaceMeter:
     """For a process with the metadata database. `paths()`: the ids of a server's disks, by path."""
@@ -64,7 +65,7 @@ def start(
         return placement().previous is not None
 
     sources = SpaceSources(devices, name_of, metadata, is_rebalancing, settings.gc_grace_s * 1000, now_ms, monotonic)
-    queues = QueueMeter(store, own.stored_lengths if own else None, placed, RowCounter(store).rows)
+    queues = QueueMeter(store, own.stored_lengths if own else None, placed, counter.rows)
     meter = SpaceMeter(store, savings, queues, sources)
     running.run_job("space", limits.COUNT_SECONDS, meter.run)
     return meter

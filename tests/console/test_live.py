@@ -6,6 +6,7 @@ from playwright.sync_api import Page, expect
 
 from tests.console.browsing import sign_in
 from tests.support.console_user import Person
+from tests.support.payloads import noise
 from tests.support.server import Server
 from tests.support.waiting import wait_until
 
@@ -64,6 +65,20 @@ def test_background_work_and_audit_log_are_shown(root: Page, server: Server, acc
     accessible(root)
 
 
+def test_used_space_is_shown_as_a_chart_with_a_table(root: Page, server: Server, accessible):
+    s3 = server.client()
+    s3.create_bucket(Bucket="live-space")
+    s3.put_object(Bucket="live-space", Key="kept", Body=noise(700_000))
+    s3.put_object(Bucket="live-space", Key="deleted", Body=noise(700_000, 2))
+    s3.delete_object(Bucket="live-space", Key="deleted")
+    wait_until(lambda: "Live data" in Person(server).get("live/storage").text)
+    root.goto("/console/live/storage")
+    space = root.get_by_role("region", name="Where is my space?")
+    expect(space.get_by_role("row", name=re.compile(r"Live data [1-9]"))).to_be_visible()
+    expect(space.locator(".shares .share-live")).to_have_count(1)
+    accessible(root)
+
+
 def test_an_account_sees_only_its_own_requests(page: Page, server: Server):
     keys = server.create_account("live-guest")
     wait_until(lambda: server.raw(keys).call("GET", "/").status == 200)
@@ -74,3 +89,4 @@ def test_an_account_sees_only_its_own_requests(page: Page, server: Server):
     expect(page).to_have_url(re.compile("/console/live/requests$"))
     expect(page.get_by_role("link", name="Background tasks")).to_have_count(0)
     expect(page.locator("tbody")).not_to_contain_text("live-missing")
+    assert "Where is my space?" not in guest.get("live/storage").text

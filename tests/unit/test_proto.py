@@ -8,6 +8,7 @@ import pytest
 from app.core.placement.cluster_map import DeviceReport, HealingProgress, NodeHealth, NodeReport, RedundancyCounts
 from app.core.placement.database_report import BackupReport, DatabaseMember, DatabaseReport
 from app.core.placement.savings import Savings
+from app.core.space.report import SpaceSummary
 from app.proto import control_pb2 as pb
 from app.proto.control import METHODS, HealthMessages, health_values
 from tests.support.generated_proto import generate
@@ -50,6 +51,7 @@ def test_a_report_comes_through_the_wire_with_every_field(up):
     members = DatabaseMember("a:1", "synced", "a", True, True, 0, "fine"), DatabaseMember("b:1", "unreachable")
     backup = BackupReport("/backups", 60, 0, "full", "a") if up else BackupReport()
     report = replace(report, database_report=DatabaseReport("Galera", members, backup), savings=Savings(9, 2, 3, up, 4))
+    report = replace(report, space=SpaceSummary(1, 2, 3, 4, 5, up, 6))
     healths = [
         NodeHealth("file-1", up, 5, report),
         NodeHealth("gateway-1", up, 6),

@@ -55,7 +55,7 @@ class SavingsMeter:
     def run(self) -> None:
         """Measure, then rest for COUNT_REST_FACTOR times the time that it took. Raises StoreError."""
         if (begun_s := self._monotonic()) >= self._next_s:
-            self.measure()
+            self._measure()
             self._next_s = begun_s + limits.COUNT_REST_FACTOR * (self._monotonic() - begun_s)
 
     def current(self) -> Savings | None:
@@ -68,10 +68,9 @@ class SavingsMeter:
 
     def _measure_quietly(self) -> None:
         with suppress(StoreError):  # `run` reports it
-            self.measure()
+            self._measure()
 
-    def measure(self) -> None:
-        """Update `last` and `live`. Raises StoreError."""
+    def _measure(self) -> None:
         totals, is_provisional = inputs = self._store.chunk_totals(), are_totals_provisional(self._store)
         if not totals.is_complete:
             return

@@ -29,6 +29,7 @@ from app.services.background.quarantine import read_summary
 from app.services.background.savings import SavingsMeter
 from app.services.space.queues import QueueMeter
 
+_STATUS_REST_FACTOR: Final = 5
 _REST_SECONDS_MAX: Final = 300  # a device that hangs makes a measurement slow, but not expensive
 
 
@@ -50,29 +51,33 @@ class SpaceMeter:
     def __init__(self, store: MetadataStore, savings: SavingsMeter, queues: QueueMeter, sources: SpaceSources) -> None:
         self._store = store
         self._savings = savings
-        self.queues = queues
+        self._queues = queues
         self._sources = sources
         self._measuring: Any = None
-        self._next_s = 0.0
+        self._took_s = 0.0
+        self._ended_s = 0.0
         self._backlog_since_ms = 0  # when this process first saw the present backlog
         self.watch = SpaceWatch()
         self.last: SpaceReport | None = None
         self.measured_ms = 0
 
     def run(self) -> None:
-        """Measure, then rest for COUNT_REST_FACTOR times the time that it took. Raises StoreError."""
-        monotonic = self._sources.monotonic
-        if (begun_s := monotonic()) >= self._next_s:
+        """Measure, unless the last measurement ended less than COUNT_REST_FACTOR times its duration ago. Raises
+        StoreError."""
+        if self._has_rested(limits.COUNT_REST_FACTOR):
             self._measure()
-            self._next_s = begun_s + min(limits.COUNT_REST_FACTOR * (monotonic() - begun_s), _REST_SECONDS_MAX)
 
     def current(self) -> SpaceReport | None:
-        """A new report. The status must be available while a store hangs or fails, so callers share one measurement,
-        limit their wait, and then get the last report."""
-        if self._measuring is None or self._measuring.dead:
+        """A new report, unless that is expensive and the last one is recent. The status must be available while a store
+        hangs or fails, so callers share one measurement, limit their wait, and then get the last report."""
+        if not self._measuring and (self._took_s < limits.PROBE_SECONDS_MAX or self._has_rested(_STATUS_REST_FACTOR)):
             self._measuring = gevent.spawn(self._measure_quietly)
-        self._measuring.join(limits.PROBE_SECONDS_MAX)
+        if self._measuring:  # a greenlet is true until it has ended
+            self._measuring.join(limits.PROBE_SECONDS_MAX)
         return self.last
+
+    def _has_rested(self, factor: int) -> bool:
+        return self._sources.monotonic() - self._ended_s >= min(factor * self._took_s, _REST_SECONDS_MAX)
 
     def _measure_quietly(self) -> None:
         with suppress(StoreError):  # `run` reports it
@@ -80,14 +85,14 @@ class SpaceMeter:
 
     def _measure(self) -> None:
         sources = self._sources
-        with suppress(StoreError):  # its own task reports it, and the last sample still serves
-            self._savings.measure()
+        begun_s = sources.monotonic()
+        self._savings.current()
         if self._savings.live is None:
             return
         now_ms = sources.now_ms()
-        rows = self.queues.rows()
+        rows = self._queues.rows()
         held = self._held()
-        due, waiting = self.queues.blobs(now_ms, sum(part.bytes for part in held))
+        due, waiting = self._queues.blobs(now_ms, sum(part.bytes for part in held))
         devices = sources.devices()
         live, unreleased = self._live_and_unreleased(rows.outbox)
         is_estimate = due.estimated or unreleased > 0
@@ -102,14 +107,16 @@ class SpaceMeter:
         self.last = account(devices, live, pending, sources.metadata())
         self.measured_ms = now_ms
         workload = Workload(rows.outbox, due.blobs, rows.intents, sources.is_rebalancing(), self._backup_intervals())
-        self.watch.observe(self.last, workload, now_ms, sources.monotonic())
+        self.watch.observe(self.last, workload, now_ms, begun_s)
+        self._ended_s = sources.monotonic()
+        self._took_s = self._ended_s - begun_s
 
     def _live_and_unreleased(self, objects: int) -> tuple[LiveData, int]:
         """The chunk totals include deleted objects until garbage collection releases them."""
         sample = self._savings.live
         assert sample is not None
         total = self._store.chunk_totals().chunk_bytes
-        unreleased = min(total, self.queues.unreleased_bytes(objects))
+        unreleased = min(total, self._queues.unreleased_bytes(objects))
         live = sample.scaled_to(total - unreleased)
         return live._replace(estimated=live.estimated or unreleased > 0), sample.scaled_to(unreleased).stored_bytes
 

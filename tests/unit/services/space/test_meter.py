@@ -26,10 +26,12 @@ class Rig:
     def __init__(self, store):
         self.store = store
         self.now_ms = 1_000
+        self.seconds = 0
+        self.lookup_seconds = 0
         self.blobs = {}
         self.lookups = 0
         self.failure = None
-        sources = SpaceSources(self._devices, str, list, bool, GRACE_MS, lambda: self.now_ms, time.monotonic)
+        sources = SpaceSources(self._devices, str, list, bool, GRACE_MS, lambda: self.now_ms, lambda: self.seconds)
         savings = SavingsMeter(store, self._lengths, None, lambda: self.now_ms, time.monotonic)
         self.meter = SpaceMeter(store, savings, queues.QueueMeter(store, self._lengths, None, store.gc_counts), sources)
 
@@ -47,6 +49,7 @@ class Rig:
         return {blob_id: self.blobs[blob_id] for blob_id in blob_ids if blob_id in self.blobs}
 
     def _devices(self):
+        self.seconds += self.lookup_seconds
         if self.failure:
             raise self.failure
         payload = sum(self.blobs.values())
@@ -139,3 +142,11 @@ def test_failed_measurement_keeps_the_last_report_and_fails_the_task(rig):
     assert rig.meter.current() is first
     with pytest.raises(Unavailable):
         rig.meter.run()
+
+
+def test_polling_the_status_does_not_repeat_a_slow_measurement_at_once(rig):
+    rig.lookup_seconds = 4
+    first = rig.meter.current()
+    assert rig.meter.current() is first
+    rig.seconds += 20
+    assert rig.meter.current() is not first
