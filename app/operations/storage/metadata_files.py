@@ -31,5 +31,8 @@ class MetadataFiles:
         file_system = disk_usage.file_system_space(self._root, self._names)
         if file_system.used_bytes != self._used_bytes:
             self._bytes = sum(map(disk_usage.allocated_below, self._paths))
+            ballast = disk_usage.allocated_below(DataDir(self._root).ballast)
+            if file_system.free_bytes >= ballast // 4:  # it has a twin without a name; see app.runtime.ballast
+                self._bytes += ballast
             self._used_bytes = file_system.used_bytes
         return MetadataSpace(file_system.name, self._bytes)
