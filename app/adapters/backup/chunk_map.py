@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from app.adapters.backup.snapshot import SqliteSnapshot, has_held_versions, open_work_database, read_only_uri
 from app.adapters.metadata.database import STATE_LIVE, pack_entries, unpack_entries
 from app.core.backup.history import HISTORY_NOTE, decode_history, doubted
-from app.core.backup.holds import BLOB_QUEUE, TOTALS_NOTE
+from app.core.backup.holds import BLOB_QUEUE, HOLD_NOTE, RUNNING_NOTE, TOTALS_NOTE, Hold
 from app.core.limits import SWEEP_ROWS
 from app.core.model import BlobId, ChunkEntry, ChunkId, Task, VersionRef
 from app.core.s3.tiers import NEEDED, OBJECT_QUEUE, stored_objects
@@ -216,6 +216,7 @@ def finish_database(database: Path, notes: Mapping[str, bytes], *, is_new_server
         db.execute("BEGIN")
         db.execute("DELETE FROM lease")
         db.execute("DELETE FROM note WHERE name = 'backup/jobs' OR name GLOB 'reads/*'")
+        _end_running_holds(db)
         if is_new_server:
             db.execute("DELETE FROM blob_gc")
             db.execute("DELETE FROM note WHERE name GLOB ?", (f"{TOTALS_NOTE}*/{BLOB_QUEUE}",))
@@ -228,6 +229,15 @@ def finish_database(database: Path, notes: Mapping[str, bytes], *, is_new_server
         db.execute("COMMIT")
         # The file is moved without its log, and closing the connection would not report a failed checkpoint.
         db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+
+
+def _end_running_holds(db: sqlite3.Connection) -> None:
+    """The snapshot was taken while its backup ran. That hold now keeps only the data that the finished backup needs."""
+    db.execute("DELETE FROM note WHERE name GLOB ?", (f"{RUNNING_NOTE}*",))
+    for name, document in db.execute(_NOTES_BELOW, (f"{HOLD_NOTE}*",)).fetchall():
+        number = name.removeprefix(HOLD_NOTE)
+        if number.isdecimal() and (hold := Hold.decode(int(number), document)).is_running:
+            db.execute("UPDATE note SET document = ? WHERE name = ?", (hold._replace(is_running=False).encode(), name))
 
 
 def _immutable_uri(path: Path) -> str:

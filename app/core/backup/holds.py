@@ -12,6 +12,10 @@ from typing import Final, NamedTuple
 HELD_MS: Final = 2**61
 BLOB_QUEUE: Final = "blobs"
 """Stands for the deletion queue of blobs where the queue of a tier could be named."""
+HOLD_NOTE: Final = "backup/hold/"  # followed by its number
+RUNNING_NOTE: Final = "backup/hold-running/"
+"""Followed by the number of a hold: blobs that were queued before its snapshot. It is written once, and removed when
+the backup ends or expires."""
 TOTALS_NOTE: Final = "backup/held/"
 """Followed by NUMBER/QUEUE. Its document is the number of bytes that this hold keeps in that queue."""
 NUMBERS_PER_MS: Final = 1_000

@@ -15,7 +15,17 @@ import gevent
 from gevent.event import Event
 
 from app.core import limits
-from app.core.backup.holds import BLOB_QUEUE, HELD_MS, NUMBERS_PER_MS, TOTALS_NOTE, Hold, gap_around, holder_of
+from app.core.backup.holds import (
+    BLOB_QUEUE,
+    HELD_MS,
+    HOLD_NOTE,
+    NUMBERS_PER_MS,
+    RUNNING_NOTE,
+    TOTALS_NOTE,
+    Hold,
+    gap_around,
+    holder_of,
+)
 from app.core.errors import Conflict, StoreError
 from app.core.health import codes
 from app.core.health.conditions import Condition
@@ -35,13 +45,9 @@ from app.services.placement.former_disk import GrownChunkStore, placed_store
 from app.services.placement.fragments import member_devices
 from app.services.placement.store import ClusterChunkStore, stats_of_devices
 
-_HOLD_NOTE: Final = "backup/hold/"  # followed by its number
 _RELEASED: Final = "/released"  # follows the name of a hold's note: it no longer keeps blobs
 _ALIVE: Final = "/alive"  # likewise: a counter that a running backup increases
-_RUNNING_NOTE: Final = "backup/hold-running/"
-"""Followed by the number of a hold: blobs that were queued before its snapshot. It is written once, and removed when
-the backup ends or expires."""
-_QUEUED_BLOBS_MAX: Final = 32_768  # in that note: 512 KiB; further ones are held
+_QUEUED_BLOBS_MAX: Final = 32_768  # in RUNNING_NOTE: 512 KiB; further ones are held
 _ALIVE_SECONDS: Final = 15
 _EXPIRY_MS: Final = 120_000  # of a running backup whose counter stays the same
 _WARNING_NOTE: Final = "backup/hold-warning"
@@ -88,7 +94,7 @@ class HeldData:
 
 def read_holds(store: MetadataStore) -> list[Hold]:
     """The holds in force, oldest first."""
-    notes = notes_below(store, _HOLD_NOTE)
+    notes = notes_below(store, HOLD_NOTE)
     return [
         Hold.decode(int(name), notes[name])._replace(blobs_released=name + _RELEASED in notes)
         for name in sorted(filter(str.isdecimal, notes), key=int)
@@ -411,7 +417,7 @@ def _warning(store: MetadataStore) -> str:
 
 
 def _note_of(hold: Hold) -> str:
-    return f"{_HOLD_NOTE}{hold.number}"
+    return f"{HOLD_NOTE}{hold.number}"
 
 
 def _release_blobs(store: MetadataStore, hold: Hold) -> None:
@@ -419,7 +425,7 @@ def _release_blobs(store: MetadataStore, hold: Hold) -> None:
 
 
 def _running_note_of(hold: Hold) -> str:
-    return f"{_RUNNING_NOTE}{hold.number}"
+    return f"{RUNNING_NOTE}{hold.number}"
 
 
 def _end_running(store: MetadataStore, hold: Hold) -> None:
