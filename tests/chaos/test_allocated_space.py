@@ -6,6 +6,7 @@ from contextlib import closing
 import pytest
 
 from app.ports.storage import DiskPosition
+from app.runtime import disk_space
 from app.runtime.durable_files import sync_file_system
 from tests.chaos.upgrade import releases
 from tests.support.payloads import MIB, noise
@@ -46,6 +47,15 @@ def segment_bytes(directory):
     return sum(path.stat().st_blocks * 512 for path in directory.rglob("*.seg"))
 
 
+def waste_as_much_as_xfs_can(directory):
+    """XFS allocates up to a file's size beyond its end. How much depends on the file's extents, which vary by run."""
+    for path in directory.rglob("*.seg"):
+        size = path.stat().st_size
+        with path.open("r+b") as segment:
+            assert disk_space.reserve(segment.fileno(), size, size)
+    assert segment_bytes(directory) >= STORED * 2
+
+
 @pytest.mark.parametrize("kind", ["ext4", "xfs", "btrfs"])
 def test_segments_take_one_byte_for_each_byte_of_data(tmp_path, kind):
     with closing(LoopDisk(tmp_path / "disk", DISK_BYTES, kind)) as disk:
@@ -56,10 +66,9 @@ def test_segments_take_one_byte_for_each_byte_of_data(tmp_path, kind):
 
 def test_space_that_release_0_4_0_wasted_returns_on_a_full_xfs(tmp_path):
     released = releases.unpack("da679f99", tmp_path / "release")
-    # XFS wastes at most one free extent for each file, so its allocation groups must be much larger than a segment.
-    with closing(LoopDisk(tmp_path / "disk", 8 * DISK_BYTES, "xfs")) as disk:
+    with closing(LoopDisk(tmp_path / "disk", DISK_BYTES, "xfs")) as disk:
         growth_by_uploads(Server(disk.path, workers=1, dev=True, zapfs=released), disk)
-        assert segment_bytes(disk.path) > STORED * 1.9
+        waste_as_much_as_xfs_can(disk.path)
         disk.fill()
         arguments = ["--gc-interval-s", "1", "--disk-reserve-bytes", str(64 * MIB)]
         with Server(disk.path, workers=1, dev=True, arguments=arguments) as server:
