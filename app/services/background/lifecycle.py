@@ -1,6 +1,6 @@
 """Applies lifecycle rules: expiration, transitions and aborted uploads, bucket by bucket in bounded steps.
 
-One process sweeps at a time, by a lease. After each step the position in the bucket is stored, so an interrupted pass
+Gateways share the buckets by leases. After each step the position in the bucket is stored, so an interrupted pass
 continues there. An action checks again in its own transaction that the version is unchanged and not locked, so that
 repeating a step is harmless. The rules themselves are in app/core/s3/lifecycle.py. See docs/internals/background.md.
 """
@@ -13,6 +13,7 @@ from functools import partial
 from hashlib import sha256
 from itertools import islice
 from typing import Any, Final, NamedTuple, TypeVar
+from zlib import crc32
 
 from app.core import limits
 from app.core.callbacks import always_zero, do_nothing
@@ -106,6 +107,10 @@ class LifecyclePass:
         self.digest, self.phase, self.place, self.upload_place = digest, PHASE_VERSIONS, START, (b"", b"")
         self.started_ms, self.rules, self.due_ms = now_ms, {}, 0
         return True
+
+    def resume(self, bucket: Bucket, now_ms: int) -> bool:
+        """Whether a pass is running, or has now begun. Nothing is stored."""
+        return self.under_way or self.begin(bucket.configs[CONFIG_KIND], now_ms)
 
     def next_phase(self, now_ms: int, next_ms: int) -> None:
         """Continue from versions to uploads, or end the pass after uploads. After failures the next pass begins at
@@ -348,6 +353,7 @@ def _check_unchanged(bucket: Bucket, checked: Version) -> Callable[[Version | No
 
 LEASE: Final = "lifecycle"
 LEASE_MS: Final = 60_000
+_SHARES: Final = 64  # leases that divide the buckets; a lease for each would leave a row for every deleted bucket
 CONFIG_KIND: Final = "lifecycle"
 MINIMUM_SIZE_CONFIG_KIND: Final = "lifecycle-minimum"
 MINIMUM_SIZE_VARIES: Final = b"varies_by_storage_class"
@@ -420,6 +426,9 @@ class LifecycleSweeper:
         self._gate = IdleGate(store)
         self._not_due = 0  # buckets of this turn that wait for the next day
         self._lease = Lease(store, LEASE, settings.holder, sources.now_ms, LEASE_MS)
+        self._shares = [
+            Lease(store, f"{LEASE}/{at}", settings.holder, sources.now_ms, LEASE_MS) for at in range(_SHARES)
+        ]
         self.outcomes: dict[str, int] = {}
         self._has_more = False
         self._backoff = Backoff(sources.now_ms, limits.BACKOFF_MS_FIRST, limits.BUCKET_BACKOFF_MS_MAX)
@@ -431,8 +440,8 @@ class LifecycleSweeper:
         return self._has_more
 
     def run(self, steps_max: int = limits.SWEEP_STEPS_MAX) -> int:
-        """Take at most `steps_max` steps, from the bucket where the last turn ended; returns their number. 0 also when
-        another process has the lease, or rules are paused."""
+        """Take at most `steps_max` steps, from the bucket where the last turn ended; returns their number. Buckets that
+        another process is working on are skipped."""
         steps, seen, started_at = 0, set[str](), self._after
         self._has_more, self._not_due, now_ms = False, 0, self._sources.now_ms()
         if self._is_paused() or self._gate.is_idle(now_ms):
@@ -443,7 +452,7 @@ class LifecycleSweeper:
             more: bool | None = True
             while more and bucket is not None:
                 self._has_more = steps >= steps_max
-                if self._has_more or not self._lease.hold():
+                if self._has_more:
                     return steps
                 more = self._try_step(bucket)
                 steps += more is not None
@@ -558,12 +567,13 @@ class LifecycleSweeper:
         return more
 
     def _step(self, bucket: Bucket) -> bool | None:
-        """Take one step of the bucket's pass. False when that ended the pass, None when no pass is due."""
+        """Take one step of the bucket's pass. False when that ended the pass, None when there is nothing to do."""
+        if not self._claim(bucket):
+            return None
         begun_ms = self._sources.now_ms()
-        state = LifecyclePass.read(self._store, bucket)
+        state = LifecyclePass.read(self._store, bucket)  # again, because the previous holder may have advanced it
         evaluator = self._evaluator(bucket)  # raises Corrupt: nothing is deleted by rules that cannot be read
-        if not state.under_way and not state.begin(bucket.configs[CONFIG_KIND], begun_ms):
-            self._not_due += 1
+        if not state.resume(bucket, begun_ms):
             return None
         if self._is_paused():  # after the clock was read: `begun_ms` alone decides what is due
             return None
@@ -574,6 +584,13 @@ class LifecycleSweeper:
         state.write(self._store, bucket)
         self._settings.pause(rows)
         return state.under_way
+
+    def _claim(self, bucket: Bucket) -> bool:
+        """Whether the bucket has work, and this process has the lease for it."""
+        if not LifecyclePass.read(self._store, bucket).resume(bucket, self._sources.now_ms()):
+            self._not_due += 1
+            return False
+        return self._shares[crc32(bucket.bucket_id) % _SHARES].hold()
 
     def _next_ms(self, now_ms: int) -> int:
         """When the next pass begins: at midnight UTC, since actions become due only then; at once when days are

@@ -398,13 +398,22 @@ def test_rules_taken_away_end_a_pass_at_its_next_step(rig: Rig) -> None:
     assert 600 < len(rig.left()) < 800
 
 
-def test_only_the_holder_of_the_lease_sweeps(rig: Rig) -> None:
+def test_gateways_share_the_buckets_and_one_at_a_time_sweeps_each(rig: Rig) -> None:
     rig.rules(EXPIRE)
     rig.put(b"a")
+    first = rig.bucket
+    rig.bucket_id = rig.sources.new_id()
+    rig.store.bucket_create(Bucket(rig.bucket_id, "second", first.owner, rig.now_ms, configs=first.configs))
+    rig.put(b"b")
     rig.later(1)
-    rig.store.lease_take("lifecycle", "other", rig.now_ms, 60_000)
-    assert rig.lifecycle.run() == 0
-    assert len(rig.left()) == 1
+    other = rig.sweeper("other")
+    assert rig.lifecycle.run(steps_max=1) == 1
+    assert other.run() == 2
+    assert (rig.lifecycle.outcomes, other.outcomes, rig.left()) == ({"acted": 1}, {"acted": 1}, [])
+    assert other.status(first)["running"]
+    rig.later(61)
+    other.run()
+    assert not other.status(first)["running"]
 
 
 def test_dry_run_reports_deletions_without_applying_them(rig: Rig) -> None:
