@@ -6,6 +6,7 @@ group remains readable, for every profile that may have chunks.
 
 from collections import Counter
 from collections.abc import Mapping, Sequence, Set
+from typing import Final
 
 from app.core.errors import CommandRefused
 from app.core.harm import UNREADABLE, Harm
@@ -15,12 +16,20 @@ from app.ports.storage import DEVICE_UP
 
 Health = Mapping[str, NodeHealth]
 
+_NOT_SWEPT: Final = (
+    "it is not known yet whether the remaining devices have all data; repeat the command when "
+    "`zapfs admin cluster status` shows no unswept groups"
+)
+
 
 def require_other_copies(
     placement: Placement, health: Health, leaving: Sequence[Device], up: Set[int] | None = None
 ) -> None:
     """Raise CommandRefused if there is a `harm_of_loss`. The error code is that of earlier releases."""
-    for harm in harm_of_loss(placement, health, leaving, up):
+    risk = risk_of_loss(placement, health, leaving, up)
+    if risk == _NOT_SWEPT:  # waiting is enough, so the refusal does not suggest giving up data
+        raise CommandRefused("DeleteConflict", risk)
+    for harm in _harm_of(risk):
         advice = "Bring the devices back online, or use --lost to give up their data"
         raise CommandRefused("DeleteConflict", f"{harm.explanation} would become {harm.kind}. {advice}")
 
@@ -29,7 +38,10 @@ def harm_of_loss(
     placement: Placement, health: Health, leaving: Sequence[Device], up: Set[int] | None = None
 ) -> list[Harm]:
     """The `risk_of_loss` as a preview. Devices know only chunks, so the number of objects is unknown."""
-    risk = risk_of_loss(placement, health, leaving, up)
+    return _harm_of(risk_of_loss(placement, health, leaving, up))
+
+
+def _harm_of(risk: str) -> list[Harm]:
     return [Harm(UNREADABLE, f"objects that depend on these devices ({risk})", 0, complete=False)] if risk else []
 
 
@@ -72,10 +84,7 @@ def risk_of_loss(placement: Placement, health: Health, leaving: Sequence[Device]
         smallest, _ = _before_marking_out(placement, profile, numbers, absent)
         missed[profile] = profile.width if profile in unrecorded else max(missed[profile], smallest)
     if any(count and _needs_sweep(placement, reports, profile, count) for profile, count in missed.items()):
-        return (
-            "it is not known yet whether the remaining devices have all data; repeat the command when "
-            "`zapfs admin cluster status` shows no unswept groups"
-        )
+        return _NOT_SWEPT
     return ""
 
 
