@@ -481,6 +481,16 @@ class MetadataStore(SnapshotStore, Protocol):
     def deletions_release_step(self, queue: str, number: int, limit: int) -> int:
         """Make deletions of a hold due again; returns how many. The last step removes the hold's total."""
 
+    def deletions_defer(self, by_device: Mapping[int, Mapping[BlobId, int]], now_ms: int) -> None:
+        """Leave queued blobs to the devices that have not deleted them: they are no longer due, and each device gets a
+        task. `by_device`: estimated bytes by blob. See app/core/device_queues.py."""
+
+    def deletions_waiting(self, blob_ids: Sequence[BlobId]) -> list[BlobId]:
+        """Those of these blobs that wait for a device, and whose chunk is known and does not name them."""
+
+    def deletions_finish(self, device: int, blob_ids: Sequence[BlobId]) -> int:
+        """Remove tasks of a device, and dequeue the blobs that wait for no other device; returns how many."""
+
     def blobs_withdraw_step(self, now_ms: int, limit: int) -> int:
         """Remove blobs from the queue that must not be deleted on its word; returns how many, 0 = done. These are due
         blobs that their chunk's row names or that an earlier release queued, and blobs dated by a wrong clock. If they

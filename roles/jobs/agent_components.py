@@ -23,6 +23,7 @@ from roles.node.components import Component
 from roles.node.process import WorkerProcess
 from roles.storage import savings
 
+_SPACE_SECONDS = 1.0
 _TOTALS_SECONDS = 2.0
 
 
@@ -57,7 +58,12 @@ def start_collection(
             binding.require_bound()
         return gc.run(hurry=hurry)
 
-    running.run_every_until_idle("gc", running.config.settings.gc_interval_s, lambda: collect().more)
+    def watch_space() -> None:
+        if gc.is_urgent():
+            collection.run_now()
+
+    collection = running.run_every_until_idle("gc", running.config.settings.gc_interval_s, lambda: collect().more)
+    running.run_job("low space", _SPACE_SECONDS, watch_space)
     running.run_every("counts", limits.COUNT_SECONDS, gc.counting.run).run_now()
     lease = Lease(deps.store, "totals", background.lease_holder(running.config.settings), now_ms, ttl_ms=60_000)
     running.run_job("totals", _TOTALS_SECONDS, TotalsBuilder(deps.store, lease).run).run_now()

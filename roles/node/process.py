@@ -89,7 +89,7 @@ class WorkerProcess:
         periodic.backoff_s_max = limits.TASK_BACKOFF_SECONDS_MAX
         return periodic
 
-    def run_every_until_idle(self, name: str, interval_s: float, step: Callable[[], bool]) -> None:
+    def run_every_until_idle(self, name: str, interval_s: float, step: Callable[[], bool]) -> PeriodicTask:
         """As `run_job`, but a step that returns True has more to do and runs again at once."""
 
         def turn() -> object:
@@ -99,6 +99,7 @@ class WorkerProcess:
             return _HAS_MORE
 
         periodic = self.run_job(name, interval_s, turn)
+        return periodic
 
     def failure_reporter(self, task: str, event: str) -> Callable[[str], None]:
         """Reports the failure of one bucket, key or target within a task that continues with the others: in the log as

@@ -16,7 +16,19 @@ from app.core.errors import Conflict, Missing, S3Error, StoreError
 from app.core.model import NULL_VERSION_REF, Task, Versioning, VersionRef
 from app.ports.metadata import DeleteCurrent
 from tests.support import sql_server
-from tests.support.metadata_values import BUCKET, bucket, chunked, entry, inline, marker, new_id, part, snapshot, upload
+from tests.support.metadata_values import (
+    BUCKET,
+    bucket,
+    chunked,
+    drain,
+    entry,
+    inline,
+    marker,
+    new_id,
+    part,
+    snapshot,
+    upload,
+)
 from tests.support.version_stacks import switch
 
 pytestmark = pytest.mark.system
@@ -264,3 +276,15 @@ def test_the_writes_of_a_batch_succeed_after_a_deadlock_on_shared_chunks(store, 
     collector.commit()
     assert writes.get() == [store.current(BUCKET, key) for key in KEYS[:2]]
     assert (count(sent, "ROLLBACK"), store.chunk_totals().references, store.bucket_usage(BUCKET).objects) == (1, 4, 3)
+
+
+def test_release_takes_far_less_than_one_round_trip_and_one_statement_for_each_object(store, sent):
+    count = 1_000
+    for number in range(count + 1):
+        store.commit(chunked(b"k", entry(str(number))))
+    sent.clear()
+    drain(store)
+    assert len(sent) < count * 0.1
+    assert sum(map(len, sent)) < count * 0.2
+    totals = store.chunk_totals()
+    assert (store.gc_counts().blobs_waiting, totals.chunks, totals.references) == (count, 1, 1)

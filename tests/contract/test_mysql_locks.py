@@ -7,13 +7,23 @@ from typing import Any
 import gevent
 import pytest
 
-from app.adapters.metadata import background, buckets, mysql, objects, references, snapshots, tier_moves, uploads
+from app.adapters.metadata import (
+    background,
+    buckets,
+    mysql,
+    objects,
+    references,
+    release,
+    snapshots,
+    tier_moves,
+    uploads,
+)
 from app.adapters.metadata.mysql import MysqlStore, Pipeline
 from app.core.errors import Conflict, Missing
 from app.core.model import NULL_VERSION, Attributes, Bucket, FoundBlob, ListedObject, Version, Versioning
 from app.core.s3.versions import version_ref_of
 from app.core.snapshot_model import BucketHasSnapshots, SnapshotLocked
-from app.ports.metadata import Completion, MetadataStore, TierChange
+from app.ports.metadata import ChunkMove, Completion, MetadataStore, TierChange
 from tests.support import sql_server
 from tests.support.metadata_values import (
     BUCKET,
@@ -92,11 +102,38 @@ class TestChunks:
         assert store.chunks_live([shared.chunk_id]) == {shared.chunk_id: shared.blob_id}
         assert store.blobs_due(2**60, 10) == []
 
+    def test_of_two_gateways_that_release_a_shared_chunk_the_second_deletes_it(
+        self, store: MetadataStore, first: First
+    ) -> None:
+        shared = entry("shared")
+        for key in (b"a", b"b"):
+            store.commit(chunked(key, shared))
+            store.delete_current(BUCKET, key, marker(key))
+        first.does(release.outbox_step, 1_000, 10, 2)
+        assert first.then(store.outbox_step, 1_000, 10, 100) == 2
+        assert (store.gc_counts().chunks, store.blobs_due(2**60, 10)) == (0, [shared.blob_id])
+
+    def test_release_does_not_wait_for_the_rows_of_other_objects(self, store: MetadataStore, first: First) -> None:
+        for number in range(20):
+            store.commit(chunked(b"k", entry(str(number))))
+        first.does(objects.commit, chunked(b"other", entry("other")))
+        with gevent.Timeout(10):
+            assert store.outbox_step(1_000, 10, 100) == 38
+            store.blobs_removed(store.blobs_due(2**60, 100))
+
+    def test_release_includes_a_chunk_that_is_being_moved(self, store: MetadataStore, first: First) -> None:
+        old = entry("old")
+        made = store.commit(chunked(b"k", old))
+        store.delete_current(BUCKET, b"k", marker(b"k"))
+        first.does(background.chunk_move, ChunkMove(made.ref_id, 0, old, entry("new"), True, 500))
+        first.then(store.outbox_step, 1_000, 10, 100)
+        assert (store.gc_counts().chunks, store.gc_counts().chunk_references) == (0, 0)
+
     def test_a_chunk_being_reclaimed_is_not_referred_to(self, store: MetadataStore, first: First) -> None:
         shared = entry("shared")
         store.commit(chunked(b"old", shared))
         store.delete_current(BUCKET, b"old", marker(b"old"))
-        first.does(background.outbox_step, 1_000, 10, 100)
+        first.does(release.outbox_step, 1_000, 10, 100)
         with pytest.raises(Conflict):
             first.then(store.commit, chunked(b"new", shared, uploaded=False))
         assert store.gc_counts().chunk_references == 0
@@ -105,7 +142,7 @@ class TestChunks:
         old, new = entry("shared"), entry("shared")
         store.commit(chunked(b"old", old))
         store.delete_current(BUCKET, b"old", marker(b"old"))
-        first.does(background.outbox_step, 1_000, 10, 100)
+        first.does(release.outbox_step, 1_000, 10, 100)
         made = first.then(store.commit, chunked(b"new", new))
         assert store.content_page(made.ref_id, 0).chunks == (new,)
         assert store.blobs_due(2**60, 10) == [old.blob_id]

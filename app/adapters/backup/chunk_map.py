@@ -11,6 +11,7 @@ from app.adapters.backup.snapshot import SqliteSnapshot, has_held_versions, open
 from app.adapters.metadata.database import STATE_LIVE, pack_entries, unpack_entries
 from app.core.backup.history import HISTORY_NOTE, decode_history, doubted
 from app.core.backup.holds import BLOB_QUEUE, HOLD_NOTE, RUNNING_NOTE, TOTALS_NOTE, Hold
+from app.core.device_queues import QUEUE_PREFIX
 from app.core.limits import SWEEP_ROWS
 from app.core.model import BlobId, ChunkEntry, ChunkId, Task, VersionRef
 from app.core.s3.tiers import NEEDED, OBJECT_QUEUE, stored_objects
@@ -52,7 +53,7 @@ _HELD: Final = (
 _NOTES_BELOW: Final = "SELECT name, document FROM note WHERE name GLOB ?"
 _NOTES_OF_ORIGINAL: Final = (
     *("database", "server/*", "cluster/*", "formats/*", "totals/gateway/*"),  # its identity and its nodes
-    *("gc/quarantine*", "gc/scan", "conversion", "relinking"),  # the state of its devices
+    *("gc/quarantine*", "gc/scan", "gc/device/*", "conversion", "relinking"),  # the state of its devices
 )
 _SEQ_MAX: Final = 2**63 - 1
 
@@ -219,6 +220,7 @@ def finish_database(database: Path, notes: Mapping[str, bytes], *, is_new_server
         _end_running_holds(db)
         if is_new_server:
             db.execute("DELETE FROM blob_gc")
+            db.execute("DELETE FROM task WHERE queue GLOB ?", (f"{QUEUE_PREFIX}*",))
             db.execute("DELETE FROM note WHERE name GLOB ?", (f"{TOTALS_NOTE}*/{BLOB_QUEUE}",))
             db.execute("DELETE FROM blob_quarantine")
             db.executemany("DELETE FROM note WHERE name GLOB ?", ((name,) for name in _NOTES_OF_ORIGINAL))

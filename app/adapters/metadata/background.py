@@ -12,16 +12,14 @@ from typing import Any, Final, NamedTuple
 from app.adapters.metadata import references
 from app.adapters.metadata.database import (
     FOR_UPDATE,
-    INTENT_ABORTED,
     INTENT_OPEN,
-    RELEASED_PARTS,
-    SKIP_LOCKED,
     STATE_LIVE,
     SqlSession,
     pack_entries,
     unpack_entries,
 )
-from app.adapters.metadata.totals import BACKGROUND_SLOT, Tally, listed_bytes
+from app.adapters.metadata.release import release_chunks
+from app.adapters.metadata.totals import Tally
 from app.core.backup.holds import HELD_MS
 from app.core.errors import Conflict, Missing
 from app.core.limits import BLOB_QUEUE_AHEAD_MS_MAX
@@ -32,32 +30,9 @@ KEPT: Final = (  # finds a row if the blob is its chunk's, or if its write attem
     "SELECT 1 FROM chunk WHERE chunk_id = ? AND blob_id = ? "
     "UNION ALL SELECT 1 FROM chunk_ref WHERE chunk_id = ? AND ref_id = ? LIMIT 1"
 )
-REFERENCED: Final = (  # asks two b-trees: damage to one of them must not look like the last reference
-    "SELECT 1 FROM chunk_ref INDEXED BY sqlite_autoindex_chunk_ref_1 WHERE chunk_id = ? "
-    "UNION ALL SELECT 1 FROM chunk_ref INDEXED BY chunk_ref_copy WHERE chunk_id = ? LIMIT 1"
-)
-_UNPROVEN: Final = (  # of a row `g` of blob_gc: its chunk is unknown, or still in this blob
+UNPROVEN: Final = (  # of a row `g` of blob_gc: its chunk is unknown, or still in this blob
     "(g.chunk_id IS NULL OR EXISTS (SELECT 1 FROM chunk c WHERE c.chunk_id = g.chunk_id AND c.blob_id = g.blob_id))"
 )
-
-
-def outbox_step(db: SqlSession, now_ms: int, grace_ms: int, limit: int) -> int:
-    """Release the oldest queued contents and parts, at most `limit` rows. The number released; 0 when none is left."""
-    handled = 0
-    while handled < limit:
-        # Rows that a large read holds must stay: it looks up their chunks as it proceeds.
-        row = db.execute(
-            f"SELECT ref_id, kind FROM release_outbox WHERE {references.NOT_BEING_READ} "
-            f"ORDER BY ref_id LIMIT 1{SKIP_LOCKED}"
-        ).fetchone()
-        if row is None:
-            break
-        ref_id, kind = row
-        if kind == RELEASED_PARTS:
-            handled += _release_parts(db, ref_id, limit - handled)
-        else:
-            handled += _release_content(db, ref_id, now_ms + grace_ms, limit - handled)
-    return handled
 
 
 def intents_expire_step(db: SqlSession, now_ms: int, limit: int) -> int:
@@ -72,7 +47,7 @@ def intents_expire_step(db: SqlSession, now_ms: int, limit: int) -> int:
 def blobs_due(db: SqlSession, now_ms: int, limit: int) -> list[BlobId]:
     """Blobs whose grace period has ended and that their chunk's row does not name, longest waiting first."""
     rows = db.execute(
-        f"SELECT g.blob_id FROM blob_gc g WHERE g.not_before_ms <= ? AND NOT {_UNPROVEN} "
+        f"SELECT g.blob_id FROM blob_gc g WHERE g.not_before_ms <= ? AND NOT {UNPROVEN} "
         "ORDER BY g.not_before_ms LIMIT ?",
         (now_ms, limit),
     ).fetchall()
@@ -82,7 +57,7 @@ def blobs_due(db: SqlSession, now_ms: int, limit: int) -> list[BlobId]:
 def blobs_withdraw_step(db: SqlSession, now_ms: int, limit: int) -> int:
     """See MetadataStore.blobs_withdraw_step."""
     due = db.execute(
-        f"SELECT g.blob_id, {_UNPROVEN} FROM blob_gc g WHERE g.not_before_ms <= ? ORDER BY g.not_before_ms LIMIT ?",
+        f"SELECT g.blob_id, {UNPROVEN} FROM blob_gc g WHERE g.not_before_ms <= ? ORDER BY g.not_before_ms LIMIT ?",
         (now_ms, limit),
     )
     misdated = db.execute(
@@ -142,7 +117,10 @@ def chunk_move(db: SqlSession, move: ChunkMove) -> None:
         "UPDATE content SET entries = ? WHERE ref_id = ? AND page = ?", (pack_entries(after), move.ref_id, move.page)
     )
     if not _refers(db, move.old, move):
-        _release_chunks(db, [move.old.chunk_id], move.ref_id, move.not_before_ms, tally)
+        link = (move.old.chunk_id, move.ref_id)
+        deleted = db.execute("DELETE FROM chunk_ref WHERE chunk_id = ? AND ref_id = ?", link)
+        release_chunks(db, [move.old.chunk_id], move.not_before_ms, tally)
+        tally.reference(*link, -deleted.rowcount)
     tally.write(db, db.usage_slot)
 
 
@@ -187,63 +165,6 @@ def _queue_orphan(db: SqlSession, claim: FoundBlob, not_before_ms: int) -> bool:
         return True
     db.execute("DELETE FROM blob_gc WHERE blob_id = ?", (claim.blob_id,))
     return False
-
-
-def _release_content(db: SqlSession, ref_id: RefId, not_before_ms: int, limit: int) -> int:
-    """Delete up to `limit` references of a content; after the last one its pages, intent and outbox row."""
-    pages = db.execute("SELECT page, entries FROM content WHERE ref_id = ?", (ref_id,))
-    rows = db.execute(
-        "SELECT chunk_id FROM chunk_ref WHERE ref_id = ? ORDER BY chunk_id LIMIT ?", (ref_id, limit)
-    ).fetchall()
-    tally = Tally()
-    for page, entries in pages.fetchall():
-        if len(rows) < limit:
-            tally.page(ref_id, page, -listed_bytes(entries))
-    _release_chunks(db, [chunk_id for (chunk_id,) in rows], ref_id, not_before_ms, tally)
-    tally.write(db, BACKGROUND_SLOT)
-    if len(rows) == limit:
-        return limit
-    db.execute("DELETE FROM content WHERE ref_id = ?", (ref_id,))
-    db.execute("DELETE FROM intent WHERE ref_id = ? AND state = ?", (ref_id, INTENT_ABORTED))
-    db.execute("DELETE FROM release_outbox WHERE ref_id = ?", (ref_id,))
-    return len(rows) + 1
-
-
-def _release_parts(db: SqlSession, upload_id: RefId, limit: int) -> int:
-    """Delete up to `limit` parts and release their contents; after the last one the outbox row."""
-    rows = db.execute(
-        "SELECT number, ref_id FROM part WHERE upload_id = ? ORDER BY number LIMIT ?", (upload_id, limit)
-    ).fetchall()
-    for number, ref_id in rows:
-        db.execute("DELETE FROM part WHERE upload_id = ? AND number = ?", (upload_id, number))
-        references.content_release(db, ref_id)
-    if len(rows) == limit:
-        return limit
-    db.execute("DELETE FROM release_outbox WHERE ref_id = ?", (upload_id,))
-    return len(rows) + 1
-
-
-def _release_chunks(
-    db: SqlSession, chunk_ids: Sequence[ChunkId], ref_id: RefId, not_before_ms: int, tally: Tally
-) -> None:
-    """Delete references. A chunk is deleted with its last one, and its blob is queued for `not_before_ms`."""
-    results = [
-        (
-            db.execute("DELETE FROM chunk_ref WHERE chunk_id = ? AND ref_id = ?", (chunk_id, ref_id)),
-            db.execute(f"SELECT blob_id, length FROM chunk WHERE chunk_id = ?{FOR_UPDATE}", (chunk_id,)),
-            db.execute(REFERENCED, (chunk_id, chunk_id)),
-        )
-        for chunk_id in chunk_ids
-    ]
-    for chunk_id, (deleted, locked, others) in zip(chunk_ids, results, strict=True):
-        tally.reference(chunk_id, ref_id, -deleted.rowcount)
-        chunk, other_reference = locked.fetchone(), others.fetchone()
-        if chunk is None or other_reference is not None:
-            continue
-        db.execute("DELETE FROM chunk WHERE chunk_id = ?", (chunk_id,))
-        if chunk[0] is not None:
-            tally.chunk(chunk_id, -chunk[1])
-            references.queue_blob(db, chunk_id, chunk[0], not_before_ms)
 
 
 # Durable queues, notes and leases.

@@ -57,6 +57,7 @@ from app.core.limits import (
     SQL_SWITCHOVER_SECONDS_MAX,
     SQL_TRIES_MAX,
     SQL_USAGE_SLOTS,
+    SWEEP_ROWS,
 )
 from app.core.model import BlobId, Bucket, BucketId, ChunkId
 
@@ -132,7 +133,12 @@ class Pipeline:
         return self._add(render_statement(statement, values), statement)
 
     def executemany(self, statement: str, rows: Iterable[Sequence[Any]], /) -> None:
-        """See SqlSession."""
+        """See SqlSession. Deletions by primary key share a statement, since their order does not matter."""
+        if statement.startswith("DELETE"):
+            listed = list(rows)
+            for start in range(0, len(listed), SWEEP_ROWS):  # for many more, the planner may give up the index
+                execute_merged(self, statement, listed[start : start + SWEEP_ROWS])
+            return
         for row in rows:
             self._add(render_statement(statement, row), statement)
 

@@ -30,7 +30,9 @@ _KEY_CONDITIONS: Final = {  # a condition that begins like this selects at most 
     "content": "ref_id = ? AND page = 0",
     "part": "upload_id = ? AND number = ?",
     "chunk": "chunk_id = ?",
+    "chunk_ref": "chunk_id = ? AND ref_id = ?",
     "blob_gc": "blob_id = ?",
+    **dict.fromkeys(("intent", "release_outbox"), "ref_id = ?"),
 }
 _WHERE: Final = r" WHERE (?P<condition>\w+ = \?(?: AND \w+ (?:= \?|= 0|IS NOT NULL))*)"
 _INSERT: Final = re.compile(r"((?:INSERT|REPLACE) INTO [^?:]* VALUES )(\([^():]*\))( ON CONFLICT DO NOTHING|)")

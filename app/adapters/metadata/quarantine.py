@@ -7,11 +7,15 @@ decides under locks. The caller begins and commits the transaction. Manual: docs
 from collections.abc import Sequence
 from typing import Final
 
-from app.adapters.metadata.background import KEPT, REFERENCED, kept_values
+from app.adapters.metadata.background import KEPT, kept_values
 from app.adapters.metadata.database import SqlSession
 from app.core.garbage_collection import ExpiredBlob, QuarantinedBlob, QuarantineTotals
 from app.core.model import BlobId, FoundBlob, id_time_ms
 
+_REFERENCED: Final = (  # asks two b-trees: damage to one of them must not look like the last reference
+    "SELECT 1 FROM chunk_ref INDEXED BY sqlite_autoindex_chunk_ref_1 WHERE chunk_id = ? "
+    "UNION ALL SELECT 1 FROM chunk_ref INDEXED BY chunk_ref_copy WHERE chunk_id = ? LIMIT 1"
+)
 _LISTED: Final = (
     "SELECT EXISTS (SELECT 1 FROM blob_gc WHERE blob_id = ?), EXISTS (SELECT 1 FROM blob_quarantine WHERE blob_id = ?)"
 )
@@ -59,7 +63,7 @@ def expired(db: SqlSession, before_ms: int, limit: int) -> list[ExpiredBlob]:
         "FROM blob_quarantine q WHERE q.since_ms <= ? ORDER BY q.since_ms LIMIT ?",
         (before_ms, limit),
     ).fetchall()
-    results = [db.execute(REFERENCED, (chunk_id, chunk_id)) for _, chunk_id, _, _ in rows]
+    results = [db.execute(_REFERENCED, (chunk_id, chunk_id)) for _, chunk_id, _, _ in rows]
     return [
         ExpiredBlob(FoundBlob(*row[:3]), row[3], bool(result.fetchall()))
         for row, result in zip(rows, results, strict=True)

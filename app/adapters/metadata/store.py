@@ -11,11 +11,13 @@ from typing import TypeVar
 from app.adapters.metadata import (
     background,
     buckets,
+    device_queues,
     holds,
     objects,
     past,
     quarantine,
     references,
+    release,
     snapshot_reads,
     snapshots,
     space,
@@ -391,7 +393,7 @@ class SqlStore:
 
     # --- garbage collection
     def outbox_step(self, now_ms: int, grace_ms: int, limit: int) -> int:
-        return self._database.change(background.outbox_step, now_ms, grace_ms, limit)
+        return self._database.change(release.outbox_step, now_ms, grace_ms, limit)
 
     def intents_expire_step(self, now_ms: int, limit: int) -> int:
         return self._database.change(background.intents_expire_step, now_ms, limit)
@@ -410,6 +412,15 @@ class SqlStore:
 
     def deletions_release_step(self, queue: str, number: int, limit: int) -> int:
         return self._database.change(holds.release_step, queue, number, limit)
+
+    def deletions_defer(self, by_device: Mapping[int, Mapping[BlobId, int]], now_ms: int) -> None:
+        self._database.change_aside(device_queues.defer, by_device, now_ms)
+
+    def deletions_waiting(self, blob_ids: Sequence[BlobId]) -> list[BlobId]:
+        return self._database.read_aside(device_queues.waiting, blob_ids)
+
+    def deletions_finish(self, device: int, blob_ids: Sequence[BlobId]) -> int:
+        return self._database.change_aside(device_queues.finish, device, blob_ids)
 
     def blobs_withdraw_step(self, now_ms: int, limit: int) -> int:
         return self._database.change(background.blobs_withdraw_step, now_ms, limit)

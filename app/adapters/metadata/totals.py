@@ -8,7 +8,7 @@ schema migration. The caller begins and commits the transaction. Manual: docs/in
 from itertools import zip_longest
 from typing import Final
 
-from app.adapters.metadata.database import FOR_UPDATE, STATE_LIVE, SqlSession, unpack_entries
+from app.adapters.metadata.database import FOR_SHARE, FOR_UPDATE, STATE_LIVE, SqlSession, unpack_entries
 from app.core.model import ChunkId, RefId
 from app.core.placement.savings import ChunkTotals
 
@@ -55,6 +55,18 @@ class Tally:
         changes = zip_longest(self._chunks, self._references, self._pages, fillvalue=_NO_CHANGE)
         for (length, position), reference, page in changes:
             db.execute(ADD, (_ID, slot, (length > 0) - (length < 0), position, length, position, *reference, *page))
+
+    def write_sums(self, db: SqlSession, slot: int) -> None:
+        """As `write`, for many changes: one round trip, and two statements in all."""
+        row = db.execute(f"SELECT document FROM note WHERE name = ?{FOR_SHARE}", (_NOTE,)).fetchone()
+        if row is None:
+            return
+        lengths, references, pages = (
+            [change for change, position in changes if position <= row[0]]
+            for changes in (self._chunks, self._references, self._pages)
+        )
+        sums = sum((length > 0) - (length < 0) for length in lengths), sum(lengths), sum(references), sum(pages)
+        db.execute(ADD, (_ID, slot, *(value for total in sums for value in (total, b""))))
 
 
 def listed_bytes(entries: bytes | None) -> int:

@@ -13,7 +13,7 @@ from itertools import count
 from typing import Any, Concatenate, Final, ParamSpec, TypeVar
 from weakref import WeakSet
 
-from app.adapters.metadata import background, holds, quarantine, references, totals
+from app.adapters.metadata import background, device_queues, holds, quarantine, references, release, totals
 from app.adapters.metadata.database import FOR_UPDATE, Database, SeveralChanges, SqlSession
 from app.core import limits
 from app.core.cluster import ClusterState
@@ -57,7 +57,9 @@ _ADVANCE: Final = (
     "ON CONFLICT (slot) DO UPDATE SET changes = changes + excluded.changes"
 )
 # An idle cluster keeps its position, so that a dump taken then stays current: bookkeeping does not count.
-_BOOKKEEPING: Final = frozenset(module.__name__ for module in (background, holds, quarantine, references, totals))
+_BOOKKEEPING: Final = frozenset(
+    module.__name__ for module in (background, device_queues, holds, quarantine, references, release, totals)
+)
 _CHUNK_CHANGES: Final = (background.chunk_move, references.replace_blob, references.replace_inline)
 
 

@@ -175,7 +175,9 @@ class RemoteDevice:
         """See DeviceStore."""
         return self._flags_of("delete", fragment_ids)
 
-    delete_bulk = delete_many
+    def delete_bulk(self, fragment_ids: Sequence[BlobId]) -> list[bool]:
+        """See DeviceStore. Hosts before 0.5.0 ignore the option, and delete outside their budget."""
+        return self._flags_of("delete?bulk=1", fragment_ids)
 
     def has_many(self, fragment_ids: Sequence[BlobId]) -> list[bool]:
         """See DeviceStore."""

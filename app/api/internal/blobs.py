@@ -363,9 +363,12 @@ class BlobHandlers:
         return _checksummed_response(bytes(device.has_many(self._ids(request))))
 
     def delete_many(self, request: Request, blob: BlobRequest) -> Response:
-        """For each id in the body one byte: 1 if it is deleted or missing, 0 while it is being read."""
+        """For each id in the body one byte: 1 if it is deleted or missing, 0 if it is to be sent again.
+
+        With `bulk=1`, the deletions are background work."""
         device = self._device(blob)
-        return _checksummed_response(bytes(device.delete_many(self._ids(request))))
+        delete = device.delete_bulk if blob.number("bulk", 1) else device.delete_many
+        return _checksummed_response(bytes(delete(self._ids(request))))
 
     def names(self, request: Request, blob: BlobRequest) -> Response:
         """A page of fragment names, NAME_BYTES each."""

@@ -19,17 +19,22 @@ from app.core.garbage_collection import Pause
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.health.verdict import joined, line_of
-from app.core.model import BlobId, FoundBlob, GcCounts
+from app.core.model import FoundBlob, GcCounts
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore, ChunkStoreStats, ReadTracker
+from app.services.background.blob_removal import BlobRemover
 from app.services.background.clock_guard import ClockGuard
 from app.services.background.counting import RowCounter
+from app.services.background.device_queues import DeviceQueues
 from app.services.background.holds import HeldData, HoldKeeper, held_data
+from app.services.background.low_space import LowSpaceCheck
 from app.services.background.orphan_scan import OrphanScan
 from app.services.background.pauses import add_pause, end_pause, read_pause
 from app.services.background.quarantine import Quarantine, Warn
+from app.services.background.shared_release import SharedRelease
 from app.services.context import ClockAndIds
 from app.services.leases import Lease
+from app.services.placement.former_disk import layout_of
 
 LEASE = "gc"
 
@@ -135,6 +140,11 @@ class GarbageCollector:
         self.counting = RowCounter(store)
         self._quarantine = Quarantine(store, chunks, lambda: self.counting.rows().chunks, settings.warn)
         self.holds = HoldKeeper(store, chunks, reads, sources.now_ms, settings.grace_ms, settings.warn)
+        layout = layout_of(chunks)
+        queues = DeviceQueues(store, layout, sources.now_ms, self._may_delete, settings.warn) if layout else None
+        self._remover = BlobRemover(store, chunks, queues, self.holds, self._may_delete, sources.now_ms)
+        self._releases = SharedRelease(store, sources.now_ms, settings.grace_ms)
+        self._space = LowSpaceCheck(store, chunks, sources.now_ms)
         self._warned: list[str] = []
         self._scan = OrphanScan(store, chunks, settings.warn, settings.is_window)
         self._scanning = Semaphore()  # an operator's run may overlap the periodic one
@@ -145,19 +155,23 @@ class GarbageCollector:
         """Run every stage with at most `steps_max` steps.
 
         `hurry`: delete queued blobs before their grace period is over, except those that reads in progress may need.
-        It shortens no quarantine, and ends no pause or hold. Raises the StoreError of a failed deletion or orphan scan
-        after all other work is done.
+        That also happens while a device is short of space. It shortens no quarantine, and ends no pause or hold.
+        Raises the StoreError of a failed deletion or orphan scan after all other work is done.
         """
         begun, self._has_more = monotonic(), False
         now_ms = self._sources.now_ms()
         safety = self.safety()
         self._log_pauses(safety)
         if not self._lease.take():
-            return GcReport(paused=safety.paused)
+            return self._help_release(steps_max, safety)
         report, failure = GcReport(ran=True, paused=safety.paused), None
         if not safety.paused:
             self._run_until_done(steps_max, self.holds.release_step)
-            report, failure = self._remove_blobs(self._release(report, steps_max, now_ms), steps_max, hurry)
+            report = self._release(report, steps_max, now_ms)
+            removal = self._remover.run(self.holds.due_ms(hurry or self._space.is_low()), steps_max)
+            report = replace(report, blobs_removed=removal.removed, blobs_in_use=removal.kept)
+            failure = removal.failure
+            self._has_more |= removal.has_more
         if not safety.clock_jump_s:
             try:
                 report = self._collect_orphans(report, steps_max, now_ms, hurry)
@@ -176,6 +190,10 @@ class GarbageCollector:
         if failure is not None:
             raise failure
         return report
+
+    def is_urgent(self) -> bool:
+        """Whether the next run should begin now, because it can free space that is needed. Raises StoreError."""
+        return self._lease.is_held and not self._last.paused and self._space.is_low()
 
     def _end_holds(self, report: GcReport, safety: GcSafety) -> bool:
         """Last in a run, when other garbage has freed its space. Returns whether deletions have become due."""
@@ -212,7 +230,7 @@ class GarbageCollector:
         return iter([*self.safety().conditions(), *held_data(self._store).conditions()])
 
     def pause(self, reason: str, *, lifecycle: bool = False) -> None:
-        """Pause on all nodes. A step that has begun, of at most SWEEP_ROWS blobs, is finished. Raises StoreError."""
+        """Pause on all nodes. A batch of deletions that has begun is finished. Raises StoreError."""
         add_pause(self._store, Pause(reason, self._sources.now_ms(), lifecycle))
 
     def resume(self, *, orphans: bool = False, clock: bool = False) -> None:
@@ -246,45 +264,23 @@ class GarbageCollector:
         report = replace(
             report,
             intents_expired=self._run_until_done(steps_max, lambda: store.intents_expire_step(now_ms, rows)),
-            references_released=self._run_until_done(
-                steps_max, lambda: store.outbox_step(self._sources.now_ms(), self._grace_ms, rows)
-            ),
+            references_released=self._run_until_done(steps_max, self._releases.step),
             blobs_withdrawn=self._run_until_done(steps_max, lambda: store.blobs_withdraw_step(now_ms, rows)),
         )
+        self._releases.ask_for_help(is_behind=report.references_released >= steps_max * rows)
         if report.blobs_withdrawn:
             reason = "the database does not prove that they are garbage; the orphan scan checks them"
             self._settings.warn("queued blobs not deleted", report.blobs_withdrawn, reason)
         return report
 
-    def _remove_blobs(self, report: GcReport, steps_max: int, hurry: bool) -> tuple[GcReport, StoreError | None]:
-        """Delete the blobs that are due. Those that cannot be deleted stay queued, and the run continues without them;
-        returns the last error."""
-        failure: StoreError | None = None
-        due_ms = self.holds.due_ms(hurry)
-        removed = in_use = held = 0
-        seen: set[BlobId] = set()
-        for _ in range(steps_max):
-            if read_pause(self._store) is not None:
-                break
-            due = [blob for blob in self._store.blobs_due(due_ms, limits.SWEEP_ROWS + len(seen)) if blob not in seen]
-            if not due:
-                break
-            try:
-                unheld = self.holds.unheld(due)
-                held, due = held + len(due) - len(unheld), unheld
-                deletions = self._chunks.delete_many(due) if due else []
-            except StoreError as error:
-                failure, deletions = error, [False] * len(due)
-            deleted = [blob for blob, is_deleted in zip(due, deletions, strict=True) if is_deleted]
-            if deleted:
-                self._store.blobs_removed(deleted)
-            removed += len(deleted)
-            kept = set(due).difference(deleted)
-            in_use += len(kept)
-            seen |= kept
-        else:
-            self._has_more |= removed + held > 0
-        return replace(report, blobs_removed=removed, blobs_in_use=in_use), failure
+    def _may_delete(self) -> bool:
+        """The database is read, so this also fails once it was replaced by an older one."""
+        return read_pause(self._store) is None and self._lease.hold()
+
+    def _help_release(self, steps_max: int, safety: GcSafety) -> GcReport:
+        """The run of a gateway that does not have the lease."""
+        released = 0 if safety.paused else self._run_until_done(steps_max, self._releases.helping_step)
+        return GcReport(paused=safety.paused, references_released=released, more=self._has_more)
 
     def _collect_orphans(self, report: GcReport, steps_max: int, now_ms: int, hurry: bool) -> GcReport:
         """Continue the orphan scan, and queue the blobs whose quarantine is over."""

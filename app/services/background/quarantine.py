@@ -49,10 +49,11 @@ def is_garbage(store: MetadataStore, name: BlobName) -> bool:
     """Whether nothing needs a blob, for the redundancy counts and so for the guard of `disk replace`.
 
     False if the database is unreadable or may be outdated, and while a pause or a backup keeps deleted data. The queue
-    cannot tell which blobs those are: it records a hold only after the grace period.
+    cannot tell which blobs those are: it records a hold only after the grace period. A blob whose deletion has
+    begun is garbage in any case.
     """
     try:
-        return not (
+        return bool(store.deletions_waiting([name.blob_id])) or not (
             store.chunks_live([name.chunk_id]).get(name.chunk_id) == name.blob_id
             or any(hold.keeps_blobs for hold in read_holds(store))
             or read_pause(store)

@@ -10,6 +10,7 @@ from typing import Protocol
 
 from app.core.model import BlobId
 from app.ports.storage import BlobFootprint, BlobName, ChunkReader, ChunkStore, ChunkStoreStats
+from app.services.placement.fragments import PlacementDeps
 from app.services.placement.store import ClusterChunkStore
 
 
@@ -87,6 +88,12 @@ class GrownChunkStore:
 
     def _store_of(self, blob_id: BlobId) -> ChunkStore:
         return self.former if self.former.has_many([blob_id])[0] else self.placed
+
+
+def layout_of(chunks: ChunkStore) -> PlacementDeps | None:
+    """The devices of a store; None for a single disk."""
+    placed = chunks.placed if isinstance(chunks, GrownChunkStore) else chunks
+    return placed.deps if isinstance(placed, ClusterChunkStore) else None
 
 
 def placed_store(chunks: ChunkStore) -> ClusterChunkStore:

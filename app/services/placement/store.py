@@ -5,7 +5,6 @@ chunk durably; the rest is stored in the background. A device that is down or la
 put below the quorum leaves nothing behind. See docs/internals/cluster.md.
 """
 
-from collections import defaultdict
 from collections.abc import Callable, Container, Iterator, Sequence
 from functools import partial
 from heapq import merge
@@ -19,12 +18,13 @@ from gevent.queue import Queue
 from app.core import limits
 from app.core.errors import Conflict, DataUnavailable, Full, StoreError
 from app.core.model import BlobId
-from app.core.placement.cluster_map import DRAINING, ZSTD, Placement, Profile, blob_id_of, fragment_id
+from app.core.placement.cluster_map import ZSTD, Profile, blob_id_of, fragment_id
 from app.core.placement.group_assignment import handoffs
 from app.ports.storage import BlobFootprint, BlobName, ChunkStoreStats
 from app.runtime.buffers import MemoryBudget
 from app.runtime.greenlets import run_beside
 from app.runtime.reused_memory import ReusedMemory
+from app.services.placement.deletions import delete_from_devices
 from app.services.placement.footprints import footprints_on_devices, has_all_fragments
 from app.services.placement.fragments import (
     PlacementDeps,
@@ -114,33 +114,6 @@ class ClusterChunkStore:
         self._writer.close()
 
 
-def delete_from_devices(deps: PlacementDeps, blob_ids: Sequence[BlobId]) -> list[bool]:
-    """See ChunkStore.delete_many: True only for blobs deleted from every device that may hold a fragment.
-
-    These are the home devices of all epochs, the first `width` handoff devices, and draining devices, which keep the
-    damaged fragments that cannot be moved. The orphan sweep deletes fragments elsewhere.
-
-    The response is False when a device does not respond: the blob stays queued, and deletion is tried again.
-    """
-    placement = deps.placement()
-    by_device: dict[int, list[tuple[int, BlobId]]] = defaultdict(list)
-    deleted = [True] * len(blob_ids)
-    for at, blob_id in enumerate(blob_ids):
-        fragments, numbers = _fragments_and_devices(placement, blob_id)
-        deleted[at] = bool(numbers)
-        for number in numbers:
-            by_device[number].extend((at, fragment) for fragment in fragments)
-    pool = Pool(limits.LOCATE_DEVICES_AT_ONCE)
-    deletions = {
-        number: pool.spawn(_delete_on, deps, number, [fragment for _, fragment in entries])
-        for number, entries in by_device.items()
-    }
-    for number, deletion in deletions.items():
-        for (at, _), deleted_there in zip(by_device[number], deletion.get(), strict=True):
-            deleted[at] = deleted[at] and deleted_there
-    return deleted
-
-
 def names_on_devices(deps: PlacementDeps, after: BlobId = b"", *, skips_failed: bool = True) -> Iterator[BlobName]:
     """See ChunkStore.names: one name per blob, in the order of ids. Memory holds at most a page of names per device.
 
@@ -205,30 +178,6 @@ class FreeSpace:
         self._by_device = {number: known[number] for number in members if number in known}
         if self._by_device:
             self._bytes = sum(self._by_device.values())
-
-
-def _fragments_and_devices(placement: Placement, blob_id: BlobId) -> tuple[list[BlobId], list[int]]:
-    """Every fragment id of a blob, and the devices that may hold one of them."""
-    profile = placement.profile(blob_id)
-    if profile is None:
-        return [], []
-    numbers = [
-        *placement.homes(blob_id),
-        *placement.former_homes(blob_id),
-        *(number for _, number in placement.interim_places(blob_id)),
-        *handoffs(placement, blob_id)[: profile.width],
-    ]
-    if placement.previous is None:  # until then they are former homes
-        numbers += [number for number, device in placement.devices.items() if device.state == DRAINING]
-    in_service = [number for number in dict.fromkeys(numbers) if is_in_service(placement, number)]
-    return [fragment_id(blob_id, index) for index in range(profile.width)], in_service
-
-
-def _delete_on(deps: PlacementDeps, number: int, fragments: Sequence[BlobId]) -> list[bool]:
-    try:
-        return deps.device(number).delete_many(fragments)
-    except StoreError:
-        return [False] * len(fragments)
 
 
 def _names_on(deps: PlacementDeps, number: int, after: BlobId, skips_failed: bool) -> Iterator[BlobName]:

@@ -18,7 +18,8 @@ PASSED_THROUGH = {
     "chunks and blobs are local": """chunks_live intent_open intent_abort pin publish chunk_replace chunk_move
         outbox_step intents_expire_step blobs_due blobs_withdraw_step blobs_classify blobs_removed blobs_queue_orphans
         quarantine_put quarantine_remove quarantine_extend quarantine_expired quarantine_totals
-        inline_replace contents_released blobs_queued deletions_hold deletions_release_step""",
+        inline_replace blobs_queued deletions_hold deletions_release_step deletions_defer deletions_waiting
+        deletions_finish contents_released""",
     "only background jobs call it, on the store itself": """delete_many references_scrub_step gc_counts count_step
         chunk_totals totals_count_step totals_reset chunks_sample chunk_references
         shrink_step versions_walk chunks_walk buckets_configured has_tasks change_stamp""",

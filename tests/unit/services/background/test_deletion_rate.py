@@ -1,0 +1,90 @@
+"""Garbage collection speeds up when space is short, and gateways help when the collector is behind."""
+
+from contextlib import closing
+from dataclasses import replace
+
+import pytest
+
+from app.core import limits
+from app.core.limits import GIB
+from app.services.background.garbage_collection import GarbageCollector, GcSettings
+from app.services.context import ClockAndIds
+from app.services.s3.buckets import NewBucket
+from tests.support.in_process_server import InProcessServer, noise
+
+
+@pytest.fixture
+def zapfs(tmp_path):
+    with closing(InProcessServer(tmp_path)) as made:
+        made.buckets.create(made.call(), "bucket", NewBucket())
+        yield made
+
+
+def put_and_delete(zapfs, count):
+    for number in range(count):
+        zapfs.put(b"key", noise(20_000, number))
+    zapfs.delete(b"key")
+
+
+def set_space(zapfs, monkeypatch, free, used):
+    stats = zapfs.chunks.stats
+    monkeypatch.setattr(zapfs.chunks, "stats", lambda: replace(stats(), bytes_free=free, bytes_allocated=used))
+
+
+def other_gateway(zapfs, clock_error_ms=0):
+    settings = GcSettings("other", 300_000, 0, zapfs.new_clock_guard("other"), lambda *_: None)
+    sources = ClockAndIds(lambda: zapfs.now_ms + clock_error_ms, zapfs.sources.new_id)
+    return GarbageCollector(zapfs.store, zapfs.chunks, zapfs.reading.reads, sources, settings)
+
+
+@pytest.mark.parametrize(
+    ("free", "used", "is_low"),
+    [
+        (0, GIB, True),
+        (2 * GIB, 8 * GIB, True),
+        (3 * GIB, 7 * GIB, False),
+        (63 * GIB, 20_000 * GIB, True),
+        (65 * GIB, 20_000 * GIB, False),
+    ],
+)
+def test_grace_period_is_skipped_only_when_space_is_short(zapfs, monkeypatch, free, used, is_low):
+    set_space(zapfs, monkeypatch, free, used)
+    zapfs.gc.run()
+    assert not zapfs.gc.is_urgent()  # there is no garbage
+    put_and_delete(zapfs, 3)
+    assert zapfs.gc.is_urgent() == is_low
+    assert zapfs.gc.run().blobs_removed == 0  # a read that has just begun may need them
+    zapfs.later(20)
+    assert zapfs.gc.run().blobs_removed == (3 if is_low else 0)
+
+
+def test_lack_of_space_does_not_end_a_pause(zapfs, monkeypatch):
+    set_space(zapfs, monkeypatch, 0, GIB)
+    put_and_delete(zapfs, 1)
+    zapfs.gc.run()
+    zapfs.gc.pause("maintenance")
+    zapfs.later(20)
+    assert (zapfs.gc.run().blobs_removed, zapfs.gc.is_urgent(), zapfs.blob_count()) == (0, False, 1)
+
+
+def test_other_gateways_release_rows_only_while_the_collector_is_behind(zapfs, monkeypatch):
+    monkeypatch.setattr(limits, "SWEEP_ROWS", 4)
+    other = other_gateway(zapfs)
+    zapfs.gc.run()
+    put_and_delete(zapfs, 10)
+    assert other.run().references_released == 0
+    assert zapfs.gc.run(steps_max=1).references_released == 4
+    report = other.run()
+    assert (report.ran, report.references_released, zapfs.store.gc_counts().outbox) == (False, 16, 0)
+    zapfs.gc.run()
+    put_and_delete(zapfs, 1)
+    assert other.run().references_released == 0
+
+
+@pytest.mark.parametrize("clock_error_ms", [-3_600_000, -50_000, 50_000])
+def test_helper_with_a_wrong_clock_does_not_shorten_the_grace_period(zapfs, monkeypatch, clock_error_ms):
+    monkeypatch.setattr(limits, "SWEEP_ROWS", 4)
+    put_and_delete(zapfs, 10)
+    zapfs.gc.run(steps_max=1)
+    other_gateway(zapfs, clock_error_ms).run()
+    assert zapfs.store.blobs_due(zapfs.now_ms + 299_999, 100) == []
