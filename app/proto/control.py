@@ -116,7 +116,8 @@ def _condition_value(message: pb.Condition) -> Condition:
 
 
 def _census_value(message: pb.CensusReport) -> CensusReport:
-    return CensusReport(*(getattr(message, field.name) for field in fields(CensusReport)))
+    values = {field.name: getattr(message, field.name) for field in fields(CensusReport)}
+    return CensusReport(**values | {"behind": tuple(message.behind)})
 
 
 def _space_value(message: pb.SpaceSummary) -> SpaceSummary:

@@ -216,7 +216,7 @@ class SpaceSummary(_message.Message):
     def __init__(self, live_bytes: _Optional[int] = ..., overhead_bytes: _Optional[int] = ..., pending_bytes: _Optional[int] = ..., metadata_bytes: _Optional[int] = ..., unexplained_bytes: _Optional[int] = ..., estimated: _Optional[bool] = ..., unreachable_devices: _Optional[int] = ...) -> None: ...
 
 class CensusReport(_message.Message):
-    __slots__ = ("unreadable", "acknowledged", "is_identifying", "unconfirmed", "basis", "swept_lost", "checked_ms", "running")
+    __slots__ = ("unreadable", "acknowledged", "is_identifying", "unconfirmed", "basis", "swept_lost", "checked_ms", "running", "behind")
     UNREADABLE_FIELD_NUMBER: _ClassVar[int]
     ACKNOWLEDGED_FIELD_NUMBER: _ClassVar[int]
     IS_IDENTIFYING_FIELD_NUMBER: _ClassVar[int]
@@ -225,6 +225,7 @@ class CensusReport(_message.Message):
     SWEPT_LOST_FIELD_NUMBER: _ClassVar[int]
     CHECKED_MS_FIELD_NUMBER: _ClassVar[int]
     RUNNING_FIELD_NUMBER: _ClassVar[int]
+    BEHIND_FIELD_NUMBER: _ClassVar[int]
     unreadable: int
     acknowledged: int
     is_identifying: bool
@@ -233,7 +234,8 @@ class CensusReport(_message.Message):
     swept_lost: int
     checked_ms: int
     running: str
-    def __init__(self, unreadable: _Optional[int] = ..., acknowledged: _Optional[int] = ..., is_identifying: _Optional[bool] = ..., unconfirmed: _Optional[str] = ..., basis: _Optional[str] = ..., swept_lost: _Optional[int] = ..., checked_ms: _Optional[int] = ..., running: _Optional[str] = ...) -> None: ...
+    behind: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, unreadable: _Optional[int] = ..., acknowledged: _Optional[int] = ..., is_identifying: _Optional[bool] = ..., unconfirmed: _Optional[str] = ..., basis: _Optional[str] = ..., swept_lost: _Optional[int] = ..., checked_ms: _Optional[int] = ..., running: _Optional[str] = ..., behind: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Condition(_message.Message):
     __slots__ = ("code", "severity", "subject", "message", "remedy")

@@ -18,6 +18,7 @@ class CensusReport:
     - `basis`: identifies the removed devices, restores and destroyed keys that the result takes into account.
     - `swept_lost`: how many of the lost blobs that sweeps count are taken into account.
     - `checked_ms`: the end of the last complete pass, 0 without one. `running`: the progress of an unscheduled pass.
+    - `behind`: the devices that still hold fragments of deleted blobs, which sweeps must not count. Since 0.5.0.
     """
 
     unreadable: int = 0
@@ -28,6 +29,7 @@ class CensusReport:
     swept_lost: int = 0
     checked_ms: int = 0
     running: str = ""
+    behind: tuple[int, ...] = ()
 
     @property
     def loss(self) -> str:

@@ -13,6 +13,7 @@ from app.core.cluster import ClusterState
 from app.core.health.census_report import CensusReport
 from app.core.model import BlobId, ReferencedBlob
 from app.core.placement.cluster_map import profile_number_of
+from app.services.background.device_queues import queue_totals
 from app.services.background.pauses import last_deletion_pause_ms
 from app.services.census.chunk_probe import DAMAGED
 from app.services.census.passes import CHUNKS, IDLE, NOTE, PassState
@@ -113,6 +114,7 @@ class Census:
             current.swept_lost,
             current.ended_ms,
             running,
+            tuple(sorted(queue_totals(self._store))),
         )
         self._reported_s = self._deps.monotonic()
 

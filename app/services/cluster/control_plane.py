@@ -13,6 +13,7 @@ from app.core.cluster import ClusterState, Command, Outcome
 from app.core.cluster.commands import PutManagerAddress, RemoveManagerAddress, SetDeviceState
 from app.core.errors import Conflict, Corrupt, Full, Missing, Unavailable
 from app.core.health import codes
+from app.core.health.census_report import CensusReport
 from app.core.limits import (
     CONDITION_CHARS_MAX,
     CONTROL_COMMAND_BYTES_MAX,
@@ -22,6 +23,7 @@ from app.core.limits import (
     CONTROL_WORKS_MAX,
     DAMAGED_REPORTED_MAX,
     DATABASE_MEMBERS_MAX,
+    DEVICES_MAX,
     DEVICES_OF_NODE_MAX,
     HEARTBEAT_SECONDS_MAX,
     NODE_CERTIFICATE_CHARS_MAX,
@@ -309,7 +311,8 @@ def _check_report_size(report: NodeReport) -> None:
     names += [report.unready, report.database, report.node_tls, report.snapshot_warning]
     names += [one.status for one in report.devices] + [one.kind for one in report.work]
     names += [one.recovery for one in report.devices]
-    names += [*report.damaged, *map(str, astuple(report.census) if report.census else ())]
+    census = report.census or CensusReport()
+    names += [*report.damaged, census.unconfirmed, census.basis, census.running]
     database = report.database_report or DatabaseReport()
     names += [database.replication, database.backup.destination, database.backup.error, database.backup.host]
     names += [text for one in database.members for text in (one.address, one.state, one.host, one.detail)]
@@ -320,6 +323,7 @@ def _check_report_size(report: NodeReport) -> None:
         or len(report.conditions) > NODE_CONDITIONS_MAX
         or any(len(text) > CONDITION_CHARS_MAX for one in report.conditions for text in astuple(one))
         or len(report.damaged) > DAMAGED_REPORTED_MAX
+        or len(census.behind) > DEVICES_MAX
         or len(report.work) > CONTROL_WORKS_MAX
         or max(map(len, names)) > NODE_NAME_CHARS_MAX
         or len(report.certificate) > NODE_CERTIFICATE_CHARS_MAX

@@ -60,6 +60,12 @@ class ClusterView:
         return frozenset(number for number in self.serving if self._is_up(number))
 
     @cached_property
+    def behind(self) -> frozenset[int]:
+        """Devices that have missed deletions and not caught up yet, according to the gateways."""
+        reports = [node.report.census for node in self.health.values() if node.up and node.report]
+        return frozenset(number for census in reports if census for number in census.behind)
+
+    @cached_property
     def own_active(self) -> frozenset[int]:
         """Devices of this node that are not out."""
         return frozenset(number for number in self.own if not self.is_out(number))

@@ -28,6 +28,7 @@ from app.core.placement.margins import Margin, assumed_margin, margin_of, smalle
 from app.runtime.tasks import run_concurrently
 from app.services.healing.batches import RestorePlan, in_batches, plan_restore
 from app.services.healing.digests import count_if_full, group_digests
+from app.services.healing.doubts import CONFIRMATION_MS, Doubts
 from app.services.healing.incomplete import IncompleteBlobs
 from app.services.healing.redundancy import (
     CRITICAL,
@@ -108,7 +109,8 @@ class GroupState:
     `recount_ms`: when blobs that were too young to count are old enough, in case repair is paused; 0 without any.
     `lacks_fragments`: some are on no device, as opposed to misplaced. `is_verified`: see moved_fragments.py.
     `moves_ms`: when a node last reported progress in moving many fragments. `is_urgent`: it has critical blobs, and no
-    repair was tried since they were counted; blobs that cannot be repaired must not hold up other groups."""
+    repair was tried since they were counted; blobs that cannot be repaired must not hold up other groups.
+    `doubts`: about blobs with too few fragments."""
 
     since_ms: int
     epoch: int
@@ -122,6 +124,7 @@ class GroupState:
     is_verified: bool = False
     moves_ms: int = 0
     is_urgent: bool = False
+    doubts: Doubts = field(default_factory=Doubts)
 
 
 class RedundancyReport:
@@ -202,7 +205,7 @@ class RedundancyReport:
         count as full although a fragment is damaged; every node that found one counts it."""
         unswept: dict[int, int] = {}
         for key in self.groups:
-            if not self.is_current(view, key):
+            if not self.is_current(view, key) or self.groups[key].doubts.is_open:
                 unswept[key[0]] = unswept.get(key[0], 0) + 1
         known = Counter((profile_number_of(blob_id), level) for blob_id, level in damaged.items())
         return {
@@ -244,6 +247,7 @@ class WalkResult:
     unreadable blob may be needed."""
 
     counts: GroupCounts = field(default_factory=GroupCounts)
+    doubts: Doubts = field(default_factory=Doubts)
     has_loss: bool = False
     has_young: bool = False
     lacks_fragments: bool = False
@@ -344,6 +348,9 @@ class GroupSweeper:
         state.signature, state.lacks_fragments = group_signature(walk.view, walk.key), found.lacks_fragments
         state.is_urgent = not walk.repairs and found.counts.has_critical
         state.recount_ms = walk.at_ms + limits.HEAL_WRITE_IN_PROGRESS_SECONDS * 1000 if found.has_young else 0
+        state.doubts = found.doubts
+        if found.doubts.is_unconfirmed:
+            state.recount_ms = walk.at_ms + CONFIRMATION_MS
         again_s = limits.HEAL_RETRY_SECONDS if walk.repairs and found.has_work else limits.HEAL_SWEEP_SECONDS
         state.due_ms = walk.at_ms + (0 if found.has_work and not walk.repairs else again_s * 1000)
 
@@ -543,7 +550,7 @@ class GroupSweeper:
     def _count(self, walk: GroupWalk, pair: ProfileAndBlob, level: str, found: WalkResult, count: int = 1) -> None:
         """Count a blob, or `count` that are alike."""
         profile, blob = pair
-        if not blob.is_garbage and (level != LOST or not is_abandoned_write(blob.blob_id, walk.date_ms)):
+        if not blob.is_garbage and _is_counted(walk, pair, level, found):
             found.counts.add(profile.number, level, count)
             if level != FULL:
                 found.counts.add_margin(profile.number, margin_of(walk.view.placement, profile, blob.where))
@@ -603,6 +610,18 @@ class GroupSweeper:
         self, walk: GroupWalk, blob: FragmentLocations, place: FragmentPlace
     ) -> tuple[int, BlobId, FragmentPlace]:
         return walk.view.placement.current.epoch, blob.blob_id, place
+
+
+def _is_counted(walk: GroupWalk, pair: ProfileAndBlob, level: str, found: WalkResult) -> bool:
+    """False for what may be the rest of a failed write or of a deletion."""
+    profile, blob = pair
+    if blob.distinct_fragments >= profile.needed:
+        return True
+    if level == LOST and is_abandoned_write(blob.blob_id, walk.date_ms):
+        return False
+    if found.doubts.is_leftover(blob, walk.view.behind):
+        return False
+    return level != LOST or found.doubts.confirm(blob.blob_id, walk.state.doubts)
 
 
 def _alike(walk: GroupWalk, pairs: Iterable[ProfileAndBlob]) -> Iterable[tuple[Profile, list[FragmentLocations]]]:
@@ -743,7 +762,8 @@ def next_to_compare(view: ClusterView, ledger: RedundancyReport, at_ms: int) -> 
     best: tuple[tuple[bool, int], GroupKey] | None = None
     for key, state in ledger.groups.items():
         current = ledger.is_current(view, key)
-        if current and (state.has_work or state.due_ms > at_ms) and not 0 < state.recount_ms <= at_ms:
+        is_recount_due = 0 < state.recount_ms <= at_ms or not state.doubts.awaited <= view.behind
+        if current and (state.has_work or state.due_ms > at_ms) and not is_recount_due:
             continue
         rank = (current, state.due_ms), key
         best = rank if best is None or rank < best else best

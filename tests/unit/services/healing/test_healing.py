@@ -7,6 +7,7 @@ import pytest
 
 from app.core import limits
 from app.core.cluster.commands import PutHealSettings, RemoveDevices, SetDeviceState
+from app.core.health.census_report import CensusReport
 from app.core.placement.cluster_map import (
     DRAINING,
     OUT,
@@ -15,11 +16,13 @@ from app.core.placement.cluster_map import (
     SCRUB,
     DeviceReport,
     HealSettings,
+    NodeHealth,
     NodeReport,
     fragment_id,
     replicated_profile,
 )
 from app.ports.storage import ChunkStoreStats, DeviceHealth
+from app.services.healing.doubts import CONFIRMATION_MS
 from app.services.healing.redundancy import CRITICAL, FULL, LOST, REDUCED
 from roles.storage.node_devices import NodeDevices
 from tests.model.healing import problems
@@ -30,6 +33,21 @@ def ledger(world):
     """(full, reduced, critical, lost) of all nodes together."""
     reports = [report for member in world.members.values() for report in member.healing.ledger().values()]
     return tuple(sum(getattr(report, word) for report in reports) for word in (FULL, REDUCED, CRITICAL, LOST))
+
+
+def heal_twice(world, turns):
+    """A loss counts when a second walk confirms it."""
+    heal(world, turns)
+    world.tick(CONFIRMATION_MS / 1000)
+    heal(world, turns)
+
+
+def report_behind(world, *numbers):
+    """Every member hears of a gateway that reports these devices as having missed deletions."""
+    world.hear()
+    report = NodeReport("gateway", "metadata", 0, 0, census=CensusReport(behind=numbers))
+    for member in world.members.values():
+        member.health = {**member.health, "gateway": NodeHealth("gateway", True, 0, report)}
 
 
 def test_fragment_lost_at_home_is_rebuilt_identically():
@@ -50,8 +68,39 @@ def test_ledger_counts_degraded_blobs_before_repair():
         lose(world, blob, *homes(world, blob)[:missing])
     world.tick(limits.HEAL_ABANDONED_WRITE_SECONDS)
     world.hear()
-    heal(world, ("compare",))
+    heal_twice(world, ("compare",))
     assert ledger(world) == (1, 1, 1, 1)
+
+
+def test_blob_that_is_being_deleted_is_neither_lost_nor_swept():
+    world = calm_world()
+    blob = written(world)
+    world.live.clear()
+    lose(world, blob, *homes(world, blob)[1:])
+    world.tick(limits.HEAL_ABANDONED_WRITE_SECONDS)
+    world.hear()
+    heal(world, ("compare",))
+    assert (ledger(world), unswept(world) > 0) == ((0, 0, 0, 0), True)
+    lose(world, blob, homes(world, blob)[0])
+    heal_twice(world, ("compare",))
+    assert (ledger(world), unswept(world)) == ((0, 0, 0, 0), 0)
+
+
+@pytest.mark.parametrize("is_deleted", [True, False])
+def test_fragments_on_a_device_that_missed_deletions_are_judged_when_it_has_caught_up(is_deleted):
+    world = calm_world()
+    blob = written(world)
+    world.live.clear()
+    left = homes(world, blob)[0]
+    lose(world, blob, *homes(world, blob)[1:])
+    world.tick(limits.HEAL_ABANDONED_WRITE_SECONDS)
+    report_behind(world, left[1])
+    heal_twice(world, ("compare", "repair"))
+    assert (ledger(world), unswept(world) > 0) == ((0, 0, 0, 0), True)
+    lose(world, blob, *([left] if is_deleted else []))
+    report_behind(world)
+    heal_twice(world, ("compare",))
+    assert (ledger(world), unswept(world)) == ((0, 0, 0, 0 if is_deleted else 1), 0)
 
 
 def test_blob_with_too_few_fragments_is_not_lost_while_node_is_down():
@@ -75,7 +124,7 @@ def test_leftover_fragments_are_kept_but_only_needed_blobs_count_as_lost(turns):
         member.start(lambda name: name != needed.name)
     world.tick(limits.HEAL_ABANDONED_WRITE_SECONDS)
     world.hear()
-    heal(world, turns)
+    heal_twice(world, turns)
     assert ledger(world) == (0, 0, 0, 1)
     assert all(holds(world, blob, homes(world, blob)[0]) for blob in deleted)
 
@@ -180,6 +229,7 @@ def test_unrepairable_blob_is_lost_and_does_not_block_epoch():
     world.devices[number].rot(fragment_id(blob.name.blob_id, index))
     world.set_state(DRAINING, homes(world, blob)[2][1])
     settle(world, rounds=20)
+    heal_twice(world, ("compare",))
     assert world.truth.previous is None
     assert ledger(world) == (0, 0, 0, 1) or ledger(world) == (0, 0, 1, 0)
 
