@@ -83,6 +83,12 @@ def all_suites(s3_tests: str) -> list[Suite]:
             f"accidents/{at}-{at + 24}": f"chaos.accidents --first {at} --seeds 25 --jobs 2" for at in range(1, 101, 25)
         },
         **{f"operators/{at}-{at + 19}": f"chaos.operators {{{at}..{at + 19}}}" for at in range(1, 121, 20)},
+        **{
+            f"churn/{layout}-{kind}": f"chaos.churn {layout} {kind}"
+            for layout in ("disk", "disks", "cluster")
+            for kind in ("ext4", "xfs", "btrfs")
+            if layout != "cluster" or kind == "xfs"
+        },
         "failovers": "chaos.database --seeds 6",
         "soak/disks": "soak disks",
         "soak/cluster": "soak hosts",
