@@ -73,7 +73,7 @@ def start(
 
 def component(meter: SpaceMeter) -> Component:
     """The metrics and conditions of the last measurement."""
-    return Component("space", gauges=partial(gauges, meter), conditions=lambda: meter.watch.conditions)
+    return Component("space", gauges=partial(gauges, meter), conditions=lambda: meter.alarms.conditions)
 
 
 def gauges(meter: SpaceMeter) -> Readings:

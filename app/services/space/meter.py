@@ -9,6 +9,7 @@ import gevent
 
 from app.core import limits
 from app.core.errors import StoreError
+from app.core.space.alarms import SpaceAlarms, Workload
 from app.core.space.measurements import (
     BACKLOG,
     GRACE_PERIOD,
@@ -21,7 +22,6 @@ from app.core.space.measurements import (
     PendingSpace,
 )
 from app.core.space.report import SpaceReport, account
-from app.core.space.watch import SpaceWatch, Workload
 from app.ports.metadata import MetadataStore
 from app.services.background.holds import held_data, read_holds
 from app.services.background.pauses import read_pause
@@ -57,7 +57,7 @@ class SpaceMeter:
         self._took_s = 0.0
         self._ended_s = 0.0
         self._backlog_since_ms = 0  # when this process first saw the present backlog
-        self.watch = SpaceWatch()
+        self.alarms = SpaceAlarms()
         self.last: SpaceReport | None = None
         self.measured_ms = 0
 
@@ -107,7 +107,7 @@ class SpaceMeter:
         self.last = account(devices, live, pending, sources.metadata())
         self.measured_ms = now_ms
         workload = Workload(rows.outbox, due.blobs, rows.intents, sources.is_rebalancing(), self._backup_intervals())
-        self.watch.observe(self.last, workload, now_ms, begun_s)
+        self.alarms.observe(self.last, workload, now_ms, begun_s)
         self._ended_s = sources.monotonic()
         self._took_s = self._ended_s - begun_s
 

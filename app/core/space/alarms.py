@@ -52,7 +52,7 @@ class Workload(NamedTuple):
     backup_intervals_s: Mapping[str, float] = {}  # by destination
 
 
-class SpaceWatch:
+class SpaceAlarms:
     """Remembers for how long each amount has been large, so a restart delays the conditions."""
 
     def __init__(self) -> None:

@@ -4,9 +4,9 @@ import pytest
 
 from app.core.limits import GIB, MIB
 from app.core.space import measurements as reasons
+from app.core.space.alarms import SpaceAlarms, Workload
 from app.core.space.measurements import DeviceBlocks, FileSystemSpace, LiveData, PendingSpace
 from app.core.space.report import account
-from app.core.space.watch import SpaceWatch, Workload
 
 START_MS = 1_800_000_000_000
 HOUR = 60
@@ -18,13 +18,13 @@ def report_of(*pending, live=100 * GIB, orphans=0, blocks=0, other=0, overhead=0
     return account({"/a": DeviceBlocks(disk, payload, overhead, 0, blocks)}, LiveData(live, live), pending, [])
 
 
-def conditions_after(minutes, report, workload=lambda _: Workload(), watch=None):
+def conditions_after(minutes, report, workload=lambda _: Workload(), alarms=None):
     """Every condition that was raised in this time, in its last form."""
-    watch = watch or SpaceWatch()
+    alarms = alarms or SpaceAlarms()
     raised = {}
     for minute in range(minutes + 1):
-        watch.observe(report, workload(minute), START_MS + minute * 60_000, minute * 60)
-        raised |= {(found.code, found.subject): found for found in watch.conditions}
+        alarms.observe(report, workload(minute), START_MS + minute * 60_000, minute * 60)
+        raised |= {(found.code, found.subject): found for found in alarms.conditions}
     return list(raised.values())
 
 
@@ -37,12 +37,12 @@ def test_backlog_that_does_not_shrink_for_an_hour_is_reported_until_it_is_gone(g
         return Workload(due_blobs=10_000 + growth * minute)
 
     assert not conditions_after(HOUR - 1, BACKLOG, workload)
-    watch = SpaceWatch()
-    [found] = conditions_after(HOUR, BACKLOG, workload, watch)
+    alarms = SpaceAlarms()
+    [found] = conditions_after(HOUR, BACKLOG, workload, alarms)
     assert found.code == "deletion_backlog"
     assert "20.0 GiB" in found.message
-    watch.observe(report_of(), Workload(), START_MS, 4_000)
-    assert not watch.conditions
+    alarms.observe(report_of(), Workload(), START_MS, 4_000)
+    assert not alarms.conditions
 
 
 @pytest.mark.parametrize(
