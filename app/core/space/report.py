@@ -62,7 +62,7 @@ def account(
         pending_bytes=_counted(pending),
         metadata_bytes=local + external,
         unexplained_bytes=unknown_fragments + sum(blocks.values()),
-        estimated=live.estimated or any(part.estimated for part in pending),
+        estimated=live.estimated or any(part.estimated and part.counted for part in pending),
         unreachable_devices=len(devices) - len(reachable),
     )
     return SpaceReport(

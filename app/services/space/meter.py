@@ -12,6 +12,7 @@ from app.core.errors import StoreError
 from app.core.space.alarms import SpaceAlarms, Workload
 from app.core.space.measurements import (
     BACKLOG,
+    DEVICE,
     GRACE_PERIOD,
     OLDER_GATEWAY,
     PAUSED,
@@ -23,6 +24,7 @@ from app.core.space.measurements import (
 )
 from app.core.space.report import SpaceReport, account
 from app.ports.metadata import MetadataStore
+from app.services.background.device_queues import DeviceBacklog, device_backlogs
 from app.services.background.holds import held_data, read_holds
 from app.services.background.pauses import read_pause
 from app.services.background.quarantine import read_summary
@@ -92,7 +94,9 @@ class SpaceMeter:
         now_ms = sources.now_ms()
         rows = self._queues.rows()
         held = self._held()
-        due, waiting = self._queues.blobs(now_ms, sum(part.bytes for part in held))
+        backlogs = device_backlogs(self._store)
+        deferred = max((backlog.blobs for backlog in backlogs), default=0)
+        due, waiting = self._queues.blobs(now_ms, sum(part.bytes for part in held), deferred)
         devices = sources.devices()
         live, unreleased = self._live_and_unreleased(rows.outbox)
         is_estimate = due.estimated or unreleased > 0
@@ -101,6 +105,7 @@ class SpaceMeter:
         pending = [
             PendingSpace(GRACE_PERIOD, waiting.stored_bytes, released_ms, estimated=waiting.estimated),
             self._with_cause(backlog, held, now_ms),
+            *(self._waiting_for(backlog, devices) for backlog in backlogs),
             *held,
             *self._quarantined(),
         ]
@@ -131,6 +136,11 @@ class SpaceMeter:
             if hold.reason == OLDER_GATEWAY and hold.since_ms <= released_ms:
                 return replace(hold, bytes=backlog.bytes, estimated=backlog.estimated)
         return replace(backlog, since_ms=backlog.since_ms or self._backlog_since_ms)
+
+    def _waiting_for(self, backlog: DeviceBacklog, devices: Mapping[str, DeviceBlocks | None]) -> PendingSpace:
+        name = self._sources.device_name(backlog.device)
+        is_reachable = devices.get(name) is not None
+        return PendingSpace(DEVICE, backlog.stored_bytes, backlog.since_ms, name, estimated=True, counted=is_reachable)
 
     def _held(self) -> list[PendingSpace]:
         return [

@@ -43,8 +43,8 @@ class QueueMeter:
         self.rows = rows
         self._sizes: dict[BlobId, int] = {}  # of the last samples, so that an unchanged queue costs no disk access
 
-    def blobs(self, now_ms: int, held_bytes: int) -> tuple[QueuePart, QueuePart]:
-        """The blobs that are due, and those in their grace period. `held_bytes`: of the rest of the queue."""
+    def blobs(self, now_ms: int, held_bytes: int, deferred_blobs: int) -> tuple[QueuePart, QueuePart]:
+        """The blobs that are due, and those in their grace period. The others are held, or wait for a device."""
         ranges = [
             self._store.blobs_measure(-HELD_MS, now_ms + 1, _COUNT_MAX),
             self._store.blobs_measure(now_ms + 1, HELD_MS, _COUNT_MAX),
@@ -52,7 +52,7 @@ class QueueMeter:
         # The last bytes of an id are random, so the choice is unbiased and changes little between two measurements.
         samples = [sorted(found.sample, key=lambda blob_id: blob_id[10:14])[:_PROBES_MAX] for found in ranges]
         sizes = self._sizes = self._look_up([*samples[0], *samples[1]])
-        held_blobs = held_bytes * len(sizes) // max(1, sum(sizes.values()))
+        held_blobs = deferred_blobs + held_bytes * len(sizes) // max(1, sum(sizes.values()))
         parts = []
         for found, sample, count in zip(ranges, samples, self._counts(ranges, held_blobs), strict=True):
             known = [sizes[blob_id] for blob_id in sample if blob_id in sizes]

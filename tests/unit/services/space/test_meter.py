@@ -108,6 +108,15 @@ def test_backlog_belongs_to_an_older_gateway_whose_read_began_before_the_deletio
     assert [(part.reason, part.bytes) for part in rig.measure()[1]] == [(reason, 1_200)]
 
 
+def test_deletions_that_wait_for_an_unreachable_device_name_it(rig):
+    rig.delete(b"deleted")
+    drain(rig.store, 1_000, GRACE_MS)
+    due = rig.store.blobs_due(2_000, 10)
+    rig.store.deletions_defer({7: dict.fromkeys(due, 400)}, 2_000)
+    rig.blobs = {blob_id: size for blob_id, size in rig.blobs.items() if blob_id not in due}
+    assert rig.measure() == (800, (PendingSpace("device", 1_200, 2_000, "7", estimated=True, counted=False),))
+
+
 def test_blob_without_a_row_is_unexplained_until_it_is_quarantined(rig):
     orphan = FoundBlob(new_id(), chunk("orphan"), new_id())
     rig.blobs[orphan.blob_id] = 700
