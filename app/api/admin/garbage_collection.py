@@ -79,6 +79,7 @@ def _space_field(meter: SpaceMeter) -> dict[str, Any] | None:
         "free_bytes": report.free_bytes,
         "external_metadata_bytes": report.external_metadata_bytes,
         "file_system_saved_bytes": report.file_system_saved_bytes,
+        "unexplained_blocks": dict(report.unexplained_blocks),
         "pending": [asdict(part) for part in report.pending],
         "unreachable": list(report.unreachable),
         "measured_ms": meter.measured_ms,
