@@ -56,6 +56,7 @@ class SpaceMeter:
         self._queues = queues
         self._sources = sources
         self._measuring: Any = None
+        self._postponed = (0, 0)  # held bytes, and blobs that wait for a device, as last measured
         self._took_s = 0.0
         self._ended_s = 0.0
         self._backlog_since_ms = 0  # when this process first saw the present backlog
@@ -93,12 +94,13 @@ class SpaceMeter:
             return
         now_ms = sources.now_ms()
         rows = self._queues.rows()
+        # In the order in which data moves, so that nothing is missed. `account` corrects what is counted twice.
+        live, unreleased = self._live_and_unreleased(rows.outbox)
+        due, waiting = self._queues.blobs(now_ms, *self._postponed)
         held = self._held()
         backlogs = device_backlogs(self._store)
-        deferred = max((backlog.blobs for backlog in backlogs), default=0)
-        due, waiting = self._queues.blobs(now_ms, sum(part.bytes for part in held), deferred)
         devices = sources.devices()
-        live, unreleased = self._live_and_unreleased(rows.outbox)
+        self._postponed = sum(part.bytes for part in held), max((backlog.blobs for backlog in backlogs), default=0)
         is_estimate = due.estimated or unreleased > 0
         backlog = PendingSpace(BACKLOG, due.stored_bytes + unreleased, due.first_ms, estimated=is_estimate)
         released_ms = min(now_ms, waiting.first_ms - sources.grace_ms)

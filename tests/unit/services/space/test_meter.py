@@ -117,6 +117,21 @@ def test_deletions_that_wait_for_an_unreachable_device_name_it(rig):
     assert rig.measure() == (800, (PendingSpace("device", 1_200, 2_000, "7", estimated=True, counted=False),))
 
 
+@pytest.mark.parametrize("read", ["outbox_sample", "blobs_measure", "notes_scan"])
+def test_object_that_is_released_during_a_measurement_is_not_unexplained(rig, monkeypatch, read):
+    original = getattr(rig.store, read)
+
+    def read_then_release(*arguments):
+        found = original(*arguments)
+        drain(rig.store, 500, GRACE_MS)
+        return found
+
+    rig.measure()
+    rig.delete(b"deleted")
+    monkeypatch.setattr(rig.store, read, read_then_release)
+    rig.measure()
+
+
 def test_blob_without_a_row_is_unexplained_until_it_is_quarantined(rig):
     orphan = FoundBlob(new_id(), chunk("orphan"), new_id())
     rig.blobs[orphan.blob_id] = 700
