@@ -453,6 +453,12 @@ class Compressor(Protocol):
     def compress(self, data: bytes | memoryview) -> bytes:
         """One frame, with a checksum of its content."""
 
+    def compress_pieces(self, pieces: Sequence[memoryview]) -> list[bytes]:
+        """One frame of more than 512 KiB in parts: its header, the blocks of each piece, and its end."""
+
+    def decompress_piece(self, blocks: bytes | memoryview, length: int) -> bytes:
+        """One piece of such a frame, of `length` bytes. The caller verifies the result. Raises Corrupt."""
+
     def decompress(self, frame: bytes | memoryview, length: int) -> bytes:
         """The `length` bytes in a frame. Zeros after the frame are ignored. Raises Corrupt when the content differs
         in length or checksum."""

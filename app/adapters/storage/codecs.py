@@ -28,6 +28,8 @@ _HEAD_BYTES: Final = 80
 _METADATA_BYTES: Final = 59  # the part of the header that its checksum covers
 _CHECKSUM_AT: Final = 67  # behind the metadata, the magic number and the library's release
 _START: Final = struct.Struct("<IIIQ")  # fragment index, payload bytes, backend metadata bytes, chunk bytes
+_PIECE_HEADER: Final = b"\x28\xb5\x2f\xfd\x80\x50"  # RFC 8878: no checksum, a window of 1 MiB; the size follows
+_LAST_BLOCK: Final = b"\x01\x00\x00"  # an empty one
 _ZSTD_LEVEL: Final = 1  # 1 GB/s and more on one core; level 3 saves a few percent more at half the speed
 
 
@@ -239,3 +241,20 @@ class Zstd:
         except zstandard.ZstdError as error:
             raise Corrupt(f"a compressed chunk cannot be decompressed: {error}") from error
         return data
+
+    def compress_pieces(self, pieces: Sequence[memoryview]) -> list[bytes]:
+        """See Compressor. With a worker thread, zstd ends a job at each flush. Jobs without overlap share nothing."""
+        size = sum(map(len, pieces))
+        jobs = {"threads": 1, "job_size": 2 * len(pieces[0]), "overlap_log": 1}
+        parameters = zstandard.ZstdCompressionParameters.from_level(
+            self._level, source_size=size, write_checksum=True, write_content_size=True, **jobs
+        )
+        stream = zstandard.ZstdCompressor(compression_params=parameters).compressobj(size)
+        first, *others = (stream.compress(piece) + stream.flush(zstandard.COMPRESSOBJ_FLUSH_BLOCK) for piece in pieces)
+        header_bytes = zstandard.frame_header_size(first)
+        return [first[:header_bytes], first[header_bytes:], *others, stream.flush()]
+
+    def decompress_piece(self, blocks: bytes | memoryview, length: int) -> bytes:
+        """See Compressor."""
+        header = _PIECE_HEADER + length.to_bytes(4, "little")
+        return self.decompress(b"".join((header, blocks, _LAST_BLOCK)), length)

@@ -31,6 +31,7 @@ from app.core.placement.cluster_map import (
 from app.ports.storage import Compressor, DeviceStore, ErasureCodec, RepairQueue
 from app.runtime.greenlets import run_beside
 from app.runtime.tasks import ThreadPool
+from app.services.placement import seekable
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,7 +152,7 @@ def compressed(compressor: Compressor, chunk: bytes) -> bytes:
         saves_enough(compressor.compress(piece), piece) for piece in (chunk[:sample], chunk[len(chunk) // 2 :][:sample])
     ):
         return chunk
-    frame = compressor.compress(chunk)
+    frame = seekable.pack(compressor, chunk)
     return frame if saves_enough(frame, chunk) else chunk
 
 

@@ -9,6 +9,7 @@ and whole compressed chunks: a range of one cannot be decompressed alone. See do
 
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from types import TracebackType
 from typing import Final, TypeVar
@@ -25,7 +26,7 @@ from app.ports.storage import BlobRange, ChunkReader, ErasureCodec
 from app.runtime.buffers import MemoryBudget
 from app.runtime.greenlets import run_beside
 from app.runtime.reused_memory import ReusedMemory
-from app.services.placement import fragments
+from app.services.placement import fragments, seekable
 from app.services.placement.fragments import (
     HedgeBudget,
     HedgeTiming,
@@ -40,6 +41,7 @@ from app.services.placement.fragments import (
 from app.services.placement.read_times import ReadTimes
 from app.services.placement.readahead import Readahead
 
+_PARTIAL_BYTES_MAX: Final = limits.MIB  # of one reader of a compressed chunk; for more, it is decompressed whole
 _COPY_CALLS_MAX: Final = 4  # ranges of one chunk that are read ahead together
 _CODED_CALLS_MAX: Final = 2
 
@@ -280,6 +282,8 @@ class ClusterChunkReader:
         self._compresses = sources.profile.compression == ZSTD
         self._clear_bytes = uncompressed_fragment_bytes(sources.profile, self._codec, length)
         self._chunk: bytes | None = None  # of a compressed chunk
+        self._partial_bytes_left = min(length // 2, _PARTIAL_BYTES_MAX) if seekable.has_pieces(length) else 0
+        self._table: seekable.PieceTable | None = None
         self._closed = False
         if not self._compresses:
             sources.stored_length = self._clear_bytes
@@ -296,8 +300,8 @@ class ClusterChunkReader:
         self._sources.hedges.earn()
         if self._compresses and not self._sources.stored_length:
             self._find_stored_length()
-        if self._chunk is not None:
-            return [memoryview(self._chunk)[offset : offset + length]]
+        if self._sources.stored_length < self._clear_bytes:
+            return [self._read_compressed(offset, length)]
         return self._read_stored(offset, length)
 
     def _join(self, pieces: Sequence[memoryview]) -> memoryview:
@@ -334,20 +338,37 @@ class ClusterChunkReader:
             raise ValueError(f"[{offset}, {offset + length}) is not within a blob of {self.length} bytes")
 
     def _find_stored_length(self) -> None:
-        """Ask a device for the stored length; a chunk stored compressed is fetched whole and decompressed."""
+        """Ask a device for the stored length; a shorter one than the chunk needs means that it is compressed."""
         sources = self._sources
         found = sources.first_successful(
             1, map(self._length_way, self._home_places()), map(self._length_way, self._other_places())
         )
         if not found:
             raise sources.too_few_error(0)
-        sources.stored_length = next(iter(found.values()))
-        if sources.stored_length > self._clear_bytes:
+        stored_length = next(iter(found.values()))
+        if stored_length > self._clear_bytes:
             raise Corrupt(f"blob {sources.blob_id.hex()} is longer than its chunk of {self.length} bytes")
-        if sources.stored_length < self._clear_bytes:
-            frame = self._join(self._fetch(0, sources.stored_length * (sources.profile.data if self._codec else 1)))
-            deps = sources.deps
-            self._chunk = deps.offload.call(deps.compressor.decompress, frame, self.length)
+        sources.stored_length = stored_length
+
+    def _read_compressed(self, offset: int, length: int) -> memoryview:
+        sources, deps = self._sources, self._sources.deps
+        size = sources.stored_length * (sources.profile.data if self._codec else 1)
+        self._partial_bytes_left -= length
+        if self._chunk is None and self._partial_bytes_left >= 0:
+            with suppress(Corrupt):  # the whole frame is read instead, which raises if the chunk is really damaged
+                return self._read_by_table(offset, length, size)
+        if self._chunk is None:
+            self._chunk = deps.offload.call(deps.compressor.decompress, self._join(self._fetch(0, size)), self.length)
+        return memoryview(self._chunk)[offset : offset + length]
+
+    def _read_by_table(self, offset: int, length: int, size: int) -> memoryview:
+        if self._table is None:
+            tail = self._join(self._fetch(max(0, size - seekable.TAIL_BYTES), size))
+            self._table = seekable.PieceTable.find(bytes(tail), self.length)
+        if self._table is None:
+            raise Corrupt("the compressed chunk has no table")
+        stored = self._join(self._fetch(*self._table.stored_range(offset, length)))
+        return self._table.unpack(self._sources.deps.compressor, stored, offset, length)
 
     def _length_way(self, place: FragmentPlace) -> tuple[FragmentPlace, Callable[[], int]]:
         return place, lambda: self._stored_length(place)
