@@ -179,7 +179,7 @@ class RuntimeSettings(BucketSettings):
         form.whole_number(0, 604_800),
         limits.BLOB_GRACE_SECONDS,
         "seconds",
-        "Time for which an unreferenced chunk is kept, because running requests may still read it.",
+        "Time for which an unreferenced chunk is kept, unless a device is short of space.",
         rare=True,
     )
     gc_quarantine_days: int = setting(

@@ -144,7 +144,7 @@ class GarbageCollector:
         queues = DeviceQueues(store, layout, sources.now_ms, self._may_delete, settings.warn) if layout else None
         self._remover = BlobRemover(store, chunks, queues, self.holds, self._may_delete, sources.now_ms)
         self._releases = SharedRelease(store, sources.now_ms, settings.grace_ms)
-        self._space = LowSpaceCheck(store, chunks, sources.now_ms)
+        self._space = LowSpaceCheck(store, chunks, sources.now_ms, settings.grace_ms)
         self._warned: list[str] = []
         self._scan = OrphanScan(store, chunks, settings.warn, settings.is_window)
         self._scanning = Semaphore()  # an operator's run may overlap the periodic one

@@ -269,7 +269,7 @@ class ClusterChunkReader:
     """app.ports.storage.ChunkReader: what readers of copies and of erasure-coded chunks have in common.
 
     Unlike the reader of a single machine it holds no lease, so a read of a blob deleted meanwhile may raise Missing.
-    The grace period of garbage collection protects readers.
+    The holds of garbage collection protect readers.
     """
 
     def __init__(

@@ -31,8 +31,8 @@ def set_space(zapfs, monkeypatch, free, used):
     monkeypatch.setattr(zapfs.chunks, "stats", lambda: replace(stats(), bytes_free=free, bytes_allocated=used))
 
 
-def other_gateway(zapfs, clock_error_ms=0):
-    settings = GcSettings("other", 300_000, 0, zapfs.new_clock_guard("other"), lambda *_: None)
+def other_gateway(zapfs, clock_error_ms=0, grace_ms=300_000):
+    settings = GcSettings("other", grace_ms, 0, zapfs.new_clock_guard("other"), lambda *_: None)
     sources = ClockAndIds(lambda: zapfs.now_ms + clock_error_ms, zapfs.sources.new_id)
     return GarbageCollector(zapfs.store, zapfs.chunks, zapfs.reading.reads, sources, settings)
 
@@ -56,6 +56,16 @@ def test_grace_period_is_skipped_only_when_space_is_short(zapfs, monkeypatch, fr
     assert zapfs.gc.run().blobs_removed == 0  # a read that has just begun may need them
     zapfs.later(20)
     assert zapfs.gc.run().blobs_removed == (3 if is_low else 0)
+
+
+@pytest.mark.parametrize(("free", "removed"), [(6 * GIB, 0), (4 * GIB, 1)])
+def test_longer_grace_period_is_kept_until_a_device_is_almost_full(zapfs, monkeypatch, free, removed):
+    set_space(zapfs, monkeypatch, free, 100 * GIB - free)
+    collector = other_gateway(zapfs, grace_ms=86_400_000)
+    put_and_delete(zapfs, 1)
+    collector.run()
+    zapfs.later(20)
+    assert collector.run().blobs_removed == removed
 
 
 def test_lack_of_space_does_not_end_a_pause(zapfs, monkeypatch):
