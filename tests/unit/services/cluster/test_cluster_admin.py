@@ -649,7 +649,9 @@ def test_hosts_that_were_marked_out_automatically_are_removed_only_within_the_re
 def test_removal_beyond_the_write_quorum_waits_for_the_sweep(rig):
     lose_hosts(rig, "3", 2, 3)
     rig.beat(1, RedundancyCounts(full=10, unswept=1))
-    assert "not known yet" in rig.refused("remove", "file-2")
+    refusal = rig.refused("remove", "file-2")
+    assert "not known yet" in refusal
+    assert "--lost" not in refusal
     rig.beat(1, RedundancyCounts(critical=10, unreadable=1))
     assert "cannot be read" in rig.refused("remove", "file-2")
     rig.beat(1, RedundancyCounts(critical=10))
