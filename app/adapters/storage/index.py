@@ -166,8 +166,8 @@ class Index:
         with self._read() as tables:
             index_counts.count_space(tables)  # so that writers do not wait while the rows are read from the disk
         with self._write() as change:
-            tables = change.tables
-            index_counts.write_space(tables, index_counts.count_space(tables), tables.get(META, TOTALS_KEY))
+            space = index_counts.count_space(change.tables)
+            index_counts.write_space(change.tables, space, change.tables.get(META, TOTALS_KEY))
 
     def count(self, segment_id: int) -> SegmentCounts:
         """The live blobs of one segment."""
