@@ -39,7 +39,9 @@ def release_freed_space(device: DeviceFiles) -> None:
 
 def _sync_file_system(device: DeviceFiles, fd: int) -> bool:
     """False if the files must be synced one by one. An error may be that of another program's file."""
-    if disk_space.file_system_magic(fd) not in _SYNCED_AS_A_WHOLE or _has_much_dirty_data():
+    if disk_space.file_system_magic(fd) not in _SYNCED_AS_A_WHOLE:
+        return False
+    if _has_much_dirty_data() and not (device.is_btrfs() and device.is_space_low()):
         return False
     with warn_on_error("the file system of a device could not be synced", OSError, path=str(device.root)):
         sync_file_system(device.segments)

@@ -11,6 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from app.adapters.storage import contents, deletion, journal, segments, shared_sync
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.disk_budget import DiskBudget
 from app.adapters.storage.index_layers import IndexLayers
 from app.adapters.storage.only_device import OnlyDevice
@@ -102,6 +103,15 @@ def test_segments_are_synced_one_by_one_where_syncfs_is_unsuitable(tmp_path, mon
         device.sync.reset_mock()
         assert all(store.delete_many(ids(range(0, 40, 4))))
         assert (device.sync.call_count, syncfs.called) == (11, obstacle == "error of another file")
+
+
+@pytest.mark.parametrize("is_space_low", [False, True])
+def test_nearly_full_btrfs_is_committed_despite_dirty_data(tmp_path, monkeypatch, syncfs, is_space_low):
+    monkeypatch.setattr(shared_sync, "_has_much_dirty_data", lambda: True)
+    monkeypatch.setattr(disk_space, "file_system_magic", lambda _: disk_space.BTRFS_MAGIC)
+    monkeypatch.setattr(DeviceFiles, "is_space_low", lambda _: is_space_low)
+    with opened(filled(tmp_path, 4)) as store:
+        assert (store.delete(name_of(0).blob_id), syncfs.called) == (True, is_space_low)
 
 
 def test_error_that_syncfs_does_not_report_fails_the_batch(tmp_path, monkeypatch, syncfs):
@@ -217,7 +227,7 @@ def batches(monkeypatch):
 def test_bulk_deletion_runs_in_disk_order_and_yields_unless_space_is_low(
     tmp_path, monkeypatch, batches, kind, is_space_low
 ):
-    monkeypatch.setattr("app.adapters.storage.device_files.DeviceFiles.is_space_low", lambda _: is_space_low)
+    monkeypatch.setattr(DeviceFiles, "is_space_low", lambda _: is_space_low)
     monkeypatch.setattr(DiskBudget, "run", budgeted := Mock(side_effect=lambda work: work()))
     guarded_at(tmp_path).close()
     files = filled(tmp_path, 36)
