@@ -40,7 +40,7 @@ from app.adapters.storage.shared_sync import release_freed_space
 from app.adapters.storage.trimming import SegmentTrimming
 from app.core.callbacks import do_nothing
 from app.core.errors import Corrupt, Full
-from app.core.limits import MIB, SURVEY_STEPS, UNLINK_SEGMENTS_MAX
+from app.core.limits import CHUNK_BYTES_MAX, MIB, SURVEY_STEPS, UNLINK_SEGMENTS_MAX
 from app.runtime import disk_space
 
 Rest = Callable[[float], object]
@@ -132,9 +132,12 @@ class SegmentMaintenance:
         self._index.set_survey_position(next(unknown, None))
 
     def _policy(self) -> MergePolicy:
-        """A merge may use most of the reserve: on a full disk without holes, nothing else frees space."""
+        """A merge may use most of the reserve: on a full disk without holes, nothing else frees space. On btrfs
+        its gain is only suspected, so until the disk is full it leaves half of the free space to uploads."""
         device = self._device
         room = disk_space.free_bytes(device.files) - device.reserve_bytes // _RESERVE_DIVISOR
+        if device.is_btrfs() and (free := device.free_bytes()) >= CHUNK_BYTES_MAX:
+            room = free // 2
         return MergePolicy(device.segment_bytes_max, room, device.is_space_low(), device.is_btrfs())
 
     def _list_work(self, policy: MergePolicy) -> None:

@@ -70,6 +70,21 @@ def test_merge_yields_to_clients_unless_space_is_low(tmp_path, monkeypatch, spac
     assert rests.call_count >= 4 if has_clients and not is_low else not rests.called
 
 
+@pytest.mark.parametrize(("free_mib", "is_merged"), [(40, True), (10, False), (0, True)])
+def test_merge_on_btrfs_leaves_half_of_the_free_space_until_the_disk_is_full(
+    tmp_path, monkeypatch, space_is_low, free_mib, is_merged
+):
+    """The two segments have 6 MiB of live records."""
+    device = with_live_share(tmp_path, 3, 8)
+    space_is_low.return_value = True
+    with opened(device) as store:
+        monkeypatch.setattr(DeviceFiles, "is_btrfs", lambda _: True)
+        monkeypatch.setattr(DeviceFiles, "free_bytes", lambda _: free_mib * MIB)
+        before = set(device.segment_ids())
+        merges(device, store)
+        assert len(device.segment_ids()) == (1 if is_merged else len(before))
+
+
 def test_long_churn_keeps_writes_and_files_bounded():
     """Each day, 10 % of 64 GiB in records of 8 MiB are replaced at random."""
     dice, policy, size = random.Random(1), MergePolicy(SEGMENT_BYTES_MAX, 1 << 40), 8 * MIB
