@@ -54,6 +54,7 @@ def of_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         with Server(root / "data", workers=1, dev=True, arguments=list(map(str, arguments))) as server:
             copied = lambda: "\nzapfs_database_copied 1.0\n" in scrape(server.admin_port)  # noqa: E731
             assert eventually(copied, 30), scrape(server.admin_port)
+            assert eventually(lambda: "\nzapfs_space_bytes{" in scrape(server.admin_port), interval_s=0.5)
             yield scrape(server.admin_port)
 
 
