@@ -115,6 +115,7 @@ class InProcessServer:
         self.buckets = Buckets(self.store, self.guard, ownership, self.sources)
         self.pool = pool or BufferPool(64 * MIB)
         self.blobs = ObjectWriter(self.store, self.chunks, self.pool, self.offload, self.sources)
+        self.blobs.pause = lambda _: None  # no collector runs meanwhile
         self.reading = ObjectReader(self.store, self.chunks, self.sources, remotes and (lambda: remotes))
         self.objects = Objects(self.store, self.blobs, self.reading, self.guard, self.drafts, limits.INLINE_BYTES_MAX)
         self.appends = ObjectAppender(self.store, self.blobs, self.objects, self.guard, self.drafts)

@@ -36,6 +36,7 @@ from app.runtime.buffers import Buffer, BufferPool, NoMemory
 from app.runtime.greenlets import run_beside
 from app.runtime.tasks import ThreadJob, ThreadPool
 from app.services.context import ClockAndIds, RequestContext
+from app.services.storage.backpressure import when_space_returns
 from app.services.storage.reader import ChunkOpener
 from app.services.storage.storage_classes import SINGLE_MACHINE_OPTIONS, ContentOptions
 
@@ -580,11 +581,16 @@ class PendingContent:
         return current_blob_id
 
     def _put(self, chunk_id: ChunkId, view: memoryview) -> BlobId:
-        blob_id = blob_id_for(self._profile, self._writer.sources.new_id())
+        writer = self._writer
+
+        def put() -> BlobId:
+            blob_id = blob_id_for(self._profile, writer.sources.new_id())
+            writer.chunks.put(BlobName(blob_id, chunk_id, self.ref_id), view)
+            return blob_id
+
         self._call.stages.chunks += 1
         with self._call.stages.timed("chunk_put"):
-            self._writer.chunks.put(BlobName(blob_id, chunk_id, self.ref_id), view)
-        return blob_id
+            return when_space_returns(writer.store, put, writer.pause)
 
     def _upload_released_chunk(self, view: memoryview) -> None:
         entry = self._entries[0]
@@ -614,6 +620,7 @@ class ObjectWriter:
         self.sources = sources
         self.pool = pool
         self.offload = offload
+        self.pause: Callable[[float], object] = gevent.sleep
 
     def write(
         self,
@@ -672,8 +679,12 @@ class ObjectWriter:
     def require_space(self, inline_size: int = 0) -> None:
         """Raises Full. Chunks are refused by their store; deletions need free space in the database too."""
         if self.chunks.bytes_free() <= inline_size:
-            raise Full("not enough free space (disk_reserve_bytes)")
+            when_space_returns(self.store, partial(self._require_chunk_space, inline_size), self.pause)
         self._require_database_space()
+
+    def _require_chunk_space(self, inline_size: int) -> None:
+        if self.chunks.bytes_free() <= inline_size:
+            raise Full("not enough free space (disk_reserve_bytes)")
 
     def _require_database_space(self) -> None:
         if self.store.is_disk_full():

@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from app.core import limits
+from app.core.errors import Full
 from app.core.limits import GIB
 from app.services.background.garbage_collection import GarbageCollector, GcSettings
 from app.services.context import ClockAndIds
@@ -75,6 +76,56 @@ def test_lack_of_space_does_not_end_a_pause(zapfs, monkeypatch):
     zapfs.gc.pause("maintenance")
     zapfs.later(20)
     assert (zapfs.gc.run().blobs_removed, zapfs.gc.is_urgent(), zapfs.blob_count()) == (0, False, 1)
+
+
+@pytest.fixture
+def pauses(zapfs, monkeypatch):
+    """The store has room for one blob. Each pause of an upload is recorded, and lets the collector run."""
+    put = zapfs.chunks.put
+    taken = []
+
+    def put_if_empty(name, data):
+        if zapfs.blob_count():
+            raise Full("full")
+        put(name, data)
+
+    def pause(seconds):
+        taken.append(seconds)
+        zapfs.later(1)
+        zapfs.gc.run()
+
+    set_space(zapfs, monkeypatch, 0, GIB)
+    monkeypatch.setattr(zapfs.chunks, "put", put_if_empty)
+    monkeypatch.setattr(zapfs.chunks, "bytes_free", lambda: 0 if zapfs.blob_count() else GIB)
+    zapfs.blobs.pause = pause
+    zapfs.put(b"old", noise(20_000, 1))
+    return taken
+
+
+@pytest.mark.parametrize("size", [100, 20_000])
+def test_upload_to_a_full_store_waits_for_deleted_data_to_be_collected(zapfs, pauses, size):
+    zapfs.delete(b"old")
+    zapfs.put(b"new", noise(size, 2))
+    assert pauses
+    assert zapfs.get(b"new") == noise(size, 2)
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+def test_upload_fails_at_once_if_no_space_is_about_to_return(zapfs, pauses, is_paused):
+    if is_paused:
+        zapfs.delete(b"old")
+        zapfs.gc.pause("maintenance")
+    with pytest.raises(Full):
+        zapfs.put(b"new", noise(20_000, 2))
+    assert pauses == []
+
+
+def test_upload_does_not_wait_for_a_collector_that_never_runs(zapfs, pauses):
+    zapfs.delete(b"old")
+    zapfs.blobs.pause = pauses.append
+    with pytest.raises(Full):
+        zapfs.put(b"new", noise(20_000, 2))
+    assert sum(pauses) == 20
 
 
 def test_other_gateways_release_rows_only_while_the_collector_is_behind(zapfs, monkeypatch):
