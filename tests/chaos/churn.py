@@ -11,7 +11,6 @@ import random
 import shutil
 import tempfile
 import threading
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
@@ -118,14 +117,9 @@ def cluster_on(root: Path, disks: list[LoopDisk]) -> Iterator[Store]:
 
 
 class Churn:
-    """One run. `empty_bytes`: what `df` shows for the working disks without ZapFS.
+    """One run. `empty_bytes`: what `df` shows for the working disks without ZapFS."""
 
-    `room_seconds`: the writer fills the free space in this time at the earliest. Deleted data stays for some seconds,
-    and a disk of this size would otherwise fill hundreds of times as fast as a real one. With 0, the writer instead
-    waits for free space, for much less than the grace period; the result then does not depend on the machine's speed.
-    """
-
-    def __init__(self, store: Store, backups: Path, empty_bytes: int, room_seconds: float, seed: int) -> None:
+    def __init__(self, store: Store, backups: Path, empty_bytes: int, seed: int) -> None:
         self.store = store
         self.backups = str(backups)
         self.empty_bytes = empty_bytes
@@ -137,7 +131,6 @@ class Churn:
         available = sum(shutil.disk_usage(disk.path).free - DISK_RESERVE_BYTES for disk in store.disks)
         self.capacity = available // store.raw_bytes_per_byte
         self.room = self.capacity * (1 - FULL)
-        self.seconds_per_byte = room_seconds / self.room
         self.film = Content(0, 32 * MIB)
 
     def fill(self) -> None:
@@ -191,15 +184,8 @@ class Churn:
                 written += size
                 if written > self.room / 3:
                     backup.result()
-                next_s = time.monotonic() + size * self.seconds_per_byte
-                if not self.seconds_per_byte:
-                    wait_until(self.has_free_space, describe=lambda: self.store.run("admin", "gc", "status"))
                 self.put(key, size)
-                time.sleep(max(0, next_s - time.monotonic()))
             backup.result()
-
-    def has_free_space(self) -> bool:
-        return all(shutil.disk_usage(disk.path).free > DISK_RESERVE_BYTES + 2 * SIZES[-1] for disk in self.store.disks)
 
     def check_accounting(self) -> str:
         """Garbage collection continues meanwhile, so `df` is read before and after. Neither unexplained space nor
@@ -232,7 +218,7 @@ def run(root: Path, options: argparse.Namespace) -> None:
         stack.callback(lambda: [disk.close() for disk in disks])
         empty_bytes = used_bytes(disks[:-1] if layout == "cluster" else disks)
         store = stack.enter_context((cluster_on if layout == "cluster" else server_on)(root, disks))
-        churn = Churn(store, root / "backups", empty_bytes, options.room_seconds, options.seed)
+        churn = Churn(store, root / "backups", empty_bytes, options.seed)
         churn.fill()
         if store.rebuild:
             disks.pop().close()
@@ -253,7 +239,6 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument("file_system", choices=("ext4", "xfs", "btrfs"))
     made.add_argument("--rounds", type=int, default=5, help="how often the contents are replaced")
     made.add_argument("--disk-mib", type=int, help="the size of each disk")
-    made.add_argument("--room-seconds", type=float, default=15, help="the least time in which the free space is filled")
     made.add_argument("--seed", type=int, default=1)
     return made
 

@@ -3,7 +3,6 @@
 FIXED_SLEEPS = {
     "tests/chaos/accidents/layouts.py": 2,
     "tests/chaos/accidents/scenario.py": 3,
-    "tests/chaos/churn.py": 1,
     "tests/chaos/cluster/run.py": 2,
     "tests/chaos/cluster/two_hosts.py": 2,
     "tests/chaos/cluster/under_test.py": 1,
