@@ -150,6 +150,7 @@ class GarbageCollector:
         self._scanning = Semaphore()  # an operator's run may overlap the periodic one
         self._last = GcReport()
         self._has_more = False
+        self._has_run = False
 
     def run(self, steps_max: int = 64, hurry: bool = False) -> GcReport:
         """Run every stage with at most `steps_max` steps.
@@ -159,6 +160,7 @@ class GarbageCollector:
         Raises the StoreError of a failed deletion or orphan scan after all other work is done.
         """
         begun, self._has_more = monotonic(), False
+        self._has_run = True
         now_ms = self._sources.now_ms()
         safety = self.safety()
         self._log_pauses(safety)
@@ -193,7 +195,7 @@ class GarbageCollector:
 
     def is_urgent(self) -> bool:
         """Whether the next run should begin now, because it can free space that is needed. Raises StoreError."""
-        return self._lease.is_held and not self._last.paused and self._space.is_low()
+        return (self._lease.is_held or not self._has_run) and not self._last.paused and self._space.is_low()
 
     def _end_holds(self, report: GcReport, safety: GcSafety) -> bool:
         """Last in a run, when other garbage has freed its space. Returns whether deletions have become due."""

@@ -11,7 +11,7 @@ from app.services.background.pauses import read_pause
 T = TypeVar("T")
 
 _PAUSE_S: Final = 0.5
-_PAUSES_MAX: Final = 40  # well within the 60 s that the AWS SDKs wait for a response
+_PAUSES_MAX: Final = 30  # well within the 60 s that the AWS SDKs wait for a response
 
 
 def when_space_returns(store: MetadataStore, write: Callable[[], T], pause: Callable[[float], object]) -> T:
@@ -27,7 +27,9 @@ def when_space_returns(store: MetadataStore, write: Callable[[], T], pause: Call
 
 
 def _is_space_returning(store: MetadataStore) -> bool:
-    """Data that is held, or that waits for a device, may stay for hours."""
+    """Data that is held, or that waits for a device, may stay for hours. Collection also needs room in the database."""
+    if store.is_disk_full():
+        return False
     try:
         return read_pause(store) is None and bool(store.gc_counts(1).outbox or store.blobs_due(HELD_MS - 1, 1))
     except StoreError:  # garbage collection cannot run either, and the write reports its own error

@@ -50,7 +50,6 @@ def other_gateway(zapfs, clock_error_ms=0, grace_ms=300_000):
 )
 def test_grace_period_is_skipped_only_when_space_is_short(zapfs, monkeypatch, free, used, is_low):
     set_space(zapfs, monkeypatch, free, used)
-    zapfs.gc.run()
     assert not zapfs.gc.is_urgent()  # there is no garbage
     put_and_delete(zapfs, 3)
     assert zapfs.gc.is_urgent() == is_low
@@ -110,13 +109,15 @@ def test_upload_to_a_full_store_waits_for_deleted_data_to_be_collected(zapfs, pa
     assert zapfs.get(b"new") == noise(size, 2)
 
 
-@pytest.mark.parametrize("is_paused", [False, True])
-def test_upload_fails_at_once_if_no_space_is_about_to_return(zapfs, pauses, is_paused):
-    if is_paused:
+@pytest.mark.parametrize("obstacle", ["no garbage", "pause", "full database"])
+def test_upload_fails_at_once_if_no_space_is_about_to_return(zapfs, pauses, obstacle):
+    if obstacle != "no garbage":
         zapfs.delete(b"old")
+    if obstacle == "pause":
         zapfs.gc.pause("maintenance")
+    zapfs.store.is_disk_full = lambda: obstacle == "full database"
     with pytest.raises(Full):
-        zapfs.put(b"new", noise(20_000, 2))
+        zapfs.put(b"new", noise(100, 2))
     assert pauses == []
 
 
@@ -125,7 +126,7 @@ def test_upload_does_not_wait_for_a_collector_that_never_runs(zapfs, pauses):
     zapfs.blobs.pause = pauses.append
     with pytest.raises(Full):
         zapfs.put(b"new", noise(20_000, 2))
-    assert sum(pauses) == 20
+    assert sum(pauses) == 15
 
 
 def test_other_gateways_release_rows_only_while_the_collector_is_behind(zapfs, monkeypatch):
