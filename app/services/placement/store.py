@@ -60,8 +60,8 @@ class ClusterChunkStore:
     def put(self, name: BlobName, data: memoryview) -> None:
         """See ChunkStore: on return a write quorum of distinct devices holds the chunk durably.
 
-        Raises Full when every device tried is full, Unavailable below the quorum, and Conflict for an id used before.
-        Nothing of a put that failed stays."""
+        Raises Full when the quorum fails for lack of space, Unavailable when it fails otherwise, and Conflict for an id
+        used before. Nothing of a put that failed stays."""
         self._writer.put(name, data)
 
     def is_complete(self, blob_id: BlobId) -> bool:
@@ -302,8 +302,9 @@ class WriteProgress:
         why = "; ".join(f"device {number}: {error}" for number, error in sorted(self.failures.items())[:4])
         needed = write_quorum(self._profile, self._devices_up)
         what = f"{devices} of {needed} required devices stored the chunk ({why or 'too few devices'})"
-        full = bool(self.failures) and all(isinstance(error, Full) for error in self.failures.values())
-        return Full(what) if full else DataUnavailable(what)
+        full = {number for number, error in self.failures.items() if isinstance(error, Full)}
+        would_suffice = len(full.union(self.durable.values())) >= needed  # with space, despite the failed devices
+        return Full(what) if full and (would_suffice or full == self.failures.keys()) else DataUnavailable(what)
 
     def _home(self, index: int) -> int:
         return home_of(self._homes, index)

@@ -61,6 +61,9 @@ def test_full_homes_use_handoffs_and_full_cluster_reports_full(env: MemoryCluste
         device.refuses_puts = FULL
     with pytest.raises(Full):
         env.put(2)
+    env.stop(env.homes(3)[0])
+    with pytest.raises(Full):
+        env.put(3)
 
 
 def test_unreachable_devices_count_with_last_known_space(
