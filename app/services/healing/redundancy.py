@@ -61,9 +61,16 @@ class ClusterView:
 
     @cached_property
     def behind(self) -> frozenset[int]:
-        """Devices that have missed deletions and not caught up yet, according to the gateways."""
-        reports = [node.report.census for node in self.health.values() if node.up and node.report]
-        return frozenset(number for census in reports if census for number in census.behind)
+        """Devices that have missed deletions and not caught up yet, according to the gateways.
+
+        While none is up and has read the database, the last report of any still holds."""
+        reports = {
+            (node.up, node.seen_ms, node.node_id): node.report.census.behind
+            for node in self.health.values()
+            if node.report and node.report.census and node.report.census.basis
+        }
+        current = [behind for (is_up, _, _), behind in reports.items() if is_up]
+        return frozenset[int]().union(*current or [reports[last] for last in sorted(reports)[-1:]])
 
     @cached_property
     def own_active(self) -> frozenset[int]:

@@ -42,12 +42,12 @@ def heal_twice(world, turns):
     heal(world, turns)
 
 
-def report_behind(world, *numbers):
+def report_behind(world, *numbers, is_up=True):
     """Every member hears of a gateway that reports these devices as having missed deletions."""
     world.hear()
-    report = NodeReport("gateway", "metadata", 0, 0, census=CensusReport(behind=numbers))
+    report = NodeReport("gateway", "metadata", 0, 0, census=CensusReport(basis="known", behind=numbers))
     for member in world.members.values():
-        member.health = {**member.health, "gateway": NodeHealth("gateway", True, 0, report)}
+        member.health = {**member.health, "gateway": NodeHealth("gateway", is_up, 0, report)}
 
 
 def test_fragment_lost_at_home_is_rebuilt_identically():
@@ -86,15 +86,15 @@ def test_blob_that_is_being_deleted_is_neither_lost_nor_swept():
     assert (ledger(world), unswept(world)) == ((0, 0, 0, 0), 0)
 
 
-@pytest.mark.parametrize("is_deleted", [True, False])
-def test_fragments_on_a_device_that_missed_deletions_are_judged_when_it_has_caught_up(is_deleted):
+@pytest.mark.parametrize(("is_deleted", "is_gateway_up"), [(True, True), (True, False), (False, True)])
+def test_fragments_on_a_device_that_missed_deletions_are_judged_when_it_has_caught_up(is_deleted, is_gateway_up):
     world = calm_world()
     blob = written(world)
     world.live.clear()
     left = homes(world, blob)[0]
     lose(world, blob, *homes(world, blob)[1:])
     world.tick(limits.HEAL_ABANDONED_WRITE_SECONDS)
-    report_behind(world, left[1])
+    report_behind(world, left[1], is_up=is_gateway_up)
     heal_twice(world, ("compare", "repair"))
     assert (ledger(world), unswept(world) > 0) == ((0, 0, 0, 0), True)
     lose(world, blob, *([left] if is_deleted else []))
