@@ -3,6 +3,7 @@
 from typing import Final
 
 from app.adapters.metadata.database import RELEASED_PARTS, SqlSession
+from app.adapters.metadata.references import NOT_BEING_READ
 from app.adapters.metadata.totals import listed_bytes
 from app.core.model import BlobId, RefId
 from app.core.space.measurements import QueuedBlobs, ReleaseSample
@@ -35,7 +36,8 @@ def queued_blobs(db: SqlSession, first_ms: int, end_ms: int, most: int) -> Queue
 
 def release_sample(db: SqlSession, limit: int) -> ReleaseSample:
     """See MetadataStore.outbox_sample. The first chunk of an object decides whether it shares its data."""
-    rows = db.execute("SELECT ref_id, kind FROM release_outbox ORDER BY ref_id LIMIT ?", (limit,)).fetchall()
+    statement = f"SELECT ref_id, kind FROM release_outbox WHERE {NOT_BEING_READ} ORDER BY ref_id LIMIT ?"
+    rows = db.execute(statement, (limit,)).fetchall()
     sizes = [_size_and_content(db, ref_id, kind) for ref_id, kind in rows]
     return ReleaseSample(len(rows), sum(int(size * _share(db, content)) for size, content in sizes if size))
 

@@ -62,6 +62,7 @@ GC_COMMANDS: Final[Mapping[str, AdminCommand]] = {
         "/v1/gc/pause",
         options=("reason", "lifecycle!"),
         content=given_fields("reason", "lifecycle"),
+        shown=format_collection,
     ),
     "resume": AdminCommand(
         "resume garbage collection; an automatic pause requires --orphans or --clock",
@@ -69,6 +70,7 @@ GC_COMMANDS: Final[Mapping[str, AdminCommand]] = {
         "/v1/gc/resume",
         options=("orphans!", "clock!", "release_holds!"),
         content=given_fields("orphans", "clock", "release_holds"),
+        shown=format_collection,
     ),
     "run": AdminCommand(
         "collect garbage now without waiting for gc_grace_s; data released in the last few seconds is kept",

@@ -32,7 +32,8 @@ from app.services.background.savings import SavingsMeter
 from app.services.space.queues import QueueMeter
 
 _STATUS_REST_FACTOR: Final = 5
-_REST_SECONDS_MAX: Final = 300  # a device that hangs makes a measurement slow, but not expensive
+_REST_SECONDS_MAX: Final = 300
+_TIMED_OUT_SECONDS: Final = 0.2
 
 
 class SpaceSources(NamedTuple):
@@ -117,6 +118,8 @@ class SpaceMeter:
         self.alarms.observe(self.last, workload, now_ms, begun_s)
         self._ended_s = sources.monotonic()
         self._took_s = self._ended_s - begun_s
+        if self.last.unreachable:  # the wait for a device that hangs is no cost to rest from
+            self._took_s = min(self._took_s, _TIMED_OUT_SECONDS)
 
     def _live_and_unreleased(self, objects: int) -> tuple[LiveData, int]:
         """The chunk totals include deleted objects until garbage collection releases them."""

@@ -7,7 +7,8 @@ import pytest
 from app.adapters.metadata.store import SqliteStore
 from app.core.errors import Unavailable
 from app.core.garbage_collection import Pause, QuarantinedBlob
-from app.core.model import FoundBlob
+from app.core.model import FoundBlob, Task
+from app.core.read_holds import CONTENT_HOLDS
 from app.core.space.measurements import DeviceBlocks, FileSystemSpace, PendingSpace
 from app.services.background.holds import DataHold, HeldData, HoldReason
 from app.services.background.pauses import add_pause
@@ -15,7 +16,7 @@ from app.services.background.savings import SavingsMeter
 from app.services.space import meter, queues
 from app.services.space.meter import SpaceMeter, SpaceSources
 from migrations.run import migrate_sqlite
-from tests.support.metadata_values import bucket, chunk, chunked, drain, entry, inline, new_id
+from tests.support.metadata_values import BUCKET, bucket, chunk, chunked, drain, entry, inline, new_id
 
 GRACE_MS = 300
 
@@ -90,6 +91,13 @@ def test_deleted_copy_frees_nothing_until_the_original_is_deleted_too(rig):
     assert rig.measure() == (2_000, ())
     rig.delete(b"deleted")
     assert rig.measure()[0] == 800
+
+
+def test_deleted_object_that_a_large_read_holds_is_no_backlog(rig):
+    ref_id = rig.store.current(BUCKET, b"deleted").ref_id
+    rig.store.tasks_put(CONTENT_HOLDS, [Task(ref_id, 0, b"")])
+    rig.delete(b"deleted")
+    assert rig.measure() == (2_000, ())
 
 
 def test_pause_is_named_as_the_reason(rig):
