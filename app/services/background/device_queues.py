@@ -7,6 +7,7 @@ durable queue, which a greenlet of its own works off. Manual: docs/internals/sto
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
+from zlib import crc32
 
 import gevent
 
@@ -14,9 +15,11 @@ from app.core import limits
 from app.core.device_queues import TOTAL_NOTE, WAITING_MS, QueueTotal, queue_of
 from app.core.errors import StoreError, describe_error
 from app.core.model import BlobId
+from app.core.placement.cluster_map import Placement, blob_id_time_ms
 from app.ports.metadata import MetadataStore
 from app.services.lookups import notes_below
 from app.services.placement.deletions import blobs_by_device, delete_fragments
+from app.services.placement.footprints import fragment_length
 from app.services.placement.fragments import PlacementDeps, is_in_service, member_devices
 
 _PATIENCE_S: Final = 2.0  # for the slower half of the devices, unless the faster half took longer
@@ -24,6 +27,7 @@ _BATCH_S_MAX: Final = 15.0  # for the faster half; twice this must be well withi
 _DEVICES_PER_SWEEP: Final = 12  # each such number of devices adds SWEEP_ROWS blobs to a batch
 _BATCH_BLOBS_MAX: Final = 4_096
 _QUEUE_PAGE: Final = 512
+_SAMPLE_BLOBS: Final = 32
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +82,7 @@ class DeviceQueues:
         self._warn = warn
         self._busy: dict[int, gevent.Greenlet] = {}  # the last work of each device
         self._failed: set[int] = set()  # the devices whose last request failed
+        self._silent_ms: dict[int, int] = {}  # by device that is out automatically: no later blob is on it
         self._removed = 0  # from the deletion queue, by the greenlets of devices
         self._failure: Exception | None = None  # of one of those greenlets
 
@@ -88,14 +93,17 @@ class DeviceQueues:
 
     def delete(self, blob_ids: Sequence[BlobId]) -> BatchOutcome:
         """Delete due blobs. The caller dequeues the deleted ones. Raises StoreError."""
-        by_device = blobs_by_device(self._deps.placement(), blob_ids)
-        left = {number: kept for number, kept in self._delete_on_all(by_device).items() if kept}
+        placement = self._deps.placement()
+        by_device = blobs_by_device(placement, blob_ids)
+        known = set[BlobId]().union(*by_device.values())
+        lengths = self._sample_lengths(blob_ids)
+        left = self._delete_on_all(by_device) | self._on_silent_devices(placement, known)
+        left = {number: kept for number, kept in left.items() if kept}
         if left:
-            fragment_bytes = self._mean_fragment_bytes(by_device.keys() - left.keys())
-            sizes = {number: self._sizes(number, kept, fragment_bytes) for number, kept in left.items()}
+            sizes = {number: self._sizes(number, kept, lengths) for number, kept in left.items()}
             self._store.deletions_defer(sizes, self._now_ms())
         deferred = set[BlobId]().union(*left.values())
-        return BatchOutcome(sorted(set[BlobId]().union(*by_device.values()) - deferred), deferred)
+        return BatchOutcome(sorted(known - deferred), deferred)
 
     def work_off(self) -> int:
         """Start the work of every idle device that has a queue, and wait for it briefly.
@@ -104,13 +112,24 @@ class DeviceQueues:
         """
         waiting = queue_totals(self._store)
         self._failed.intersection_update(waiting)
-        started = [self._start(number, self._work_off) for number in waiting if not self._is_busy(number)]
+        silent = _silent_devices(self._deps.placement())
+        ready = [number for number in waiting if number not in silent and not self._is_busy(number)]
+        started = [self._start(number, self._work_off) for number in ready]
         gevent.joinall(started, timeout=_PATIENCE_S)
         failure, self._failure = self._failure, None
         if failure is not None:
             raise failure
         removed, self._removed = self._removed, 0
         return removed
+
+    def _on_silent_devices(self, placement: Placement, blob_ids: Collection[BlobId]) -> dict[int, list[BlobId]]:
+        """A device that was marked out automatically may return with any blob that was written before."""
+        limit_ms = self._now_ms() + limits.INTERNAL_SKEW_MS
+        self._silent_ms = {number: self._silent_ms.get(number, limit_ms) for number in _silent_devices(placement)}
+        return {
+            number: [blob_id for blob_id in blob_ids if blob_id_time_ms(blob_id) <= silent_ms]
+            for number, silent_ms in self._silent_ms.items()
+        }
 
     def _delete_on_all(self, by_device: Mapping[int, list[BlobId]]) -> dict[int, list[BlobId]]:
         """The blobs that each device is not known to have deleted. Busy and failed devices are not asked."""
@@ -124,8 +143,7 @@ class DeviceQueues:
                     return
                 left[number] = kept
 
-        idle = [number for number in by_device if not self._is_busy(number) and number not in self._failed]
-        started = [self._start(number, work) for number in idle]
+        started = [self._start(number, work) for number in by_device if self._is_idle(number)]
         began_s = self._deps.now_s()
         try:
             gevent.wait(started, timeout=_BATCH_S_MAX, count=(len(started) + 1) // 2)
@@ -138,10 +156,11 @@ class DeviceQueues:
         """One pass over the queue of a device. It ends at the first request that fails."""
         after = b""
         while page := [task.task_id for task in self._store.tasks_scan(queue_of(number), after, _QUEUE_PAGE)]:
-            if not self._may_delete():
+            placement = self._deps.placement()
+            if number in _silent_devices(placement) or not self._may_delete():
                 return
             waiting = self._store.deletions_waiting(page)
-            kept = self._request(number, waiting) if is_in_service(self._deps.placement(), number) else []
+            kept = self._request(number, waiting) if is_in_service(placement, number) else []
             done = set(page).difference(kept)
             if done:
                 self._delete_rebuilt(number, done.intersection(waiting))
@@ -189,18 +208,35 @@ class DeviceQueues:
     def _is_busy(self, number: int) -> bool:
         return number in self._busy and not self._busy[number].dead
 
-    def _sizes(self, number: int, blob_ids: Sequence[BlobId], fragment_bytes: int) -> dict[BlobId, int]:
-        """A handoff device is asked too, but seldom has a fragment."""
-        placement = self._deps.placement()
-        return {blob_id: fragment_bytes * (number in placement.homes(blob_id)) for blob_id in blob_ids}
+    def _is_idle(self, number: int) -> bool:
+        return not self._is_busy(number) and number not in self._failed
 
-    def _mean_fragment_bytes(self, working: Collection[int]) -> int:
-        """The queue has no sizes, and the device that could tell them does not respond. 0 if none does."""
-        for number in sorted(working):
-            try:
-                stats = self._deps.device(number).stats()
-            except StoreError:  # any other device will do
-                continue
-            if stats.blobs:
-                return stats.bytes_live // stats.blobs
-        return 0
+    def _sample_lengths(self, blob_ids: Sequence[BlobId]) -> dict[BlobId, int]:
+        """The length of one fragment, for some of the blobs. The queue has no sizes, and after the deletion only the
+        device that does not respond could tell them. The deletion reads the same headers, so this adds no seek."""
+        lengths: dict[BlobId, int] = {}
+
+        def look_up(blob_id: BlobId) -> None:
+            if (length := fragment_length(self._deps, blob_id, self._is_idle)) is not None:
+                lengths[blob_id] = length
+
+        sample = sorted(blob_ids, key=crc32)[:_SAMPLE_BLOBS]
+        gevent.joinall([gevent.spawn(look_up, blob_id) for blob_id in sample], timeout=_PATIENCE_S)
+        return dict(lengths)
+
+    def _sizes(self, number: int, blob_ids: Sequence[BlobId], lengths: Mapping[BlobId, int]) -> dict[BlobId, int]:
+        """A handoff device seldom has a fragment. One that has left the layout has its share of all fragments."""
+        placement = self._deps.placement()
+        mean = sum(lengths.values()) // max(1, len(lengths))
+
+        def share(blob_id: BlobId) -> float:
+            homes = placement.homes(blob_id)
+            if number in self._silent_ms:
+                return min(1, len(homes) / len(placement.devices))
+            return number in homes
+
+        return {blob_id: int(lengths.get(blob_id, mean) * share(blob_id)) for blob_id in blob_ids}
+
+
+def _silent_devices(placement: Placement) -> set[int]:
+    return {number for number, device in placement.devices.items() if device.silent}

@@ -43,7 +43,8 @@ class LowSpaceCheck:
         deps = layout_of(self._chunks)
         if deps is None:
             return [self._chunks.stats()]
-        return list(stats_of_devices(deps, member_devices(deps.placement())).values())
+        reachable = list(filter(deps.is_node_up, member_devices(deps.placement())))
+        return list(stats_of_devices(deps, reachable).values())
 
 
 def _spare_bytes(stats: ChunkStoreStats, share: float) -> int:

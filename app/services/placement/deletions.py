@@ -68,4 +68,4 @@ def delete_fragments(placement: Placement, delete: DeleteFragments, blob_ids: Se
     }
     outcomes = delete(list(owners)) if owners else []
     kept = {blob_id for blob_id, is_deleted in zip(owners.values(), outcomes, strict=True) if not is_deleted}
-    return [blob_id for blob_id in blob_ids if blob_id in kept or placement.profile(blob_id) is None]
+    return [blob_id for blob_id in blob_ids if blob_id in kept]

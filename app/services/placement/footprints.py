@@ -1,7 +1,7 @@
 """How much of a blob the devices hold, without knowing its chunk. See ChunkStore.footprints."""
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from gevent.pool import Pool
 
@@ -49,6 +49,19 @@ def has_all_fragments(deps: PlacementDeps, blob_id: BlobId) -> bool:
         if len(found) == len(fragments):
             return bool(found)
     return False
+
+
+def fragment_length(deps: PlacementDeps, blob_id: BlobId, may_ask: Callable[[int], bool]) -> int | None:
+    """The length that all fragments of a blob have, from one of its home devices; None if none of them tells it."""
+    placement = deps.placement()
+    for index, number in enumerate(placement.homes(blob_id)):
+        try:
+            if is_in_service(placement, number) and deps.is_node_up(number) and may_ask(number):
+                with deps.device(number).open(fragment_id(blob_id, index)) as fragment:
+                    return fragment.length
+        except StoreError:  # another fragment is tried, and the callers only estimate
+            continue
+    return None
 
 
 def _width(placement: Placement, blob_id: BlobId) -> int:

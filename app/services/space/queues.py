@@ -6,12 +6,12 @@ from typing import Final, NamedTuple
 from app.core.backup.holds import HELD_MS
 from app.core.errors import StoreError
 from app.core.model import BlobId, GcCounts
-from app.core.placement.cluster_map import fragment_id
 from app.core.space.measurements import QueuedBlobs
 from app.ports.metadata import MetadataStore
 from app.runtime.tasks import take_turn
 from app.services.background.savings import StoredLengths
-from app.services.placement.fragments import PlacementDeps, is_in_service
+from app.services.placement.footprints import fragment_length
+from app.services.placement.fragments import PlacementDeps
 
 _COUNT_MAX: Final = 200_000  # rows of a range; a longer one is derived from the background count of the whole queue
 _PROBES_MAX: Final = 512  # blobs of a range whose size is looked up
@@ -92,13 +92,7 @@ class QueueMeter:
 
 
 def _stored_on(deps: PlacementDeps, blob_id: BlobId) -> int | None:
-    placement = deps.placement()
-    profile = placement.profile(blob_id)
-    for index, number in enumerate(placement.homes(blob_id)):
-        try:
-            if profile is not None and is_in_service(placement, number) and deps.is_node_up(number):
-                with deps.device(number).open(fragment_id(blob_id, index)) as fragment:
-                    return fragment.length * profile.width
-        except StoreError:  # another fragment is tried; without any, the result is marked as an estimate
-            continue
-    return None
+    profile = deps.placement().profile(blob_id)
+    if profile is None or (length := fragment_length(deps, blob_id, lambda _: True)) is None:
+        return None
+    return length * profile.width

@@ -10,7 +10,7 @@ from gevent.event import Event
 
 from app.core import limits
 from app.core.device_queues import MARKER_NOTE
-from app.core.placement.cluster_map import OUT
+from app.core.placement.cluster_map import IN, OUT
 from app.services.background import device_queues
 from app.services.background.device_queues import device_backlogs
 from app.services.background.quarantine import is_garbage
@@ -38,6 +38,16 @@ class Deleting(Cluster):
             self.zapfs.delete(b"%d" % number)
         self.zapfs.gc.run()
         self.zapfs.later(400)
+
+    def collect(self):
+        self.zapfs.gc.run()
+        self.zapfs.later(400)
+        self.zapfs.gc.run()
+
+    def change_device(self, number, **changes):
+        placement = self.env.placement
+        changed = replace(placement.devices[number], **changes)
+        self.env.placement = replace(placement, devices={**placement.devices, number: changed})
 
     def holders(self):
         return {number for number, device in self.env.devices.items() if device.store.stats().blobs}
@@ -83,7 +93,7 @@ def test_working_devices_free_their_space_however_many_deletions_wait_for_a_fail
     assert cluster.holders() == {3}
     (backlog,) = cluster.backlogs().values()
     assert (backlog.device, backlog.blobs, backlog.since_ms) == (3, OBJECTS, cluster.zapfs.now_ms)
-    assert stored / 2 < backlog.stored_bytes <= stored
+    assert backlog.stored_bytes == stored
     assert cluster.zapfs.warnings == ["deletions wait for a device"]
 
 
@@ -175,11 +185,32 @@ def test_fragments_that_healing_rebuilt_from_leftovers_are_deleted_too(behind):
 
 
 def test_queue_of_a_device_that_is_given_up_is_dropped(behind):
-    devices = behind.env.placement.devices
-    behind.env.placement = replace(behind.env.placement, devices={**devices, 3: replace(devices[3], state=OUT)})
+    behind.change_device(3, state=OUT)
     behind.env.stop(3)
     behind.zapfs.gc.run()
     assert behind.is_finished()
+
+
+def test_device_that_was_marked_out_automatically_deletes_everything_that_it_missed(cluster):
+    cluster.env.stop(3)
+    for number in range(OBJECTS):
+        if number == OBJECTS // 2:
+            cluster.change_device(3, state=OUT, silent=True)
+        cluster.zapfs.delete(b"%d" % number)
+        cluster.collect()
+    assert (cluster.holders(), cluster.backlogs()[3].blobs) == ({3}, OBJECTS)
+
+    cluster.put(b"newer", payload_of(OBJECTS, LENGTH), "COLD")
+    cluster.env.store.close()
+    cluster.zapfs.delete(b"newer")
+    cluster.collect()
+    assert cluster.backlogs()[3].blobs == OBJECTS
+
+    cluster.env.start(3)
+    cluster.change_device(3, state=IN, silent=False)
+    cluster.collect()
+    assert cluster.holders() == set()
+    assert cluster.is_finished()
 
 
 def test_leftover_is_garbage_even_during_a_pause(behind):
