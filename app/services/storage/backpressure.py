@@ -5,8 +5,9 @@ from typing import Final, TypeVar
 
 from app.core.backup.holds import HELD_MS
 from app.core.errors import Full, StoreError
+from app.core.garbage_collection import PAUSE_NOTE
 from app.ports.metadata import MetadataStore
-from app.services.background.pauses import read_pause
+from app.services.lookups import has_note
 
 T = TypeVar("T")
 
@@ -31,6 +32,6 @@ def _is_space_returning(store: MetadataStore) -> bool:
     if store.is_disk_full():
         return False
     try:
-        return read_pause(store) is None and bool(store.gc_counts(1).outbox or store.blobs_due(HELD_MS - 1, 1))
+        return not has_note(store, PAUSE_NOTE) and bool(store.gc_counts(1).outbox or store.blobs_due(HELD_MS - 1, 1))
     except StoreError:  # garbage collection cannot run either, and the write reports its own error
         return False
