@@ -474,7 +474,11 @@ INCARNATIONS: Final = 7
 """Level of formats: states are imported and merged, and every node states its incarnation to file hosts."""
 EXTERNAL_USERS: Final = 7
 """Level of formats: users of identity providers, and external members of groups."""
-FORMATS: Final = LAYOUT_CHANGES
+ZONES: Final = 8
+"""Level of formats: layouts keep their tolerance of zone failures, and the command SpreadOverZones."""
+SERVER_FORMATS: Final = 7
+"""The level that a single server records. Later ones concern only clusters, and would prevent a rollback."""
+FORMATS: Final = ZONES
 """The newest level of formats that this release reads. A form that the release before cannot read gets the next level,
 and is written only where `ClusterState.written_formats` has it. 0: what commit 4eb2e79 reads."""
 

@@ -20,7 +20,7 @@ from app.core.cluster.commands import (
     ReplaceDevices,
     SetDeviceState,
 )
-from app.core.cluster.state import FORMATS
+from app.core.cluster.state import SERVER_FORMATS
 from app.core.errors import CommandRefused, Conflict, StoreError, Unavailable
 from app.core.metadata_copies import MetadataCopies
 from app.core.placement.cluster_map import (
@@ -57,8 +57,8 @@ def found_layout(commands: CommandSubmitter) -> str:
     cluster_id = state.cluster_id or commands.identities.random(16).hex()
     if not state.cluster_id:
         commands.submit(lambda command_id: FoundCluster(command_id, cluster_id, SERVER_GROUP_COUNT))
-    if state.formats < FORMATS:  # every process of a single machine runs the same release
-        commands.submit(lambda command_id: RaiseFormats(command_id, FORMATS))
+    if state.formats < SERVER_FORMATS:  # every process of a single machine runs the same release
+        commands.submit(lambda command_id: RaiseFormats(command_id, SERVER_FORMATS))
     return cluster_id
 
 

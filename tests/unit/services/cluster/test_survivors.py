@@ -10,7 +10,7 @@ from app.adapters.cluster import replaced_states, state_file
 from app.adapters.cluster.backups import size_in_command
 from app.adapters.cluster.local import StateFileMirror
 from app.core.cluster import AccessKey, Account, ClusterState, Holder, KmsKey, User, apply, commands
-from app.core.cluster.state import DELETED, DISABLED, FORMATS
+from app.core.cluster.state import DELETED, DISABLED, FORMATS, INCARNATIONS
 from app.core.errors import CommandRefused
 from app.core.harm import consent_flag
 from app.core.health.silences import Silence
@@ -169,7 +169,7 @@ def test_only_half_of_the_original_devices_confirm_a_recovery(hosts, port, is_ev
 
 
 def test_file_hosts_obey_earlier_releases_only_during_an_upgrade():
-    assert is_own_incarnation(replace(restored(BACKUP), formats=FORMATS - 1), "")
+    assert is_own_incarnation(replace(restored(BACKUP), formats=INCARNATIONS - 1), "")
     assert not is_own_incarnation(BACKUP, "")
     assert not is_own_incarnation(restored(BACKUP), "first")
 
