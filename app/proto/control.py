@@ -35,7 +35,7 @@ def own_release() -> NodeRelease:
 
 def header_message(cluster_id: str, node_id: str) -> pb.Header:
     """The header of every message of this node."""
-    release, formats = own_release()
+    release, formats, _ = own_release()
     return pb.Header(
         protocol=CONTROL_PROTOCOL, cluster_id=cluster_id, node_id=node_id, release=release, formats=formats
     )
@@ -43,7 +43,7 @@ def header_message(cluster_id: str, node_id: str) -> pb.Header:
 
 def release_value(message: pb.Header | pb.NodeHealth) -> NodeRelease:
     """The release in a header, or in a node's health."""
-    return NodeRelease(message.release, message.formats)
+    return NodeRelease(message.release, message.formats, message.zone if isinstance(message, pb.Header) else "")
 
 
 def report_message(report: NodeReport) -> pb.NodeReport:
@@ -91,6 +91,7 @@ def report_value(message: pb.NodeReport) -> NodeReport:
         database_report=_database_value(message.database_report) if message.HasField("database_report") else None,
         census=_census_value(message.census) if message.HasField("census") else None,
         uses_database=message.uses_database,
+        zone=message.zone,
         damaged=tuple(message.damaged),
         savings=_savings_value(message.savings) if message.HasField("savings") else None,
         space=_space_value(message.space) if message.HasField("space") else None,
@@ -108,6 +109,7 @@ def _counts_value(counts: pb.LedgerReport) -> RedundancyCounts:
         counts.unreadable,
         counts.hosts_survived if counts.HasField("hosts_survived") else None,
         counts.disks_survived if counts.HasField("disks_survived") else None,
+        counts.zones_survived if counts.HasField("zones_survived") else None,
     )
 
 
@@ -144,6 +146,7 @@ def _database_value(message: pb.DatabaseReport) -> DatabaseReport:
             one.votes,
             one.lag if one.HasField("lag") else None,
             one.detail,
+            zone=one.zone,
         )
         for one in message.members
     )
@@ -159,7 +162,7 @@ def _database_value(message: pb.DatabaseReport) -> DatabaseReport:
 def health_message(health: NodeHealth) -> pb.NodeHealth:
     """A node's health; `report` is unset when the node has sent none."""
     report = None if health.report is None else report_message(health.report)
-    release, formats = health.release
+    release, formats, _ = health.release
     return pb.NodeHealth(
         node_id=health.node_id, up=health.up, seen_ms=health.seen_ms, report=report, release=release, formats=formats
     )

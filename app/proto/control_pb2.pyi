@@ -7,20 +7,22 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Header(_message.Message):
-    __slots__ = ("protocol", "cluster_id", "node_id", "release", "formats", "restored")
+    __slots__ = ("protocol", "cluster_id", "node_id", "release", "formats", "restored", "zone")
     PROTOCOL_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     RELEASE_FIELD_NUMBER: _ClassVar[int]
     FORMATS_FIELD_NUMBER: _ClassVar[int]
     RESTORED_FIELD_NUMBER: _ClassVar[int]
+    ZONE_FIELD_NUMBER: _ClassVar[int]
     protocol: int
     cluster_id: str
     node_id: str
     release: str
     formats: int
     restored: str
-    def __init__(self, protocol: _Optional[int] = ..., cluster_id: _Optional[str] = ..., node_id: _Optional[str] = ..., release: _Optional[str] = ..., formats: _Optional[int] = ..., restored: _Optional[str] = ...) -> None: ...
+    zone: str
+    def __init__(self, protocol: _Optional[int] = ..., cluster_id: _Optional[str] = ..., node_id: _Optional[str] = ..., release: _Optional[str] = ..., formats: _Optional[int] = ..., restored: _Optional[str] = ..., zone: _Optional[str] = ...) -> None: ...
 
 class DeviceReport(_message.Message):
     __slots__ = ("number", "status", "bytes_total", "bytes_free", "fragments", "errors", "recovery", "disk", "is_disk_certain", "start_id")
@@ -47,7 +49,7 @@ class DeviceReport(_message.Message):
     def __init__(self, number: _Optional[int] = ..., status: _Optional[str] = ..., bytes_total: _Optional[int] = ..., bytes_free: _Optional[int] = ..., fragments: _Optional[int] = ..., errors: _Optional[int] = ..., recovery: _Optional[str] = ..., disk: _Optional[str] = ..., is_disk_certain: _Optional[bool] = ..., start_id: _Optional[int] = ...) -> None: ...
 
 class LedgerReport(_message.Message):
-    __slots__ = ("full", "reduced", "critical", "lost", "unswept", "verified_ms", "unreadable", "hosts_survived", "disks_survived")
+    __slots__ = ("full", "reduced", "critical", "lost", "unswept", "verified_ms", "unreadable", "hosts_survived", "disks_survived", "zones_survived")
     FULL_FIELD_NUMBER: _ClassVar[int]
     REDUCED_FIELD_NUMBER: _ClassVar[int]
     CRITICAL_FIELD_NUMBER: _ClassVar[int]
@@ -57,6 +59,7 @@ class LedgerReport(_message.Message):
     UNREADABLE_FIELD_NUMBER: _ClassVar[int]
     HOSTS_SURVIVED_FIELD_NUMBER: _ClassVar[int]
     DISKS_SURVIVED_FIELD_NUMBER: _ClassVar[int]
+    ZONES_SURVIVED_FIELD_NUMBER: _ClassVar[int]
     full: int
     reduced: int
     critical: int
@@ -66,7 +69,8 @@ class LedgerReport(_message.Message):
     unreadable: int
     hosts_survived: int
     disks_survived: int
-    def __init__(self, full: _Optional[int] = ..., reduced: _Optional[int] = ..., critical: _Optional[int] = ..., lost: _Optional[int] = ..., unswept: _Optional[int] = ..., verified_ms: _Optional[int] = ..., unreadable: _Optional[int] = ..., hosts_survived: _Optional[int] = ..., disks_survived: _Optional[int] = ...) -> None: ...
+    zones_survived: int
+    def __init__(self, full: _Optional[int] = ..., reduced: _Optional[int] = ..., critical: _Optional[int] = ..., lost: _Optional[int] = ..., unswept: _Optional[int] = ..., verified_ms: _Optional[int] = ..., unreadable: _Optional[int] = ..., hosts_survived: _Optional[int] = ..., disks_survived: _Optional[int] = ..., zones_survived: _Optional[int] = ...) -> None: ...
 
 class WorkReport(_message.Message):
     __slots__ = ("kind", "done", "waiting", "bytes_per_s", "errors")
@@ -83,7 +87,7 @@ class WorkReport(_message.Message):
     def __init__(self, kind: _Optional[str] = ..., done: _Optional[int] = ..., waiting: _Optional[int] = ..., bytes_per_s: _Optional[int] = ..., errors: _Optional[int] = ...) -> None: ...
 
 class DatabaseMember(_message.Message):
-    __slots__ = ("address", "state", "host", "is_writer", "votes", "lag", "detail")
+    __slots__ = ("address", "state", "host", "is_writer", "votes", "lag", "detail", "zone")
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     HOST_FIELD_NUMBER: _ClassVar[int]
@@ -91,6 +95,7 @@ class DatabaseMember(_message.Message):
     VOTES_FIELD_NUMBER: _ClassVar[int]
     LAG_FIELD_NUMBER: _ClassVar[int]
     DETAIL_FIELD_NUMBER: _ClassVar[int]
+    ZONE_FIELD_NUMBER: _ClassVar[int]
     address: str
     state: str
     host: str
@@ -98,7 +103,8 @@ class DatabaseMember(_message.Message):
     votes: bool
     lag: int
     detail: str
-    def __init__(self, address: _Optional[str] = ..., state: _Optional[str] = ..., host: _Optional[str] = ..., is_writer: _Optional[bool] = ..., votes: _Optional[bool] = ..., lag: _Optional[int] = ..., detail: _Optional[str] = ...) -> None: ...
+    zone: str
+    def __init__(self, address: _Optional[str] = ..., state: _Optional[str] = ..., host: _Optional[str] = ..., is_writer: _Optional[bool] = ..., votes: _Optional[bool] = ..., lag: _Optional[int] = ..., detail: _Optional[str] = ..., zone: _Optional[str] = ...) -> None: ...
 
 class BackupReport(_message.Message):
     __slots__ = ("destination", "interval_s", "last_ms", "error", "host")
@@ -139,7 +145,7 @@ class Savings(_message.Message):
     def __init__(self, object_bytes: _Optional[int] = ..., deduplication_bytes: _Optional[int] = ..., compression_bytes: _Optional[int] = ..., estimated: _Optional[bool] = ..., measured_ms: _Optional[int] = ...) -> None: ...
 
 class NodeReport(_message.Message):
-    __slots__ = ("node_id", "role", "sent_ms", "epoch", "address", "devices", "ledger", "work", "s3_url", "admin_url", "certificate", "directory", "unready", "database", "database_replicas", "database_report", "savings", "snapshot_warning", "conditions", "census", "damaged", "node_tls", "uses_database", "space")
+    __slots__ = ("node_id", "role", "sent_ms", "epoch", "address", "devices", "ledger", "work", "s3_url", "admin_url", "certificate", "directory", "unready", "database", "database_replicas", "database_report", "savings", "snapshot_warning", "conditions", "census", "damaged", "node_tls", "uses_database", "space", "zone")
     class LedgerEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -171,6 +177,7 @@ class NodeReport(_message.Message):
     NODE_TLS_FIELD_NUMBER: _ClassVar[int]
     USES_DATABASE_FIELD_NUMBER: _ClassVar[int]
     SPACE_FIELD_NUMBER: _ClassVar[int]
+    ZONE_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     role: str
     sent_ms: int
@@ -195,7 +202,8 @@ class NodeReport(_message.Message):
     node_tls: str
     uses_database: bool
     space: SpaceSummary
-    def __init__(self, node_id: _Optional[str] = ..., role: _Optional[str] = ..., sent_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., address: _Optional[str] = ..., devices: _Optional[_Iterable[_Union[DeviceReport, _Mapping]]] = ..., ledger: _Optional[_Mapping[str, LedgerReport]] = ..., work: _Optional[_Iterable[_Union[WorkReport, _Mapping]]] = ..., s3_url: _Optional[str] = ..., admin_url: _Optional[str] = ..., certificate: _Optional[str] = ..., directory: _Optional[bool] = ..., unready: _Optional[str] = ..., database: _Optional[str] = ..., database_replicas: _Optional[int] = ..., database_report: _Optional[_Union[DatabaseReport, _Mapping]] = ..., savings: _Optional[_Union[Savings, _Mapping]] = ..., snapshot_warning: _Optional[str] = ..., conditions: _Optional[_Iterable[_Union[Condition, _Mapping]]] = ..., census: _Optional[_Union[CensusReport, _Mapping]] = ..., damaged: _Optional[_Iterable[str]] = ..., node_tls: _Optional[str] = ..., uses_database: _Optional[bool] = ..., space: _Optional[_Union[SpaceSummary, _Mapping]] = ...) -> None: ...
+    zone: str
+    def __init__(self, node_id: _Optional[str] = ..., role: _Optional[str] = ..., sent_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., address: _Optional[str] = ..., devices: _Optional[_Iterable[_Union[DeviceReport, _Mapping]]] = ..., ledger: _Optional[_Mapping[str, LedgerReport]] = ..., work: _Optional[_Iterable[_Union[WorkReport, _Mapping]]] = ..., s3_url: _Optional[str] = ..., admin_url: _Optional[str] = ..., certificate: _Optional[str] = ..., directory: _Optional[bool] = ..., unready: _Optional[str] = ..., database: _Optional[str] = ..., database_replicas: _Optional[int] = ..., database_report: _Optional[_Union[DatabaseReport, _Mapping]] = ..., savings: _Optional[_Union[Savings, _Mapping]] = ..., snapshot_warning: _Optional[str] = ..., conditions: _Optional[_Iterable[_Union[Condition, _Mapping]]] = ..., census: _Optional[_Union[CensusReport, _Mapping]] = ..., damaged: _Optional[_Iterable[str]] = ..., node_tls: _Optional[str] = ..., uses_database: _Optional[bool] = ..., space: _Optional[_Union[SpaceSummary, _Mapping]] = ..., zone: _Optional[str] = ...) -> None: ...
 
 class SpaceSummary(_message.Message):
     __slots__ = ("live_bytes", "overhead_bytes", "pending_bytes", "metadata_bytes", "unexplained_bytes", "estimated", "unreachable_devices")

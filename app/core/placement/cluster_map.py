@@ -354,7 +354,7 @@ class RedundancyCounts:
 
     `unreadable`: those of the critical blobs that have too few fragments on the devices that are up. `hosts_survived`,
     `disks_survived`: the fewest failures that a blob which is not full survives. None without such a blob, and from
-    nodes of release 0.2.0 and earlier.
+    nodes of release 0.2.0 and earlier. `zones_survived`: likewise, since 0.5.0.
     """
 
     full: int = 0
@@ -366,6 +366,7 @@ class RedundancyCounts:
     unreadable: int = 0
     hosts_survived: int | None = None
     disks_survived: int | None = None
+    zones_survived: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -421,14 +422,16 @@ class NodeReport:
     damaged: tuple[str, ...] = ()
     uses_database: bool = False
     space: SpaceSummary | None = None  # of the whole cluster, as the gateway last measured it; since 0.5.0
+    zone: str = ""  # of a gateway, if it is set; since 0.5.0
 
 
 class NodeRelease(NamedTuple):
     """The release that a node runs. `version`: "" for 0.1.0, which does not send it. `formats`: the newest level of
-    formats that it reads."""
+    formats that it reads. `zone`: of a manager, if it is set. Managers send no heartbeats that could carry it."""
 
     version: str = ""
     formats: int = 0
+    zone: str = ""
 
 
 FIRST_RELEASE: Final = NodeRelease()

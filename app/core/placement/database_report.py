@@ -21,7 +21,8 @@ GROUP_REPLICATION: Final = "Group Replication"
 @dataclass(frozen=True, slots=True)
 class DatabaseMember:
     """One database server. `host`: its own host name, "" if unknown. `votes`: it counts towards the size of the quorum.
-    `lag`: transactions that it has received but not applied; None if unknown. `detail`: the reason for its state."""
+    `lag`: transactions that it has received but not applied; None if unknown. `detail`: the reason for its state.
+    `zone`: as set on its supervisor, "" otherwise."""
 
     address: str
     state: str
@@ -30,6 +31,7 @@ class DatabaseMember:
     votes: bool = False
     lag: int | None = None
     detail: str = ""
+    zone: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,41 +3,48 @@
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from itertools import accumulate
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from app.core.placement.cluster_map import IN, Placement, Profile
 
 
 class Margin(NamedTuple):
-    """How many hosts, and how many disks, may fail at once, whichever they are."""
+    """How many hosts, how many disks, and how many zones may fail at once, whichever they are."""
 
     hosts: int
     disks: int
+    zones: int = 0
+
+
+NO_MARGIN: Final = Margin(0, 0, 0)
+
+
+def failures_survived(shares: Iterable[int], spare: int) -> int:
+    """How many failure domains can fail in the worst case. `shares`: what each holds. `spare`: how much may be lost."""
+    return sum(lost <= spare for lost in accumulate(sorted(shares, reverse=True)))
 
 
 def smallest(margins: Iterable[Margin | None]) -> Margin | None:
-    """The minimum for hosts and for disks; None without a margin."""
+    """The minimum for each kind of failure; None without a margin."""
     known = [margin for margin in margins if margin is not None]
-    return Margin(min(one.hosts for one in known), min(one.disks for one in known)) if known else None
+    return Margin(*map(min, zip(*known, strict=True))) if known else None
 
 
 def margin_of(placement: Placement, profile: Profile, where: Mapping[int, Collection[int]]) -> Margin:
-    """Return how many host and disk failures a blob tolerates.
+    """Return how many host, disk and zone failures a blob tolerates.
 
     `where`: device numbers by fragment index. A lower bound: a fragment on several devices counts on one of them.
     """
     disks = [min(devices) for devices in where.values() if devices]
+    hosts = [placement.devices[number].node_id for number in disks]
+    zones = [placement.nodes[host].zone for host in hosts]
     spare = len(disks) - profile.needed
-
-    def survived(holders: Iterable[object]) -> int:
-        return sum(lost <= spare for lost in accumulate(sorted(Counter(holders).values(), reverse=True)))
-
-    return Margin(survived(placement.devices[number].node_id for number in disks), survived(disks))
+    return Margin(*(failures_survived(Counter(domains).values(), spare) for domains in (hosts, disks, zones)))
 
 
 def assumed_margin(placement: Placement, profile: Profile, *, reduced: bool) -> Margin:
     """A lower bound for a blob of which only the level is known. A reduced blob has a fragment to spare."""
     if not reduced:
-        return Margin(0, 0)
+        return NO_MARGIN
     hosts = [device.node_id for device in placement.devices.values() if device.state == IN]
     return Margin(int(len(set(hosts)) >= profile.width), int(len(hosts) >= profile.width))

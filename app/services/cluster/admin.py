@@ -38,7 +38,7 @@ from app.core.placement.group_assignment import (
     disk_losses_survived,
     host_losses_survived,
 )
-from app.core.placement.margins import Margin, smallest
+from app.core.placement.margins import NO_MARGIN, Margin, smallest
 from app.core.placement.savings import status_field
 from app.core.placement.shared_disks import count_unverified, physical_losses_survived
 from app.ports.cluster import Cluster, HeartbeatClient
@@ -197,7 +197,7 @@ class ClusterStatus:
         Those of everything include the metadata; `data_hosts_may_fail` and `data_disks_may_fail` do not."""
         placement, health, report = self._cluster.state().placement, self._heartbeats.health(), {}
         for subject, (level, waiting, margin) in self._levels().items():
-            hosts, devices = margin or (0, 0)
+            hosts, devices, _ = margin or NO_MARGIN
             disks = physical_losses_survived(placement, health, hosts, devices)
             may_fail = {"hosts_may_fail": hosts, "disks_may_fail": disks, "may_fail_known": margin is not None}
             may_fail["devices_may_fail"] = devices  # of the object data, whichever disks they share
@@ -225,7 +225,7 @@ class ClusterStatus:
         """By profile number, and for everything, which includes the objects that no device lists."""
         levels, census = self._swept_levels(), self._census()
         if census.loss:
-            levels[_EVERYTHING] = Redundancy(LOST, 0, Margin(0, 0))
+            levels[_EVERYTHING] = Redundancy(LOST, 0, NO_MARGIN)
         elif census.unconfirmed and levels[_EVERYTHING].level == FULL:
             levels[_EVERYTHING] = levels[_EVERYTHING]._replace(level=UNKNOWN)
         return levels
@@ -249,8 +249,8 @@ class ClusterStatus:
             settled = healed or (facts.reported and not (counts.unswept or placement.previous))
             found[str(number)] = redundancy_of(counts, Margin(*layout), facts, settled=settled)
         level = min((one.level for one in found.values()), key=LEVELS.index, default=UNKNOWN)
-        margins = [Margin(0, 0)] if self.is_converting() else [one.margin for one in found.values()]
-        margin = smallest(margins) if None not in margins or (0, 0) in margins else None
+        margins = [NO_MARGIN] if self.is_converting() else [one.margin for one in found.values()]
+        margin = smallest(margins) if None not in margins or NO_MARGIN in margins else None
         waiting = sum(one.waiting for one in found.values() if (one.level == UNKNOWN) == (level == UNKNOWN))
         level = UNKNOWN if level == FULL and not healed else level
         return {**found, _EVERYTHING: Redundancy(level, 0 if level == LOST else waiting, margin)}

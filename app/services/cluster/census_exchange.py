@@ -92,8 +92,8 @@ def _without_lost(report: NodeReport) -> NodeReport:
     ledger = dict(report.ledger)
     for number, counts in ledger.items():
         if counts.lost:
-            rest = counts if counts.reduced else replace(counts, hosts_survived=None, disks_survived=None)
-            ledger[number] = replace(rest, lost=0)
+            without_margin = replace(counts, hosts_survived=None, disks_survived=None, zones_survived=None)
+            ledger[number] = replace(counts if counts.reduced else without_margin, lost=0)
     return replace(report, ledger=ledger)
 
 

@@ -308,14 +308,14 @@ class HeartbeatRegistry:
 def _check_report_size(report: NodeReport) -> None:
     """Every node receives the reports of all others, so a report without limits would break them all."""
     names = [report.node_id, report.role, report.address, report.s3_url, report.admin_url, *report.ledger]
-    names += [report.unready, report.database, report.node_tls, report.snapshot_warning]
+    names += [report.unready, report.database, report.node_tls, report.snapshot_warning, report.zone]
     names += [one.status for one in report.devices] + [one.kind for one in report.work]
     names += [one.recovery for one in report.devices]
     census = report.census or CensusReport()
     names += [*report.damaged, census.unconfirmed, census.basis, census.running]
     database = report.database_report or DatabaseReport()
     names += [database.replication, database.backup.destination, database.backup.error, database.backup.host]
-    names += [text for one in database.members for text in (one.address, one.state, one.host, one.detail)]
+    names += [text for one in database.members for text in (one.address, one.state, one.host, one.detail, one.zone)]
     if (
         len(database.members) > DATABASE_MEMBERS_MAX
         or len(report.devices) > DEVICES_OF_NODE_MAX

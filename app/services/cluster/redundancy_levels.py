@@ -5,7 +5,7 @@ from dataclasses import asdict, fields
 from typing import NamedTuple
 
 from app.core.placement.cluster_map import Device, Placement, Profile, RedundancyCounts
-from app.core.placement.margins import Margin, assumed_margin, smallest
+from app.core.placement.margins import NO_MARGIN, Margin, assumed_margin, smallest
 from app.services.cluster.redundancy_history import CRITICAL, LOST, REDUCED, UNKNOWN, level_of
 
 
@@ -36,18 +36,18 @@ class DeviceFacts(NamedTuple):
 
 def sum_ledgers(placement: Placement, profile: Profile, ledgers: Sequence[RedundancyCounts]) -> RedundancyCounts:
     """The counts of a profile over several nodes."""
-    names = {field.name for field in fields(RedundancyCounts)} - {"hosts_survived", "disks_survived"}
+    names = {field.name for field in fields(RedundancyCounts)} - {"hosts_survived", "disks_survived", "zones_survived"}
     sums = {name: sum(getattr(one, name) for one in ledgers) for name in names}
     sums["verified_ms"] = min((one.verified_ms for one in ledgers), default=0)
-    hosts, disks = smallest(_reported_margin(placement, profile, one) for one in ledgers) or (None, None)
-    return RedundancyCounts(**sums, hosts_survived=hosts, disks_survived=disks)
+    hosts, disks, zones = smallest(_reported_margin(placement, profile, one) for one in ledgers) or (None, None, None)
+    return RedundancyCounts(**sums, hosts_survived=hosts, disks_survived=disks, zones_survived=zones)
 
 
 def _reported_margin(placement: Placement, profile: Profile, ledger: RedundancyCounts) -> Margin | None:
     if ledger.lost or ledger.critical:
-        return Margin(0, 0)
+        return NO_MARGIN
     if ledger.hosts_survived is not None and ledger.disks_survived is not None:
-        return Margin(ledger.hosts_survived, ledger.disks_survived)
+        return Margin(ledger.hosts_survived, ledger.disks_survived, ledger.zones_survived or 0)
     return assumed_margin(placement, profile, reduced=True) if ledger.reduced else None
 
 
@@ -63,7 +63,7 @@ def redundancy_of(counts: RedundancyCounts, layout: Margin, facts: DeviceFacts, 
         level = LOST
     if counts.hosts_survived is not None and counts.disks_survived is not None:
         margin = Margin(min(margin.hosts, counts.hosts_survived), min(margin.disks, counts.disks_survived))
-    is_known = margin == (0, 0) or (facts.reported and not counts.unswept)
+    is_known = margin == NO_MARGIN or (facts.reported and not counts.unswept)
     return Redundancy(level, _waiting(level, counts, facts), margin if is_known else None)
 
 

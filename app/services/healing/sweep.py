@@ -227,7 +227,7 @@ class RedundancyReport:
             for n, level in known
             if n == profile
         ]
-        margin = smallest(margins) or (None, None)
+        margin = smallest(margins) or (None, None, None)
         unreadable = sum(counts.unreadable[profile] for counts in groups)
         return RedundancyCounts(full, reduced, critical, lost, unswept, verified_ms, unreadable, *margin)
 
