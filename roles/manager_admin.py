@@ -43,7 +43,7 @@ from app.services.kms import KmsKeys
 from roles.admin import admin_api, console, key_scans, live, node_health
 from roles.admin.console import ConsoleDeps
 from roles.admin.nodes import nodes_of_cluster
-from roles.control import cluster_client
+from roles.control import cluster_client, outdated_state
 from roles.control.cluster_client import follow_managers, manager_access
 from roles.control.key_services import build_key_services
 from roles.control.observed_nodes import ObservedNodes
@@ -68,6 +68,7 @@ def build(config: InheritedConfig) -> Application:
     authenticator = admin_api.build_authenticator(running, cluster, sealer)
     api = _admin_api(running, cluster, sealer)
     flask = admin_application(authenticator, api, lambda error: running.log.failure("admin request failed", error))
+    outdated_state.confirm_changes(running, flask, cluster)
     deps = ConsoleDeps(cluster, sealer, authenticator, api.endpoints, nodes_of_cluster(cluster))
     console.add(flask, running, deps)
     return Application(flask.wsgi_app, running)

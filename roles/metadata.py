@@ -3,8 +3,11 @@
 It reads the control state that the agent process writes to disk, so it serves without managers too.
 """
 
+from time import monotonic
+
 from app.core import limits
 from app.operations.database import gateway_database
+from app.services.cluster.outdated_state import StateGuard
 from roles import s3
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
@@ -15,7 +18,9 @@ def build(config: InheritedConfig) -> Application:
     """The S3 application of this process. Raises StoreError when a store cannot be opened."""
     running = WorkerProcess(config, limits.OFFLOAD_THREADS)
     cluster = s3.follow_control_state(running)
-    store, _ = gateway_database.open_verified(config.settings, cluster.state)
+    store, database = gateway_database.open_verified(config.settings, cluster.state)
     running.at_end(store.close)
+    guard = StateGuard(database, cluster.state, cluster.wait_for_version, monotonic)
+    database.restrict(guard.require_current)
     chunks = cluster_stores.open_cluster_stores(running, cluster.state).chunks
-    return s3.build_application(running, s3.S3Deps(cluster, store, chunks))
+    return s3.build_application(running, s3.S3Deps(cluster, store, chunks, guard.admit))

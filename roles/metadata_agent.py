@@ -34,12 +34,13 @@ from app.services.cluster import census_exchange
 from app.services.cluster.admin import ClusterStatus
 from app.services.cluster.availability import quorum_conditions
 from app.services.cluster.database_binding import DatabaseBinding
+from app.services.cluster.outdated_state import StateGuard
 from app.services.healing.redundancy import BucketRedundancyChecker, ClusterView
 from app.services.key_harm import scan_key_harm
 from app.services.storage.storage_classes import BucketProfiles, ProfileSelector
 from roles.admin import admin_api, key_scans, live, node_health
 from roles.admin.readiness import Readiness
-from roles.control import cluster_client, control_plane, rate_limits
+from roles.control import cluster_client, control_plane, outdated_state, rate_limits
 from roles.control.cluster_client import follow_managers
 from roles.control.key_services import background_encryption, build_key_services
 from roles.control.replaced_states import ReplacedStates
@@ -65,11 +66,13 @@ def build(config: InheritedConfig) -> Application:
     """The operations application of this process. Raises StoreError when a store cannot be opened."""
     settings = config.settings
     running = WorkerProcess(config, _THREADS)
-    cluster = follow_managers(running)
+    mirror = cluster_client.state_mirror(running)
+    cluster = follow_managers(running, mirror=mirror)
     control_plane.serve_commands(running, cluster)
-    heartbeat = GatewayHeartbeat(running, cluster)
+    heartbeat = GatewayHeartbeat(running, cluster, mirror)
     store, verified = gateway_database.open_verified(settings, cluster.state)
     running.at_end(store.close)
+    guard = outdated_state.guard_agent(running, verified, cluster, mirror)
     opened = cluster_stores.open_cluster_stores(running, cluster.state, cluster.health)
     database = start_binding(running, verified, cluster, partial(cluster_client.fetch_health, cluster))
     rate_limits.count_gateways(running, cluster)
@@ -82,7 +85,8 @@ def build(config: InheritedConfig) -> Application:
         heartbeat.watch_backups(backups.record)
     _start_database_backups(running, deps, sealer, heartbeat)
     authenticator = admin_api.build_authenticator(running, cluster, sealer)
-    health = node_health.registry(running, cluster, _readiness(running, deps, sealer, database).conditions)
+    authenticator.admit = guard.admit
+    health = node_health.registry(running, cluster, _readiness(running, deps, sealer, database, guard).conditions)
     meter = savings.start(running, store, opened.chunks)
     gc = background.garbage_collector(running, store, opened.chunks, _track_reads(running, store))
     space_meter = space.start(running, store, opened.chunks, meter, gc.counting)
@@ -127,10 +131,13 @@ def _background_deps(
     return BackgroundDeps(store, chunks, cluster, encryption, IsolatedRemotes(remotes, store), own, profiles, sealer)
 
 
-def _readiness(running: WorkerProcess, deps: BackgroundDeps, sealer: Sealer, database: DatabaseBinding) -> Readiness:
+def _readiness(
+    running: WorkerProcess, deps: BackgroundDeps, sealer: Sealer, database: DatabaseBinding, guard: StateGuard
+) -> Readiness:
     uncreated = declared_buckets.start(running, deps.store, deps.cluster)
 
     def preconditions() -> Iterator[Condition]:
+        yield from guard.conditions()
         yield from _membership_conditions(deps.cluster.state(), sealer)
         yield from codes.DATABASE_UNAVAILABLE.each([database.unbound_reason()])
         yield from codes.BUCKET_NOT_CREATED.each([uncreated()])
@@ -203,6 +210,7 @@ def _application(
 ) -> Application:
     report = partial(running.log.failure, "operations request failed")
     flask = admin_application(authenticator, api, report)
+    outdated_state.confirm_changes(running, flask, cluster)
     key_scans.serve(flask, sealer, partial(scan_key_harm, store, now_ms))
     settings = running.config.settings
     if settings.minio_compatibility:

@@ -85,6 +85,7 @@ class S3Deps(NamedTuple):
     cluster: CommandSocketClient
     store: MetadataStore
     chunks: ChunkStore
+    admit: Callable[[], None] = do_nothing  # raises S3Error while the control state of a gateway is outdated
 
 
 def follow_control_state(running: WorkerProcess) -> CommandSocketClient:
@@ -99,7 +100,7 @@ def follow_control_state(running: WorkerProcess) -> CommandSocketClient:
 def build_application(running: WorkerProcess, deps: S3Deps) -> Application:
     """The S3 application of this process."""
     settings = running.config.settings
-    cluster, store, _ = deps
+    cluster, store = deps.cluster, deps.store
     declared_buckets.start(running, store, cluster)
     sealer = build_sealer(running, cluster.refresh)
     tokens = SessionTokens(sealer)
@@ -123,7 +124,7 @@ def build_application(running: WorkerProcess, deps: S3Deps) -> Application:
     iam = app.iam_service(
         IamUseCases(Iam(submitter, naming), Accounts(submitter, sealer.seal), key_use.last_used(running))
     )
-    query = QueryApplication([iam, sts_actions(settings, cluster, tokens).service()], authenticator)
+    query = QueryApplication([iam, sts_actions(settings, cluster, tokens).service()], authenticator, deps.admit)
     application = S3Application(
         table,
         authenticator,
@@ -138,6 +139,7 @@ def build_application(running: WorkerProcess, deps: S3Deps) -> Application:
             cluster.follow,
             _minio_apis(running, deps, sealer, callers),
             partial(bucket_of_alias, store),
+            deps.admit,
         ),
     )
     # Flask's routing would cost more than S3's own work.
@@ -162,7 +164,7 @@ def _handler_table(
 ) -> tuple[HandlerTable, AccessLogWriter]:
     """The handler of every S3 operation, and the writer of access logs."""
     settings = running.config.settings
-    cluster, store, chunks = deps
+    cluster, store, chunks, _ = deps
     directory = AccountDirectory(cluster)
     guard, ownership = Authorizer(store, directory, store), AclResolver(directory)
     defaults = declared_buckets.bucket_defaults(settings)
@@ -219,10 +221,12 @@ def _handlers(running: WorkerProcess, deps: S3Deps, use_cases: S3UseCases) -> Ha
     def is_stopping() -> bool:
         return running.is_stopping()  # replaced after the application is built
 
-    cluster, store, _ = deps
-    watching = WatchDeps(
-        store, use_cases.guard, CLOCK_AND_IDS, use_cases.acting.extensions, cluster.follow, is_stopping
-    )
+    def follow_state() -> None:
+        deps.cluster.follow()
+        deps.admit()
+
+    store = deps.store
+    watching = WatchDeps(store, use_cases.guard, CLOCK_AND_IDS, use_cases.acting.extensions, follow_state, is_stopping)
     handlers = MinioDialect(store).around(handlers | {LISTEN: WatchHandlers(watching).listen})
     return HandlerTable(handlers, cors_headers, MINIO_RULES)
 

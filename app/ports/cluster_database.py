@@ -3,9 +3,11 @@
 These methods work also while the metadata store refuses the database. They raise StoreError.
 """
 
+from collections.abc import Callable
 from typing import Protocol
 
 from app.core.cluster.database import DatabaseMark, FoundDatabase
+from app.core.cluster.versions import ControlVersion
 from app.core.garbage_collection import Pause
 
 
@@ -38,6 +40,18 @@ class ClusterDatabase(Protocol):
 
     def suspend(self, reason: str) -> None:
         """Make this process refuse a database that is otherwise the right one; "" ends that."""
+        ...
+
+    def restrict(self, check: Callable[[], None]) -> None:
+        """Call `check` before each use of the metadata store by this process; it raises Unavailable to prevent it."""
+        ...
+
+    def control_version(self) -> ControlVersion:
+        """The newest version of the control state that a gateway has recorded. Raises WrongDatabase too."""
+        ...
+
+    def record_control_version(self, version: ControlVersion) -> None:
+        """Replace that version. Raises WrongDatabase too."""
         ...
 
     def activity(self) -> dict[str, object]:

@@ -92,6 +92,7 @@ def report_value(message: pb.NodeReport) -> NodeReport:
         census=_census_value(message.census) if message.HasField("census") else None,
         uses_database=message.uses_database,
         zone=message.zone,
+        control_version=message.control_version,
         damaged=tuple(message.damaged),
         savings=_savings_value(message.savings) if message.HasField("savings") else None,
         space=_space_value(message.space) if message.HasField("space") else None,

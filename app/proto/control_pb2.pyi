@@ -145,7 +145,7 @@ class Savings(_message.Message):
     def __init__(self, object_bytes: _Optional[int] = ..., deduplication_bytes: _Optional[int] = ..., compression_bytes: _Optional[int] = ..., estimated: _Optional[bool] = ..., measured_ms: _Optional[int] = ...) -> None: ...
 
 class NodeReport(_message.Message):
-    __slots__ = ("node_id", "role", "sent_ms", "epoch", "address", "devices", "ledger", "work", "s3_url", "admin_url", "certificate", "directory", "unready", "database", "database_replicas", "database_report", "savings", "snapshot_warning", "conditions", "census", "damaged", "node_tls", "uses_database", "space", "zone")
+    __slots__ = ("node_id", "role", "sent_ms", "epoch", "address", "devices", "ledger", "work", "s3_url", "admin_url", "certificate", "directory", "unready", "database", "database_replicas", "database_report", "savings", "snapshot_warning", "conditions", "census", "damaged", "node_tls", "uses_database", "space", "zone", "control_version")
     class LedgerEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -178,6 +178,7 @@ class NodeReport(_message.Message):
     USES_DATABASE_FIELD_NUMBER: _ClassVar[int]
     SPACE_FIELD_NUMBER: _ClassVar[int]
     ZONE_FIELD_NUMBER: _ClassVar[int]
+    CONTROL_VERSION_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     role: str
     sent_ms: int
@@ -203,7 +204,8 @@ class NodeReport(_message.Message):
     uses_database: bool
     space: SpaceSummary
     zone: str
-    def __init__(self, node_id: _Optional[str] = ..., role: _Optional[str] = ..., sent_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., address: _Optional[str] = ..., devices: _Optional[_Iterable[_Union[DeviceReport, _Mapping]]] = ..., ledger: _Optional[_Mapping[str, LedgerReport]] = ..., work: _Optional[_Iterable[_Union[WorkReport, _Mapping]]] = ..., s3_url: _Optional[str] = ..., admin_url: _Optional[str] = ..., certificate: _Optional[str] = ..., directory: _Optional[bool] = ..., unready: _Optional[str] = ..., database: _Optional[str] = ..., database_replicas: _Optional[int] = ..., database_report: _Optional[_Union[DatabaseReport, _Mapping]] = ..., savings: _Optional[_Union[Savings, _Mapping]] = ..., snapshot_warning: _Optional[str] = ..., conditions: _Optional[_Iterable[_Union[Condition, _Mapping]]] = ..., census: _Optional[_Union[CensusReport, _Mapping]] = ..., damaged: _Optional[_Iterable[str]] = ..., node_tls: _Optional[str] = ..., uses_database: _Optional[bool] = ..., space: _Optional[_Union[SpaceSummary, _Mapping]] = ..., zone: _Optional[str] = ...) -> None: ...
+    control_version: int
+    def __init__(self, node_id: _Optional[str] = ..., role: _Optional[str] = ..., sent_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., address: _Optional[str] = ..., devices: _Optional[_Iterable[_Union[DeviceReport, _Mapping]]] = ..., ledger: _Optional[_Mapping[str, LedgerReport]] = ..., work: _Optional[_Iterable[_Union[WorkReport, _Mapping]]] = ..., s3_url: _Optional[str] = ..., admin_url: _Optional[str] = ..., certificate: _Optional[str] = ..., directory: _Optional[bool] = ..., unready: _Optional[str] = ..., database: _Optional[str] = ..., database_replicas: _Optional[int] = ..., database_report: _Optional[_Union[DatabaseReport, _Mapping]] = ..., savings: _Optional[_Union[Savings, _Mapping]] = ..., snapshot_warning: _Optional[str] = ..., conditions: _Optional[_Iterable[_Union[Condition, _Mapping]]] = ..., census: _Optional[_Union[CensusReport, _Mapping]] = ..., damaged: _Optional[_Iterable[str]] = ..., node_tls: _Optional[str] = ..., uses_database: _Optional[bool] = ..., space: _Optional[_Union[SpaceSummary, _Mapping]] = ..., zone: _Optional[str] = ..., control_version: _Optional[int] = ...) -> None: ...
 
 class SpaceSummary(_message.Message):
     __slots__ = ("live_bytes", "overhead_bytes", "pending_bytes", "metadata_bytes", "unexplained_bytes", "estimated", "unreachable_devices")

@@ -298,7 +298,7 @@ groups:
         expr: >-
           up{job=~".*zapfs.*"} == 0 or zapfs_ready == 0
           or on (job, instance)
-          zapfs_condition{code=~"not_joined|no_leader|master_key_mismatch|database_unavailable"}
+          zapfs_condition{code=~"not_joined|no_leader|master_key_mismatch|control_state_outdated|database_unavailable"}
           or on (job, instance)
           zapfs_condition{code=~"bucket_not_created|workers_unavailable|no_working_device|not_responding"}
           or on (job) max by (job, subject) (zapfs_condition{code=~"host_down|manager_down"})

@@ -53,12 +53,17 @@ def manager_access(settings: Settings, addresses: Iterable[str], cluster_id: str
     )
 
 
-def follow_managers(running: WorkerProcess, *first: str) -> RemoteCluster:
+def state_mirror(running: WorkerProcess) -> StateFileMirror:
+    """The copy of the control state in the data directory, for `follow_managers`."""
+    return StateFileMirror(DataDir(running.config.settings.data_dir).cluster, running.offload.call)
+
+
+def follow_managers(running: WorkerProcess, *first: str, mirror: StateFileMirror | None = None) -> RemoteCluster:
     """Connect to the managers, and write the control state to the data directory whenever it changes.
 
     `first`: addresses to try before those of the settings."""
     settings, log = running.config.settings, running.log
-    mirror = StateFileMirror(DataDir(settings.data_dir).cluster, running.offload.call)
+    mirror = mirror or state_mirror(running)
     saved = mirror.load()
     cluster_id = saved.cluster_id if saved is not None else ""
     access = manager_access(settings, (*first, *settings.managers), cluster_id)

@@ -5,6 +5,7 @@ from dataclasses import replace
 from time import monotonic
 
 from app.adapters.cluster.client import RemoteCluster
+from app.adapters.cluster.local import StateFileMirror
 from app.config.settings import Settings
 from app.core import limits
 from app.core.backup.database_backups import BackupRecord
@@ -20,17 +21,24 @@ from app.operations.database.member_space import MemberSpace
 from app.operations.node.data_dir import DataDir
 from app.operations.storage import stores
 from app.services.cluster.conditions import for_heartbeat
+from app.services.cluster.confirmations import has_other_rights
 from roles.node.gateway_urls import OwnUrls
 from roles.node.process import WorkerProcess
 
-_WITHOUT_DATABASE = (codes.DATABASE_UNAVAILABLE, codes.NOT_JOINED, codes.MASTER_KEY_MISMATCH)
+_WITHOUT_DATABASE = (
+    codes.DATABASE_UNAVAILABLE,
+    codes.NOT_JOINED,
+    codes.MASTER_KEY_MISMATCH,
+    codes.CONTROL_STATE_OUTDATED,
+)
 
 
 class GatewayHeartbeat:
     """Starts at once. The checks run in tasks of their own, so that a database that hangs delays no heartbeat."""
 
-    def __init__(self, running: WorkerProcess, cluster: RemoteCluster) -> None:
+    def __init__(self, running: WorkerProcess, cluster: RemoteCluster, mirror: StateFileMirror) -> None:
         self._running = running
+        self._mirror = mirror
         self._cluster = cluster
         self._urls = OwnUrls(running.config)
         self._verdict = judge([codes.NOT_JOINED("it is starting")])
@@ -43,7 +51,9 @@ class GatewayHeartbeat:
         self.savings: Callable[[], Savings | None] = lambda: None
         self.used_space: Callable[[], SpaceSummary | None] = lambda: None
         self.census: Callable[[], CensusReport] = CensusReport
-        running.run_every("heartbeat", limits.HEARTBEAT_SECONDS, self._beat)
+        self._confirmed = mirror.saved()
+        self._task = running.run_every("heartbeat", limits.HEARTBEAT_SECONDS, self._beat)
+        mirror.on_saved = self._confirm_change
 
     @property
     def is_ready(self) -> bool:
@@ -68,6 +78,13 @@ class GatewayHeartbeat:
             )
 
         self._running.run_job("database backup status", limits.DATABASE_OBSERVE_SECONDS, read).run_now()
+
+    def _confirm_change(self) -> None:
+        """The command that changed the rights waits for this heartbeat."""
+        saved = self._mirror.saved()
+        if has_other_rights(self._confirmed, saved):
+            self._task.run_now()
+        self._confirmed = saved
 
     def _observe_database(self) -> None:
         settings, began_s = self._running.config.settings, monotonic()
@@ -106,6 +123,7 @@ class GatewayHeartbeat:
                 savings=self.savings(),
                 space=self.used_space(),
                 census=self.census(),
+                control_version=self._mirror.saved().version,
                 snapshot_warning=overdue[: limits.NODE_NAME_CHARS_MAX],  # for managers before 0.4.0
                 conditions=for_heartbeat(verdict, settings.node_id),
             )

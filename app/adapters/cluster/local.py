@@ -220,6 +220,8 @@ class StateFileMirror:
         self._turn = threading.Lock()
         self._writing = threading.Lock()  # guards `_files`
         self._newest: ClusterState | None = None
+        self._saved = ClusterState()
+        self.on_saved: Callable[[], object] = do_nothing  # called by the writing thread after each write
         self._changes: list[JournalEntry] | None = None  # since the state on disk; None: write the whole state
         self._replaced: list[ClusterState] = []  # by restores, and not set aside yet
         self._wake = threading.Event()
@@ -238,7 +240,12 @@ class StateFileMirror:
         except Corrupt:
             return None
         self._changes = []
+        self._saved = self._newest
         return self._newest
+
+    def saved(self) -> ClusterState:
+        """The state on disk; an empty one before the first."""
+        return self._saved
 
     def start(self, on_error: Callable[[StoreError], object]) -> None:
         """Start writing, in a thread of its own. After an error `on_error` is called, and the write is retried."""
@@ -317,6 +324,8 @@ class StateFileMirror:
             with self._turn:
                 self._changes = None
             raise
+        self._saved = newest
+        self.on_saved()
 
 
 class CommandSocketClient:

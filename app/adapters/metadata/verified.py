@@ -16,6 +16,7 @@ from weakref import WeakSet
 from app.adapters.metadata import background, device_queues, holds, quarantine, references, release, totals
 from app.adapters.metadata.database import FOR_UPDATE, Database, SeveralChanges, SqlSession
 from app.core import limits
+from app.core.callbacks import do_nothing
 from app.core.cluster import ClusterState
 from app.core.cluster.database import (
     AWAITING_ACCEPTANCE,
@@ -28,6 +29,7 @@ from app.core.cluster.database import (
     required_claim,
     wrong_database_reason,
 )
+from app.core.cluster.versions import ControlVersion
 from app.core.errors import Missing, StoreError, Unavailable, WrongDatabase
 from app.core.garbage_collection import PAUSE_NOTE, Pause
 from app.runtime.telemetry.tolerated import warn_on_error
@@ -39,6 +41,7 @@ ID_NOTE: Final = "database"
 ACCEPT_NOTE: Final = "cluster/accept-database"  # written by a restore
 _DECLINED: Final = b"declined"  # its document once only an operator may accept the database
 _CLAIM_NOTE: Final = "cluster/incarnation"
+_CONTROL_VERSION_NOTE: Final = "cluster/control-version"
 RESTORING_NOTE: Final = "database/restoring"
 RESTORING: Final = "the metadata database is being restored. If the restore was interrupted, run that command again"
 MISSED_SLOT: Final = -1  # in the table of the position, so that loading a dump replaces both together
@@ -85,6 +88,7 @@ class VerifiedDatabase:
         self._seen = DatabaseMark()  # the position at the last check, plus this process's changes since
         self._durable = DatabaseMark()  # a position that the right database has even after a crash
         self._suspension = ""
+        self._restriction: Callable[[], None] = do_nothing
         self._checks = 0
         self._valid_until = 0.0
         self._connections: WeakSet[Any] = WeakSet()
@@ -159,6 +163,19 @@ class VerifiedDatabase:
         """See ClusterDatabase."""
         self._suspension, self._valid_until = reason, 0.0
 
+    def restrict(self, check: Callable[[], None]) -> None:
+        """See ClusterDatabase."""
+        self._restriction = check
+
+    def control_version(self) -> ControlVersion:
+        """See ClusterDatabase."""
+        return self._run_verified(self._database.read, _control_version)
+
+    def record_control_version(self, version: ControlVersion) -> None:
+        """See ClusterDatabase."""
+        document = version.encode()
+        self._run_verified(self._database.change, lambda db: background.note_put(db, _CONTROL_VERSION_NOTE, document))
+
     def activity(self) -> dict[str, object]:
         """See ClusterDatabase."""
         return self._database.read(_readiness_leases)
@@ -208,6 +225,10 @@ class VerifiedDatabase:
         return mark
 
     def _run(self, run: Callable[[Callable[[SqlSession], T]], T], work: Callable[[SqlSession], T]) -> T:
+        self._restriction()
+        return self._run_verified(run, work)
+
+    def _run_verified(self, run: Callable[[Callable[[SqlSession], T]], T], work: Callable[[SqlSession], T]) -> T:
         def on_checked_connection(db: SqlSession) -> T:
             connection = getattr(db, "connection", None)  # SQLite never opens another one
             if connection is not None and connection not in self._connections:
@@ -279,6 +300,13 @@ def _readiness_leases(db: SqlSession) -> dict[str, object]:
     return {row[0]: row[1] for row in db.execute(query, ("ready/", "ready0")).fetchall()}
 
 
+def _control_version(db: SqlSession) -> ControlVersion:
+    try:
+        return ControlVersion.decode(background.note_get(db, _CONTROL_VERSION_NOTE))
+    except Missing:
+        return ControlVersion()
+
+
 def _decline(db: SqlSession) -> None:
     db.execute("UPDATE note SET document = ? WHERE name = ?", (_DECLINED, ACCEPT_NOTE))
 
@@ -308,6 +336,7 @@ def _accept(db: SqlSession, known: DatabaseMark, pause: Pause, claim: str) -> Da
     db.execute(_ADVANCE, (0, position - found.position))
     db.execute("DELETE FROM write_position WHERE slot = ?", (MISSED_SLOT,))
     background.note_put(db, ACCEPT_NOTE, None)
+    background.note_put(db, _CONTROL_VERSION_NOTE, None)  # it may be of another incarnation
     _release_claim(db)
     if claim:
         background.note_put(db, _CLAIM_NOTE, claim.encode())

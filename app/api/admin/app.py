@@ -29,6 +29,7 @@ from app.api.admin.endpoints import (
 )
 from app.api.admin.probes import MetricsAccess, Probes
 from app.core.auth import sigv4
+from app.core.callbacks import do_nothing
 from app.core.cluster import find_access_key_holder
 from app.core.errors import CommandRefused, Conflict, Full, Missing, S3Error, StoreError
 from app.core.limits import ADMIN_BODY_BYTES_MAX
@@ -87,6 +88,7 @@ class AdminAuthenticator:
         self._record_call = record_call
         self._bearer_tokens = bearers
         self._throttle = LoginThrottle(sources.now_ms)
+        self.admit: Callable[[], None] = do_nothing  # raises S3Error while the control state is outdated
 
     def handle(self, endpoint: Endpoint, path_parameters: Mapping[str, str]) -> Response:
         """One call from authentication to response. Exceptions are recorded, then raised: the application's error
@@ -144,6 +146,7 @@ class AdminAuthenticator:
         return self._authenticate_signed(signed_request(content))
 
     def _authenticate_signed(self, signed: sigv4.SignedRequest) -> Caller:
+        self.admit()
         if (token := bearer_token()) is not None:
             return self._throttle_guesses(_BEARER_THROTTLE_KEY, lambda: self._verify_bearer_token(token))
         signature = sigv4.parse_signature(signed, SIGNING_SERVICE)

@@ -25,6 +25,7 @@ from app.api.iam.request import (
 )
 from app.api.wsgi import Request, Response, read_whole
 from app.core.auth.sigv4 import SignedRequest
+from app.core.callbacks import do_nothing
 from app.core.errors import CommandRefused, Full, S3Error, Unavailable
 from app.core.limits import QUERY_BODY_BYTES_MAX
 from app.services.auth.authentication import VERIFIED_ANONYMOUS, Authenticator, VerifiedCaller
@@ -60,7 +61,11 @@ class QueryOutcome(NamedTuple):
 class QueryApplication:
     """The query API of one worker process."""
 
-    def __init__(self, services: Sequence[QueryService], access: Authenticator) -> None:
+    def __init__(
+        self, services: Sequence[QueryService], access: Authenticator, admit: Callable[[], None] = do_nothing
+    ) -> None:
+        """Set up the API. `admit` raises S3Error while no request may be served."""
+        self._admit = admit
         self._services = {service.version: service for service in services}
         self._access = access
 
@@ -77,6 +82,7 @@ class QueryApplication:
             body, form = _form(request)
             service, action = self._action(form)
             namespace, operation = service.namespace, f"{service.name}:{form['Action']}"
+            self._admit()
             identity = self._authenticate(request, body, service, form["Action"], call.now_ms)
             facts = call.facts._replace(auth_type=identity.auth_type, signature_version=identity.signature_version)
             call.stages.parameters = {name: value for name, value in form.items() if name not in ("Action", "Version")}

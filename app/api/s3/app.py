@@ -94,6 +94,7 @@ class Middleware:
 
     `domains`: in lower case; their sub-domains are buckets. `query`: IAM and STS. `follow_state`: brings the control
     state up to date. `bucket_of_alias`: the name of a snapshot's bucket, "" if unknown. None leaves a part out.
+    `admit` raises S3Error while the control state is outdated; `query` has its own.
     """
 
     domains: Sequence[str] = ()
@@ -103,6 +104,7 @@ class Middleware:
     follow_state: Callable[[], None] | None = None
     minio: MinioApis | None = None
     bucket_of_alias: Callable[[str], str] | None = None
+    admit: Callable[[], None] | None = None
 
 
 NO_MIDDLEWARE: Final = Middleware()
@@ -234,14 +236,9 @@ class S3Application:
     def _handle(self, state: _RequestState) -> Response:
         request = state.request
         state.remote, secure = request.remote, request.encrypted
-        if self._middleware.websites is not None:
-            bucket = self._middleware.websites.bucket_of(request.headers.get("host", ""))
-            if bucket:
-                self._check_rates(state, bucket)
-                return self._middleware.websites.serve(request, bucket, self._request_context(state, request, secure))
-        if (query := self._other_api(request)) is not None:
-            self._check_rates(state, "")
-            return query.answer(request, self._request_context(state, request, secure), state.set_query_outcome)
+        if (response := self._serve_other_than_s3(state)) is not None:
+            return response
+        self._admit()
         parse_error: S3Error | None = None
         rules = self._handler_table.rules
         request = state.request = rules.received(request)
@@ -278,6 +275,26 @@ class S3Application:
         if state.stages.charged:
             response.headers.append(_CHARGED)
         return response
+
+    def _serve_other_than_s3(self, state: _RequestState) -> Response | None:
+        """The response of a website or of another API; None for a request to S3."""
+        request = state.request
+        websites = self._middleware.websites
+        if websites is not None and (bucket := websites.bucket_of(request.headers.get("host", ""))):
+            self._admit()
+            self._check_rates(state, bucket)
+            return websites.serve(request, bucket, self._request_context(state, request, request.encrypted))
+        api = self._other_api(request)
+        if api is None:
+            return None
+        if api is not self._middleware.query:
+            self._admit()
+        self._check_rates(state, "")
+        return api.answer(request, self._request_context(state, request, request.encrypted), state.set_query_outcome)
+
+    def _admit(self) -> None:
+        if self._middleware.admit is not None:
+            self._middleware.admit()
 
     def _admit_to_snapshot(self, state: _RequestState) -> None:
         """Raises for an operation that snapshots do not support. The rate limits are those of the snapshot's bucket."""

@@ -18,7 +18,7 @@ from http.client import HTTPException
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final, NamedTuple, NoReturn
-from urllib.parse import quote, urlsplit
+from urllib.parse import quote, unquote, urlsplit
 
 from app.adapters.certificate_trust import default_context, trust_only
 from app.cli import output
@@ -40,6 +40,7 @@ from app.config.minio_credentials import minio_root_keys
 from app.config.settings import SETTINGS, Settings
 from app.config.values import Bind
 from app.core.auth import sigv4
+from app.core.cluster.versions import CONFIRM_HEADER, UNCONFIRMED_HEADER
 from app.core.errors import StoreError
 from app.core.typed_text import parse_toml
 from app.operations.node import server_places
@@ -143,6 +144,7 @@ class AdminClient:
         try:
             with self._opener.open(request, timeout=_SECONDS_MAX) as response:
                 content: bytes = response.read()
+                _warn_of_unconfirmed(response.headers.get(UNCONFIRMED_HEADER, ""))
                 return content
         except urllib.error.HTTPError as error:
             self._raise_refused(error, f"{method} {path.partition('?')[0]}")
@@ -192,7 +194,7 @@ class AdminClient:
         raise Absent(f"{self._endpoint} is not a ZapFS admin API ({how}); check the host and port")
 
     def _headers(self, method: str, path: str, body: bytes) -> dict[str, str]:
-        kind = {"content-type": "application/json"}
+        kind = {"content-type": "application/json", CONFIRM_HEADER: "gateways"}
         if self._identity.token:
             return {"authorization": f"Bearer {self._identity.token}", **kind}
         return {**self._signed(method, path, body), **kind}
@@ -205,6 +207,16 @@ class AdminClient:
             headers["x-amz-security-token"] = identity.session_token
         credentials = sigv4.Credentials(identity.access_key, identity.secret_key, self._region, _SERVICE)
         return sigv4.sign(credentials, method, path, headers, time.time(), sigv4.body_sha256(body))
+
+
+def _warn_of_unconfirmed(header: str) -> None:
+    """The command still succeeds: its change is stored, and a gateway may be stopped on purpose."""
+    if header:
+        names = ", ".join(map(unquote, header.split(",")))
+        print_error(
+            f"warning: the change is stored, but these gateways have not confirmed it: {names}. They may still accept "
+            "revoked credentials. If that is urgent, stop them; `zapfs admin cluster status` shows their state"
+        )
 
 
 _POLL_SECONDS: Final = 2

@@ -62,6 +62,13 @@ MASTER_KEY_MISMATCH: Final = ConditionKind(
     "set iam_master_key to the managers' key, and restart this node",
     blocks=SERVING,
 )
+CONTROL_STATE_OUTDATED: Final = ConditionKind(
+    "control_state_outdated",
+    CRITICAL,
+    "this gateway lacks changes of the control state that another gateway has, so it serves no requests",
+    "restore its connection to the managers, or start them; also check that its data directory is writable",
+    blocks=SERVING,
+)
 DATABASE_UNAVAILABLE: Final = ConditionKind(
     "database_unavailable",
     CRITICAL,

@@ -423,6 +423,7 @@ class NodeReport:
     uses_database: bool = False
     space: SpaceSummary | None = None  # of the whole cluster, as the gateway last measured it; since 0.5.0
     zone: str = ""  # of a gateway, if it is set; since 0.5.0
+    control_version: int = 0  # of the control state that the workers of a gateway read; since 0.5.0
 
 
 class NodeRelease(NamedTuple):

@@ -12,7 +12,7 @@ from app.core.placement.cluster_map import DRAINING, IN, REPAIR, NodeHealth, Pla
 from app.services.cluster.redundancy_history import CRITICAL, LOST, REDUCED, UNKNOWN
 from app.services.cluster.rollout import Releases
 
-_GONE_MS: Final = 86_400_000  # a gateway that is silent for longer is assumed to have been removed
+_GONE_MS: Final = limits.GATEWAY_GONE_SECONDS * 1000
 _BY_LEVEL: Final = {
     LOST: codes.OBJECTS_LOST,
     CRITICAL: codes.REDUNDANCY_CRITICAL,
