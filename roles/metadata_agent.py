@@ -97,6 +97,7 @@ def build(config: InheritedConfig) -> Application:
     conversion.start(running, command_submitter(cluster, CLOCK_AND_IDS), store, opened.chunks, view)
     components = [
         _control_state(cluster),
+        cluster_client.watch_agreement(running),
         ReplacedStates(running, cluster).component,
         *_start_census(running, deps, cluster, heartbeat),
         conversion.start_relinking(running, store, opened.chunks),

@@ -57,11 +57,12 @@ class ClusterSettings(ListenerSettings):
         "nodes first.",
     )
     managers: tuple[str, ...] = setting(
-        (CLUSTER, (GATEWAY, FILE_HOST)),
+        (CLUSTER, CLUSTER_ROLES),
         form.addresses,
         (),
         "HOST:PORT,...",
-        "Control plane addresses of the managers. Required.",
+        "Control plane addresses of the managers. Required for gateways and file hosts. A new manager asks them "
+        "whether a cluster exists.",
     )
     zone: str = setting(
         (CLUSTER, (FILE_HOST,)),
@@ -109,8 +110,8 @@ class ClusterSettings(ListenerSettings):
         form.flag,
         False,
         BOOLEAN,
-        "Bootstrap a new cluster with this manager. If the cluster already exists, the manager continues as its "
-        "member.",
+        "Bootstrap a new cluster with this manager. A manager that has a log continues as a member. One without a "
+        "log refuses to start if an address in managers belongs to a cluster.",
     )
     join_manager: str = setting(
         (CLUSTER, (MANAGER,)),

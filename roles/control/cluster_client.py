@@ -1,9 +1,13 @@
 """Follows the managers in one process of a node, and writes the control state to disk for the other processes."""
 
 from collections.abc import Iterable, Iterator, Mapping
+from functools import partial
 from time import monotonic
 
+import gevent
+
 from app.adapters.cluster.client import ManagerAccess, RemoteCluster
+from app.adapters.cluster.listed_managers import ask_managers, distinct
 from app.adapters.cluster.local import StateFileMirror
 from app.config.settings import Settings
 from app.core.errors import Unavailable
@@ -11,7 +15,9 @@ from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.placement.cluster_map import NodeHealth
 from app.operations.node.data_dir import DataDir
+from roles.control.manager_agreement import CHECK_SECONDS, WATCH_SECONDS, ManagerAgreement
 from roles.node import state_files
+from roles.node.components import Component
 from roles.node.process import WorkerProcess
 
 
@@ -69,8 +75,25 @@ def follow_managers(running: WorkerProcess, *first: str, mirror: StateFileMirror
     access = manager_access(settings, (*first, *settings.managers), cluster_id)
     cluster = RemoteCluster(access, monotonic)
     mirror.start(lambda error: log.write("warning", "control state not written to disk", reason=str(error)))
-    cluster.start(mirror.save, lambda line: log.write("warning", "manager connection lost", reason=line), saved)
+    agreement = _agreement(settings, (*first, *settings.managers))
+    cluster.start(
+        mirror.save, lambda line: log.write("warning", "manager connection lost", reason=line), saved, agreement.admit
+    )
+    running.run_every("manager agreement", CHECK_SECONDS, lambda: agreement.recheck(cluster.state().cluster_id))
     state_files.start_verification(running, mirror.repair)
     running.at_end(mirror.close)
     running.at_end(cluster.close)
     return cluster
+
+
+def watch_agreement(running: WorkerProcess) -> Component:
+    """Report it if the managers in the settings belong to different clusters."""
+    agreement = _agreement(running.config.settings, running.config.settings.managers)
+    running.run_every("listed managers", WATCH_SECONDS, agreement.watch)
+    return Component("listed managers", conditions=agreement.conditions)
+
+
+def _agreement(settings: Settings, addresses: Iterable[str]) -> ManagerAgreement:
+    listed = distinct(addresses)
+    ask = partial(ask_managers, manager_access(settings, listed))
+    return ManagerAgreement(DataDir(settings.data_dir), len(listed), ask, gevent.sleep)

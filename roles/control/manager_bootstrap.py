@@ -12,14 +12,17 @@ from typing import Final
 
 from app.adapters import node_tls
 from app.adapters.cluster import state_file
-from app.adapters.cluster.client import Channels, ClientIdentity, ManagerClient
+from app.adapters.cluster.client import Channels, ClientIdentity, ManagerAccess, ManagerClient
+from app.adapters.cluster.listed_managers import ask_managers, distinct
+from app.adapters.cluster.local import StateFileFollower
 from app.adapters.kms.local import Sealer
 from app.adapters.raft import RaftConfig, StartMode
+from app.adapters.raft.log import LOG_NAME
 from app.config.settings import Settings
 from app.core.cluster import ClusterState, Command, Outcome
 from app.core.cluster.commands import FoundCluster, RaiseFormats
 from app.core.cluster.state import FORMATS
-from app.core.errors import Unavailable
+from app.core.errors import Corrupt, Missing, Unavailable
 from app.core.limits import CONTROL_TRY_SECONDS_MAX
 from app.core.placement.cluster_map import DEFAULT_GROUP_COUNT
 from app.operations.clock import CLOCK_AND_IDS, new_id
@@ -61,6 +64,8 @@ def own_member(settings: Settings) -> ManagerMember:
 
 def raft_config(settings: Settings, member: ManagerMember) -> RaftConfig:
     """How to open the log. When this manager joins, a running one is asked for the others. Raises CannotStart."""
+    if not (settings.raft_dir / LOG_NAME).exists():
+        _check_listed_managers(settings)
     settings.raft_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
     start = StartMode.RESUME
     peers: Mapping[str, str] = {}
@@ -80,6 +85,39 @@ def raft_config(settings: Settings, member: ManagerMember) -> RaftConfig:
         start=start,
         election_ms=settings.raft_election_ms,
     )
+
+
+def _check_listed_managers(settings: Settings) -> None:
+    """For a manager without a log. One that does not respond is no obstacle: at a first start, none does. Raises
+    InvalidSetting."""
+    addresses = [settings.join_manager, *settings.managers]
+    if settings.bootstrap:
+        addresses += _remembered_managers(settings)
+    elif len(distinct(addresses)) < 2:
+        return
+    access = ManagerAccess(addresses, settings.node_id, settings.cluster_secret, "", settings.cluster_secret_secondary)
+    found = ask_managers(access)
+    if settings.bootstrap and found.by_address:
+        raise InvalidSetting(
+            f"bootstrap: a cluster exists already: {found}. To join it, remove bootstrap, set join_manager to "
+            f"{next(iter(found.by_address))}, and choose a new node_id. To replace it by a restore, stop its managers "
+            "first"
+        )
+    if found.disagree:
+        raise InvalidSetting(
+            f"the listed managers belong to different clusters: {found}. Stop the manager that was bootstrapped by "
+            "mistake, or correct the settings join_manager and managers"
+        )
+
+
+def _remembered_managers(settings: Settings) -> list[str]:
+    """The data directory may have survived the disk of the log."""
+    try:
+        return list(StateFileFollower(DataDir(settings.data_dir).cluster).state().managers.values())
+    except (Missing, Corrupt):
+        return []
+    except Unavailable as error:
+        raise CannotStart(f"bootstrap: {error}") from error
 
 
 def _raft_addresses(settings: Settings) -> Mapping[str, str]:

@@ -20,6 +20,7 @@ from grpc.experimental import gevent as grpc_gevent
 
 from app.adapters import node_tls
 from app.adapters.cluster import state_file
+from app.core.callbacks import do_nothing
 from app.core.cluster import ClusterState, Command, Outcome, apply
 from app.core.cluster.restore_transitions import why_not_empty
 from app.core.errors import Conflict, Corrupt, StoreError, Unavailable
@@ -289,6 +290,7 @@ class StateFollower:
         self._oversized_version = 0  # of a state that does not fit into an offer
         self._on_state: OnState = lambda _, __: None
         self._on_trouble: OnTrouble = lambda _: None
+        self.admit: Callable[[str], object] = do_nothing
 
     def begin(self, state: ClusterState | None, on_state: OnState, on_trouble: OnTrouble) -> None:
         """Start following, from a state that an earlier run saved if there is one."""
@@ -448,6 +450,8 @@ class StateFollower:
         self._set_state(state, delta.command)
 
     def _set_state(self, state: ClusterState, command: bytes = b"") -> None:
+        if state.cluster_id and not self._state.cluster_id:
+            self.admit(state.cluster_id)
         self._managers.bind(state)
         with self._changed:
             self._state, self._known, self._needs_whole_state, self._ahead = state, True, False, False
@@ -485,11 +489,14 @@ class RemoteCluster:
         on_state: OnState = lambda _, __: None,
         on_trouble: OnTrouble = lambda _: None,
         kept: ClusterState | None = None,
+        admit: Callable[[str], object] = do_nothing,
     ) -> None:
         """Start following. `kept`: the state that an earlier run saved, if any.
 
-        One thread calls `on_state` with every state, in order, and `on_trouble` when a manager is lost.
+        One thread calls `on_state` with every state, in order, and `on_trouble` when a manager is lost. It calls
+        `admit` with the id of the node's first cluster, which an exception refuses.
         """
+        self._follower.admit = admit
         self._follower.begin(kept, on_state, on_trouble)
 
     def close(self) -> None:

@@ -57,7 +57,11 @@ def _serve(settings: Settings) -> int:
         print_lines(credentials.credential_lines(prepared.root))
     probe = Probe(local_address(prepared.admin), "/ready", tls.is_encrypted(settings, tls.ADMIN))
     log = data_dir.WatchedDirectory(settings.raft_dir)
-    lost = lambda: data_dir.why_lost(prepared.directory.root, prepared.lock) or log.why_lost()  # noqa: E731 -- asked every second
+
+    def lost() -> str:
+        directory = prepared.directory
+        return data_dir.why_lost(directory.root, prepared.lock) or log.why_lost() or data_dir.why_stopped(directory)
+
     supervisor = cli_supervisor.Supervisor(_children(prepared), settings.shutdown_timeout_s, float("inf"), lost)
     with holding_ballast(prepared.directory.ballast, ballast_size(settings.disk_reserve_bytes)):
         return supervisor.run([probe], lambda: _announce(prepared))

@@ -9,7 +9,7 @@ import sqlite3
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import cache, partial
+from functools import cache
 from importlib.metadata import version
 
 from app.adapters.cluster.state_journal import STATE_FILE
@@ -84,7 +84,10 @@ def _serve(settings: Settings, kind: NodeKind) -> int:
         Probe(local_address(agent), "/ready", tls.is_encrypted(settings, tls.OPERATIONS)),
         Probe(local_address(workers), kind.answers, tls.is_encrypted_role(settings, kind.workers)),
     ]
-    lost = partial(data_dir.why_lost, prepared.directory.root, prepared.lock)
+
+    def lost() -> str:
+        return data_dir.why_lost(prepared.directory.root, prepared.lock) or data_dir.why_stopped(prepared.directory)
+
     supervisor = cli_supervisor.Supervisor(_children(prepared, kind), settings.shutdown_timeout_s, float("inf"), lost)
     with holding_ballast(prepared.directory.ballast, ballast_size(settings.disk_reserve_bytes)):
         return supervisor.run(probes, lambda: _announce(prepared, kind))

@@ -297,7 +297,7 @@ def _manager_settings(plan: ClusterPlan, node_id: str, managers: list[str]) -> d
         "raft_dir": str(plan.root / node_id / "raft"),
         "root_access_key": plan.access_key,
         "root_secret_key": plan.secret_key,
-        **({"bootstrap": True} if node_id == first else {"join_manager": managers[0]}),
+        **({"bootstrap": True, "managers": managers} if node_id == first else {"join_manager": managers[0]}),
     }
 
 

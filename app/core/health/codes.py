@@ -254,6 +254,13 @@ GATEWAY_DOWN: Final = ConditionKind(
     has_field=True,
     is_private=True,
 )
+MANAGERS_DISAGREE: Final = ConditionKind(
+    "managers_disagree",
+    WARNING,
+    "the managers in the setting managers belong to different clusters",
+    "stop the manager that was bootstrapped by mistake, empty its directories, and let it join under a new name",
+    is_private=True,
+)
 MANAGER_DOWN: Final = ConditionKind(
     "manager_down",
     WARNING,

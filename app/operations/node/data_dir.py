@@ -91,6 +91,11 @@ class DataDir:
         return self.run / "ballast"
 
     @property
+    def stop_reason(self) -> Path:
+        """Written by a process that finds that the node must stop until an operator acts."""
+        return self.run / "stop-reason"
+
+    @property
     def database_full(self) -> Path:
         """Exists on a gateway while the disk of a database member is full."""
         return self.run / "database-full"
@@ -234,6 +239,14 @@ def why_lost(root: Path, lock: int) -> str:
     what that one stored: this one must end, and touch nothing by its path."""
     own = os.fstat(lock)
     return _why_replaced(f"data directory {root}", root / LOCK, (own.st_dev, own.st_ino))
+
+
+def why_stopped(directory: DataDir) -> str:
+    """The reason for which a process has asked to stop the node; "" without one."""
+    try:
+        return directory.stop_reason.read_text()
+    except OSError:  # usually there is no such file; the next call looks again
+        return ""
 
 
 class WatchedDirectory:
