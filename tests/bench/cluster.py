@@ -82,13 +82,13 @@ def rows(root: Path, seconds: float, keys: Credentials, database: bool) -> list[
     with Server(root / "plain", workers=SHAPE.workers, credentials=keys, environment=quiet) as server:
         plain = Target(server.s3_port, keys, server.pids())
         found += measured("one machine", plain, seconds, (SMALL, *SHOTS), ())
-    with _cluster(root / "cluster", database) as (cluster, target):
-        _settle(cluster)
+    with running_cluster(root / "cluster", database) as (cluster, target):
+        settle(cluster)
         stored = "MariaDB" if database else "SQLite"
         found += measured(f"gateway on {stored}", target, seconds, (SMALL,), found)
         for name, profile in PROFILES.items():
             cluster.admin().request("PUT", "/v1/cluster/profiles/STANDARD", dict(profile))
-            _settle(cluster)
+            settle(cluster)
             found += measured(name, target, seconds, SHOTS, found)
     return found
 
@@ -134,7 +134,7 @@ def measured(
     return rows
 
 
-def _settle(cluster: LocalCluster) -> None:
+def settle(cluster: LocalCluster) -> None:
     """Wait until a new map is followed everywhere and its groups were compared: work of a cluster's beginning."""
     time.sleep(_FOLLOWED_SECONDS)
     deadline = time.monotonic() + _SETTLE_SECONDS_MAX
@@ -152,7 +152,7 @@ def _row(store: str, shot: Shot, size: int, score: Score, before: Sequence[Row])
 
 
 @contextmanager
-def _cluster(root: Path, database: bool) -> Iterator[tuple[LocalCluster, Target]]:
+def running_cluster(root: Path, database: bool) -> Iterator[tuple[LocalCluster, Target]]:
     lock = claim_directory(root)
     plan = write_plan(
         root, SHAPE, PlanOptions(database, extra={kind: {"log_level": "warning"} for kind in (MANAGER, GATEWAY)})

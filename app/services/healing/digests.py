@@ -1,12 +1,26 @@
 """Judges placement groups by the digests of their devices, at a cost that does not depend on the number of blobs."""
 
-from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from functools import partial
+from typing import NamedTuple
 
 from app.core.errors import StoreError
 from app.core.placement.cluster_map import Profile, group_range
-from app.ports.storage import GroupDigests
-from app.services.healing.redundancy import ClusterView, DeviceByNumber, GroupKey, fragment_homes
+from app.ports.storage import FragmentDigest, GroupDigests
+from app.runtime.tasks import run_concurrently
+from app.services.healing.redundancy import ClusterView, DeviceByNumber, FragmentPlace, GroupKey, fragment_homes
+
+HeldDigests = Mapping[int, GroupDigests]
+"""The digests of one group, by device."""
+
+
+class AgreeingBlobs(NamedTuple):
+    """All blobs of a profile in one group. Each has its fragments on the same devices."""
+
+    profile: Profile
+    total: int
+    where: dict[int, set[int]]  # device numbers by fragment index
 
 
 def digests_of(
@@ -20,17 +34,35 @@ def digests_of(
     return {group: digests for group, digests in zip(groups, found, strict=True) if digests is not None}
 
 
-def group_digests(
-    device: DeviceByNumber, view: ClusterView, group: int, numbers: Iterable[int]
-) -> dict[int, GroupDigests] | None:
-    """The digests of a group by device; None unless all are known."""
-    found = {}
-    for number in numbers:
-        digests = digests_of(device, view, number, [group]).get(group)
-        if digests is None:
-            return None
-        found[number] = digests
-    return found
+def digests_by_group(
+    device: DeviceByNumber, view: ClusterView, wanted: Mapping[GroupKey, Collection[int]]
+) -> dict[GroupKey, HeldDigests]:
+    """Fetch the digests of several groups with one request to each device. `wanted`: the devices of each group.
+
+    Groups for which one of them is unknown are left out."""
+    groups: dict[int, set[int]] = defaultdict(set)
+    for key, numbers in wanted.items():
+        for number in numbers:
+            groups[number].add(key[1])
+    held: dict[int, dict[int, GroupDigests]] = {}
+
+    def fetch(number: int) -> None:
+        held[number] = digests_of(device, view, number, sorted(groups[number]))
+
+    run_concurrently(partial(fetch, number) for number in groups)
+    return {
+        key: {number: held[number][key[1]] for number in numbers}
+        for key, numbers in wanted.items()
+        if all(key[1] in held[number] for number in numbers)
+    }
+
+
+def devices_to_compare(view: ClusterView, key: GroupKey) -> list[int]:
+    """The reachable homes of a group. Also all other devices if the homes have no fragment to spare."""
+    homes = [number for number in view.all_homes(key) if number in view.up]
+    spares = (len(_reachable_places(view, key, profile)) - profile.needed for profile in profiles_of(view, key))
+    is_reduced = not view.up.issuperset(view.homes(key)) and not view.is_pending(key)
+    return [*homes, *sorted(view.up.difference(homes))] if is_reduced and 0 in spares else homes
 
 
 def profiles_of(view: ClusterView, key: GroupKey) -> list[Profile]:
@@ -38,18 +70,32 @@ def profiles_of(view: ClusterView, key: GroupKey) -> list[Profile]:
     return [profile for profile in view.placement.profiles.values() if profile.width == key[0]]
 
 
-def count_if_full(view: ClusterView, key: GroupKey, held: Mapping[int, GroupDigests]) -> dict[int, int] | None:
-    """The number of blobs by profile, if each blob that these devices know has all its fragments at their homes."""
-    counts = {}
+def agreeing_blobs(view: ClusterView, key: GroupKey, held: HeldDigests) -> list[AgreeingBlobs] | None:
+    """The blobs of a group by profile, if its reachable homes have the same ones and can serve them; None if the group
+    must be listed."""
+    found = []
+    homes = set(view.all_homes(key))
     for profile in profiles_of(view, key):
-        seen = {digest for each in held.values() for (number, _), digest in each.items() if number == profile.number}
+        seen: set[FragmentDigest] = set()
+        where: dict[int, set[int]] = {}
+        places = _reachable_places(view, key, profile)
+        for number in held.keys() if len(places) == profile.needed else held.keys() & homes:
+            for (profile_number, index), digest in held[number].items():
+                if profile_number == profile.number:
+                    seen.add(digest)
+                    where.setdefault(index, set()).add(number)
         if not seen:
             continue
-        places = fragment_homes(profile, view.homes(key))
-        if len(seen) > 1 or not places or any((profile.number, i) not in held.get(home, ()) for i, home in places):
+        if len(seen) > 1 or len(places) < profile.needed or any(home not in where.get(i, ()) for i, home in places):
             return None
-        counts[profile.number] = seen.pop().count
-    return counts
+        if len(places) < profile.width and view.is_pending(key):  # a move treats young blobs differently
+            return None
+        found.append(AgreeingBlobs(profile, seen.pop().count, where))
+    return found
+
+
+def _reachable_places(view: ClusterView, key: GroupKey, profile: Profile) -> list[FragmentPlace]:
+    return [place for place in fragment_homes(profile, view.homes(key)) if place[1] in view.up]
 
 
 def count_misplaced(view: ClusterView, number: int, group: int, digests: GroupDigests) -> Counter[int]:

@@ -18,7 +18,7 @@ from app.core.placement.cluster_map import Profile, blob_id_of, fragment_id, pro
 from app.ports.storage import BlobName, DiskError, DiskPosition, GroupDigests, StoredFragment, in_portions
 from app.runtime.tasks import Throttle
 from app.services.healing import bulk
-from app.services.healing.digests import digests_of, profiles_of
+from app.services.healing.digests import digests_by_group, profiles_of
 from app.services.healing.moved_fragments import MovedFragments, is_new_home
 from app.services.healing.redundancy import (
     ClusterView,
@@ -131,16 +131,9 @@ class BulkRebuild:
 
     def _digests(self, view: ClusterView, keys: Sequence[GroupKey]) -> _Digests:
         """By group and device, for the groups whose available homes, current and former, all have digests."""
-        near = {key: view.up.intersection(view.all_homes(key)) for key in keys}
-        held = {
-            number: digests_of(self._data.device, view, number, [key[1] for key in keys if number in near[key]])
-            for number in frozenset[int]().union(*near.values())
-        }
-        return {
-            key: {number: held[number][key[1]] for number in numbers}
-            for key, numbers in near.items()
-            if all(key[1] in held[number] for number in numbers)
-        }
+        return digests_by_group(
+            self._data.device, view, {key: view.up.intersection(view.all_homes(key)) for key in keys}
+        )
 
     def _wait(self) -> None:
         self._counters.errors += 1

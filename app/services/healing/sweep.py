@@ -9,7 +9,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from app.core import limits
 from app.core.cluster.commands import GroupsMoved
@@ -25,9 +25,16 @@ from app.core.placement.cluster_map import (
     profile_number_of,
 )
 from app.core.placement.margins import Margin, assumed_margin, margin_of, smallest
+from app.ports.storage import BlobName
 from app.runtime.tasks import run_concurrently
 from app.services.healing.batches import RestorePlan, in_batches, plan_restore
-from app.services.healing.digests import count_if_full, group_digests
+from app.services.healing.digests import (
+    AgreeingBlobs,
+    HeldDigests,
+    agreeing_blobs,
+    devices_to_compare,
+    digests_by_group,
+)
 from app.services.healing.doubts import CONFIRMATION_MS, Doubts
 from app.services.healing.incomplete import IncompleteBlobs
 from app.services.healing.redundancy import (
@@ -56,6 +63,8 @@ from app.services.healing.redundancy import (
 from app.services.healing.repair import FragmentRepairer
 
 _DIGEST_TRIES: Final = 4
+_PREFETCH_MS: Final = 5_000  # digests that were fetched together are used for this long
+_UNNAMED: Final = BlobName(b"", b"", b"")
 _WRITE_SECONDS: Final = 0.05  # about the time of a write to hard disks
 
 GroupSignature = tuple[object, ...]
@@ -99,6 +108,14 @@ class GroupCounts:
         return any(count > 0 for (_, level), count in self.blobs.items() if level == CRITICAL)
 
 
+class _Prefetched(NamedTuple):
+    """The digests for the next comparison of a group."""
+
+    signature: GroupSignature
+    until_ms: int
+    held: HeldDigests | None  # None if they are unknown
+
+
 @dataclass(slots=True)
 class GroupState:
     """The state of a group at the node that leads it.
@@ -125,6 +142,12 @@ class GroupState:
     moves_ms: int = 0
     is_urgent: bool = False
     doubts: Doubts = field(default_factory=Doubts)
+    prefetched: _Prefetched | None = None
+
+    def has_digests(self, view: ClusterView, key: GroupKey, at_ms: int) -> bool:
+        """Whether `prefetched` is recent, and of the present devices."""
+        found = self.prefetched
+        return found is not None and at_ms < found.until_ms and found.signature == group_signature(view, key)
 
 
 class RedundancyReport:
@@ -160,6 +183,7 @@ class RedundancyReport:
         """Compare these groups again."""
         for key in self.groups.keys() & keys:
             self.groups[key].recount_ms = at_ms
+            self.groups[key].prefetched = None
 
     def set_verified(self, keys: Iterable[GroupKey], *, is_verified: bool) -> None:
         """See GroupState."""
@@ -324,16 +348,18 @@ class GroupSweeper:
         self._repairer = repairer
         self._incomplete = incomplete
         self._pause = clocks.pause
+        self._monotonic_ms = clocks.monotonic_ms
         self._verified: OrderedDict[tuple[int, BlobId, FragmentPlace], None] = OrderedDict()
 
     def walk(self, walk: GroupWalk) -> Iterator[None]:
         """Yields after each page, and may be dropped after any. The group's state is set at the end; before, only its
         counts change as blobs are repaired."""
         found = WalkResult(is_complete=not walk.has_devices_down())
-        span, full = group_range(walk.key[1], walk.view.placement.groups), self._count_by_digests(walk)
-        for profile, count in (full or {}).items():
-            found.counts.add(profile, FULL, count)
-        for batch in walk_blobs(self._data.device, walk.devices_to_ask(), span) if full is None else ():
+        span = group_range(walk.key[1], walk.view.placement.groups)
+        agreeing = self._compare_digests(walk)
+        for blobs in agreeing or ():
+            self._count_agreeing(walk, blobs, found)
+        for batch in walk_blobs(self._data.device, walk.devices_to_ask(), span) if agreeing is None else ():
             found.is_complete = found.is_complete and not batch.silent
             found.has_work = found.has_work or bool(batch.silent)
             self._judge_batch(walk, batch, found)
@@ -348,26 +374,45 @@ class GroupSweeper:
         state.signature, state.lacks_fragments = group_signature(walk.view, walk.key), found.lacks_fragments
         state.is_urgent = not walk.repairs and found.counts.has_critical
         state.recount_ms = walk.at_ms + limits.HEAL_WRITE_IN_PROGRESS_SECONDS * 1000 if found.has_young else 0
-        state.doubts = found.doubts
+        state.doubts, state.prefetched = found.doubts, None  # digests from before a repair are outdated
         if found.doubts.is_unconfirmed:
             state.recount_ms = walk.at_ms + CONFIRMATION_MS
         again_s = limits.HEAL_RETRY_SECONDS if walk.repairs and found.has_work else limits.HEAL_SWEEP_SECONDS
         state.due_ms = walk.at_ms + (0 if found.has_work and not walk.repairs else again_s * 1000)
 
-    def _count_by_digests(self, walk: GroupWalk) -> dict[int, int] | None:
-        """The number of blobs by profile; None if the group must be listed. Digests also differ during each write, so
-        those of a large group that was healthy are compared several times."""
+    def prefetch(self, view: ClusterView, groups: Mapping[GroupKey, GroupState]) -> None:
+        """Fetch the digests for the next comparison of these groups, with one request to each device."""
+        found = digests_by_group(self._data.device, view, {key: devices_to_compare(view, key) for key in groups})
+        until_ms = self._monotonic_ms() + _PREFETCH_MS
+        for key, state in groups.items():
+            state.prefetched = _Prefetched(group_signature(view, key), until_ms, found.get(key))
+
+    def _compare_digests(self, walk: GroupWalk) -> list[AgreeingBlobs] | None:
+        """None if the group must be listed. Digests also differ during each write, so those of a large group are
+        compared several times, unless it is known to need repair."""
+        view, key, state = walk.view, walk.key, walk.state
+        prefetched = None if walk.repairs else state.prefetched
         for _ in range(0 if walk.verifies_moves() else _DIGEST_TRIES):
-            held = group_digests(self._data.device, walk.view, walk.key[1], walk.devices_to_ask())
+            if prefetched is None:
+                held = digests_by_group(self._data.device, view, {key: devices_to_compare(view, key)}).get(key)
+            else:
+                held, prefetched = prefetched.held, None
             if held is None:
                 return None
-            full = count_if_full(walk.view, walk.key, held)
+            agreeing = agreeing_blobs(view, key, held)
             is_large = any(one.count > limits.HEAL_PAGE_NAMES for each in held.values() for one in each.values())
-            was_healthy = not walk.state.counts.not_full and all(held.get(home) for home in walk.homes)
-            if full is not None or not (is_large and was_healthy):
-                return full
+            reachable = view.up.intersection(walk.homes)
+            is_explained = not state.counts.not_full or len(reachable) < len(set(walk.homes))
+            if agreeing is not None or not (is_large and is_explained and all(held[home] for home in reachable)):
+                return agreeing
             self._pause(_WRITE_SECONDS)
         return None
+
+    def _count_agreeing(self, walk: GroupWalk, blobs: AgreeingBlobs, found: WalkResult) -> None:
+        """Count them as a listing would. They are readable, so their names do not matter."""
+        example = FragmentLocations(_UNNAMED, blobs.where)
+        level = redundancy_level(blobs.profile, walk.homes, example, all_responded=False)
+        self._count(walk, (blobs.profile, example), level, found, blobs.total)
 
     def check_blob(self, view: ClusterView, blob_id: BlobId, now_ms: int) -> bool:
         """Repair one blob at once, whichever node leads its group: verify its fragments and restore missing ones.
@@ -740,8 +785,11 @@ class SweepQueue:
             if key is None:
                 walk = None
             else:
+                state = self.ledger.groups[key]
+                if not repairs and not state.has_digests(view, key, at_ms):
+                    self._sweeper.prefetch(view, _due_for_comparison(view, self.ledger, at_ms))
                 date_ms = self._clocks.sources.now_ms()
-                steps = self._sweeper.walk(GroupWalk(view, key, (date_ms, at_ms), self.ledger.groups[key], repairs))
+                steps = self._sweeper.walk(GroupWalk(view, key, (date_ms, at_ms), state, repairs))
                 walk = _RunningWalk(key, group_signature(view, key), steps)
         if walk is not None and next(walk.steps, _END) is _END:
             walk, has_more = None, True
@@ -759,15 +807,19 @@ _END = object()
 
 def next_to_compare(view: ClusterView, ledger: RedundancyReport, at_ms: int) -> GroupKey | None:
     """The group to compare next: first those whose signature changed, then the one that has been due longest."""
-    best: tuple[tuple[bool, int], GroupKey] | None = None
-    for key, state in ledger.groups.items():
-        current = ledger.is_current(view, key)
-        is_recount_due = 0 < state.recount_ms <= at_ms or not state.doubts.awaited <= view.behind
-        if current and (state.has_work or state.due_ms > at_ms) and not is_recount_due:
-            continue
-        rank = (current, state.due_ms), key
-        best = rank if best is None or rank < best else best
-    return None if best is None else best[1]
+    due = _due_for_comparison(view, ledger, at_ms)
+    return min(due, key=lambda key: (ledger.is_current(view, key), due[key].due_ms, key), default=None)
+
+
+def _due_for_comparison(view: ClusterView, ledger: RedundancyReport, at_ms: int) -> dict[GroupKey, GroupState]:
+    return {
+        key: state
+        for key, state in ledger.groups.items()
+        if not ledger.is_current(view, key)
+        or (not state.has_work and state.due_ms <= at_ms)
+        or 0 < state.recount_ms <= at_ms
+        or not state.doubts.awaited <= view.behind
+    }
 
 
 def next_to_repair(

@@ -555,14 +555,16 @@ def test_paused_work_does_not_run():
 
 
 @pytest.mark.parametrize("blobs", [0, 40])
-def test_healthy_groups_cost_one_digest_of_each_home(blobs):
+def test_healthy_groups_cost_one_request_of_each_leader_to_each_home(blobs):
     world = calm_world()
     for _ in range(blobs):
         written(world)
     asked = []
     world.watch = lambda what, device, fragment: asked.append(what)
     heal(world, ("compare",))
-    groups = sum(len(groups) * width for width, groups in world.truth.current.maps.items())
+    groups = len(
+        {(homes[0], home) for groups in world.truth.current.maps.values() for homes in groups for home in homes}
+    )
     assert asked == ["digests"] * groups
     heal(world, rounds=5)
     assert len(asked) == groups
