@@ -1,6 +1,6 @@
 """The control state behind the Raft log, with its recent commands for followers; and Raft as a ReplicatedLog.
 
-Log entries are commands as `state_file.encode_command` writes them. Only the Raft thread changes the state; other
+Log entries are commands as `state_file.encode_command` writes them. Only Raft changes the state; other
 threads read immutable values. Manual: docs/internals/cluster.md.
 """
 
@@ -46,7 +46,7 @@ class ControlStateMachine:
         self._counted = _EMPTY.kms_keys, 0
         self._watchers: tuple[Callable[[], None], ...] = ()
 
-    # --- called by the Raft thread
+    # --- called by Raft, one at a time
 
     def apply(self, entry: bytes) -> bytes:
         """Apply a command. Returns version and outcome, for `decode_result`."""
@@ -113,7 +113,7 @@ class ControlStateMachine:
             return list(self._deltas)[-missing:]
 
     def watch(self, changed: Callable[[], None]) -> None:
-        """Call `changed` after every change. The Raft thread calls it, so it must return at once."""
+        """Call `changed` after every change. Raft calls it, so it must return at once."""
         self._watchers = (*self._watchers, changed)
 
     def _notify_watchers(self) -> None:

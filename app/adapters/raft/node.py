@@ -1,7 +1,8 @@
 """One member of the replicated log: starts it, and serves callers of any thread.
 
-All of Raft runs in one thread; callers hand it requests and wait. An error of the disk ends the process, because the
-content of the log's files is unknown then. The algorithm is in raft.py, the manual in docs/internals/cluster.md.
+All of Raft runs in one thread; callers hand it requests and wait. A second thread applies commands, so that a slow one
+delays no heartbeat. An error of the disk ends the process, because the content of the log's files is unknown then.
+The algorithm is in raft.py, the manual in docs/internals/cluster.md.
 """
 
 import fcntl
@@ -9,7 +10,7 @@ import logging
 import os
 import threading
 from collections.abc import Callable, Mapping
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from concurrent.futures import TimeoutError as FutureTimeout
 from typing import Any, NoReturn
 
@@ -61,19 +62,21 @@ class RaftNode:
         self._transport = Transport(_transport_settings(config, incarnations), election_s / 3, _LOG.error, _die)
         self._notifier: Any = None
         self._woken = False
+        self._machine_thread = ThreadPoolExecutor(1, "raft-machine")
+        self._tick_s = election_s / _TICKS_PER_ELECTION
+        self._patience_s = 0.0
         self._core = Raft(
             config.node_id,
             machine,
             (disk, *stored),
             self._transport,
-            RaftOptions(election_s, config.compact_entries, _die, self._wake, _LOG.error, erasures),
+            RaftOptions(election_s, config.compact_entries, _die, self._wake, _LOG.error, erasures, self._start),
         )
         if config.start is StartMode.JOIN and self._core.membership.has_no_members:
             self._transport.set_peers({name: at for name, at in config.peers.items() if name != config.node_id})
         self._notifier = self._core.notifier()
         self._transport.attach(self._core._poller)
         self._reporter = StatusReporter(self._core, config.node_id)
-        self._tick_s = election_s / _TICKS_PER_ELECTION
         self._closing = False
         self._thread = threading.Thread(target=self._run, name="raft", daemon=True)
         self._thread.start()
@@ -171,10 +174,20 @@ class RaftNode:
         except BlockingIOError:
             return  # the pipe is full, so the thread will wake anyway
 
+    def _start(self, apply: Callable[[], object]) -> Future[Any]:
+        """Most commands end at once, so each tick waits for them, but only for the length of a tick in total."""
+        began = now()
+        applying = self._machine_thread.submit(apply)
+        if not wait([applying], max(0.0, self._patience_s)).done:
+            applying.add_done_callback(lambda _: self._wake())
+        self._patience_s -= now() - began
+        return applying
+
     def _run(self) -> None:
         try:
             while not self._closing:
                 self._woken = False
+                self._patience_s = self._tick_s
                 self._transport.tick()
                 self._core.tick(self._tick_s)
                 self._reporter.refresh()
@@ -182,6 +195,7 @@ class RaftNode:
             # The state in memory may be wrong now. The log on disk is not: a new process starts from it.
             _LOG.exception("the Raft thread failed")
             _die("the Raft thread failed")
+        self._machine_thread.shutdown()  # first, because it wakes this thread through a pipe
         self._core.fail_waiting("this node was closed")
         self._core.reads.fail()
         self._core.destroy()

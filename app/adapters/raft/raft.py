@@ -11,6 +11,7 @@ What is replaced, and why: docs/internals/cluster.md.
 from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, NoReturn, Protocol
 
 from app.adapters.raft import log
@@ -33,7 +34,9 @@ from app.adapters.raft.types import (
     RaftNotLeader,
     RaftOutcomeUnknown,
     RaftStateMachine,
+    StartCommand,
     Waiter,
+    run_at_once,
     set_waiter_error,
     set_waiter_result,
 )
@@ -70,6 +73,7 @@ class RaftOptions:
     wake: Callable[[], None]
     log_error: Callable[[str], None]
     erasures: Callable[[], int] = always_zero
+    start_command: StartCommand = run_at_once
 
 
 class Raft(PySyncObjAdapter):
@@ -96,6 +100,8 @@ class Raft(PySyncObjAdapter):
         self._compact_entries = options.compact_entries
         self._compact_after = 0.0
         self._erasures, self._erased = options.erasures, 0
+        self._start_command = options.start_command
+        self._applying: Waiter | None = None  # the entry after `applied`, while the machine has it
         self._queue: deque[tuple[str, Any, Waiter]] = deque()
         self._waiting: dict[int, tuple[int, Waiter]] = {}
         self._unsent_responses: list[tuple[Any, Message]] = []
@@ -194,27 +200,34 @@ class Raft(PySyncObjAdapter):
         return index
 
     def apply_committed(self) -> None:
-        """Apply committed entries in order, each exactly once."""
-        if self.commit == self.applied:
-            return
-        for _ in range(min(self.commit - self.applied, _APPLIED_PER_TICK)):
+        """Apply committed entries in order, each exactly once. A slow command continues during the next ticks."""
+        before = self.applied
+        while self.applied < min(self.commit, before + _APPLIED_PER_TICK):
             command, index, term = self.log.entry(self.applied + 1)
-            # Before anything that can raise: no entry may be applied twice.
-            self.applied = index
-            result = self._apply_command(command)
-            waiting_term, waiter = self._waiting.pop(index, (0, None))
-            if waiter is None:
-                continue
-            if waiting_term != term:
-                set_waiter_error(waiter, RaftNotLeader(self.leader_id, "a new leader overwrote the command"))
-            elif isinstance(result, RaftError):
-                set_waiter_error(waiter, result)
-            else:
-                set_waiter_result(waiter, result)
+            if self._applying is None:
+                self._applying = self._start_command(partial(self._apply_command, command))
+            if not self._applying.done():
+                break
+            result = self._applying.result()
+            self.applied, self._applying = index, None
+            self._respond(index, term, result)
+        if self.applied == before:
+            return
         if self.applied < self.commit:
             self.wake()
         for hook in list(self.applied_hooks):
             hook(self.applied)
+
+    def _respond(self, index: int, term: int, result: bytes | RaftError) -> None:
+        waiting_term, waiter = self._waiting.pop(index, (0, None))
+        if waiter is None:
+            return
+        if waiting_term != term:
+            set_waiter_error(waiter, RaftNotLeader(self.leader_id, "a new leader overwrote the command"))
+        elif isinstance(result, RaftError):
+            set_waiter_error(waiter, result)
+        else:
+            set_waiter_result(waiter, result)
 
     def _apply_command(self, command: bytes) -> bytes | RaftError:
         if command[:1] != COMMAND_ENTRY:
@@ -231,6 +244,8 @@ class Raft(PySyncObjAdapter):
     def compact(self) -> None:
         """Take a snapshot when the log has grown by `compact_entries` since the last one, or has a secret that
         was erased."""
+        if self._applying is not None:
+            return
         if (erasures := self._erasures()) != self._erased:
             if self.take_snapshot():
                 self.log.forget_before(max(self.log.first, self.applied))
@@ -242,7 +257,7 @@ class Raft(PySyncObjAdapter):
         """Write a snapshot of the applied state, then shorten the log. Whether there is a current snapshot now."""
         if self.applied == self.snapshot_index:
             return True
-        if now() < self._compact_after:
+        if self._applying is not None or now() < self._compact_after:
             return False
         state = self.machine.snapshot()
         if len(state) > limits.RAFT_SNAPSHOT_BYTES_MAX:
@@ -267,6 +282,9 @@ class Raft(PySyncObjAdapter):
 
     def install(self, snapshot: RaftSnapshot) -> None:
         """Replace log and state by a leader's snapshot, which is durable here already."""
+        if self._applying is not None:
+            self._applying.result()  # the snapshot includes that command
+            self._applying = None
         self.snapshot_index = snapshot.index
         self.transfer.reset_log(snapshot)
         self.machine.restore(snapshot.state)

@@ -1,6 +1,6 @@
 """Configuration, state machine, status and errors of the replicated log. `RaftNode` (node.py) starts a member."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from concurrent.futures import Future, InvalidStateError
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -11,7 +11,7 @@ from app.core import limits
 
 
 class RaftStateMachine(Protocol):
-    """The replicated state machine. The node's Raft thread calls its methods, one at a time."""
+    """The replicated state machine. Its methods are called one at a time, but from different threads."""
 
     def apply(self, command: bytes) -> bytes:
         """Apply a command; its result. It must be the same on every node: no clock, no randomness, no I/O.
@@ -140,6 +140,16 @@ class WrongLibrary(StartRefused):
 
 Waiter = Future[Any]
 """The result of a request to the Raft thread. Its caller may cancel it at any time."""
+
+StartCommand = Callable[[Callable[[], object]], Waiter]
+"""Begins to apply a command. If the result is not ready on return, the Raft thread is woken when it is."""
+
+
+def run_at_once(apply: Callable[[], object]) -> Waiter:
+    """A StartCommand without threads, for the simulator."""
+    done: Waiter = Future()
+    done.set_result(apply())
+    return done
 
 
 def set_waiter_result(waiter: Waiter, value: Any) -> None:
