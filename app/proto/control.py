@@ -3,11 +3,11 @@
 Fields have the same names and order in the messages and in core.placement.cluster_map.
 """
 
-from collections.abc import Iterable, Mapping
-from dataclasses import asdict, dataclass, fields
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import asdict, dataclass, fields, replace
 from functools import cache
 from importlib.metadata import version
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from app.core.cluster.state import FORMATS
 from app.core.health.census_report import CensusReport
@@ -169,21 +169,52 @@ def health_message(health: NodeHealth) -> pb.NodeHealth:
     )
 
 
+class _Entry(NamedTuple):
+    """A node's newest health, and the revision at which it last changed in more than its times."""
+
+    health: NodeHealth
+    message: pb.NodeHealth
+    revision: int
+
+
 class HealthMessages:
-    """The newest health of the nodes as messages. Each is made once, and not for every node that asks."""
+    """Builds heartbeat replies. The message of a node is made once, and not for every node that asks."""
 
-    def __init__(self) -> None:
-        self._made: dict[str, tuple[NodeHealth, pb.NodeHealth]] = {}
+    def __init__(self, new_series: Callable[[], bytes]) -> None:
+        """Start a series of revisions. `new_series` returns a value that no other manager or run has used."""
+        self._new_series = new_series
+        self._series = new_series()
+        self._revision = 0
+        self._entries: dict[str, _Entry] = {}
 
-    def of(self, healths: Iterable[NodeHealth]) -> list[pb.NodeHealth]:
-        """One message for each, in order."""
-        before, self._made = self._made, {}
-        for health in healths:
-            made = before.get(health.node_id)
-            if made is None or made[0] is not health:
-                made = health, health_message(health)
-            self._made[health.node_id] = made
-        return [message for _, message in self._made.values()]
+    def reply(self, healths: Iterable[NodeHealth], known: pb.HealthRevision) -> pb.HeartbeatReply:
+        """A reply without its header: the nodes that changed since `known`, or all if that is of another series."""
+        before = self._entries
+        self._entries = {health.node_id: self._updated(before.get(health.node_id), health) for health in healths}
+        if before.keys() - self._entries.keys():  # a partial reply cannot remove a node
+            self._series = self._new_series()
+        is_partial = known.series == self._series
+        since = known.number if is_partial else 0
+        return pb.HeartbeatReply(
+            nodes=[entry.message for entry in self._entries.values() if entry.revision > since],
+            revision=pb.HealthRevision(series=self._series, number=self._revision),
+            is_partial=is_partial,
+        )
+
+    def _updated(self, entry: _Entry | None, health: NodeHealth) -> _Entry:
+        if entry is not None and (entry.health is health or entry.health == health):
+            return entry
+        if entry is not None and _without_times(entry.health) == _without_times(health):
+            return _Entry(health, health_message(health), entry.revision)
+        self._revision += 1
+        return _Entry(health, health_message(health), self._revision)
+
+
+def _without_times(health: NodeHealth) -> NodeHealth:
+    """The time of the last heartbeat matters once a node is down."""
+    if not health.up:
+        return health
+    return replace(health, seen_ms=0, report=health.report and replace(health.report, sent_ms=0))
 
 
 def health_values(reply: pb.HeartbeatReply) -> Mapping[str, NodeHealth]:

@@ -343,21 +343,35 @@ class Pulse(_message.Message):
     led: bool
     def __init__(self, version: _Optional[int] = ..., led: _Optional[bool] = ...) -> None: ...
 
+class HealthRevision(_message.Message):
+    __slots__ = ("series", "number")
+    SERIES_FIELD_NUMBER: _ClassVar[int]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    series: bytes
+    number: int
+    def __init__(self, series: _Optional[bytes] = ..., number: _Optional[int] = ...) -> None: ...
+
 class HeartbeatRequest(_message.Message):
-    __slots__ = ("header", "report")
+    __slots__ = ("header", "report", "known")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     REPORT_FIELD_NUMBER: _ClassVar[int]
+    KNOWN_FIELD_NUMBER: _ClassVar[int]
     header: Header
     report: NodeReport
-    def __init__(self, header: _Optional[_Union[Header, _Mapping]] = ..., report: _Optional[_Union[NodeReport, _Mapping]] = ...) -> None: ...
+    known: HealthRevision
+    def __init__(self, header: _Optional[_Union[Header, _Mapping]] = ..., report: _Optional[_Union[NodeReport, _Mapping]] = ..., known: _Optional[_Union[HealthRevision, _Mapping]] = ...) -> None: ...
 
 class HeartbeatReply(_message.Message):
-    __slots__ = ("header", "nodes")
+    __slots__ = ("header", "nodes", "revision", "is_partial")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    IS_PARTIAL_FIELD_NUMBER: _ClassVar[int]
     header: Header
     nodes: _containers.RepeatedCompositeFieldContainer[NodeHealth]
-    def __init__(self, header: _Optional[_Union[Header, _Mapping]] = ..., nodes: _Optional[_Iterable[_Union[NodeHealth, _Mapping]]] = ...) -> None: ...
+    revision: HealthRevision
+    is_partial: bool
+    def __init__(self, header: _Optional[_Union[Header, _Mapping]] = ..., nodes: _Optional[_Iterable[_Union[NodeHealth, _Mapping]]] = ..., revision: _Optional[_Union[HealthRevision, _Mapping]] = ..., is_partial: _Optional[bool] = ...) -> None: ...
 
 class BarrierRequest(_message.Message):
     __slots__ = ("header",)

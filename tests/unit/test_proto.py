@@ -1,5 +1,6 @@
 """The wire messages: what is committed is what protoc makes, and reports come through it whole."""
 
+import os
 import shutil
 from dataclasses import replace
 
@@ -57,7 +58,7 @@ def test_a_report_comes_through_the_wire_with_every_field(up):
         NodeHealth("gateway-1", up, 6),
         NodeHealth("old", up, 6, NodeReport("old", "metadata", 1)),
     ]
-    messages = HealthMessages()
+    messages = HealthMessages(lambda: os.urandom(8))
     for now in (healths, healths, healths[1:], [replace(healths[1], seen_ms=7), healths[0]]):
-        sent = pb.HeartbeatReply(nodes=messages.of(now)).SerializeToString()
+        sent = messages.reply(now, pb.HealthRevision()).SerializeToString()
         assert health_values(pb.HeartbeatReply.FromString(sent)) == {one.node_id: one for one in now}

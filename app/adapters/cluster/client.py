@@ -481,7 +481,7 @@ class RemoteCluster:
         identity = ClientIdentity(access.node_id, access.cluster_id)
         self._managers = ManagerClient(access.addresses, identity, self._channels, monotonic)
         self._follower = StateFollower(self._managers, self._channels, monotonic)
-        self._health: Mapping[str, NodeHealth] = {}
+        self._last_reply: tuple[pb.HealthRevision, Mapping[str, NodeHealth]] = pb.HealthRevision(), {}
         self._turn = threading.Lock()
 
     def start(
@@ -544,20 +544,25 @@ class RemoteCluster:
 
     def send_heartbeat(self, report: NodeReport) -> None:
         """Report this node's devices to the leader. The response updates `health`. Raises Unavailable."""
-        self._exchange_heartbeat(pb.HeartbeatRequest(report=report_message(report)))
+        revision, known = self._last_reply
+        self._exchange_heartbeat(pb.HeartbeatRequest(report=report_message(report), known=revision), known)
 
     def fetch_health(self) -> Mapping[str, NodeHealth]:
         """The health of all nodes, from the leader now. Raises Unavailable."""
-        self._exchange_heartbeat(pb.HeartbeatRequest())
-        return self._health
+        return self._exchange_heartbeat(pb.HeartbeatRequest(), {})
 
     def health(self) -> Mapping[str, NodeHealth]:
-        """The health of all nodes as of the last heartbeat."""
-        return self._health
+        """The health of all nodes as of the last heartbeat. Only `fetch_health` keeps the times of nodes that are up
+        current."""
+        return self._last_reply[1]
 
-    def _exchange_heartbeat(self, request: pb.HeartbeatRequest) -> None:
+    def _exchange_heartbeat(
+        self, request: pb.HeartbeatRequest, known: Mapping[str, NodeHealth]
+    ) -> Mapping[str, NodeHealth]:
         reply = self._managers.call(control.HEARTBEAT, request, CONTROL_TRY_SECONDS_MAX)
-        self._health = health_values(reply)
+        health = {**known, **health_values(reply)} if reply.is_partial else health_values(reply)
+        self._last_reply = pb.HealthRevision(series=reply.revision.series, number=reply.revision.number), health
+        return health
 
     # --- the managers
 

@@ -5,6 +5,7 @@ so hundreds of nodes can follow the state. Messages are defined in app/proto/con
 """
 
 import asyncio
+import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -57,7 +58,7 @@ class ControlService:
         self._threads = ThreadPoolExecutor(CONTROL_WAITING_MAX, "control")
         self._waiting = 0
         self._offers = StateOffers()
-        self._health = HealthMessages()
+        self._health = HealthMessages(lambda: os.urandom(8))
         self._changed = asyncio.Event()
 
     def handlers(self) -> grpc.GenericRpcHandler:
@@ -108,7 +109,9 @@ class ControlService:
                 deps.heartbeats.record(report_value(request.report), control.release_value(request.header))
             except StoreError as error:
                 await self._abort_with(context, error)
-        return pb.HeartbeatReply(header=self._header(), nodes=self._health.of(deps.heartbeats.health()))
+        reply = self._health.reply(deps.heartbeats.health(), request.known)
+        reply.header.CopyFrom(self._header())
+        return reply
 
     async def _barrier(self, request: pb.BarrierRequest, context: GrpcContext) -> pb.BarrierReply:
         await self._check_header(request.header, context)
