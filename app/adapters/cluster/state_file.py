@@ -412,6 +412,7 @@ def placement_to_json(placement: Placement) -> dict[str, Any]:
         "conversions": to_json(placement.conversions),
         "reserved": placement.reserved,
         "retired": to_json(placement.retired),
+        "zoning": placement.zoning,
     }
     return {
         "groups": placement.groups,
@@ -453,6 +454,7 @@ def placement_from_json(value: Mapping[str, Any]) -> Placement:
         conversions=tuple(map(from_json_reader(Conversion), value.get("conversions", ()))),
         reserved=int(value.get("reserved", 0)),
         retired=tuple(map(int, value.get("retired", ()))),
+        zoning=str(value.get("zoning", "")),
     )
 
 

@@ -146,6 +146,14 @@ class MoveDevices:
 
 
 @dataclass(frozen=True, slots=True)
+class SpreadOverZones:
+    """Begins an epoch whose maps tolerate as many zone failures as the devices allow, unless the current ones do. From
+    format level ZONES."""
+
+    command_id: str
+
+
+@dataclass(frozen=True, slots=True)
 class PutConversion:
     """Starts a conversion, or records its progress. Ignored if it has finished, or if a later one has started. From
     format level LAYOUT_CHANGES."""
@@ -175,6 +183,7 @@ LayoutCommand = (
     | GroupsMoved
     | PutHealSettings
     | MoveDevices
+    | SpreadOverZones
     | PutConversion
     | RetireProfiles
 )
@@ -233,6 +242,7 @@ class RestoredLayout:
     numbered: int
     conversions: tuple[Conversion, ...] = field(default=(), metadata=OMITTED_IF_DEFAULT)
     reserved: int = field(default=0, metadata=OMITTED_IF_DEFAULT)
+    zoning: str = field(default="", metadata=OMITTED_IF_DEFAULT)
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,8 +23,17 @@ from app.core.cluster.commands import (
     ReplaceDevices,
     RetireProfiles,
     SetDeviceState,
+    SpreadOverZones,
 )
-from app.core.cluster.state import LAYOUT_CHANGES, ClusterState, Refused, check_limit, with_entry, without_entries
+from app.core.cluster.state import (
+    LAYOUT_CHANGES,
+    ZONES,
+    ClusterState,
+    Refused,
+    check_limit,
+    with_entry,
+    without_entries,
+)
 from app.core.limits import (
     CAPACITY_CHANGE_PERCENT,
     DEVICES_MAX,
@@ -47,6 +56,8 @@ from app.core.placement.cluster_map import (
     SCRUB,
     STANDARD,
     WAITING,
+    ZONES_FIRST,
+    ZONES_KEPT,
     ZSTD,
     Device,
     Node,
@@ -60,6 +71,7 @@ from app.core.placement.group_assignment import (
     with_missing_maps,
     with_profile,
 )
+from app.core.placement.zones import weak_profiles
 
 _ID: Final = re.compile(r"[0-9a-f]{32}")
 _NAME: Final = re.compile(rf"[!-~]{{1,{NODE_NAME_CHARS_MAX}}}")
@@ -247,6 +259,23 @@ def _move_devices(state: ClusterState, command: MoveDevices) -> ClusterState:
     return _with_placement(state, _begin_epoch(state, changed))
 
 
+def _spread_over_zones(state: ClusterState, command: SpreadOverZones) -> ClusterState:
+    if state.formats < ZONES:
+        raise _invalid("spreading data over zones needs release 0.5.0 on all nodes: finish the upgrade first")
+    if not weak_profiles(state.placement):
+        return state
+    state = _with_placement(state, replace(state.placement, zoning=ZONES_FIRST))
+    return _with_placement(state, _begin_epoch(state, state.placement))
+
+
+def _zoning_of(state: ClusterState) -> str:
+    """Placement.zoning for the next maps. A weak layout of an earlier release is corrected only on request, because
+    that can move much of the data, and the smaller zones may lack the space."""
+    if state.formats < ZONES or state.placement.zoning == ZONES_FIRST:
+        return state.placement.zoning
+    return ZONES_KEPT if weak_profiles(state.placement) else ZONES_FIRST
+
+
 # --- profiles
 
 
@@ -256,7 +285,7 @@ def _put_profile(state: ClusterState, command: PutProfile) -> ClusterState:
     if number_for_profile(placement, profile) is None:
         check_limit(PROFILES_MAX + 1, PROFILES_MAX, "Profiles")
     automatic = placement.automatic and profile.storage_class != STANDARD
-    changed = with_profile(placement, profile)
+    changed = with_profile(replace(placement, zoning=_zoning_of(state)), profile)
     conversions = tuple(
         one
         if one.finished or changed.classes[one.storage_class] == placement.classes[one.storage_class]
@@ -321,6 +350,7 @@ def _begin_epoch(state: ClusterState, changed: Placement, *, urgent: bool = Fals
     """Begin the next epoch after a change of devices. `urgent`: it is never staged. `reverts`: see next_epoch."""
     if state.formats < LAYOUT_CHANGES:
         return next_epoch(changed) if urgent or changed.previous is None else replace(changed, staged=True)
+    changed = replace(changed, zoning=_zoning_of(state))
     begun = replace(next_epoch(changed, reverts=reverts), interim=interim_maps(changed))
     return begun if begun.pending else _without_transition(begun)
 
@@ -330,8 +360,9 @@ def _without_transition(placement: Placement) -> Placement:
     return replace(placement, devices=devices, pending={}, previous=None, interim={})
 
 
-def with_staged_epoch_begun(state: ClusterState) -> ClusterState:
-    """Begin an epoch that was staged before an upgrade, as soon as the format level allows it."""
+def with_upgraded_layout(state: ClusterState) -> ClusterState:
+    """Adopt the rules of a new format level, and begin an epoch that was staged before. No other data moves."""
+    state = _with_placement(state, replace(state.placement, zoning=_zoning_of(state)))
     is_due = state.placement.staged and state.formats >= LAYOUT_CHANGES
     return _with_placement(state, _begin_epoch(state, state.placement)) if is_due else state
 
@@ -363,6 +394,7 @@ LAYOUT_TRANSITIONS: Final[Mapping[type, Callable[[ClusterState, Any], ClusterSta
     ReplaceDevices: _replace_devices,
     RemoveDevices: _remove,
     MoveDevices: _move_devices,
+    SpreadOverZones: _spread_over_zones,
     PutProfile: _put_profile,
     PutConversion: _put_conversion,
     RetireProfiles: _retire_profiles,

@@ -110,6 +110,7 @@ def _restored_placement(layout: RestoredLayout) -> Placement:
         healing=layout.healing,
         conversions=layout.conversions,
         reserved=layout.reserved,
+        zoning=layout.zoning,
     )
 
 

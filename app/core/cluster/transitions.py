@@ -19,7 +19,7 @@ from app.core.cluster.commands import (
 )
 from app.core.cluster.entity_transitions import ENTITY_TRANSITIONS, change_entity, with_renamed_entity
 from app.core.cluster.key_deletion import KEY_DELETION_TRANSITIONS, destroyed_key_count, existing_kms_key
-from app.core.cluster.layout_transitions import with_staged_epoch_begun
+from app.core.cluster.layout_transitions import with_upgraded_layout
 from app.core.cluster.remotes import SEALED_AS
 from app.core.cluster.restore_transitions import RESTORE_TRANSITIONS
 from app.core.cluster.state import (
@@ -71,7 +71,7 @@ def _remove_manager(state: ClusterState, command: RemoveManagerAddress) -> Clust
 
 
 def _raise_formats(state: ClusterState, command: RaiseFormats) -> ClusterState:
-    return with_staged_epoch_begun(replace(state, formats=max(state.formats, command.formats)))
+    return with_upgraded_layout(replace(state, formats=max(state.formats, command.formats)))
 
 
 MANAGER_TRANSITIONS: Final[Mapping[type, Callable[[ClusterState, Any], ClusterState]]] = {

@@ -49,6 +49,13 @@ class Profile:
         return self.data + self.parity
 
     @property
+    def text(self) -> str:
+        """The redundancy as text: "3 copies", "4+2"."""
+        if self.erasure:
+            return f"{self.data}+{self.parity}"
+        return f"{self.width} " + ("copy" if self.width == 1 else "copies")
+
+    @property
     def needed(self) -> int:
         """Fragments (or copies) needed to read a chunk."""
         return self.data if self.erasure else 1
@@ -131,6 +138,9 @@ class Layout:
 NO_LAYOUT: Final = Layout(0)
 STANDARD: Final = "STANDARD"  # its profile applies to every storage class without one
 
+ZONES_KEPT: Final = "kept"  # a new map tolerates as many zone failures as the former one, if the devices allow it
+ZONES_FIRST: Final = "first"  # and more if they allow it, even if a node then holds several fragments of a group
+
 REPAIR: Final = "repair"
 REBALANCE: Final = "rebalance"
 SCRUB: Final = "scrub"
@@ -180,6 +190,7 @@ class Placement:
     - `conversions`: the latest one of each storage class.
     - `retired`: former profiles that are known to have no chunks.
     - `reserved`: profile numbers up to this one may have been assigned in a state that a restore replaced.
+    - `zoning`: ZONES_KEPT or ZONES_FIRST. "" below the format level ZONES, where nodes rank above zones.
     """
 
     groups: int = DEFAULT_GROUP_COUNT
@@ -198,6 +209,7 @@ class Placement:
     conversions: tuple[Conversion, ...] = ()
     retired: tuple[int, ...] = ()
     reserved: int = 0
+    zoning: str = ""
 
     def profiles_in_use(self) -> list[Profile]:
         """The profiles that may have chunks."""

@@ -8,7 +8,6 @@ from collections import Counter, deque
 from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 from hashlib import blake2b
-from itertools import accumulate
 from typing import Final
 
 from app.core.limits import PROFILES_MAX
@@ -17,6 +16,7 @@ from app.core.placement.cluster_map import (
     DRAINING,
     IN,
     STANDARD,
+    ZONES_FIRST,
     Device,
     GroupMap,
     Layout,
@@ -27,31 +27,85 @@ from app.core.placement.cluster_map import (
     group_of,
     replicated_profile,
 )
+from app.core.placement.margins import failures_survived
+from app.core.placement.zones import (
+    ZoneGoal,
+    ZonePlan,
+    guaranteed_tolerance,
+    keeps_zone_tolerance,
+    plan_for_map,
+    room_of_zones,
+    smallest_bound,
+    tolerance_of_shares,
+    zone_of,
+)
 
 
 def assign_groups(
-    devices: Mapping[int, Device], nodes: Mapping[str, Node], width: int, groups: int, former: GroupMap | None
+    devices: Mapping[int, Device],
+    nodes: Mapping[str, Node],
+    width: int,
+    groups: int,
+    former: GroupMap | None,
+    plan: ZonePlan | None = None,
 ) -> GroupMap:
     """The map for profiles of a width over the devices that are IN; () for every group without such a device.
 
     Each device gets groups in proportion to its capacity, within the bounds: a device at most once in a group, and as
     few fragments of a group on one node, then in one zone, as possible. `former`: the previous map. Only what shares
-    and bounds require is changed, and a device that stays in a group keeps its position.
+    and bounds require is changed, and a device that stays in a group keeps its position. `plan`: the zone
+    failures that the map must tolerate, and the bound per node that they need.
     """
     members = [devices[number] for number in sorted(devices) if devices[number].state == IN]
     if not members:
         return ((),) * groups
-    spread = spread_bounds(members, nodes, width)
+    spread = spread_bounds(members, nodes, width, plan.of_node if plan else 0)
     capacities = [device.capacity_bytes for device in members]
     index = {device.number: position for position, device in enumerate(members)}
     slots = [_remaining_slots(homes, index, spread.width) for homes in former or ()]
     if any(device != EMPTY_SLOT for group in slots for device in group):
-        held = _counts(slots, len(members))
-        moves = MapAdjuster(slots, device_shares(capacities, spread, groups, held), spread)
-        moves.settle()
+        shares = device_shares(capacities, spread, groups, _counts(slots, len(members)))
+        room = room_of_zones(members, nodes, spread.of_node)
+        MapAdjuster(slots, shares, spread, _goals_beyond_bounds(plan, shares, spread, room) if plan else ()).settle()
     else:
         slots = assign_from_scratch(device_shares(capacities, spread, groups, [0] * len(members)), spread, groups)
     return tuple(tuple(members[device].number for device in group) for group in slots)
+
+
+def _goals_beyond_bounds(
+    plan: ZonePlan, shares: Sequence[int], spread: "SpreadBounds", room: Sequence[int]
+) -> list[ZoneGoal]:
+    """The goals that the bound per zone does not ensure. Four copies in three zones, for example, survive the loss of
+    two zones only if every zone has one."""
+    by_zone = [0] * len(room)
+    for zone, share in zip(spread.zone, shares, strict=True):
+        by_zone[zone] += share
+    goals = []
+    for spare, zones in plan.goals:
+        free = tolerance_of_shares(by_zone, sum(shares) // spread.width, spare) if plan.may_raise else 0
+        if max(zones, free) > guaranteed_tolerance(room, spread.width, spare):
+            goals.append(ZoneGoal(spare, max(zones, free)))
+    return goals
+
+
+def _with_moves_inside_zones(placement: Placement, before: tuple[int, ...], after: tuple[int, ...]) -> tuple[int, ...]:
+    """The homes `after`, with each new device at a position that its zone had before, where there is one.
+
+    Fragments move independently. A zone that gained one before it lost another would hold too many in between.
+    """
+    if len(before) != len(after):
+        return after
+    positions = [position for position, number in enumerate(after) if number != before[position]]
+    coming = [after[position] for position in positions]
+    chosen = {}
+    for position in positions:
+        zone = zone_of(placement, before[position])
+        successor = next((number for number in coming if zone_of(placement, number) == zone), None)
+        if successor is not None:
+            chosen[position] = successor
+            coming.remove(successor)
+    chosen.update(zip([position for position in positions if position not in chosen], coming, strict=True))
+    return tuple(chosen.get(position, number) for position, number in enumerate(after))
 
 
 def _remaining_slots(homes: tuple[int, ...], index: Mapping[int, int], width: int) -> list[int]:
@@ -81,7 +135,7 @@ def handoffs(placement: Placement, blob_id: BlobId) -> tuple[int, ...]:
 
 def handoffs_of_group(placement: Placement, width: int, group: int) -> tuple[int, ...]:
     """All devices IN or DRAINING that are not a home of the group, in an order specific to the group. Devices on
-    nodes without a home of the group come first. Takes 0.1 ms for a hundred devices."""
+    nodes without a home of the group come first, and zones take turns. Takes 0.2 ms for a hundred devices."""
     homes = placement.current.homes(width, group)
     devices = placement.devices
     used = {devices[number].node_id for number in homes if number in devices}
@@ -91,7 +145,17 @@ def handoffs_of_group(placement: Placement, width: int, group: int) -> tuple[int
         return devices[number].node_id in used, blake2b(seed + number.to_bytes(4, "big"), digest_size=8).digest()
 
     others = (n for n, device in devices.items() if device.state in (IN, DRAINING) and n not in homes)
-    return tuple(sorted(others, key=rank))
+    ranked = sorted(others, key=rank)
+    if not placement.zoning:
+        return tuple(ranked)
+    homes_by_zone = Counter(zone_of(placement, number) for number in homes if number in devices)
+    turns = Counter[str]()
+    keys = {}
+    for number in ranked:
+        zone = zone_of(placement, number)
+        turns[zone] += 1
+        keys[number] = turns[zone], homes_by_zone[zone]
+    return tuple(sorted(ranked, key=keys.__getitem__))
 
 
 # Shares: the number of groups of each device, and the bounds on fragments per node and zone.
@@ -113,24 +177,16 @@ class SpreadBounds:
     zone: tuple[int, ...]
 
 
-def spread_bounds(devices: Sequence[Device], nodes: Mapping[str, Node], width: int) -> SpreadBounds:
-    """The tightest bounds for groups of min(width, len(devices)) fragments."""
+def spread_bounds(devices: Sequence[Device], nodes: Mapping[str, Node], width: int, of_node: int = 0) -> SpreadBounds:
+    """The tightest bounds for groups of min(width, len(devices)) fragments. `of_node`: a looser bound per node."""
     width = min(width, len(devices))
     node_ids = sorted({device.node_id for device in devices})
     zones = sorted({nodes[node_id].zone for node_id in node_ids})
     node = tuple(node_ids.index(device.node_id) for device in devices)
     zone = tuple(zones.index(nodes[device.node_id].zone) for device in devices)
     node_sizes = [node.count(index) for index in range(len(node_ids))]
-    of_node = _smallest_bound(node_sizes, width)
-    zone_sizes = [0] * len(zones)
-    for node_id, size in zip(node_ids, node_sizes, strict=True):
-        zone_sizes[zones.index(nodes[node_id].zone)] += min(size, of_node)
-    return SpreadBounds(width, of_node, _smallest_bound(zone_sizes, width), node, zone)
-
-
-def _smallest_bound(sizes: Sequence[int], width: int) -> int:
-    """The smallest bound per domain with which all domains together still hold `width` fragments."""
-    return next(bound for bound in range(1, width + 1) if sum(min(size, bound) for size in sizes) >= width)
+    of_node = max(of_node, smallest_bound(node_sizes, width))
+    return SpreadBounds(width, of_node, smallest_bound(room_of_zones(devices, nodes, of_node), width), node, zone)
 
 
 def device_shares(capacities: Sequence[int], spread: SpreadBounds, groups: int, held: Sequence[int]) -> list[int]:
@@ -267,8 +323,11 @@ def assign_from_scratch(shares: Sequence[int], spread: SpreadBounds, groups: int
 class MapAdjuster:
     """Changes a map to new shares and bounds. `slots`: devices of each group, EMPTY_SLOT for missing ones."""
 
-    def __init__(self, slots: list[list[int]], shares: Sequence[int], spread: SpreadBounds) -> None:
+    def __init__(
+        self, slots: list[list[int]], shares: Sequence[int], spread: SpreadBounds, goals: Sequence[ZoneGoal] = ()
+    ) -> None:
         self.slots = slots
+        self._goals = goals
         self._spread = spread
         self._node = spread.node
         self._zone = [~zone for zone in spread.zone]  # nodes are >= 0 and zones < 0, so one table holds both
@@ -289,6 +348,7 @@ class MapAdjuster:
         it."""
         for group in range(len(self.slots)):
             self._enforce_bounds(group)
+            self._enforce_goals(group)
         empties = [
             (placement_hash(group, _MASK), group) for group, devices in enumerate(self.slots) if EMPTY_SLOT in devices
         ]
@@ -320,6 +380,15 @@ class MapAdjuster:
 
     def _fits(self, group: int, device: int, instead_of: int = EMPTY_SLOT) -> bool:
         """Whether a device can join a group, with `instead_of` leaving it."""
+        is_within_bounds = self._is_within_bounds(group, device, instead_of)
+        return is_within_bounds and (not self._goals or self._meets_goals(group, device, instead_of))
+
+    def _meets_goals(self, group: int, device: int = EMPTY_SLOT, instead_of: int = EMPTY_SLOT) -> bool:
+        members = [member for member in (*self.slots[group], device) if member not in (EMPTY_SLOT, instead_of)]
+        by_zone = Counter(self._zone[member] for member in members)
+        return all(goal.is_met(by_zone.values()) for goal in self._goals)
+
+    def _is_within_bounds(self, group: int, device: int, instead_of: int = EMPTY_SLOT) -> bool:
         if device in self.slots[group]:
             return False
         node, zone, held = self._node[device], self._zone[device], self._held[group]
@@ -342,6 +411,17 @@ class MapAdjuster:
                 for device in crowd[: len(crowd) - most]:
                     self._put(group, self.slots[group].index(device), EMPTY_SLOT)
 
+    def _enforce_goals(self, group: int) -> None:
+        """Empty slots of the fullest zones until the group meets the goals."""
+        held = self._held[group]
+        while self._goals and not self._meets_goals(group):
+            members = [member for member in self.slots[group] if member != EMPTY_SLOT]
+            device = min(
+                members,
+                key=lambda member: (-held[self._zone[member]], self._lacks[member], placement_hash(group, member)),
+            )
+            self._put(group, self.slots[group].index(device), EMPTY_SLOT)
+
     def _fill(self, group: int) -> None:
         """Fill empty slots from the zone, then the node, then the device that is furthest below its share."""
         for position, device in enumerate(self.slots[group]):
@@ -349,7 +429,10 @@ class MapAdjuster:
                 self._put(group, position, self._best(group))
 
     def _best(self, group: int) -> int:
-        fitting = [device for device in range(len(self._lacks)) if self._fits(group, device)]
+        fitting = [device for device in range(len(self._lacks)) if self._is_within_bounds(group, device)]
+        if self._goals:  # the emptiest zones lead to the most even spread, which meets every goal
+            fewest = min(self._held[group].get(self._zone[device], 0) for device in fitting)
+            fitting = [device for device in fitting if self._held[group].get(self._zone[device], 0) == fewest]
         lacking = [device for device in fitting if self._lacks[device] > 0]
         lacks, domains = self._lacks, self._domain_lacks
         if not lacking:
@@ -492,7 +575,12 @@ def widths(placement: Placement) -> list[int]:
 
 
 def _map(placement: Placement, width: int, former: GroupMap | None) -> GroupMap:
-    return assign_groups(placement.devices, placement.nodes, width, placement.groups, former)
+    may_raise = placement.zoning == ZONES_FIRST or former is None
+    plan = plan_for_map(placement, width, former, may_raise=may_raise) if placement.zoning else None
+    groups = assign_groups(placement.devices, placement.nodes, width, placement.groups, former, plan)
+    if plan is None or former is None:
+        return groups
+    return tuple(_with_moves_inside_zones(placement, *homes) for homes in zip(former, groups, strict=True))
 
 
 def _homes_of_bytes(placement: Placement, width: int, groups: GroupMap) -> GroupMap:
@@ -521,15 +609,24 @@ def with_default_profile(placement: Placement) -> Placement:
 
 
 def default_profile(placement: Placement) -> Profile | None:
-    """The default by the number of nodes with a device IN: erasure coding 4+2 from six on, 3 copies from three on,
-    else 2 copies, or 1 with a single device. None without a device."""
+    """The default by the number of nodes with a device IN: erasure coding 4+2 from six on if the zones allow it,
+    3 copies from three on, else 2 copies, or 1 with a single device. None without a device."""
     members = [device for device in placement.devices.values() if device.state == IN]
     nodes = len({device.node_id for device in members})
-    if nodes >= 6:
+    if nodes >= 6 and _zones_allow(placement, erasure_coded_profile(0, STANDARD, 4, 2)):
         return erasure_coded_profile(0, STANDARD, 4, 2)
     if nodes >= 3:
         return replicated_profile(0, STANDARD, 3)
     return replicated_profile(0, STANDARD, min(2, len(members))) if members else None
+
+
+def _zones_allow(placement: Placement, coded: Profile) -> bool:
+    """Whether STANDARD may change from three copies to this profile. It must tolerate as many zone failures; in a new
+    cluster, one is enough. If objects are already stored with it, the change lowers nothing."""
+    if not placement.zoning or any(replace(profile, number=0) == coded for profile in placement.profiles_in_use()):
+        return True
+    copies = replicated_profile(0, STANDARD, 3)
+    return keeps_zone_tolerance(placement, copies, coded, at_most=copies.width if STANDARD in placement.classes else 1)
 
 
 def host_losses_survived(placement: Placement, profile: Profile) -> int:
@@ -542,7 +639,7 @@ def host_losses_survived(placement: Placement, profile: Profile) -> int:
             return 0
         of_hosts = Counter(node_of[homes[index % len(homes)]] for index in range(profile.width))
         shares.add(tuple(sorted(of_hosts.values(), reverse=True)))
-    return min((_losses(share, profile.width - profile.needed) for share in shares), default=0)
+    return min((failures_survived(share, profile.width - profile.needed) for share in shares), default=0)
 
 
 def disk_losses_survived(placement: Placement, profile: Profile) -> int:
@@ -552,16 +649,7 @@ def disk_losses_survived(placement: Placement, profile: Profile) -> int:
         for homes in placement.current.maps.get(profile.width, ())
         if homes
     }
-    return min((_losses(share, profile.width - profile.needed) for share in shares), default=0)
-
-
-def _losses(share: tuple[int, ...], spare: int) -> int:
-    """Return how many hosts or devices can fail in the worst case.
-
-    `share`: fragments of a group per host or device, most first. `spare`: fragments that can be lost.
-    """
-    lost = list(accumulate(share))
-    return sum(count <= spare for count in lost)
+    return min((failures_survived(share, profile.width - profile.needed) for share in shares), default=0)
 
 
 def with_profile(placement: Placement, profile: Profile) -> Placement:

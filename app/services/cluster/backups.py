@@ -210,6 +210,7 @@ def begin_restore_command(contents: ClusterState, restore_id: str) -> BeginResto
         numbered=placement.numbered,
         conversions=placement.conversions,
         reserved=placement.reserved,
+        zoning=placement.zoning,
     )
     return BeginRestore("", restore_id, contents.version, contents.cluster_id, contents.database_id, layout)
 

@@ -12,6 +12,7 @@ from app.core.errors import CommandRefused
 from app.core.harm import UNREADABLE, Harm
 from app.core.placement.cluster_map import OUT, WAITING, Device, NodeHealth, NodeReport, Placement, Profile
 from app.core.placement.group_assignment import spread_bounds
+from app.core.placement.zones import most_fragments_per_node
 from app.ports.storage import DEVICE_UP
 
 Health = Mapping[str, NodeHealth]
@@ -128,7 +129,7 @@ def _before_marking_out(placement: Placement, profile: Profile, leaving: Set[int
 
 def _worst_case(placement: Placement, devices: Sequence[Device], width: int, absent: Set[int]) -> int:
     """The most fragments of one chunk that any layout of these devices puts on absent ones."""
-    bounds = spread_bounds(devices, placement.nodes, width)
+    bounds = spread_bounds(devices, placement.nodes, width, most_fragments_per_node(placement, devices, width))
     by_node = Counter(one.node_id for one in devices if one.number in absent)
     homes = min(bounds.width, sum(min(count, bounds.of_node) for count in by_node.values()))
     each, rest = divmod(width, bounds.width)  # with too few devices, some hold several fragments
