@@ -5,10 +5,11 @@ chunk durably; the rest is stored in the background. A device that is down or la
 put below the quorum leaves nothing behind. See docs/internals/cluster.md.
 """
 
+from collections import Counter
 from collections.abc import Callable, Container, Iterator, Sequence
 from functools import partial
 from heapq import merge
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import gevent
 from gevent.event import AsyncResult
@@ -18,8 +19,9 @@ from gevent.queue import Queue
 from app.core import limits
 from app.core.errors import Conflict, DataUnavailable, Full, StoreError
 from app.core.model import BlobId
-from app.core.placement.cluster_map import ZSTD, Profile, blob_id_of, fragment_id
+from app.core.placement.cluster_map import ZSTD, Placement, Profile, blob_id_of, fragment_id
 from app.core.placement.group_assignment import handoffs
+from app.core.placement.zones import zone_of
 from app.ports.storage import BlobFootprint, BlobName, ChunkStoreStats
 from app.runtime.buffers import MemoryBudget
 from app.runtime.greenlets import run_beside
@@ -201,6 +203,16 @@ def _stats_of(deps: PlacementDeps, number: int) -> ChunkStoreStats | None:
         return None
 
 
+_ZONE: Final = 0
+_HOST: Final = 1
+
+
+def _domains_of(placement: Placement, number: int) -> tuple[str, str]:
+    """The zone and the host of a device."""
+    device = placement.devices.get(number)
+    return ("", "") if device is None else (zone_of(placement, number), device.node_id)
+
+
 class FragmentWrite(NamedTuple):
     """The write of fragment (or copy) `fragment` to device number `device`."""
 
@@ -212,7 +224,8 @@ class WriteProgress:
     """The state of one put: which writes were started, which fragments are durable, and where to write next. Pure.
 
     `handoffs` is called once, and only when a home device fails. `is_promising` is False for a device that is likely
-    down or slow; it is tried only when no other is left. `devices_up`: see fragments.write_quorum."""
+    down or slow; it is tried only when no other is left. `devices_up`: see fragments.write_quorum. `domains_of`:
+    the zone and the host of a device."""
 
     def __init__(
         self,
@@ -221,7 +234,9 @@ class WriteProgress:
         handoffs: Callable[[], Sequence[int]],
         is_promising: Callable[[int], bool] = lambda number: True,
         devices_up: Callable[[], int] | None = None,
+        domains_of: Callable[[int], tuple[str, str]] = lambda number: ("", ""),
     ) -> None:
+        self._domains_of = domains_of
         self._profile = profile
         self._devices_up = devices_up
         self._homes = homes
@@ -270,23 +285,22 @@ class WriteProgress:
             return False
         return len(set(self.durable.values())) >= write_quorum(self._profile, self._devices_up)
 
-    def awaits_host_redundancy(self, node_of: Callable[[int], str], late: Container[FragmentWrite]) -> bool:
-        """Whether the loss of one host would lose the chunk now, but not once the pending writes are done. That happens
-        when a host stores several fragments. Writes that are `late` or unlikely to succeed do not count."""
-        durable = [(fragment, node_of(device)) for fragment, device in self.durable.items()]
-        if self._survives_any_host(durable):
-            return False
-        expected = (step for step in self.pending if step not in late and self._is_promising(step.device))
-        return self._survives_any_host([*durable, *((step.fragment, node_of(step.device)) for step in expected)])
+    def awaits_redundancy(self, late: Container[FragmentWrite]) -> bool:
+        """Whether the loss of one host or zone would lose the chunk now, but not once the pending writes are done. That
+        happens when one stores several fragments. Writes that are `late` or unlikely to succeed do not count."""
+        durable = [FragmentWrite(*step) for step in self.durable.items()]
+        expected = [step for step in self.pending if step not in late and self._is_promising(step.device)]
+        return any(
+            not self._survives_any(level, durable) and self._survives_any(level, [*durable, *expected])
+            for level in (_HOST, _ZONE)
+        )
 
-    def _survives_any_host(self, fragments: Sequence[tuple[int, str]]) -> bool:
-        """Return whether the blob stays readable after the loss of any one host.
-
-        `fragments`: the index and the host of each.
-        """
+    def _survives_any(self, level: int, steps: Sequence[FragmentWrite]) -> bool:
+        """Whether these fragments stay readable after the loss of any one host or zone."""
+        fragments = [(step.fragment, self._domains_of(step.device)[level]) for step in steps]
         return all(
-            len({index for index, host in fragments if host != lost}) >= self._profile.needed
-            for lost in {host for _, host in fragments}
+            len({index for index, domain in fragments if domain != lost}) >= self._profile.needed
+            for lost in {domain for _, domain in fragments}
         )
 
     @property
@@ -321,11 +335,29 @@ class WriteProgress:
             self._spares = sorted(self._handoffs(), key=lambda number: not self._is_promising(number))
         home = next((step for step in self._left_out if step.fragment == index), None)
         if self._spares and (home is None or self._is_promising(self._spares[0])):
-            return self._begun(FragmentWrite(index, self._spares.pop(0)))
+            return self._begun(FragmentWrite(index, self._take_spare(self._spares, index)))
         if home is None:
             return None
         self._left_out.remove(home)
         return self._begun(home)
+
+    def _take_spare(self, spares: list[int], index: int) -> int:
+        """Take the first handoff in the zone, and then on the host, with the fewest other fragments."""
+        places = {other: self._home(other) for other in range(self._profile.width)}
+        for step in self._left_out:
+            del places[step.fragment]
+        places.update(self.begun)  # the latest write of each fragment
+        places.update(self.durable)
+        others = [self._domains_of(device) for other, device in places.items() if other != index]
+        zones, hosts = Counter(domains[_ZONE] for domains in others), Counter(domains[_HOST] for domains in others)
+
+        def crowding(number: int) -> tuple[bool, int, int]:
+            zone, host = self._domains_of(number)
+            return not self._is_promising(number), zones[zone], hosts[host]
+
+        spare = min(spares, key=crowding)
+        spares.remove(spare)
+        return spare
 
     def _begun(self, step: FragmentWrite) -> FragmentWrite:
         self.pending.add(step)
@@ -351,7 +383,12 @@ class FragmentWriter:
         placement = self._deps.placement()
         profile, homes = profile_and_homes(placement, name.blob_id)
         progress = WriteProgress(
-            profile, homes, partial(handoffs, placement, name.blob_id), self._is_promising, self._deps.devices_up
+            profile,
+            homes,
+            partial(handoffs, placement, name.blob_id),
+            self._is_promising,
+            self._deps.devices_up,
+            partial(_domains_of, placement),
         )
         memory = encoding_memory_bytes(profile, len(data))
         self._budget.take(memory)
@@ -438,15 +475,10 @@ class _QuorumWrite:
             self._start(step)
 
     def may_acknowledge(self) -> bool:
-        """Whether the put can return: it has its quorum, and waiting would not protect it from the loss of a host."""
+        """Whether the put can return: it has its quorum, and waiting would not protect it from the loss of a host or
+        zone."""
         progress = self._progress
-        return progress.has_quorum and not (
-            progress.pending and progress.awaits_host_redundancy(self._node_of, self._late)
-        )
-
-    def _node_of(self, number: int) -> str:
-        device = self._deps.placement().devices.get(number)
-        return "" if device is None else device.node_id
+        return progress.has_quorum and not (progress.pending and progress.awaits_redundancy(self._late))
 
     def run_until(self, enough: Callable[[], bool], until_s: float) -> None:
         """Process responses and start further writes until `enough()`, until no write is in flight, or until

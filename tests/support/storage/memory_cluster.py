@@ -245,7 +245,7 @@ def placement_of(profile: Profile, devices: int, groups: int = 16, turn: int = 0
     )
     return Placement(
         groups=groups,
-        nodes={f"n{number}": Node(f"n{number}", "", f"z{number % 3}", 0) for number in range(1, devices + 1)},
+        nodes={f"n{number}": Node(f"n{number}", "", "default", 0) for number in range(1, devices + 1)},
         devices={number: Device(number, f"{number:032x}", f"n{number}", 1, IN) for number in range(1, devices + 1)},
         profiles={profile.number: profile},
         classes={profile.storage_class: profile.number},
