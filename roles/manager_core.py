@@ -78,7 +78,7 @@ class ManagerCore:
     async def serve(self) -> int:
         """Serve until SIGTERM; returns the exit code 0."""
         settings = self.config.settings
-        deps = ControlServiceDeps(self.member.node_id, self.authority, self.heartbeats, self.machine)
+        deps = ControlServiceDeps(self.member.node_id, self.authority, self.heartbeats, self.machine, settings.zone)
         service = ControlService(deps)
         self.machine.watch(service.on_state_changed)
         own = node_tls.create_identity(settings.cluster_secret, settings.node_id, settings.cluster_secret_secondary)

@@ -168,6 +168,7 @@ def format_status(response: Row) -> list[str]:
         f"epoch       {response['epoch']}, control state version {response['version']}",
         f"healed      {healed}",
         *_redundancy_of_cluster(response.get("redundancy")),
+        *_zones(response.get("zones")),
         *_metadata(response.get("metadata"), 12, problems=False),
         *_health(response, 12),
         f"nodes       {_nodes(nodes)}",
@@ -276,6 +277,23 @@ def _redundancy_of_cluster(report: Row | None) -> list[str]:
     elif data > hosts:
         fail += f" (object data alone survives the loss of {data})"
     return [f"redundancy  {_since(report['level'], report['level'], report)}; {fail}"]
+
+
+def _zones(report: Row | None) -> list[str]:
+    """Nothing for a single zone. Managers before 0.5.0 do not send it."""
+    if report is None or len(report["names"]) < 2:
+        return []
+    may_fail = {scope: "unknown" if count is None else count for scope, count in report["may_fail"].items()}
+    lines = [
+        "{names}; zone failures tolerated: {reads} for reads, {writes} for writes".format(
+            names=", ".join(report["names"]), **may_fail
+        ),
+        "object data {data_reads} for reads and {data_writes} for writes, database {database}, gateways {gateways}, "
+        "managers {managers}".format(**may_fail),
+    ]
+    if report["without_zone"]:
+        lines.append(f"the zone of {', '.join(report['without_zone'])} is unknown; see docs/zones.md")
+    return [f"zones       {line}" for line in lines]
 
 
 def _metadata(report: Row | None, width: int, *, problems: bool = True) -> list[str]:
@@ -481,7 +499,9 @@ def format_rehearsal(response: Row) -> list[str]:
         *format_harm(response.get("harm", ()), "--lost"),
         "",
     ]
-    columns = ("objects", "storage_class", "kept_as", "hosts_may_fail", "disks_may_fail")
+    columns = ["objects", "storage_class", "kept_as", "hosts_may_fail", "disks_may_fail"]
+    if any(row.get("zones_may_fail") or row.get("zones_may_fail_after") for row in response["redundancy"]):
+        columns.append("zones_may_fail")
     rows = [
         {name: _change(one[name], one.get(f"{name}_after", one[name])) for name in columns}
         for one in response["redundancy"]

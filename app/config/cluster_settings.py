@@ -65,11 +65,12 @@ class ClusterSettings(ListenerSettings):
         "whether a cluster exists.",
     )
     zone: str = setting(
-        (CLUSTER, (FILE_HOST,)),
+        (CLUSTER, (*CLUSTER_ROLES, DATABASE_MEMBER)),
         form.zone,
         "default",
         "name",
-        "Failure zone of this file host, such as its rack. Copies are spread over zones.",
+        "Failure zone of this node, such as its rack. Data is spread over the zones of the file hosts. Other roles "
+        "default to the zone of the file host at their address.",
     )
     metadata_url: str = setting(
         (CLUSTER, (GATEWAY,)),

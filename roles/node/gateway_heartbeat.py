@@ -115,6 +115,7 @@ class GatewayHeartbeat:
                 report,
                 directory=bool(settings.ldap_url),
                 node_tls=settings.node_tls,
+                zone=settings.zone,
                 unready=verdict.unready[: limits.NODE_NAME_CHARS_MAX],
                 database=self._database[: limits.NODE_NAME_CHARS_MAX],
                 database_replicas=self._replicas if is_recent else 0,

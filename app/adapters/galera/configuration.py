@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from pymysql.converters import escape_string
 
-from app.core.health.database_space import MEMBER_DISK_TABLE
+from app.core.health.database_space import MEMBER_DISK_TABLE, MEMBER_ZONE_VIEW
 from app.core.limits import MEMBER_PORTS
 from app.core.memory_budgets import galera_cache, redo_log
 
@@ -57,6 +57,7 @@ class MemberOptions:
     password: str = field(repr=False)
     migration_password: str = field(repr=False)
     extra: Path | None = None
+    zone: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,11 +149,14 @@ def accounts_script(options: MemberOptions, local: LocalAccess) -> str:
         f"CREATE DATABASE IF NOT EXISTS {MEMBER_DISK_TABLE.partition('.')[0]}",
         f"CREATE TABLE IF NOT EXISTS {MEMBER_DISK_TABLE} "
         "(id INT PRIMARY KEY, bytes_free BIGINT, bytes_total BIGINT, measured_s BIGINT) ENGINE = MEMORY",
+        f"CREATE OR REPLACE SQL SECURITY INVOKER VIEW {MEMBER_ZONE_VIEW} "
+        f"AS SELECT '{escape_string(options.zone)}' AS name",
     ]
     for user, (password, privileges) in users.items():
         statements.append(f"CREATE OR REPLACE USER {user}@'%' IDENTIFIED BY '{escape_string(password)}'")
         statements.append(f"GRANT {privileges} ON zapfs.* TO {user}@'%'")
         statements.append(f"GRANT SELECT ON {MEMBER_DISK_TABLE} TO {user}@'%'")
+        statements.append(f"GRANT SELECT ON {MEMBER_ZONE_VIEW} TO {user}@'%'")
     return "".join(f"{statement};\n" for statement in statements)
 
 

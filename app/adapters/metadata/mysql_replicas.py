@@ -19,7 +19,7 @@ from app.adapters.metadata.mysql_dump import as_text, query
 from app.adapters.metadata.mysql_errors import ReadOnlyServer, UnsupportedServer, is_connection_lost
 from app.adapters.metadata.mysql_writer import lists_all_members
 from app.core.errors import Unavailable
-from app.core.health.database_space import MEMBER_DISK_TABLE, DatabaseSpace, MemberDisks, member_floor
+from app.core.health.database_space import MEMBER_DISK_TABLE, MEMBER_ZONE_VIEW, DatabaseSpace, MemberDisks, member_floor
 from app.core.limits import (
     DATABASE_MEMBERS_MAX,
     DATABASE_OBSERVATION_SECONDS_MAX,
@@ -44,6 +44,7 @@ _GROUP_LAG: Final = (
     "FROM performance_schema.replication_group_member_stats"
 )
 _DISK: Final = f"SELECT min(bytes_free), min(bytes_total), UNIX_TIMESTAMP() - min(measured_s) FROM {MEMBER_DISK_TABLE}"
+_ZONE: Final = f"SELECT name FROM {MEMBER_ZONE_VIEW}"
 _GALERA_STATES: Final = {"2": states.DONOR, "4": states.SYNCED}  # by wsrep_local_state; the others are joining
 _GROUP_STATES: Final = {"ONLINE": states.SYNCED, "RECOVERING": states.JOINING, "UNREACHABLE": states.UNREACHABLE}
 
@@ -71,6 +72,7 @@ class ServerView(NamedTuple):
     fence: str = ""
     group: tuple[DatabaseMember, ...] = ()
     disks: Mapping[str, DatabaseSpace | None] = {}
+    zone: str = ""
 
     @property
     def is_in_galera_majority(self) -> bool:
@@ -108,7 +110,9 @@ def _galera_members(views: Sequence[ServerView]) -> list[DatabaseMember]:
     voters = newest.status["wsrep_incoming_addresses"].split(",") if newest else []
     members: dict[str, DatabaseMember] = {}
     for view in views:
-        member = _galera_member(view, newest, votes=view.address in voters)
+        member = replace(
+            _galera_member(view, newest, votes=view.address in voters), zone=view.zone[:NODE_NAME_CHARS_MAX]
+        )
         members.setdefault(member.address, member)
     for number, voter in enumerate(voters):
         if voter not in members:
@@ -206,7 +210,8 @@ def _read_view(cursor: Cursor, listed: str, replication: ReplicationKind) -> Ser
         fence = _optional(cursor, "SELECT writer FROM writer_fence ORDER BY slot LIMIT 1")
         writer = as_text(fence[0][0]) if fence else ""
         name = own["wsrep_node_incoming_address"]
-        return ServerView(name, None, own["hostname"], status, writer, disks=_read_disk(cursor, name))
+        zone = "".join(as_text(row[0]) for row in _optional(cursor, _ZONE))
+        return ServerView(name, None, own["hostname"], status, writer, disks=_read_disk(cursor, name), zone=zone)
     status = {name: value for name, value in status.items() if not name.startswith("wsrep_")}
     group = _read_group(cursor) if replication is ReplicationKind.GROUP else ()
     return ServerView(listed, None, own.get("hostname", ""), status, group=group)

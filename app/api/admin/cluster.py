@@ -39,6 +39,14 @@ class CancelledChangeShape(Shape):
     dry_run: bool = False
 
 
+class SpreadZonesShape(Shape):
+    """A correction of the layout. `dry_run`: only report the effect on redundancy and space. `force`: start even if the
+    data does not fit."""
+
+    dry_run: bool = False
+    force: bool = False
+
+
 class RemovedDevicesShape(DevicesShape):
     """Devices to remove. `lost`: remove them even if they work or may have the only copy, and discard their data."""
 
@@ -185,8 +193,15 @@ _DEVICE_CHANGES: Final[tuple[tuple[str, str, DeviceChange, type[Shape]], ...]] =
         lambda changes, _: changes.cancel(),
         CancelledChangeShape,
     ),
+    (
+        "spread-zones",
+        "Move data so that as many zones may fail as the devices allow.",
+        lambda changes, body: changes.spread_over_zones(force=body.force),
+        SpreadZonesShape,
+    ),
 )
 """Verb of the path, summary, what is done, and the body."""
+_OPERATIONS: Final = {"cancel-change": "CancelLayoutChange", "spread-zones": "SpreadOverZones"}
 
 
 def _device_endpoints(changes: ClusterChanges, rehearsal: Rehearsal) -> list[Endpoint]:
@@ -203,7 +218,7 @@ def _device_endpoints(changes: ClusterChanges, rehearsal: Rehearsal) -> list[End
         Endpoint(
             "POST",
             f"/cluster/{verb}",
-            "CancelLayoutChange" if body is CancelledChangeShape else f"{verb.capitalize()}Devices",
+            _OPERATIONS.get(verb, f"{verb.capitalize()}Devices"),
             summary,
             changing(change),
             SYSTEM_SCOPE,

@@ -41,12 +41,13 @@ _INCOMPATIBLE_PEER: Final = grpc.StatusCode.FAILED_PRECONDITION
 
 @dataclass(frozen=True, slots=True)
 class ControlServiceDeps:
-    """What the service calls. `node_id`: this manager's. `book`: the committed control state."""
+    """What the service calls. `node_id`, `zone`: this manager's. `book`: the committed control state."""
 
     node_id: str
     authority: ControlPlane
     heartbeats: HeartbeatRegistry
     book: CommittedState
+    zone: str = ""
 
 
 class ControlService:
@@ -174,6 +175,7 @@ class ControlService:
         state = self._deps.book.state()
         header = control.header_message(state.cluster_id, self._deps.node_id)
         header.restored = state.restored
+        header.zone = self._deps.zone
         return header
 
     def _pulse(self) -> pb.Pulse:

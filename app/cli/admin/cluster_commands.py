@@ -138,6 +138,17 @@ CLUSTER_COMMANDS: Final[Mapping[str, AdminCommand]] = {
         settled=output.transition_progress,
         outcome=drain_outcome,
     ),
+    "spread-zones": AdminCommand(
+        "move data so that as many zones may fail as the devices allow",
+        "POST",
+        f"{_CLUSTER}/spread-zones",
+        (),
+        ("force!", "dry_run!"),
+        lambda given: {"force": bool(given.get("force")), "dry_run": bool(given.get("dry_run"))},
+        output.format_device_changes,
+        settled=output.transition_progress,
+        helps={"force": "start even if the data would fill a device"},
+    ),
     "profile": AdminCommand(
         "set the redundancy of a storage class for new objects, or with --convert for all",
         "PUT",

@@ -169,7 +169,8 @@ OK_TO_STOP: Final = AdminCommand(
     _format_stop,
     failure=_stop_refusal,
     helps={
-        "host": "a host name or address, for all its nodes; a node id; or the HOST:PORT of a database member",
+        "host": "a host name or address, for all its nodes; a node id; the HOST:PORT of a database member; or "
+        "zone=NAME",
         "allow_downtime": "accept an outage that waiting cannot avoid, such as that of the only gateway",
     },
 )

@@ -136,7 +136,9 @@ def _member_options(settings: Settings) -> MemberOptions:
         raise InvalidSetting(f"database_options: {extra} is not a readable file")
     bind = settings.database_bind or MemberAddress.of(name).host
     passwords = settings.database_password, settings.database_migration_password
-    return MemberOptions(name, settings.database_members, bind, settings.database_memory, *passwords, extra)
+    return MemberOptions(
+        name, settings.database_members, bind, settings.database_memory, *passwords, extra, settings.zone
+    )
 
 
 def _listen(options: MemberOptions) -> socket.socket:

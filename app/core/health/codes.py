@@ -455,6 +455,12 @@ LAYOUT_DEGRADED: Final = ConditionKind(
     "new objects are stored with less redundancy or availability than intended",
     "bring hosts back online, add devices, or choose another profile",
 )
+ZONE_TOLERANCE_LOW: Final = ConditionKind(
+    "zone_tolerance_low",
+    WARNING,
+    "a storage class tolerates no zone failure, or fewer than the devices allow",
+    "run `zapfs admin cluster spread-zones`, add devices, or choose another profile; see docs/zones.md",
+)
 MIXED_RELEASES: Final = ConditionKind(
     "mixed_releases",
     WARNING,

@@ -9,6 +9,8 @@ from app.core.limits import DISK_RESERVE_BYTES, GIB, MIB
 
 MEMBER_DISK_TABLE: Final = "zapfs_member.disk"
 """A member's supervisor publishes its free space in this table, which is in memory and is not replicated."""
+MEMBER_ZONE_VIEW: Final = "zapfs_member.zone"
+"""And its zone in this view, which it creates at each start."""
 MEMBER_BALLAST_BYTES: Final = 64 * MIB  # InnoDB extends its system tablespace by this much
 
 

@@ -41,6 +41,7 @@ from app.core.placement.group_assignment import (
 from app.core.placement.margins import NO_MARGIN, Margin, smallest
 from app.core.placement.savings import status_field
 from app.core.placement.shared_disks import count_unverified, physical_losses_survived
+from app.core.placement.zones import zone_losses_survived_now, zone_losses_with_quorum, zones_in_service
 from app.ports.cluster import Cluster, HeartbeatClient
 from app.services.cluster.availability import drives_of, quorum_conditions
 from app.services.cluster.census_exchange import result_of
@@ -71,6 +72,14 @@ from app.services.cluster.redundancy_levels import (
     sum_ledgers,
 )
 from app.services.cluster.rollout import Releases, describe_mixed, node_releases, release_text
+from app.services.cluster.zone_status import (
+    NodeZones,
+    ZoneSpread,
+    component_spreads,
+    component_zone_conditions,
+    layout_zone_conditions,
+    zone_summary,
+)
 
 JsonObject = dict[str, Any]
 Labels = tuple[tuple[str, str], ...]
@@ -114,6 +123,8 @@ class ClusterStatus:
         self._stranded: tuple[object, list[str]] = None, []
         self._unheard: dict[str, int] = {}  # file host -> since when the managers' leader has not heard of it
         self._survived: tuple[Placement | None, dict[int, tuple[int, int]]] = None, {}
+        self._zones_survived: tuple[Placement | None, set[int], dict[int, int]] = None, set(), {}
+        self._zones_warned: tuple[Placement | None, list[Condition]] = None, []
 
     def summary(self) -> JsonObject:
         """An overview of everything. `healed`: every placement group was compared and is full, on devices that are
@@ -145,7 +156,7 @@ class ClusterStatus:
             "releases": {node_id: release_text(release) for node_id, release in releases.items()},
             "formats": state.written_formats,
             **({} if self._copies else {"node_tls": node_tls, "savings": _newest_savings(health)}),
-            **({} if self._copies else {"space": _space(health)}),
+            **({} if self._copies else {"space": _space(health), "zones": self.zones()}),
             "nodes": {node_id: _node_status(health.get(node_id)) for node_id in sorted({*placement.nodes, *health})},
             "devices": _devices_summed(placement, health) | self.capacity(),
             "conversions": self.conversions(),
@@ -206,7 +217,7 @@ class ClusterStatus:
             {
                 "number": number,
                 "storage_class": one.storage_class,
-                "kept_as": redundancy_text(one),
+                "kept_as": one.text,
                 **report[str(number)],
             }
             for number, one in sorted(placement.profiles.items())
@@ -216,6 +227,19 @@ class ClusterStatus:
         for name in ("hosts_may_fail", "disks_may_fail"):
             whole |= {f"data_{name}": whole[name], name: min(whole[name], survived)}
         return {**whole, "unverified_disks": count_unverified(placement, health), "profiles": rows}
+
+    def zones(self) -> JsonObject:
+        """The zones of a cluster, and how many more of them may fail at once."""
+        placement, health = self._cluster.state().placement, self._heartbeats.health()
+        margin = self._levels()[_EVERYTHING].margin
+        reads = margin.zones if margin else None if len(zones_in_service(placement)) > 1 else 0
+        unusable = {number for number, drive in drives_of(placement, health).items() if not drive.takes_data}
+        in_force = (placement.profiles[number] for number in placement.classes.values())
+        writes = min((zone_losses_with_quorum(placement, profile, unusable) for profile in in_force), default=0)
+        return zone_summary(placement, reads, writes, self._spreads())
+
+    def _spreads(self) -> dict[str, ZoneSpread]:
+        return component_spreads(self._cluster.state(), self._heartbeats.health(), self._managers(), self.metadata())
 
     def _census(self) -> CensusReport:
         found = result_of(self._cluster.state(), self._heartbeats.health())
@@ -247,7 +271,8 @@ class ClusterStatus:
             if is_exceeded and has_unreachable_group(placement, placement.profiles[number], down):
                 counts = replace(counts, unreadable=max(1, counts.unreadable))
             settled = healed or (facts.reported and not (counts.unswept or placement.previous))
-            found[str(number)] = redundancy_of(counts, Margin(*layout), facts, settled=settled)
+            zones = self._zone_losses_survived(placement, down)[number]
+            found[str(number)] = redundancy_of(counts, Margin(*layout, zones), facts, settled=settled)
         level = min((one.level for one in found.values()), key=LEVELS.index, default=UNKNOWN)
         margins = [NO_MARGIN] if self.is_converting() else [one.margin for one in found.values()]
         margin = smallest(margins) if None not in margins or NO_MARGIN in margins else None
@@ -284,6 +309,17 @@ class ClusterStatus:
             self._survived = placement, found
         return self._survived[1]
 
+    def _zone_losses_survived(self, placement: Placement, down: set[int]) -> dict[int, int]:
+        """By profile, while these devices are down. Cheap while neither they nor the placement change."""
+        if self._zones_survived[0] is not placement or self._zones_survived[1] != down:
+            absent = down | {number for number, device in placement.devices.items() if device.state == OUT}
+            found = {
+                profile.number: zone_losses_survived_now(placement, profile, absent)
+                for profile in placement.profiles_in_use()
+            }
+            self._zones_survived = placement, down, found
+        return self._zones_survived[2]
+
     def conditions(self) -> Iterator[Condition]:
         """The conditions of the devices, the redundancy and the database; in a cluster also those of all nodes."""
         placement, health = self._cluster.state().placement, self._heartbeats.health()
@@ -309,6 +345,10 @@ class ClusterStatus:
     def _cluster_conditions(self, placement: Placement, health: Mapping[str, NodeHealth]) -> Iterator[Condition]:
         now_ms, managers = self._now_ms(), self._managers()
         yield from cluster_metadata_conditions(self.metadata(), now_ms)
+        if self._zones_warned[0] is not placement:
+            self._zones_warned = placement, list(layout_zone_conditions(placement))
+        yield from self._zones_warned[1]
+        yield from component_zone_conditions(placement, self._spreads())
         silent = {name: NodeHealth(name, False, 0) for name in self._silent_hosts(health)}
         yield from node_conditions(placement, {**silent, **health}, managers, now_ms)
         if found := result_of(self._cluster.state(), health):
@@ -348,7 +388,7 @@ class ClusterStatus:
             "zapfs_cluster_healed": ("1 when every chunk is known to be fully redundant.", float(summary["healed"])),
             **_profile_gauges(placement, summary["profiles"]),
             **safety_gauges(summary["redundancy"]["level"], summary["metadata"]),
-            **({} if self._copies else _cluster_gauges(summary["redundancy"], health)),
+            **({} if self._copies else _cluster_gauges(summary, health)),
             **({} if self._copies else database_gauges(self.metadata(), self._now_ms())),
             "zapfs_cluster_groups_to_move": (
                 "Placement groups moving to other devices.",
@@ -405,6 +445,7 @@ class ClusterStatus:
         """A row for each file host, and for each gateway with a heartbeat. `up`: None when the managers' leader has
         had no heartbeat of the node yet, as for a moment after each election."""
         placement, health, now_ms = self._cluster.state().placement, self._heartbeats.health(), self._now_ms()
+        gateway_zones = NodeZones(self._cluster.state(), health, {}).gateways
         rows = []
         for node_id in sorted({*placement.nodes, *health}):
             node, node_health = placement.nodes.get(node_id), health.get(node_id)
@@ -416,7 +457,7 @@ class ClusterStatus:
                     "up": None if node_health is None else node_health.up,
                     "heard_s_ago": None if node_health is None else max(0, now_ms - node_health.seen_ms) // 1000,
                     "address": node.address if node is not None else "" if report is None else report.address,
-                    "zone": "" if node is None else node.zone,
+                    "zone": gateway_zones.get(node_id, "") if node is None else node.zone,
                     "epoch": None if report is None else report.epoch,
                     "devices": [d.number for d in placement.devices.values() if d.node_id == node_id],
                     "release": release_text(None if node_health is None else node_health.release),
@@ -462,7 +503,7 @@ class ClusterStatus:
                 "storage_class": profile.storage_class,
                 "in_force": placement.classes.get(profile.storage_class) == number,
                 "automatic": placement.automatic and profile.storage_class == "STANDARD",
-                "redundancy": redundancy_text(profile),
+                "redundancy": profile.text,
                 "compression": profile.compression,
                 "inline_bytes": profile.inline_bytes,
                 **asdict(_sum_ledgers(placement, health, number)),
@@ -485,13 +526,6 @@ class ClusterStatus:
         }
 
 
-def redundancy_text(profile: Profile) -> str:
-    """A profile's redundancy as text: "3 copies", "4+2"."""
-    if profile.erasure:
-        return f"{profile.data}+{profile.parity}"
-    return f"{profile.width} " + ("copy" if profile.width == 1 else "copies")
-
-
 def n_hosts(count: int) -> str:
     return f"{count or 'no'} host{'' if count <= 1 else 's'}"
 
@@ -502,7 +536,7 @@ def _layout_shortfalls(placement: Placement) -> Iterator[str]:
     hosts, remaining = len(devices_of), len(inside) - max(devices_of.values(), default=0)
     for storage_class, number in sorted(placement.classes.items()):
         profile = placement.profiles[number]
-        how = f"{storage_class} ({redundancy_text(profile)})"
+        how = f"{storage_class} ({profile.text})"
         if profile.quorum > len(inside):
             yield (
                 f"{how} cannot accept writes: the write quorum is {profile.quorum} devices, but only {len(inside)} "
@@ -519,7 +553,7 @@ def _layout_shortfalls(placement: Placement) -> Iterator[str]:
     if placement.automatic and standard is not None:
         widest = max((p for p in placement.profiles.values() if p.storage_class == STANDARD), key=lambda p: p.width)
         if widest.width > standard.width:
-            now, before = redundancy_text(standard), redundancy_text(widest)
+            now, before = standard.text, widest.text
             yield f"new objects of STANDARD are stored as {now} instead of {before}, with {n_hosts(hosts)} in service"
     silent = len({device.node_id for device in placement.devices.values() if device.silent})
     if silent:
@@ -529,7 +563,7 @@ def _layout_shortfalls(placement: Placement) -> Iterator[str]:
 
 
 def _labels_of(profile: Profile) -> Labels:
-    return ("storage_class", profile.storage_class), ("profile", redundancy_text(profile))
+    return ("storage_class", profile.storage_class), ("profile", profile.text)
 
 
 def _profile_gauges(
@@ -572,14 +606,18 @@ def safety_gauges(level: str, metadata: JsonObject) -> dict[str, tuple[str, floa
 
 
 def _cluster_gauges(
-    redundancy: JsonObject, health: Mapping[str, NodeHealth]
+    summary: JsonObject, health: Mapping[str, NodeHealth]
 ) -> dict[str, tuple[str, float | Mapping[Labels, float]]]:
     unready = sum(bool(one.up and one.report and one.report.unready) for one in health.values())
     return {
         "zapfs_host_losses_survived": (
             "Hosts that can fail simultaneously without losing an object, the database or the control state; 0 while "
             "unknown.",
-            float(redundancy["hosts_may_fail"]),
+            float(summary["redundancy"]["hosts_may_fail"]),
+        ),
+        "zapfs_zone_losses_survived": (
+            "Zones that can fail simultaneously, for reads, writes and each component; 0 while unknown.",
+            {(("scope", scope),): float(count or 0) for scope, count in summary["zones"]["may_fail"].items()},
         ),
         "zapfs_cluster_gateways_unready": ("Gateways that are up but cannot serve requests.", float(unready)),
     }

@@ -1,11 +1,13 @@
 """Operator commands that change devices, storage profiles and healing. See docs/cluster.md."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
+from app.core.callbacks import do_nothing
 from app.core.cluster.commands import (
+    Command,
     MoveDevices,
     PutConversion,
     PutHealSettings,
@@ -13,6 +15,7 @@ from app.core.cluster.commands import (
     RemoveDevices,
     ReplaceDevices,
     SetDeviceState,
+    SpreadOverZones,
 )
 from app.core.cluster.state import DEVICE_REPLACEMENT, LAYOUT_CHANGES
 from app.core.errors import CommandRefused
@@ -39,9 +42,10 @@ from app.core.placement.group_assignment import (
     with_missing_maps,
 )
 from app.core.placement.local_disks import profile_after_change
+from app.core.placement.zones import weak_profiles, zone_losses_survived, zone_losses_with_quorum
 from app.ports.cluster import HeartbeatClient
 from app.ports.storage import DEVICE_DOWN
-from app.services.cluster.admin import n_hosts, redundancy_text, reports_by_device
+from app.services.cluster.admin import n_hosts, reports_by_device
 from app.services.cluster.last_copies import require_other_copies
 from app.services.cluster.moves import (
     device_name,
@@ -49,6 +53,7 @@ from app.services.cluster.moves import (
     require_space,
     settled,
 )
+from app.services.cluster.zone_status import has_shared_zones, n_zones
 from app.services.context import CommandSubmitter
 
 
@@ -77,6 +82,8 @@ class ClusterChanges:
         self._commands = commands
         self._heartbeats = heartbeats
         self._wide = wide
+        self.before_first_layout: Callable[[], None] = do_nothing
+        """Called before the first devices are added, if they are in several zones. See Rollout.raise_now."""
 
     def add(self, chosen: DeviceSelection) -> DeviceChanges:
         """Put devices in: from the next epoch on they store their share. Also for devices that are draining or out, and
@@ -85,6 +92,8 @@ class ClusterChanges:
         moved = {} if chosen.waiting else self._moved_devices(chosen)
         adopted = [number for numbers in moved.values() for number in numbers]
         devices = self._devices(chosen, WAITING, DRAINING, OUT, may_be_none=bool(moved))
+        if not before.current.epoch and len({node.zone for node in before.nodes.values()}) > 1:
+            self.before_first_layout()
         for node_id, numbers in moved.items():
             self._commands.submit(partial(MoveDevices, numbers=tuple(numbers), node_id=node_id))
         return self._with_effects(before, {"added": sorted({*adopted, *self._set_device_state(devices, IN)})})
@@ -111,6 +120,17 @@ class ClusterChanges:
         if devices and not chosen.force:
             self._require_space(SetDeviceState("", tuple(one.number for one in devices), DRAINING))
         return self._with_effects(before, {"draining": self._set_device_state(devices, DRAINING)})
+
+    def spread_over_zones(self, *, force: bool = False) -> DeviceChanges:
+        """Move data so that as many zones may fail as the devices allow. `force`: even if it does not fit."""
+        before = self._placement()
+        weak = weak_profiles(before)
+        if weak and not force:
+            self._require_space(SpreadOverZones(""))
+        if weak:
+            self._commands.submit(SpreadOverZones)
+        spread = [f"{before.profiles[number].storage_class} ({before.profiles[number].text})" for number in weak]
+        return self._with_effects(before, {}) | {"spread": spread}
 
     def cancel(self) -> DeviceChanges:
         """Cancel all unfinished drains and additions: draining devices return to service, and new ones are drained.
@@ -206,12 +226,12 @@ class ClusterChanges:
         profile = Profile(number, storage_class, data, parity, erasure, compression, inline_bytes)
         inside = sum(device.state == IN for device in self._placement().devices.values())
         if profile.width > inside and not self._wide:
-            text = f"{redundancy_text(profile)} needs {profile.width} disks, and there are {inside}: add disks first"
+            text = f"{profile.text} needs {profile.width} disks, and there are {inside}: add disks first"
             raise CommandRefused("InvalidInput", text)
         if options.get("convert"):
             self._require_upgraded("converting objects")
             if profile.width > inside:
-                text = f"converting to {redundancy_text(profile)} needs {profile.width} devices, and there are {inside}"
+                text = f"converting to {profile.text} needs {profile.width} devices, and there are {inside}"
                 raise CommandRefused("InvalidInput", f"{text}: add devices first")
             if not options.get("force"):
                 self._require_space(PutProfile("", profile), storage_class)
@@ -256,7 +276,7 @@ class ClusterChanges:
             "effects": change_effects(before, after) + ([overflow_text(after, fill, {})] if fill else []),
         }
 
-    def _require_space(self, change: SetDeviceState | ReplaceDevices | PutProfile, converted: str = "") -> None:
+    def _require_space(self, change: Command, converted: str = "") -> None:
         require_space(self._commands.cluster.state(), self._heartbeats.health(), change, {}, converted)
 
     def _require_upgraded(self, action: str) -> None:
@@ -322,8 +342,9 @@ def _check_empty(drained: list[Device], health: Mapping[str, NodeHealth]) -> Non
 def change_effects(before: Placement, after: Placement) -> list[str]:
     """How a change of devices affects the redundancy of new objects, a line for each effect; also when the epoch of the
     change has not begun yet."""
+    after = with_missing_maps(with_default_profile(after))
     previous, lines = _redundancy_by_class(before), []
-    for storage_class, (text, losses) in _redundancy_by_class(with_missing_maps(with_default_profile(after))).items():
+    for storage_class, (text, losses) in _redundancy_by_class(after).items():
         text_before, losses_before = previous.get(storage_class, (text, losses))
         if text != text_before:
             lines.append(f"new objects of {storage_class} are stored as {text} instead of {text_before}")
@@ -331,10 +352,29 @@ def change_effects(before: Placement, after: Placement) -> list[str]:
             lines.append(
                 f"new objects of {storage_class} survive the loss of {n_hosts(losses)} instead of {losses_before}"
             )
-    return lines
+    return [*lines, *_zone_effects(before, after)]
+
+
+def _zone_effects(before: Placement, after: Placement) -> Iterator[str]:
+    if not (has_shared_zones(before) or has_shared_zones(after)):
+        return
+    for storage_class in sorted(before.classes.keys() & after.classes.keys()):
+        reads_before, writes_before = _zone_tolerance(before, storage_class)
+        reads, writes = _zone_tolerance(after, storage_class)
+        if reads < reads_before:
+            yield f"new objects of {storage_class} survive the loss of {n_zones(reads)} instead of {reads_before}"
+        elif writes < writes_before:
+            yield f"writes of {storage_class} continue after the loss of {n_zones(writes)} instead of {writes_before}"
+
+
+def _zone_tolerance(placement: Placement, storage_class: str) -> tuple[int, int]:
+    """For reads and for writes."""
+    profile = placement.profiles[placement.classes[storage_class]]
+    reads = zone_losses_survived(placement, profile)
+    return reads, min(reads, zone_losses_with_quorum(placement, profile))
 
 
 def _redundancy_by_class(placement: Placement) -> dict[str, tuple[str, int]]:
     """(redundancy, the number of lost hosts it survives) by storage class."""
     in_force = {name: placement.profiles[number] for name, number in placement.classes.items()}
-    return {name: (redundancy_text(one), host_losses_survived(placement, one)) for name, one in in_force.items()}
+    return {name: (one.text, host_losses_survived(placement, one)) for name, one in in_force.items()}

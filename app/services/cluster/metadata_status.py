@@ -33,6 +33,7 @@ class MetadataStatus:
 
     In a cluster only:
     - `replication`, `members`: as in DatabaseReport. A single server is not listed as a member.
+    - `replicas`: hosts of the database that may fail.
     - `backup`: None while no gateway reports on backups.
     - `warnings`: members and backups that need attention, although the database works.
     - `single_components`: the one of COMPONENTS that each of `single_points_of_failure` concerns.
@@ -52,6 +53,7 @@ class MetadataStatus:
     warnings: tuple[str, ...] = ()
     single_components: tuple[str, ...] = ()
     standby_failure: str = ""
+    replicas: int = 0
 
     def as_json(self) -> dict[str, Any]:
         """For the admin API."""
@@ -106,6 +108,7 @@ def metadata_of_cluster(state: ClusterState, health: Mapping[str, NodeHealth], n
         backup=backup,
         warnings=tuple(map(line_of, _database_conditions(members, backup, now_ms))),
         single_components=tuple(singles),
+        replicas=worst.database_replicas if worst else 0,
     )
 
 

@@ -54,15 +54,22 @@ def _reported_margin(placement: Placement, profile: Profile, ledger: RedundancyC
 def redundancy_of(counts: RedundancyCounts, layout: Margin, facts: DeviceFacts, *, settled: bool) -> Redundancy:
     """Derive the redundancy from the chunk counts.
 
-    `layout`: the margin of full chunks while all devices work. `settled`: nothing is compared or moved.
+    `layout`: the margin of full chunks while all devices work; for zones, with those that work now.
+    `settled`: nothing is compared or moved.
     """
     down = facts.down
-    margin = Margin(max(0, layout.hosts - len({one.node_id for one in down})), max(0, layout.disks - len(down)))
+    margin = Margin(
+        max(0, layout.hosts - len({one.node_id for one in down})), max(0, layout.disks - len(down)), layout.zones
+    )
     level = level_of(asdict(counts), len(down), margin.hosts if facts.by_hosts else margin.disks, settled=settled)
     if counts.unreadable:
         level = LOST
     if counts.hosts_survived is not None and counts.disks_survived is not None:
-        margin = Margin(min(margin.hosts, counts.hosts_survived), min(margin.disks, counts.disks_survived))
+        margin = Margin(
+            min(margin.hosts, counts.hosts_survived),
+            min(margin.disks, counts.disks_survived),
+            min(margin.zones, counts.zones_survived or 0),
+        )
     is_known = margin == NO_MARGIN or (facts.reported and not counts.unswept)
     return Redundancy(level, _waiting(level, counts, facts), margin if is_known else None)
 

@@ -24,9 +24,10 @@ from app.core.placement.group_assignment import (
     host_losses_survived,
 )
 from app.core.placement.shared_disks import physical_losses_survived
+from app.core.placement.zones import zone_losses_survived
 from app.ports.cluster import Cluster, HeartbeatClient
 from app.ports.storage import DeviceHealth, DiskDirectories, PreparedDisk
-from app.services.cluster.admin import n_hosts, redundancy_text
+from app.services.cluster.admin import n_hosts
 from app.services.cluster.changes import ClusterChanges, change_effects
 from app.services.cluster.disks import DiskChanges, ReadCopies
 from app.services.cluster.last_copies import harm_of_loss, is_given_up, risk_of_loss
@@ -200,8 +201,8 @@ def _stored_profiles(report: Any) -> set[int]:
 def _conversion_effects(before: Placement, after: Placement, former: set[int], converted: str) -> list[str]:
     target, lines = after.profiles[after.classes[converted]], []
     for now in (before.profiles[number] for number in sorted(former - {target.number})):
-        line = f"existing objects of {converted}, including locked ones, are converted from {redundancy_text(now)}"
-        line += f" to {redundancy_text(target)}"
+        line = f"existing objects of {converted}, including locked ones, are converted from {now.text}"
+        line += f" to {target.text}"
         if (hosts := host_losses_survived(after, target)) < (hosts_before := host_losses_survived(before, now)):
             line += f", and survive the loss of {n_hosts(hosts)} instead of {hosts_before}"
         elif disk_losses_survived(after, target) < disk_losses_survived(before, now):
@@ -228,13 +229,24 @@ def _row(storage_class: str, now: Profile, then: Profile, placements: tuple[Plac
     before, after = placements
     return {
         "storage_class": storage_class,
-        "kept_as": redundancy_text(now),
-        "kept_as_after": redundancy_text(then),
+        "kept_as": now.text,
+        "kept_as_after": then.text,
         "hosts_may_fail": host_losses_survived(before, now),
         "hosts_may_fail_after": host_losses_survived(after, then),
+        "zones_may_fail": zone_losses_survived(before, now),
+        "zones_may_fail_after": zone_losses_survived(after, then),
         "disks_may_fail": disk_losses_survived(before, now),
         "disks_may_fail_after": disk_losses_survived(after, then),
     }
+
+
+def _moved_ratio(before: Placement, after: Placement) -> float:
+    """The share of homes that differ, in the map that changes most."""
+    ratios = [0.0]
+    for width, groups in before.current.maps.items():
+        kept = sum(len(set(homes) & set(after.current.homes(width, group))) for group, homes in enumerate(groups))
+        ratios.append(1 - kept / max(1, sum(map(len, groups))) if any(groups) else 0.0)
+    return max(ratios)
 
 
 def _space(before: Placement, after: Placement, reports: Mapping[int, DeviceReport]) -> JsonObject:
@@ -250,6 +262,8 @@ def _space(before: Placement, after: Placement, reports: Mapping[int, DeviceRepo
     bytes_used = sum(used.get(number, 0) for number in serving)
     total, total_after = sum(size.get(number, 0) for number in serving), sum(staying.values())
     share = bytes_used * sum(staying[number] for number in coming) // max(1, total_after)
+    if not leaving and not coming:
+        share = round(bytes_used * _moved_ratio(before, after))
     return {
         "bytes_to_move": sum(used.get(number, 0) for number in leaving) + share,
         "bytes_used": bytes_used,

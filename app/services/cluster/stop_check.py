@@ -2,17 +2,19 @@
 
 from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass
-from typing import NamedTuple
-from urllib.parse import urlsplit
+from typing import Final, NamedTuple
 
 from app.core.cluster import ClusterState
 from app.core.errors import CommandRefused
-from app.core.placement.cluster_map import IN, NodeHealth, NodeReport, Profile
+from app.core.placement.cluster_map import IN, NodeHealth, NodeReport, Profile, RedundancyCounts
 from app.core.placement.database_report import SYNCED, UNKNOWN, UNREACHABLE, DatabaseMember
 from app.services.cluster.availability import drives_of
 from app.services.cluster.redundancy_levels import has_unreachable_group, sum_ledgers
 from app.services.cluster.rollout import Releases
+from app.services.cluster.zone_status import NodeZones, host_of
 from app.services.placement.fragments import member_devices
+
+_ZONE: Final = "zone="
 
 
 class StopObstacle(NamedTuple):
@@ -34,8 +36,8 @@ class StopCheck:
     confirmed: Set[str]
 
     def resolve(self, names: Sequence[str]) -> set[str]:
-        """The node ids and database addresses that node ids, addresses or host names stand for. Raises
-        CommandRefused."""
+        """The node ids and database addresses that node ids, addresses, host names or `zone=NAME` stand for.
+        Raises CommandRefused."""
         addresses = {name: [one.address] for name, one in self.state.placement.nodes.items()}
         addresses |= {one.node_id: [one.address, one.admin_url, one.s3_url] for one in self._gateways()}
         addresses |= {
@@ -45,9 +47,12 @@ class StopCheck:
             if one.host or one.address not in addresses
         }
         addresses |= {name: [*addresses.get(name, ()), address] for name, address in self.state.managers.items()}
-        hosts = {name: {_host(one) for one in each} - {"", "0.0.0.0", "::"} for name, each in addresses.items()}  # noqa: S104 -- no bind
+        hosts = {name: {host_of(one) for one in each} - {"", "0.0.0.0", "::"} for name, each in addresses.items()}  # noqa: S104 -- no bind
         found = set()
         for name in (one.strip().lower() for one in names):
+            if name.startswith(_ZONE):
+                found |= self._nodes_of_zone(name.removeprefix(_ZONE))
+                continue
             aliases = {name.strip("[]")}
             for node, each in hosts.items():  # Ansible names a node after its role and host
                 if name in each or (node.partition("-")[1:] == ("-", name) and not name.isdigit()):
@@ -60,10 +65,37 @@ class StopCheck:
             found |= matches
         return found
 
+    def _zones(self) -> list[tuple[str, str]]:
+        """The name and zone of each node. One name can have several roles."""
+        zones = NodeZones(self.state, self.health, self.managers)
+        members: dict[str, str] = {}
+        for view in self._databases():
+            members |= {name: zone or members.get(name, "") for name, zone in zones.of_members(view).items()}
+        return [*zones.file_hosts.items(), *zones.gateways.items(), *zones.managers.items(), *members.items()]
+
+    def _nodes_of_zone(self, wanted: str) -> set[str]:
+        zones = self._zones()
+        found = {name for name, zone in zones if zone and zone.lower() == wanted}
+        if not found:
+            names = ", ".join(sorted({zone for _, zone in zones if zone}))
+            raise CommandRefused("NoSuchEntity", f"No zone is named {wanted!r}. The zones are: {names}.")
+        return found
+
     def obstacles(self, names: Sequence[str]) -> list[StopObstacle]:
         """All reasons not to stop these together. A node that is already down has none. Raises as `resolve`."""
         stopping = self.resolve(names)
-        database = self._database(stopping, is_host=stopping != set(names))
+        found = self._obstacles(stopping, is_host=stopping != set(names))
+        if any(name.strip().lower().startswith(_ZONE) for name in names):
+            unknown = {name for name, zone in self._zones() if not zone} - stopping
+            if set(self._obstacles(stopping | unknown, is_host=True)) - set(found):
+                text = (
+                    f"the zone of {', '.join(sorted(unknown))} is unknown; set `zone` there, or name the hosts instead"
+                )
+                found.append(StopObstacle("zones", text))
+        return found
+
+    def _obstacles(self, stopping: Set[str], *, is_host: bool) -> list[StopObstacle]:
+        database = self._database(stopping, is_host=is_host)
         return list(
             dict.fromkeys([*self._data(stopping), *self._managers(stopping), *database, *self._gateway(stopping)])
         )
@@ -119,7 +151,7 @@ class StopCheck:
             if has_unreachable_group(placement, profile, placement.devices.keys() - remaining):
                 is_inherent = has_unreachable_group(placement, profile, leaving)
                 yield StopObstacle("data", f"objects of {name} would be unreadable", is_inherent)
-            elif (counts.reduced or counts.critical) and (counts.hosts_survived or 0) < len(running):
+            elif (counts.reduced or counts.critical) and not self._is_within_margin(counts, running):
                 yield StopObstacle("data", f"objects of {name} are still being repaired, and could become unreadable")
             if (
                 is_in_force
@@ -130,6 +162,10 @@ class StopCheck:
                 yield StopObstacle(
                     "data", f"too few hosts or devices would remain to store objects of {name}", is_inherent
                 )
+
+    def _is_within_margin(self, counts: RedundancyCounts, hosts: Set[str]) -> bool:
+        zones = {self.state.placement.nodes[host].zone for host in hosts}
+        return len(hosts) <= (counts.hosts_survived or 0) or len(zones) <= (counts.zones_survived or 0)
 
     def _can_store(self, profile: Profile, numbers: Set[int]) -> bool:
         """Whether these devices have the write quorum, without all copies of a new object being on one host."""
@@ -148,10 +184,3 @@ class StopCheck:
             and one.database_report.members
             and (one.node_id in self.confirmed or not only_confirmed)
         ]
-
-
-def _host(address: str) -> str:
-    try:
-        return urlsplit(address if "//" in address else f"//{address}").hostname or ""
-    except ValueError:
-        return ""

@@ -11,6 +11,7 @@ database_member_settings:
   database_dir: "{{ database_home }}/mysql"
   database_members: "{{ zapfs_cluster.database | map('regex_replace', '$', ':3306') }}"
   advertise: "{{ zapfs_cluster.address }}:3306"
+  zone: "{{ zapfs_zone }}"
 database_memory_setting: "{{ {'database_memory': zapfs_database_memory} if zapfs_database_memory else {} }}"
 database_dir: "{{ zapfs_database_settings.database_dir | default(database_member_settings.database_dir) }}"
 # `zapfs database` for root on a member.

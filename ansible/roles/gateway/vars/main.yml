@@ -1,6 +1,7 @@
 ---
 gateway_settings:
   node_id: gateway-{{ zapfs_cluster.name }}
+  zone: "{{ zapfs_zone }}"
   data_dir: /var/lib/zapfs/metadata
   managers: "{{ zapfs_cluster.managers }}"
   s3_bind: "0.0.0.0:{{ zapfs_s3_port }}"

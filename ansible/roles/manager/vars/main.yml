@@ -1,6 +1,7 @@
 ---
 manager_settings:
   node_id: manager-{{ zapfs_cluster.name }}
+  zone: "{{ zapfs_zone }}"
   data_dir: /var/lib/zapfs/manager
   raft_dir: /var/lib/zapfs/raft
   grpc_bind: "{{ zapfs_cluster.address }}:8050"

@@ -4,7 +4,7 @@
 # --- hosts
 # IPv4 address on the cluster network. Defaults to ansible_host if that is an IPv4 address.
 zapfs_address: ""
-# Failure zone of a file host, such as its rack. Copies are spread across zones.
+# Failure zone of a host, such as its rack. Copies are spread across zones.
 zapfs_zone: default
 # Disks of a file host, under names that you choose: {a: /dev/sdb, b: /dev/sdc}. Blank disks are formatted, and other
 # disks are rejected.

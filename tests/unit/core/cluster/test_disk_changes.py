@@ -16,7 +16,6 @@ from app.core.placement.local_disks import profile_for_disks
 from app.operations.node import credentials
 from app.operations.storage.known_devices import REMOVED, relocated
 from app.ports.storage import DEVICE_DOWN, DEVICE_UP, DeviceHealth, PreparedDisk
-from app.services.cluster.admin import redundancy_text
 from app.services.cluster.changes import ClusterChanges
 from app.services.cluster.disks import DiskChanges, DiskWatch
 from app.services.cluster.rehearsal import Rehearsal
@@ -87,7 +86,7 @@ class Machine:
     def redundancy(self) -> str:
         profile = self.writer.state().placement.profile_for("STANDARD")
         assert profile is not None
-        return redundancy_text(profile)
+        return profile.text
 
     def number(self, path: str) -> int:
         device_id = self.bay.at[path]

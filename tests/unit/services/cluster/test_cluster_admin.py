@@ -110,7 +110,7 @@ class Rig:
     def register(self, *nodes: int) -> None:
         for node in nodes:
             devices = {f"{node * 10 + one:032x}": TIB for one in range(2)}
-            command = RegisterNode(f"r{node}", f"file-{node}", f"10.0.0.{node}:8081", f"rack-{node % 2}", devices, 1)
+            command = RegisterNode(f"r{node}", f"file-{node}", f"10.0.0.{node}:8081", f"rack-{node}", devices, 1)
             assert self.writer.submit(command) == Outcome()
             self.beat(node)
 
