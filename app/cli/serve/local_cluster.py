@@ -109,10 +109,10 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class PlanOptions:
-    """Options of a plan. `database`: use a database server. `extra`: role -> additional settings. `advertised`: another
-    loopback address for connections between nodes, so that tests can cut them. `usual_ports`: use the documented ports
-    if they are free. `ports`: where all other ports are chosen from. `database_hosts`: the addresses of the database's
-    members, if they are not on loopback."""
+    """Options of a plan. `database`: use a database server. `extra`: role or node id -> additional settings.
+    `advertised`: another loopback address for connections between nodes, so that tests can cut them. `usual_ports`: use
+    the documented ports if they are free. `ports`: where all other ports are chosen from. `database_hosts`: the
+    addresses of the database's members, if they are not on loopback."""
 
     database: bool
     extra: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
@@ -201,7 +201,11 @@ def write_plan(root: Path, size: ClusterSize, options: PlanOptions) -> ClusterPl
         if kind == MANAGER
     ]
     for kind, node_id in size.members():
-        settings = {**_settings(plan, kind, node_id, managers), **options.extra.get(kind, {})}
+        settings = {
+            **_settings(plan, kind, node_id, managers),
+            **options.extra.get(kind, {}),
+            **options.extra.get(node_id, {}),
+        }
         member = Member(kind, node_id, root / f"{node_id}.toml", settings)
         write_durably(member.config, _toml(settings))
         plan.members.append(member)
@@ -233,6 +237,7 @@ def _plan_databases(plan: ClusterPlan) -> None:
             "database_password": plan.kept["database_password"],
             "database_memory": "64MiB",
             **({"database_dir": str(single)} if single.exists() and not plan.databases else {}),
+            **plan.options.extra.get(node_id, {}),
         }
         plan.databases.append(Member(DATABASE, node_id, plan.root / f"{node_id}.toml", settings))
         write_durably(plan.databases[-1].config, _toml(settings))
