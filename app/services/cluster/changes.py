@@ -115,9 +115,10 @@ class ClusterChanges:
         return moved
 
     def drain(self, chosen: DeviceSelection) -> DeviceChanges:
-        """Drain devices: the next epoch does not use them, and they serve until it is complete."""
-        before, devices = self._placement(), self._devices(chosen, IN)
-        if devices and not chosen.force:
+        """Drain devices: the next epoch does not use them, and they serve until it is complete. It may be repeated."""
+        before = self._placement()
+        devices = self._devices(chosen, IN, DRAINING)
+        if any(device.state != DRAINING for device in devices) and not chosen.force:
             self._require_space(SetDeviceState("", tuple(one.number for one in devices), DRAINING))
         return self._with_effects(before, {"draining": self._set_device_state(devices, DRAINING)})
 

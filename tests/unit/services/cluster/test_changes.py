@@ -239,3 +239,9 @@ def test_remedy_does_not_cancel_the_addition_of_capacity(stuck):
     stuck.add(1)
     assert stuck.blocked()
     assert not any("cancel-change" in remedy for remedy in stuck.blocked().values())
+
+
+def test_drain_of_a_host_can_be_repeated_to_wait_for_it(stuck):
+    before = stuck.placement
+    assert stuck.changes.drain(DeviceSelection(nodes=("f2",)))["draining"] == [2]
+    assert stuck.placement == before
