@@ -400,3 +400,10 @@ def test_a_command_whose_id_would_fill_the_state_reaches_no_log(manager, client)
     with pytest.raises(Unavailable, match="a command id must have at most 64 characters"):
         client.submit(FoundCluster("f" * 100_000, CLUSTER, 16))
     assert manager.book.state().version == 0
+
+
+def test_a_manager_is_unreachable_if_another_one_responds_at_its_address(manager, client):
+    for name in ("manager-1", "predecessor"):
+        client.submit(PutManagerAddress(name, name, manager.address))
+    releases = client.manager_releases()
+    assert [name for name in releases if releases[name] is not None] == ["manager-1"]

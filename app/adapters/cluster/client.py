@@ -572,15 +572,16 @@ class RemoteCluster:
 
     def manager_releases(self) -> Mapping[str, NodeRelease | None]:
         """See ManagerRegistry."""
-        return {node_id: self._release_at(address) for node_id, address in self.state().managers.items()}
+        return {node_id: self._release_of(node_id, address) for node_id, address in self.state().managers.items()}
 
-    def _release_at(self, address: str) -> NodeRelease | None:
+    def _release_of(self, node_id: str, address: str) -> NodeRelease | None:
+        """None also if another manager responds at the address."""
         request = pb.StatusRequest(header=self._managers.header())
         try:
             reply = self._channels.call(address, control.STATUS, request, CONTROL_TRY_SECONDS_MAX)
         except (grpc.RpcError, ValueError):  # ValueError: the channels are closed
             return None
-        return control.release_value(reply.header)
+        return control.release_value(reply.header) if reply.header.node_id == node_id else None
 
     def survivors(self) -> list[Survivors]:
         """The states that nodes of other clusters offer to each manager. Raises Unavailable, Corrupt."""
