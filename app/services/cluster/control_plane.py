@@ -393,7 +393,7 @@ class SilentNodeMonitor:
             own = [device for device in placement.devices.values() if device.node_id == node_id]
             inside = [one for one in own if one.state == IN]
             leaving = [one for one in own if one.state == DRAINING]
-            outside = [one for one in own if one.state == OUT and one.silent]
+            outside = [one for one in own if one.state == OUT and one.silent and self._is_reported(one)]
             too_long = 0 < self._out_after_s <= silent_s and not is_cut_off
             if leaving and too_long:
                 # A device that was being drained does not come back in, unless it may have the only copy of some data.
@@ -408,6 +408,11 @@ class SilentNodeMonitor:
             ):
                 lines.append(f"{node_id} is reachable again: its devices are marked in")
         return lines
+
+    def _is_reported(self, device: Device) -> bool:
+        """A host may return with other disks."""
+        reports = (node.report for node in self._heartbeats.health() if node.node_id == device.node_id and node.report)
+        return any(reported.number == device.number for report in reports for reported in report.devices)
 
     def _may_be_needed(self, placement: Placement, devices: list[Device]) -> bool:
         return bool(risk_of_loss(placement, {one.node_id: one for one in self._heartbeats.health()}, devices))

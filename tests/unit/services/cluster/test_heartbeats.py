@@ -249,3 +249,11 @@ def test_host_may_change_its_address_and_a_displaced_one_is_reported_and_may_ret
     assert contend(env, registry, 3, ORIGINAL, COPY) == {COPY}
     assert ORIGINAL in registry.health()[0].report.conditions[0].message
     assert contend(env, registry, 12, ORIGINAL) == {ORIGINAL}
+
+
+def test_device_stays_out_if_its_host_returns_without_it():
+    env = Leader()
+    env.later(62, "file-2")
+    env.heartbeats.record(NodeReport("file-1", "file", 0, devices=(DeviceReport(1, "up", 1, 1, 1),)))
+    env.silence.step(leads=True)
+    assert [env.state.placement.devices[number].state for number in (1, 2)] == [IN, OUT]
