@@ -4,6 +4,7 @@ import os
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from functools import partial
+from time import monotonic
 from typing import Final
 
 from app.adapters.cluster.client import RemoteCluster
@@ -19,7 +20,9 @@ from app.core.health.verdict import DEVICES
 from app.core.placement.cluster_map import Device, NodeReport, Placement
 from app.operations.clock import new_id, now_ms
 from app.operations.storage import local_devices
+from app.services.cluster.catch_up import CatchUp
 from app.services.cluster.conditions import disk_down
+from app.services.cluster.succession import Step, succession_steps
 from app.services.healing.redundancy import ClusterDeps
 from roles.admin import node_health
 from roles.control.cluster_client import connection_conditions, follow_managers
@@ -33,6 +36,7 @@ from roles.storage.node_devices import NodeDevices, is_up
 
 _THREADS: Final = 4
 _JOIN_SECONDS: Final = 0.5
+_REPLACE_SECONDS: Final = 5.0
 
 
 def build(config: InheritedConfig) -> Application:
@@ -43,6 +47,7 @@ def build(config: InheritedConfig) -> Application:
     running.run_every("join", _JOIN_SECONDS, host.join)
     components = [Component(DEVICES, gauges=host.devices.gauges, conditions=host.conditions)]
     probes = node_health.publish(running, node_health.registry(running, cluster, host.readiness), components)
+    probes = probes._replace(catch_up_obstacle=host.catch_up.obstacle)
     access = MetricsAccess(config.settings.metrics_token, config.settings.dev)
     report = partial(running.log.failure, "operations request failed")
     return Application(ProbeApplication(probes, access, report), running)
@@ -61,6 +66,9 @@ class FileHost:
         self._healing = False
         self._refused = "this host is not registered yet"
         self._replaced = ReplacedStates(running, cluster)
+        self._steps: list[Step] = []
+        self._started_s = monotonic()
+        self.catch_up = CatchUp(self._settings.node_id, monotonic)
         self.devices = NodeDevices(running, self._settings.node_id, self._opened, self._placement)
 
     def join(self) -> None:
@@ -139,6 +147,8 @@ class FileHost:
         )
         self.devices.start_healing(deps, hosts.device)
         running.run_every("heartbeat", limits.HEARTBEAT_SECONDS, self._beat).run_now()
+        if self._settings.replace_devices:
+            running.run_every("replace devices", _REPLACE_SECONDS, self._replace_devices)
         self._healing = True
 
     def _beat(self) -> None:
@@ -149,6 +159,28 @@ class FileHost:
             self._cluster.send_heartbeat(self._report())
             if self.devices.reopened() != reopened:  # the response shows that the reported counts are out of date
                 self._cluster.send_heartbeat(self._report())
+            if self._cluster.is_current():
+                self.catch_up.observe(self._placement(), self._cluster.health())
+
+    def _replace_devices(self) -> None:
+        """Waits after the start until hosts that stopped at the same time count as down. Raises StoreError."""
+        is_settled = monotonic() - self._started_s > limits.HEAL_EPOCH_SETTLE_SECONDS
+        is_complete = self._has_joined and len(self._opened) == len(self._settings.devices)
+        if (
+            not self._steps
+            and is_settled
+            and is_complete
+            and self._cluster.is_current()
+            and self.catch_up.has_contact()
+        ):
+            state = self._cluster.state()
+            self._steps = succession_steps(state, self._cluster.health(), self._settings.node_id, self._opened.keys())
+        while self._steps:  # a step whose outcome is unknown is repeated
+            command = self._steps[0](new_id().hex())
+            outcome = self._cluster.submit(command)
+            self._steps = [] if outcome.error else self._steps[1:]
+            event = "device replacement refused" if outcome.error else "device replacement"
+            self._running.log.write("warning", event, reason=outcome.message or repr(command))
 
     def _report(self) -> NodeReport:
         conditions = (*self.devices.conditions(self._settings.node_id), *self._foreign_conditions())

@@ -35,6 +35,7 @@ from app.services.backup.isolation import ISOLATED
 from app.services.cluster.admin import ClusterStatus
 from app.services.cluster.changes import ClusterChanges
 from app.services.cluster.control_plane import ManagerMembership
+from app.services.cluster.manager_succession import ManagerCatchUp
 from app.services.cluster.rehearsal import Rehearsal
 from app.services.cluster.rollout import Rollout
 from app.services.cluster.silences import Silences
@@ -93,6 +94,7 @@ def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer) -
     raft = _RaftStatusPoller(settings)
     running.at_end(raft.core.close)
     running.run_every("managers", limits.HEARTBEAT_SECONDS, raft.poll)
+    catch_up = ManagerCatchUp(raft.core.managers, partial(_acknowledged_version, cluster))
     health = node_health.registry(running, cluster, partial(_readiness, cluster))
     status.verdict = health.verdict
     components = [
@@ -108,7 +110,7 @@ def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer) -
         *backups,
     ]
     return AdminApi(
-        node_health.publish(running, health, components),
+        node_health.publish(running, health, components)._replace(catch_up_obstacle=catch_up.obstacle),
         [
             *account_endpoints(accounts, iam),
             *identity_endpoints(iam, accounts),
@@ -189,6 +191,11 @@ class _RaftStatusPoller:
 def own_grpc_address(settings: Settings) -> str:
     """The address of the manager core on this machine."""
     return str(Bind(settings.grpc_bind.local_host, settings.grpc_bind.port))
+
+
+def _acknowledged_version(cluster: RemoteCluster) -> int:
+    cluster.read_barrier(limits.PROBE_SECONDS_MAX)
+    return cluster.state().version
 
 
 def _readiness(cluster: RemoteCluster) -> Iterator[Condition]:

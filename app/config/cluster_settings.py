@@ -72,6 +72,15 @@ class ClusterSettings(ListenerSettings):
         "Failure zone of this node, such as its rack. Data is spread over the zones of the file hosts. Other roles "
         "default to the zone of the file host at their address.",
     )
+    replace_devices: bool = setting(
+        (CLUSTER, (FILE_HOST,)),
+        form.flag,
+        False,
+        BOOLEAN,
+        "Let new devices of this file host replace those that it no longer has, unless data could be lost. The Helm "
+        "chart enables it.",
+        rare=True,
+    )
     metadata_url: str = setting(
         (CLUSTER, (GATEWAY,)),
         form.metadata_url,

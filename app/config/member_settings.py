@@ -7,6 +7,7 @@ from typing import Final
 from app.config import values as form
 from app.config.backup_settings import BackupSettings
 from app.config.declaration import DATABASE_MEMBER, MEMBERS, setting
+from app.config.values import Bind
 from app.core import memory_budgets
 from app.core.limits import GIB, MIB
 from app.runtime import processors
@@ -28,6 +29,13 @@ class MemberSettings(BackupSettings):
     )
     database_bind: str = setting(
         _OF_MEMBER, form.listen_host, "", "HOST", "Address to listen on.", shown_default="the host of `advertise`"
+    )
+    database_probe_bind: Bind | None = setting(
+        _OF_MEMBER,
+        form.bind,
+        None,
+        "HOST:PORT",
+        "Address at which the member serves /health and /ready over HTTP. It is ready while it is synced.",
     )
     database_password: str = setting(
         _OF_MEMBER, form.secret, "", "text", "Password of the gateways' database user, `zapfs`. Required.", secret=True

@@ -1,18 +1,21 @@
 """Describes the settings: the text of `zapfs ROLE --help`, and the page docs/settings.md.
 
-`python -m app.config.reference` regenerates the page; a test compares it with the settings.
+`python -m app.config.reference` regenerates the page, and the names in the Helm chart's schema. Tests compare both
+with the settings.
 """
 
+import json
 import textwrap
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final
 
 from app.config.declaration import DATABASE_MEMBER
-from app.config.settings import ROLES, SETTINGS, SUBJECTS, flag_of, plain_value, variable_of
+from app.config.settings import ACCEPTED_NAMES, ROLES, SETTINGS, SUBJECTS, flag_of, plain_value, variable_of
 from app.config.values import UNITS
 
 PAGE: Final = Path(__file__).resolve().parents[2] / "docs" / "settings.md"
+CHART_SCHEMA: Final = PAGE.parents[1] / "deploy" / "helm" / "zapfs" / "values.schema.json"
 _COLUMN: Final = 32
 SWITCHES: Final = ("dev", "bootstrap")
 """Flags without a value."""
@@ -118,6 +121,15 @@ def settings_page() -> str:
     return "\n".join(lines) + "\n"
 
 
+def chart_schema() -> str:
+    """The Helm chart's schema with the current names of the settings. The chart's check before an upgrade reads their
+    values."""
+    schema = json.loads(CHART_SCHEMA.read_text())
+    names: dict[str, object] = {name: {} for name in sorted(ACCEPTED_NAMES)}
+    schema["properties"]["settings"] = {"type": "object", "additionalProperties": False, "properties": names}
+    return json.dumps(schema, indent=2) + "\n"
+
+
 def _about(name: str) -> Any:
     return SETTINGS[name].metadata
 
@@ -166,3 +178,4 @@ def _size(count: int) -> str:
 
 if __name__ == "__main__":
     PAGE.write_text(settings_page())
+    CHART_SCHEMA.write_text(chart_schema())

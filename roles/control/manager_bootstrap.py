@@ -33,6 +33,7 @@ from app.proto import control
 from app.proto import control_pb2 as pb
 from app.runtime.durable_files import write_durably
 from app.services.cluster.control_plane import ControlPlane, ManagerMember
+from app.services.cluster.manager_succession import predecessors
 from app.services.kms import KmsKeys
 from roles.control import control_plane
 from roles.control.root_keys import RootKeys
@@ -173,6 +174,7 @@ class ManagerBootstrap:
             raise Unavailable("the cluster is not bootstrapped yet")
         else:
             self._update_root()
+            self._remove_predecessors()
         self._done = True
 
     def _join(self) -> None:
@@ -184,6 +186,13 @@ class ManagerBootstrap:
         )
         with self._managers() as managers:
             managers.call(control.CHANGE_MEMBERS, pb.ChangeRequest(add=member))
+
+    def _remove_predecessors(self) -> None:
+        """Another member with this manager's address cannot be running, because the log has arrived there."""
+        for node_id in predecessors(self._member.node_id, self._authority.status().members):
+            with self._managers() as managers:
+                managers.call(control.CHANGE_MEMBERS, pb.ChangeRequest(remove=node_id))
+            self._say(f"removed the manager {node_id}, which {self._member.node_id} has replaced at its address")
 
     @contextmanager
     def _managers(self) -> Iterator[ManagerClient]:

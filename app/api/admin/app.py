@@ -393,7 +393,7 @@ def _add_probe_routes(blueprint: Blueprint, authenticator: AdminAuthenticator, p
 
     @blueprint.get("/ready")
     def ready() -> Response:
-        status, text, headers = probes.readiness()
+        status, text, headers = probes.readiness(request.query_string.decode("latin-1"))
         return Response(text, status, headers, content_type="text/plain")
 
     @blueprint.get("/metrics")

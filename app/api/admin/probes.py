@@ -8,11 +8,13 @@ import json
 from collections.abc import Callable, Iterable, Sequence
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple
-from urllib.parse import quote
+from urllib.parse import parse_qs, quote
 
 from app.core.errors import S3Error, StoreError
 from app.core.health.verdict import HEALTH_HEADER, Verdict, kind_of, line_of
 
+CAUGHT_UP: Final = "caught-up"
+"""A query parameter of /ready. Earlier releases ignore it, so one probe suits all releases."""
 _TEXT: Final = "text/plain"
 _UNAUTHORIZED: Final = "A file host cannot verify signatures. Send the setting metrics_token as a bearer token."
 
@@ -31,17 +33,23 @@ class MetricsAccess(NamedTuple):
 
 
 class Probes(NamedTuple):
-    """The sources of /ready and /metrics. `exposition()` returns the text of the metrics and its content type."""
+    """The sources of /ready and /metrics. `exposition()` returns the text of the metrics and its content type.
+
+    `catch_up_obstacle()`: why the node lacks data that belongs on it, None if it lacks none.
+    """
 
     verdict: Callable[[], Verdict]
     exposition: Callable[[], tuple[bytes, str]]
+    catch_up_obstacle: Callable[[], str | None] = lambda: None
 
-    def readiness(self) -> tuple[int, str, list[tuple[str, str]]]:
-        """Status, body and headers of /ready."""
+    def readiness(self, query: str = "") -> tuple[int, str, list[tuple[str, str]]]:
+        """Status, body and headers of /ready with this query string."""
         verdict = self.verdict()
         lines = (kind_of(each).summary if kind_of(each).is_private else line_of(each) for each in verdict.problems)
         text = verdict.unready or "; ".join(["ready", *dict.fromkeys(lines)])
         headers = [(HEALTH_HEADER, verdict.state), ("X-Zapfs-Conditions", ", ".join(map(quote, verdict.codes)))]
+        if verdict.ready and CAUGHT_UP in parse_qs(query, keep_blank_values=True) and (why := self.catch_up_obstacle()):
+            return 503, f"catching up: {why}\n", headers
         return 200 if verdict.ready else 503, f"{text}\n", headers
 
 
@@ -64,7 +72,7 @@ class ProbeApplication:
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         method = environ["REQUEST_METHOD"]
         try:
-            response = self._respond(method, environ["PATH_INFO"], environ.get("HTTP_AUTHORIZATION", ""))
+            response = self._respond(method, environ)
         except StoreError as error:
             response = _error(503, type(error).__name__, str(error))
         except Exception as error:  # noqa: BLE001 -- the end of a request
@@ -77,14 +85,16 @@ class ProbeApplication:
         start_response(f"{response.status} {HTTPStatus(response.status).phrase}", headers)
         return [] if method == "HEAD" else [response.content]
 
-    def _respond(self, method: str, path: str, authorization: str) -> _Response:
+    def _respond(self, method: str, environ: dict[str, Any]) -> _Response:
+        path = environ["PATH_INFO"]
         if path not in ("/health", "/ready", "/metrics"):
             return _error(404, "NoSuchPath", "The admin API has no such path.")
         if method not in ("GET", "HEAD"):
             return _error(405, "MethodNotAllowed", "This path does not support this method.")
         if path == "/metrics":
-            return self._metrics(authorization)
-        status, text, headers = self._probes.readiness() if path == "/ready" else (200, "up\n", [])
+            return self._metrics(environ.get("HTTP_AUTHORIZATION", ""))
+        query = environ.get("QUERY_STRING", "")
+        status, text, headers = self._probes.readiness(query) if path == "/ready" else (200, "up\n", [])
         return _Response(status, text.encode(), _TEXT, headers)
 
     def _metrics(self, authorization: str) -> _Response:

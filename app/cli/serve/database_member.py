@@ -22,6 +22,8 @@ from app.adapters.galera.peers import Peers, report_as_json, serve_reports
 from app.adapters.galera.server import MemberServer
 from app.adapters.node_tls import TlsIdentity, create_identity
 from app.cli.output import print_error, print_line
+from app.cli.serve.database_probe import serve_probes
+from app.cli.serve.listeners import listen
 from app.config.settings import Settings
 from app.core.cluster.database import ACCEPT_COMMAND
 from app.core.database_members import Data, Phase, Report, Reports
@@ -112,6 +114,10 @@ def _serve(settings: Settings, identity: TlsIdentity) -> int:
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: supervisor.stopping.set())
         serve_reports(listener, identity, supervisor.respond)
+        if settings.database_probe_bind:
+            serve_probes(
+                listen(settings.database_probe_bind, settings.backlog, "probe"), lambda: supervisor.respond(())
+            )
         service_manager.notify("READY=1")
         supervisor.run()
     return 0

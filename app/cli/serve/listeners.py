@@ -19,6 +19,7 @@ _FLAGS = {
     "operations": "--ops-bind",
     "control": "--grpc-bind",
     "Raft": "--raft-bind",
+    "probe": "--database-probe-bind",
 }
 _IP = (socket.AF_INET, socket.AF_INET6)
 

@@ -2,7 +2,6 @@
 
 import select
 import socket
-import ssl
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -10,14 +9,13 @@ from pathlib import Path
 from typing import Final
 
 from app.config.settings import Settings
-from app.core.limits import PROBE_SECONDS_MAX
 from app.operations.node.data_dir import CannotStart
+from app.runtime.probe_responses import respond_to_probe
 from app.runtime.process import descendants
 from roles.node import tls
 
 _QUIET_SECONDS: Final = 20.0  # during a shorter start or failover, connections wait for the admin API
-_HEAD_BYTES_MAX: Final = 16_384
-_STARTING: Final = b"starting: the database and the disks are being checked; the log shows the progress\n"
+_STARTING: Final = "starting: the database and the disks are being checked; the log shows the progress"
 
 
 @contextmanager
@@ -38,7 +36,7 @@ def responding_to_probes(settings: Settings, name: str, listener: Callable[[], s
             while not done.is_set():
                 if poll.poll(100):
                     with suppress(OSError):  # the client has gone or is too slow
-                        _respond(own.accept()[0], context)
+                        respond_to_probe(own.accept()[0], context, lambda: _STARTING)
 
     thread = threading.Thread(target=serve, name="probes", daemon=True)
     thread.start()
@@ -47,16 +45,6 @@ def responding_to_probes(settings: Settings, name: str, listener: Callable[[], s
     finally:
         done.set()
         thread.join()
-
-
-def _respond(client: socket.socket, context: ssl.SSLContext | None) -> None:
-    """Reads once, so that a slow client cannot delay the start. Probes send their request in one piece."""
-    client.settimeout(PROBE_SECONDS_MAX)
-    with client, context.wrap_socket(client, server_side=True) if context else client as connection:
-        method, _, rest = connection.recv(_HEAD_BYTES_MAX).partition(b" ")
-        status, body = (b"200 OK", b"up\n") if rest.startswith(b"/health ") else (b"503 Service Unavailable", _STARTING)
-        head = b"HTTP/1.1 %b\r\nContent-Type: text/plain\r\nContent-Length: %d\r\nConnection: close\r\n\r\n"
-        connection.sendall(head % (status, len(body)) + (b"" if method == b"HEAD" else body))
 
 
 class ChildProgress:

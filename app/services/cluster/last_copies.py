@@ -13,7 +13,7 @@ from app.core.harm import UNREADABLE, Harm
 from app.core.placement.cluster_map import OUT, WAITING, Device, NodeHealth, NodeReport, Placement, Profile
 from app.core.placement.group_assignment import spread_bounds
 from app.core.placement.zones import most_fragments_per_node
-from app.ports.storage import DEVICE_UP
+from app.ports.storage import DEVICE_DOWN, DEVICE_UP
 
 Health = Mapping[str, NodeHealth]
 
@@ -87,6 +87,22 @@ def risk_of_loss(placement: Placement, health: Health, leaving: Sequence[Device]
     if any(count and _needs_sweep(placement, reports, profile, count) for profile, count in missed.items()):
         return _NOT_SWEPT
     return ""
+
+
+def working_devices(health: Health) -> set[int]:
+    """The numbers of the devices that are reported to respond. Those that are failing can still be read."""
+    reports = (node.report for node in health.values() if node.up and node.report)
+    return {device.number for report in reports for device in report.devices if device.status != DEVICE_DOWN}
+
+
+def may_hold_quorum(placement: Placement, health: Health, leaving: Sequence[Device]) -> bool:
+    """Whether a write may have been acknowledged with too few fragments on the remaining devices. If they have none,
+    no sweep can find it."""
+    numbers = {device.number for device in leaving}
+    given_up = {number for number, device in placement.devices.items() if is_given_up(device)}
+    absent = numbers | given_up | (placement.devices.keys() - working_devices(health))
+    missed = _absent_by_profile(placement, numbers, absent)
+    return any(profile.quorum - count < profile.needed for profile, count in missed.items())
 
 
 def classes_on_silent_devices(placement: Placement) -> list[str]:

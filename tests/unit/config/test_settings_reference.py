@@ -22,6 +22,10 @@ def named(text: str) -> set[str]:
     return {name for name in SETTINGS if {flag_of(name), variable_of(name)} & terms}
 
 
+def test_chart_schema_is_current() -> None:
+    assert reference.CHART_SCHEMA.read_text() == reference.chart_schema(), "run `python -m app.config.reference`"
+
+
 def test_settings_page_is_current() -> None:
     assert reference.PAGE.read_text() == reference.settings_page(), "run `python -m app.config.reference`"
 

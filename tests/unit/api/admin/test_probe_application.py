@@ -73,3 +73,17 @@ def test_only_unexpected_errors_are_reported(error, status, reports):
     reported = []
     assert client(unready=unready, report=reported.append).get("/ready").status_code == status
     assert reported == [error] * reports
+
+
+@pytest.mark.parametrize(
+    ("path", "status", "text"),
+    [
+        ("/ready", 200, "ready\n"),
+        ("/ready?caught-up", 503, "catching up: repairing\n"),
+        ("/ready?other=1&caught-up=true", 503, "catching up: repairing\n"),
+    ],
+)
+def test_only_the_variant_of_ready_waits_for_a_host_to_catch_up(path, status, text):
+    probes = Probes(lambda: judge([]), lambda: (b"", ""), lambda: "repairing")
+    response = Client(ProbeApplication(probes, TOKEN, pytest.fail)).get(path)
+    assert (response.status_code, response.text) == (status, text)

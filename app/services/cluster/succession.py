@@ -1,0 +1,62 @@
+"""Replaces the devices that a file host no longer has with its new ones: the setting `replace_devices`.
+
+An empty volume does not prove that the previous one is lost, because its disk may only be unmounted. A device is
+therefore given up only if every acknowledged write is known to be readable without it. See docs/internals/cluster.md.
+"""
+
+from collections.abc import Callable, Set
+from functools import partial
+
+from app.core.cluster import ClusterState, Command
+from app.core.cluster.commands import RemoveDevices, ReplaceDevices, SetDeviceState
+from app.core.cluster.state import LAYOUT_CHANGES
+from app.core.placement.cluster_map import IN, OUT, WAITING, Device, Placement
+from app.services.cluster.census_exchange import without_settled_losses
+from app.services.cluster.last_copies import Health, is_given_up, may_hold_quorum, risk_of_loss, working_devices
+
+Step = Callable[[str], Command]
+"""Makes a command from its ID."""
+
+
+def succession_steps(state: ClusterState, health: Health, node_id: str, present: Set[str]) -> list[Step]:
+    """The commands that are due, in order. `present`: the IDs of all devices that the host is configured with."""
+    placement = state.placement
+    own = [device for device in placement.devices.values() if device.node_id == node_id]
+    absent = [device for device in own if device.device_id not in present]
+    if not absent or state.written_formats < LAYOUT_CHANGES:
+        return []
+    health = without_settled_losses(state, health)
+    working = working_devices(health)
+    if len(present) != sum(device.device_id in present and device.number in working for device in own):
+        return []
+    new = [device for device in own if device.device_id in present and device.state == WAITING]
+    return _replacement(placement, health, absent, new) if new else _removal(placement, health, absent)
+
+
+def _replacement(placement: Placement, health: Health, absent: list[Device], new: list[Device]) -> list[Step]:
+    """Devices that an operator is draining or has given up get no successor."""
+    inside = [device for device in absent if device.state == IN]
+    silent = [device for device in absent if device.silent]
+    if not (inside or silent) or len(inside) > len(new) or risk_of_loss(placement, health, inside + silent):
+        return []
+    steps: list[Step] = [partial(ReplaceDevices, added=_numbers(new), draining=(), out=_numbers(inside))]
+    if inside and may_hold_quorum(placement, health, inside):
+        # As for an unreachable host: the data is rebuilt, and the devices are used again if they return.
+        steps.append(partial(SetDeviceState, numbers=_numbers(inside), state=OUT, silent=True))
+    return steps
+
+
+def _removal(placement: Placement, health: Health, absent: list[Device]) -> list[Step]:
+    """A device that may return is removed only if no other is absent: together, they could hold the only copies."""
+    if placement.previous is not None:
+        return []
+    if any(device.silent for device in placement.devices.values()):
+        is_alone = len(placement.devices.keys() - working_devices(health)) == 1
+        removable = absent if is_alone and absent[0].silent and not risk_of_loss(placement, health, absent) else []
+    else:
+        removable = [device for device in absent if is_given_up(device)]
+    return [partial(RemoveDevices, numbers=_numbers(removable))] if removable else []
+
+
+def _numbers(devices: list[Device]) -> tuple[int, ...]:
+    return tuple(device.number for device in devices)
