@@ -63,8 +63,8 @@ class Namespace:
         return helm.run(*words, "--namespace", self.name, kubeconfig=self.plane.kubeconfig)
 
     def apply(self, *options: str, chart: Path = helm.CHART) -> str:
-        """Installs or upgrades the release, and returns its notes."""
-        done = self.run_helm("upgrade", "--install", "zapfs", str(chart), *options)
+        """Installs or upgrades the release, and returns its notes. No kubelet would run a hook."""
+        done = self.run_helm("upgrade", "--install", "zapfs", str(chart), "--no-hooks", *options)
         assert done.returncode == 0, done.stderr
         return done.stdout
 
@@ -86,7 +86,9 @@ class Namespace:
     def database_and_tls(self) -> tuple[int, str]:
         """The number of database pods, and node_tls."""
         database = self.plane.call("GET", f"/apis/apps/v1/namespaces/{self.name}/statefulsets/zapfs-database")
-        settings = tomllib.loads(self.plane.call("GET", f"{self.path}/configmaps/zapfs")["data"]["zapfs.toml"])
+        gateways = self.plane.call("GET", f"/apis/apps/v1/namespaces/{self.name}/deployments/zapfs-gateway")
+        name = settings_of(gateways["spec"]["template"])
+        settings = tomllib.loads(self.plane.call("GET", f"{self.path}/configmaps/{name}")["data"]["zapfs.toml"])
         return database["spec"]["replicas"], settings.get("node_tls", "off")
 
     def refusal(self, *options: str) -> str:
@@ -117,6 +119,11 @@ def _decision(pod: dict[str, Any]) -> str | None:
         return str(pod["spec"]["nodeName"])
     reasons = [each.get("message", "") for each in pod["status"].get("conditions", [])]
     return "" if any("anti-affinity" in reason for reason in reasons) else None
+
+
+def settings_of(pod: dict[str, Any]) -> str:
+    """The name of the ConfigMap with a pod's settings."""
+    return str(next(volume["configMap"]["name"] for volume in pod["spec"]["volumes"] if volume["name"] == "settings"))
 
 
 def separate(nodes: list[str]) -> bool:
@@ -182,7 +189,7 @@ def test_scaling_with_helm_and_after_kubectl_scale(plane: ControlPlane) -> None:
     gateways = f"/apis/apps/v1/namespaces/{space.name}/deployments/zapfs-gateway"
     plane.call("PATCH", f"{gateways}/scale?fieldManager=kubectl", {"spec": {"replicas": 5}})
     values = "--set=fileHosts.replicas=4,gateways.replicas=4"
-    assert "conflict" in space.run_helm("upgrade", "zapfs", str(helm.CHART), values).stderr
+    assert "conflict" in space.run_helm("upgrade", "zapfs", str(helm.CHART), "--no-hooks", values).stderr
     space.apply(values, "--force-conflicts")
     assert plane.call("GET", gateways)["spec"]["replicas"] == 4
     space.apply("--set=fileHosts.replicas=4")
@@ -208,6 +215,24 @@ def test_a_release_of_0_2_0_upgrades_and_all_its_pods_return(
         assert "" not in placed
         assert len(set(placed)) == nodes
         assert {"affinity" in pod["spec"] for pod in space.pods(component)} == {nodes == 3}
+
+
+def test_settings_are_kept_as_long_as_a_pod_uses_them(plane: ControlPlane) -> None:
+    def config_maps() -> dict[str, Any]:
+        return {
+            item["metadata"]["name"]: item["data"] for item in plane.call("GET", f"{space.path}/configmaps")["items"]
+        }
+
+    space = Namespace(plane, 3)
+    space.apply()
+    space.nodes_of("file", 3)
+    name = settings_of(space.pods("file")[0])
+    before = config_maps()[name]
+    space.apply("--set=settings.log_level=debug")
+    assert config_maps()[name] == before
+    space.replace_pods("file")
+    space.apply("--set=settings.log_level=debug")
+    assert name not in config_maps()
 
 
 def test_a_new_release_keeps_its_three_members_and_tls(plane: ControlPlane) -> None:

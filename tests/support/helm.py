@@ -38,9 +38,9 @@ def template(values: Mapping[str, Any], *options: str) -> "subprocess.CompletedP
         return run("template", "zapfs", str(CHART), "--namespace", "storage", "--values", file.name, *options)
 
 
-def manifests(values: Mapping[str, Any] | None = None) -> list[dict[str, Any]]:
+def manifests(values: Mapping[str, Any] | None = None, *options: str) -> list[dict[str, Any]]:
     """What the chart makes of these values."""
-    done = template(values or {})
+    done = template(values or {}, *options)
     assert done.returncode == 0, done.stderr
     return [each for each in yaml.load_all(done.stdout, yaml.CSafeLoader) if each]
 

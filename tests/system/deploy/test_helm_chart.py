@@ -2,8 +2,10 @@
 
 import base64
 import re
+import runpy
 import shutil
 import subprocess
+import sys
 import tomllib
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,7 +18,7 @@ import yaml
 
 from app.config.settings import ACCEPTED_NAMES, OLD_NAMES, SETTINGS, Settings, resolve_settings
 from tests.support import helm
-from tests.support.server import ROOT
+from tests.support.server import ROOT, clean_environment
 
 PAGE = (ROOT / "docs/kubernetes.md").read_text()
 EXAMPLES = [yaml.safe_load(text) for text in re.findall(r"^```yaml\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)]
@@ -70,6 +72,18 @@ def pods(objects: list[dict[str, Any]]) -> Iterator[tuple[str, dict[str, Any]]]:
             yield template["metadata"]["labels"]["app.kubernetes.io/component"], template["spec"]
 
 
+def files_of(objects: list[dict[str, Any]]) -> dict[str, str]:
+    """The files of all ConfigMaps."""
+    return {name: text for each in objects if each["kind"] == "ConfigMap" for name, text in each["data"].items()}
+
+
+def templates(objects: list[dict[str, Any]]) -> dict[str, Any]:
+    """The pod templates of the workloads, by name."""
+    return {
+        each["metadata"]["name"]: each["spec"]["template"] for each in objects if "template" in each.get("spec", {})
+    }
+
+
 def test_helm_finds_nothing_to_complain_about() -> None:
     done = helm.run("lint", "--strict", str(helm.CHART))
     assert done.returncode == 0, done.stdout
@@ -79,7 +93,7 @@ def test_helm_finds_nothing_to_complain_about() -> None:
     "values", VALUES, ids=["defaults", "server", "cluster", "tls", "console", "backup", "everything", "replicated"]
 )
 def test_kubernetes_accepts_rendered_manifests(values: dict[str, Any]) -> None:
-    objects = helm.manifests(values)
+    objects = helm.manifests(values, "--is-upgrade")
     for each in objects:
         check = {"Certificate": certificate, "ServiceMonitor": service_monitor}.get(each["kind"])
         if check is not None:
@@ -113,7 +127,7 @@ def service_monitor(made: dict[str, Any]) -> None:
     "values", VALUES, ids=["defaults", "server", "cluster", "tls", "console", "backup", "everything", "replicated"]
 )
 def test_pods_have_no_more_rights_and_secrets_than_they_need(values: dict[str, Any]) -> None:
-    for component, spec in pods(helm.manifests(values)):
+    for component, spec in pods(helm.manifests(values, "--is-upgrade")):
         assert spec["automountServiceAccountToken"] is False
         assert spec["enableServiceLinks"] is False, "ZAPFS_PORT of a Service is no setting"
         assert spec["securityContext"]["runAsNonRoot"] is True
@@ -180,10 +194,7 @@ def test_settings_arrive_as_they_were_given(tmp_path: Path) -> None:
         "trusted_proxies": ["10.0.0.0/8", "fd00::/8"],
         "disk_reserve_bytes": 10**12,
     }
-    (text,) = (
-        each["data"]["zapfs.toml"] for each in helm.manifests({"settings": given}) if each["kind"] == "ConfigMap"
-    )
-    (tmp_path / "zapfs.toml").write_text(text)
+    (tmp_path / "zapfs.toml").write_text(files_of(helm.manifests({"settings": given}))["zapfs.toml"])
     settings = resolve_settings({}, {}, tmp_path / "zapfs.toml").plain()
     assert {name: settings[name] for name in given} == given
 
@@ -208,7 +219,8 @@ def test_settings_arrive_as_they_were_given(tmp_path: Path) -> None:
         (CONSOLE | {"settings": {"s3_domain": "a.test, Example.com"}}, "S3 is served at *.Example.com"),
         (CONSOLE | {"settings": {"public_s3_url": "https://console.example.com:8082"}}, "S3 is served at console."),
         ({"tls": {"certManager": {"enabled": True}}}, "tls.certManager.issuer.name: name the Issuer"),
-        ({"settings": {"ZAPFS_OIDC_CLIENT_SECRET": "a"}}, "settings.ZAPFS_OIDC_CLIENT_SECRET: this is a secret"),
+        ({"settings": {"ZAPFS_OIDC_CLIENT_SECRET": "a"}}, "'ZAPFS_OIDC_CLIENT_SECRET' not allowed"),
+        ({"settings": {"log_levle": "debug"}}, "'/settings': additional properties 'log_levle' not allowed"),
         ({"tls": {"certManager": {"enabled": True, "issuer": {"name": "letsencrypt"}}}}, "would have no name"),
         ({"settings": {"node_id": "a"}}, "settings.node_id: this setting is determined by the pods' names; remove it"),
         ({"settings": {"root_secret_key": "a"}}, "settings.root_secret_key: this is a secret"),
@@ -296,7 +308,7 @@ def test_rendering_without_a_cluster_neither_converts_the_database_nor_switches_
 
 def settings_of(objects: list[dict[str, Any]], component: str, directory: Path) -> Settings:
     """The settings that the first pod of a component reads, if all optional secrets exist."""
-    spec, (files,) = dict(pods(objects))[component], (each["data"] for each in objects if each["kind"] == "ConfigMap")
+    spec = dict(pods(objects))[component]
     directory.mkdir()
     for name in mounted_secrets(spec).keys() & {"backup_secret_key", "ldap_bind_password", "database_password"}:
         (directory / name).write_text("secret-value")
@@ -306,7 +318,7 @@ def settings_of(objects: list[dict[str, Any]], component: str, directory: Path) 
         value = each.get("value", known.get(each["name"], "value"))
         known[each["name"]] = re.sub(r"\$\((\w+)\)", lambda match: known[match[1]], value)
     if "ZAPFS_CONFIG" in known:
-        (directory / "toml").write_text(files[Path(known["ZAPFS_CONFIG"]).name])
+        (directory / "toml").write_text(files_of(objects)[Path(known["ZAPFS_CONFIG"]).name])
         known["ZAPFS_CONFIG"] = str(directory / "toml")
     known.pop("ZAPFS_ENDPOINT", None)
     return resolve_settings({}, known | {"CREDENTIALS_DIRECTORY": str(directory)})
@@ -383,7 +395,7 @@ def test_user_and_group_ids_can_be_left_to_the_platform() -> None:
 
 def test_only_pods_behind_the_ingress_trust_its_proxies_and_links_lead_to_it() -> None:
     objects = helm.manifests(EXAMPLES[1])
-    (files,) = (each["data"] for each in objects if each["kind"] == "ConfigMap")
+    files = files_of(objects)
     for component in ("gateway", "manager", "file"):
         (container,) = dict(pods(objects))[component]["containers"]
         (path,) = (each["value"] for each in container["env"] if each["name"] == "ZAPFS_CONFIG")
@@ -411,7 +423,7 @@ def test_the_console_ingress_publishes_only_the_console(mode: str, component: st
     assert own["NetworkPolicy"]["podSelector"]["matchLabels"]["app.kubernetes.io/component"] == component
     peers = CONSOLE["networkPolicy"]["consoleFrom"]
     assert own["NetworkPolicy"]["ingress"] == [{"ports": [{"port": "admin"}], "from": peers}]
-    (files,) = (each["data"] for each in objects if each["kind"] == "ConfigMap")
+    files = files_of(objects)
     (container,) = dict(pods(objects))[component]["containers"]
     (path,) = (each["value"] for each in container["env"] if each["name"] == "ZAPFS_CONFIG")
     settings = tomllib.loads(files[Path(path).name])
@@ -420,14 +432,80 @@ def test_the_console_ingress_publishes_only_the_console(mode: str, component: st
 
 
 def test_publishing_the_console_restarts_only_the_managers() -> None:
-    def templates(objects: list[dict[str, Any]]) -> dict[str, Any]:
-        running = (each for each in objects if each["kind"] in ("StatefulSet", "Deployment"))
-        return {each["metadata"]["name"]: each["spec"]["template"] for each in running}
-
     closed = helm.manifests({"consoleIngress": None})  # as after --reuse-values
     assert not [each for each in closed if each["metadata"]["name"] == "zapfs-console"]
     before, after = templates(closed), templates(helm.manifests(CONSOLE))
     assert [name for name in before if before[name] != after[name]] == ["zapfs-manager"]
+
+
+def test_changed_settings_get_new_config_maps_and_run_no_job_again() -> None:
+    before, after = helm.manifests(), helm.manifests({"settings": {"log_level": "debug"}})
+    old = {each["metadata"]["name"]: each["data"] for each in before if each["kind"] == "ConfigMap"}
+    for each in after:
+        assert each["kind"] != "ConfigMap" or old.get(each["metadata"]["name"], each["data"]) == each["data"]
+    changed = {name for name, template in templates(after).items() if templates(before)[name] != template}
+    assert changed == {"zapfs-manager", "zapfs-file", "zapfs-gateway"}
+
+
+def test_each_role_checks_its_settings_with_its_image_and_secrets_before_an_upgrade() -> None:
+    values = {"image": {"tag": "0.4.0"}, "managers": {"tag": "0.5.0"}, "secrets": {"more": "more"}}
+    assert "check" not in dict(pods(helm.manifests(values))), "Argo CD would run it before the Secrets exist"
+    objects = helm.manifests(values, "--is-upgrade")
+    for role in ("manager", "file", "gateway"):
+        check, serving = (templates(objects)[name]["spec"] for name in (f"zapfs-check-{role}", f"zapfs-{role}"))
+        assert check["containers"][0]["image"] == serving["containers"][0]["image"]
+        assert mounted_secrets(check) == mounted_secrets(serving)
+        assert all(variable in serving["containers"][0]["env"] for variable in check["containers"][0]["env"])
+
+
+@pytest.mark.parametrize(("level", "code"), [("debug", 0), ("loud", 2)])
+def test_the_check_before_an_upgrade_rejects_a_wrong_value(level: str, code: int, tmp_path: Path) -> None:
+    objects = helm.manifests({"settings": {"log_level": level}}, "--is-upgrade")
+    for name, text in files_of([each for each in objects if each["metadata"]["name"] == "zapfs-check"]).items():
+        (tmp_path / name).write_text(text)
+    environment = clean_environment(ZAPFS_CONFIG=str(tmp_path / "manager.toml"))
+    command = [sys.executable, tmp_path / "check_settings.py"]
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    assert (done.returncode, "log_level" in done.stderr) == (code, bool(code))
+
+
+@pytest.mark.parametrize(("tag", "is_current"), [("0.4.0", False), ("0.5.0", True), ("0.10.0", True)])
+def test_pods_are_ready_when_they_have_caught_up_and_get_only_settings_of_their_release(
+    tag: str, is_current: bool, tmp_path: Path
+) -> None:
+    objects = helm.manifests(REPLICATED | {"image": {"tag": tag}})
+    probes = {name: spec["containers"][0].get("readinessProbe") for name, spec in pods(objects)}
+    assert probes["file"]["httpGet"]["path"] == probes["manager"]["httpGet"]["path"] == "/ready?caught-up"
+    assert ("httpGet" in probes["database"]) == is_current
+    assert bool(settings_of(objects, "database", tmp_path / "database").database_probe_bind) == is_current
+    assert ("replace_devices" in str(files_of(objects))) == is_current
+    assert settings_of(objects, "manager", tmp_path / "manager").raft_election_ms == 1000
+
+
+def test_settings_override_the_defaults_of_the_chart(tmp_path: Path) -> None:
+    objects = helm.manifests({"settings": {"raft_election_ms": 500, "replace_devices": False}})
+    assert settings_of(objects, "manager", tmp_path / "manager").raft_election_ms == 500
+    assert not settings_of(objects, "file", tmp_path / "file").replace_devices
+
+
+def test_gateways_of_one_revision_get_different_nodes() -> None:
+    by_node = dict(pods(helm.manifests()))["gateway"]["topologySpreadConstraints"][0]
+    assert (by_node["whenUnsatisfiable"], by_node["matchLabelKeys"]) == ("DoNotSchedule", ["pod-template-hash"])
+
+
+def test_the_schema_migration_waits_for_the_database(tmp_path: Path) -> None:
+    for name, script in {"zapfs": "[ -e failed ] || { : >failed; exit 1; }", "sleep": ""}.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+    (migrate,) = dict(pods(helm.manifests()))["gateway"]["initContainers"]
+    subprocess.run(migrate["command"], cwd=tmp_path, env={"PATH": f"{tmp_path}:/bin"}, check=True)
+    assert (tmp_path / "failed").exists()
+
+
+def test_the_job_leaves_a_new_volume_of_a_known_host_to_that_host() -> None:
+    new_devices = runpy.run_path(str(helm.CHART / "files/add_devices.py"))["new_devices"]
+    rows = [(1, "a", "in"), (2, "a", "waiting"), (3, "b", "waiting")]
+    assert new_devices([dict(zip(("number", "node_id", "state"), row, strict=True)) for row in rows], 1) == [3]
 
 
 def test_a_private_issuer_signs_the_names_of_the_services() -> None:

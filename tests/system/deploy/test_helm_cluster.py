@@ -304,4 +304,6 @@ def test_the_pods_make_a_cluster_and_a_manager_without_its_volume_comes_back(nam
     assert eventually(lambda: namespace.ready(lost.name), WAIT_SECONDS), namespace.logs()
     after = (lost.root / "data" / "node-id").read_text()
     assert after != before
-    assert after in managers(namespace)
+    listed = managers(namespace)
+    assert after in listed
+    assert before not in listed

@@ -34,10 +34,18 @@ def main(hosts: list[str], number: int, redundancy: str = "") -> int:
     # Before the devices, so that the first objects of a new cluster already use it.
     if redundancy and (code := admin("profile", "STANDARD", redundancy).returncode):
         return code
-    if any(device["state"] == "waiting" for device in known_devices()):
-        return admin("add-devices", "--waiting").returncode
+    if numbers := new_devices(known_devices(), number):
+        return admin("add-devices", *map(str, numbers)).returncode
     sys.stdout.write("no device is new\n")
     return 0
+
+
+def new_devices(devices: list[dict[str, Any]], number: int) -> list[int]:
+    """The numbers of the waiting devices. A host with more devices than volumes decides on their replacement itself."""
+    known = Counter(device["node_id"] for device in devices if device["state"] != "out")
+    return [
+        device["number"] for device in devices if device["state"] == "waiting" and known[device["node_id"]] <= number
+    ]
 
 
 def missing_hosts(devices: list[dict[str, Any]], hosts: list[str], number: int) -> list[str]:

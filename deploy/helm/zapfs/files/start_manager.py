@@ -1,7 +1,7 @@
 """Starts the manager of a pod: `start_manager.py POD ADDRESS,...`, with the control addresses of all pods in order.
 
 - A manager gets its name when its volume is new, and keeps it there. One that lost its volume comes back under another
-  name, because the other managers refuse the old one, which may have voted.
+  name, because the other managers refuse the old one, which may have voted. It then removes that name.
 - A manager with a new volume joins a manager that runs. The first pod starts the cluster when every other pod has
   responded that its volume is new too. A pod that does not respond might know a cluster, so the first pod waits for it.
 

@@ -31,6 +31,7 @@
 {{- $service := printf "%s-database" (include "zapfs.fullname" $root) -}}
 {{- $tag := $root.Values.image.tag | splitList "@" | first | default $root.Chart.AppVersion -}}
 {{- $image := .values.memberImage | default (printf "%s-database:%s" $root.Values.image.repository $tag) -}}
+{{- $hasProbe := not (include "zapfs.predatesCatchUp" ($image | splitList "@" | first | splitList ":" | last)) -}}
 name: member
 {{ include "zapfs.container" (dict "root" $root "values" (set (omit .values) "image" $image)) }}
 command: [python3, /opt/zapfs/start_database.py, /var/lib/mysql]
@@ -49,17 +50,31 @@ env:
     value: $(POD_IP)
   - name: ZAPFS_DATABASE_MEMORY
     value: {{ .values.memory | default "256MiB" | quote }}
+  {{- if $hasProbe }}
+  - name: ZAPFS_DATABASE_PROBE_BIND
+    value: "{{ include "zapfs.any" $root }}:8086"
+  {{- end }}
   # Only an explicit database.members converts the volume of a single server.
   - name: CONVERT_DATABASE
     value: {{ not (empty .values.members) | quote }}
   {{- include "zapfs.extraEnv" . | nindent 2 }}
 ports:
   - {name: mysql, containerPort: 3306}
+  {{- if $hasProbe }}
+  - {name: probe, containerPort: 8086}
+  {{- end }}
 # No liveness probe: the supervisor restarts MariaDB itself, and a recovery or a copy can take hours.
 readinessProbe:
+  {{- if $hasProbe }}
+  httpGet: {path: /ready, port: probe}
+  periodSeconds: 5
+  timeoutSeconds: 5
+  failureThreshold: 2
+  {{- else }}
   exec: {command: [zapfs, database, members, --local]}
   periodSeconds: 15
   timeoutSeconds: 14
+  {{- end }}
 volumeMounts:
   - {name: data, mountPath: /var/lib/mysql}
   {{- include "zapfs.mounts" . | nindent 2 }}

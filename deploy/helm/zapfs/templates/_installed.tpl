@@ -10,6 +10,11 @@ existing release, because those of a new one would interrupt a running cluster.
 {{- if regexMatch "^v?0\\.[12]\\." (include "zapfs.version" .) }}yes{{ end -}}
 {{- end -}}
 
+{{/* Not empty if a tag is of a release that neither reports whether it has caught up nor replaces devices. */}}
+{{- define "zapfs.predatesCatchUp" -}}
+{{- if regexMatch "^v?0\\.[1-4]\\." . }}yes{{ end -}}
+{{- end -}}
+
 {{/* Not empty if an object that a lookup does not find is really absent. Only a cluster returns an empty list. */}}
 {{- define "zapfs.seesCluster" -}}
 {{- if lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}yes{{ end -}}
@@ -47,10 +52,39 @@ existing release, because those of a new one would interrupt a running cluster.
 {{- get (dict "false" "off" "no" "off" "0" "off" "true" "require" "yes" "require" "on" "require" "1" "require") $word | default $word -}}
 {{- end -}}
 
-{{/* node_tls of the installed release; empty if there is none. */}}
+{{/* The data of the ConfigMaps with settings that the release's pods use now, by name, as JSON. */}}
+{{- define "zapfs.mountedSettings" -}}
+{{- $found := dict -}}
+{{- $selector := include "zapfs.selector" . | fromYaml -}}
+{{- range $pod := get (lookup "v1" "Pod" .Release.Namespace "") "items" | default list -}}
+{{- $labels := $pod.metadata.labels | default dict -}}
+{{- $isOwn := deepEqual $selector (pick $labels "app.kubernetes.io/name" "app.kubernetes.io/instance") -}}
+{{- if and $isOwn (has (get $labels "app.kubernetes.io/component") (list "server" "manager" "file" "gateway")) -}}
+{{- $name := include "zapfs.settingsVolume" $pod.spec -}}
+{{- if and $name (not (hasKey $found $name)) -}}
+{{- with lookup "v1" "ConfigMap" $.Release.Namespace $name }}{{ $_ := set $found $name .data }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- toJson $found -}}
+{{- end -}}
+
+{{/* The name of the ConfigMap with the settings of a pod; takes its spec. */}}
+{{- define "zapfs.settingsVolume" -}}
+{{- range .volumes }}{{ if eq .name "settings" }}{{ .configMap.name }}{{ end }}{{ end -}}
+{{- end -}}
+
+{{/* node_tls of the installed cluster; empty if there is none. Any role may have been deleted to change its volumes. */}}
 {{- define "zapfs.installedNodeTls" -}}
-{{- with lookup "v1" "ConfigMap" .Release.Namespace (include "zapfs.fullname" .) -}}
-{{- regexFind "(?m)^node_tls = .*" (get .data "zapfs.toml") | trimPrefix "node_tls = " | trimAll "\"" | default "off" -}}
+{{- $name := include "zapfs.fullname" . -}}
+{{- $installed := or (lookup "apps/v1" "Deployment" .Release.Namespace (print $name "-gateway"))
+  (lookup "apps/v1" "StatefulSet" .Release.Namespace (print $name "-manager"))
+  (lookup "apps/v1" "StatefulSet" .Release.Namespace (print $name "-file")) -}}
+{{- with $installed -}}
+{{- with lookup "v1" "ConfigMap" $.Release.Namespace (include "zapfs.settingsVolume" .spec.template.spec) -}}
+{{- $settings := coalesce (get .data "zapfs.toml") (get .data "manager.toml") (get .data "internal.toml") "#" -}}
+{{- regexFind "(?m)^node_tls = .*" $settings | trimPrefix "node_tls = " | trimAll "\"" | default "off" -}}
+{{- end -}}
 {{- end -}}
 {{- end -}}
 

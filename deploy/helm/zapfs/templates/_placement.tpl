@@ -26,6 +26,10 @@ topologySpreadConstraints:
     maxSkew: 1
     whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" (has $key $.apart) }}
     nodeTaintsPolicy: Honor
+    {{- if eq $.component "gateway" }}
+    # The pods that a rollout is about to remove do not count.
+    matchLabelKeys: [pod-template-hash]
+    {{- end }}
     labelSelector:
       matchLabels:
         {{- include "zapfs.pods" (list $.root $.component) | nindent 8 }}

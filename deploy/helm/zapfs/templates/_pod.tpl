@@ -5,6 +5,7 @@ The parts that all pods and containers have in common. Each template takes a dic
 - listeners: its listeners that may use TLS
 - apart: node labels over whose values its pods must be spread evenly; over the others they are where possible
 - exclusive: its pods are failure domains, so each needs its own node
+- check: the pod checks this role's settings before an upgrade; the name of the ConfigMap and Secret that have them
 - init: the container is an init container, which lacks the variables that a subPathExpr may name
 */}}
 
@@ -15,15 +16,12 @@ The parts that all pods and containers have in common. Each template takes a dic
 {{- end }}
 {{- end -}}
 
-{{/* Only the pods that serve are replaced when a setting changes. */}}
+{{/* The name of a ConfigMap changes with its settings. That of the Secret with moved settings does not. */}}
 {{- define "zapfs.podMetadata" -}}
 {{- $annotations := deepCopy (.values.podAnnotations | default dict) -}}
-{{- if has .component (list "server" "manager" "file" "gateway") -}}
-{{- $settings := print (include "zapfs.settings" (list .root "zapfs")) (include "zapfs.secretSettings" .root) -}}
-{{- if and (eq .component "manager") (include "zapfs.consoleUrl" .root) -}}
-{{- $settings = print $settings (include "zapfs.settings" (list .root "manager")) -}}
-{{- end -}}
-{{- $annotations = merge $annotations (dict "checksum/settings" (sha256sum $settings | trunc 16)) -}}
+{{- if and (has .component (list "server" "manager" "gateway")) (include "zapfs.secretSettings" .root) -}}
+{{- $checksum := include "zapfs.secretSettings" .root | sha256sum | trunc 16 -}}
+{{- $annotations = merge $annotations (dict "checksum/settings" $checksum) -}}
 {{- end -}}
 labels:
   {{- include "zapfs.podLabels" . | nindent 2 }}
@@ -33,14 +31,18 @@ annotations:
 {{- end }}
 {{- end -}}
 
-{{/*
-Values of the Job and the test pod, as YAML; takes the root. They are those of the managers or the server, so that a quota,
-taint or policy that admits these admits both. Rules about other pods are left out: they could exclude every node. So is
-what works only in the role's own pods: claims, which may be attachable to one node only, mounts of its data volume, and
-references to its variables.
-*/}}
+{{/* Values of the Jobs and the test pod: those of the managers or the server. Takes the root. */}}
 {{- define "zapfs.jobValues" -}}
-{{- $role := ternary .Values.server .Values.managers (eq .Values.mode "server") -}}
+{{- include "zapfs.helperValues" (ternary .Values.server .Values.managers (eq .Values.mode "server")) -}}
+{{- end -}}
+
+{{/*
+Values of a helper pod, as YAML; takes those of a role, so that a quota, taint or policy that admits one admits both. Rules
+about other pods are left out: they could exclude every node. So is what works only in the role's own pods: claims, which
+may be attachable to one node only, mounts of its data volume, and references to its variables.
+*/}}
+{{- define "zapfs.helperValues" -}}
+{{- $role := . -}}
 {{- $volumes := dict -}}
 {{- range $role.extraVolumes -}}
 {{- if not .persistentVolumeClaim }}{{ $_ := set $volumes .name . }}{{ end -}}
@@ -60,7 +62,12 @@ references to its variables.
 
 {{/* Without service links: Kubernetes would set ZAPFS_PORT and others, which are no settings. */}}
 {{- define "zapfs.podSpec" -}}
-serviceAccountName: {{ .root.Values.serviceAccount.existing | default (include "zapfs.fullname" .root) }}
+{{- $account := .root.Values.serviceAccount.existing | default (include "zapfs.fullname" .root) -}}
+{{- /* The upgrade may be about to create the chart's account. */ -}}
+{{- if and .check (not .root.Values.serviceAccount.existing) -}}
+{{- if not (lookup "v1" "ServiceAccount" .root.Release.Namespace $account) }}{{ $account = "default" }}{{ end -}}
+{{- end -}}
+serviceAccountName: {{ $account }}
 automountServiceAccountToken: false
 enableServiceLinks: false
 {{- with .root.Values.image.pullSecrets }}
@@ -102,7 +109,7 @@ resources:
 {{- define "zapfs.env" -}}
 {{- $root := .root -}}
 - name: ZAPFS_CONFIG
-  value: /etc/zapfs/{{ ternary "zapfs" (ternary "manager" "internal" (eq .component "manager")) (has "s3" .listeners) }}.toml
+  value: /etc/zapfs/{{ include "zapfs.settingsFile" .component }}.toml
 - name: CREDENTIALS_DIRECTORY
   value: /run/zapfs/secrets
 - name: ZAPFS_SHUTDOWN_TIMEOUT_S
@@ -162,7 +169,7 @@ resources:
 {{- if .secrets }}
 - name: settings
   configMap:
-    name: {{ include "zapfs.fullname" .root }}
+    name: {{ .check | default (include "zapfs.configMap" (list .root (include "zapfs.settingsFile" .component))) }}
 - name: secrets
   projected:
     defaultMode: 0440
@@ -192,7 +199,7 @@ resources:
       {{- if has $.component $readers }}
       - secret:
           {{- if hasKey $given $name }}
-          name: {{ include "zapfs.fullname" $.root }}-settings
+          name: {{ $.check | default (printf "%s-settings" (include "zapfs.fullname" $.root)) }}
           {{- else }}
           name: {{ $.root.Values.secrets.more | default $secret }}
           optional: true
@@ -213,7 +220,8 @@ resources:
 {{- end }}
 {{- end -}}
 
-{{/* Probes: (dict root listener port minutes), `minutes` for the start. */}}
+{{/* Probes: (dict root listener port minutes), `minutes` for the start. With `caughtUp`, a pod is Ready only when it has
+its data, so that budgets and rollouts wait for it. Releases before 0.5.0 ignore the query. */}}
 {{- define "zapfs.probes" -}}
 {{- $scheme := include "zapfs.scheme" (list .root .listener) -}}
 startupProbe:
@@ -222,7 +230,7 @@ startupProbe:
   timeoutSeconds: 5
   failureThreshold: {{ mul .minutes 12 }}
 readinessProbe:
-  httpGet: {path: /ready, port: {{ .port }}, scheme: {{ $scheme }}}
+  httpGet: {path: {{ ternary "/ready?caught-up" "/ready" (hasKey . "caughtUp") | quote }}, port: {{ .port }}, scheme: {{ $scheme }}}
   periodSeconds: 5
   timeoutSeconds: 5
   failureThreshold: 2

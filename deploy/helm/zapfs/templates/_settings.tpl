@@ -1,3 +1,11 @@
+{{/* The keys of the main Secret that each role reads. */}}
+{{- define "zapfs.requiredSecrets" -}}
+server: [iam_master_key, root_access_key, root_secret_key]
+manager: [cluster_secret, iam_master_key, root_access_key, root_secret_key]
+gateway: [cluster_secret, iam_master_key]
+file: [cluster_secret]
+{{- end -}}
+
 {{/* Secret settings that are not in the main Secret, with the components that read them. */}}
 {{- define "zapfs.optionalSecrets" -}}
 backup_secret_key: [server, manager, gateway]
@@ -21,10 +29,32 @@ oidc_client_secret: oidc_client_secret
 {{- end }}
 {{- end -}}
 
+{{/* The FILE of settings that a component reads. */}}
+{{- define "zapfs.settingsFile" -}}
+{{- get (dict "server" "zapfs" "gateway" "zapfs" "manager" "manager" "file" "internal") . | default "jobs" -}}
+{{- end -}}
+
+{{/* The data of the ConfigMap of a FILE, as YAML: (list $ FILE). */}}
+{{- define "zapfs.configData" -}}
+{{- $ := index . 0 -}}
+{{ index . 1 }}.toml: |
+  {{- include "zapfs.settings" . | nindent 2 }}
+{{- range get (dict "manager" (list "start_manager.py") "jobs" (list "add_devices.py" "try_s3.py")) (index . 1) | default list }}
+{{ . }}: |
+  {{- $.Files.Get (print "files/" .) | nindent 2 }}
+{{- end }}
+{{- end -}}
+
+{{/* The name of that ConfigMap. It contains a checksum, so that a pod keeps the settings that it started with. */}}
+{{- define "zapfs.configMap" -}}
+{{- $purpose := get (dict "zapfs" "s3" "internal" "file") (index . 1) | default (index . 1) -}}
+{{- printf "%s-%s-%s" (include "zapfs.fullname" (index . 0)) $purpose (include "zapfs.configData" . | sha256sum | trunc 10) -}}
+{{- end -}}
+
 {{/*
 The settings as TOML, in which strings, numbers, booleans and lists are written as in JSON: (list $ FILE).
-FILE is zapfs for the pods that serve S3, manager for the managers, and internal for the others. Only pods behind an
-Ingress trust a proxy. A setting that requires a secret is left out where that secret is not mounted.
+Only pods behind an Ingress trust a proxy. A setting that requires a secret is left out where that secret is not mounted.
+Jobs run again when their settings change, so they get only what `zapfs admin` needs.
 */}}
 {{- define "zapfs.settings" -}}
 {{- $ := index . 0 -}}
@@ -66,6 +96,14 @@ Ingress trust a proxy. A setting that requires a secret is left out where that s
 {{- $proxies := concat (include "zapfs.words" $settings.trusted_proxies | fromJsonArray) $.Values.consoleIngress.trustedProxies -}}
 {{- $_ = set $settings "trusted_proxies" (uniq $proxies) -}}
 {{- end -}}
+{{- /* Pods on a busy node pause for longer than the default election timeout. */ -}}
+{{- if and (eq (index . 1) "manager") (not (hasKey $settings "raft_election_ms")) -}}
+{{- $_ := set $settings "raft_election_ms" 1000 -}}
+{{- end -}}
+{{- if and (eq (index . 1) "internal") (not (hasKey $settings "replace_devices")) (not (include "zapfs.predatesCatchUp" (include "zapfs.version" $))) -}}
+{{- $_ := set $settings "replace_devices" true -}}
+{{- end -}}
+{{- if eq (index . 1) "jobs" }}{{ $settings = pick $settings "region" }}{{ end -}}
 {{- range $name, $value := $settings }}
 {{ $name }} = {{ toJson $value }}
 {{- end }}
@@ -131,7 +169,8 @@ Ingress trust a proxy. A setting that requires a secret is left out where that s
   "iam_master_key" "root_secret_key" "metadata_url" "metrics_token")
   (include "zapfs.optionalSecrets" . | fromYaml | keys) (keys $moved) -}}
 {{- range $name, $value := .Values.settings -}}
-{{- /* A secret that is spelled as a flag, a variable or in camel case must not reach the ConfigMap either. */ -}}
+{{- /* A secret that is spelled as a flag, a variable or in camel case must not reach the ConfigMap either, even
+with --skip-schema-validation. */ -}}
 {{- $plain := regexReplaceAll "[^a-z]" (lower $name) "" | trimPrefix "zapfs" -}}
 {{- $isSecret := has $plain (join " " $secret | replace "_" "" | splitList " ") -}}
 {{- if hasKey $own $name -}}

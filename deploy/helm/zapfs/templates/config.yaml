@@ -1,22 +1,27 @@
 {{- include "zapfs.check" . -}}
 {{- include "zapfs.checkChanges" . -}}
+{{- $current := list }}
+{{- range ternary (list "zapfs" "jobs") (list "zapfs" "manager" "internal" "jobs") (eq .Values.mode "server") }}
+{{- $current = append $current (include "zapfs.configMap" (list $ .)) }}
+---
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  {{- include "zapfs.metadata" (list . (include "zapfs.fullname" .) "settings") | nindent 2 }}
+  {{- include "zapfs.metadata" (list $ (last $current) "settings") | nindent 2 }}
 data:
-  {{- range list "zapfs" "manager" "internal" }}
-  {{ . }}.toml: |
-    {{- include "zapfs.settings" (list $ .) | nindent 4 }}
-  {{- end }}
-  try_s3.py: |
-    {{- .Files.Get "files/try_s3.py" | nindent 4 }}
-  {{- if eq .Values.mode "cluster" }}
-  start_manager.py: |
-    {{- .Files.Get "files/start_manager.py" | nindent 4 }}
-  add_devices.py: |
-    {{- .Files.Get "files/add_devices.py" | nindent 4 }}
-  {{- end }}
+  {{- include "zapfs.configData" (list $ .) | nindent 2 }}
+{{- end }}
+{{- /* A rollout can take hours, and a pod that it has not reached must still be able to restart. */}}
+{{- range $name, $data := and .Release.IsUpgrade (include "zapfs.mountedSettings" . | fromJson) | default dict }}
+{{- if not (has $name $current) }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "zapfs.metadata" (list $ $name "settings") | nindent 2 }}
+data: {{ toJson $data }}
+{{- end }}
+{{- end }}
 {{- with include "zapfs.secretSettings" . }}
 ---
 apiVersion: v1

@@ -6,7 +6,7 @@
 {{- $devices = append $devices (printf "/disks/%d/zapfs" .) }}
 {{- end }}
 {{- $role := dict "root" . "component" "file" "values" .Values.fileHosts "apart" (list "kubernetes.io/hostname" (ternary "topology.kubernetes.io/zone" "" .Values.fileHosts.zones))
-  "exclusive" true "secrets" (list "cluster_secret") "listeners" (list "operations") }}
+  "exclusive" true "secrets" (include "zapfs.requiredSecrets" . | fromYaml).file "listeners" (list "operations") }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -15,8 +15,10 @@ spec:
   serviceName: {{ $service }}
   replicas: {{ .Values.fileHosts.replicas }}
   podManagementPolicy: Parallel
-  # What a host missed while it was away is repaired before the next one leaves.
+  {{- if include "zapfs.predatesCatchUp" (include "zapfs.version" .) }}
+  # This release is Ready before it has caught up.
   minReadySeconds: 30
+  {{- end }}
   selector:
     matchLabels:
       {{- include "zapfs.pods" (list . "file") | nindent 6 }}
@@ -58,7 +60,7 @@ spec:
             - {name: blobs, containerPort: 8081}
             - {name: operations, containerPort: 8085}
           # The index of a device that was cut off may have to be made again.
-          {{- include "zapfs.probes" (dict "root" . "listener" "operations" "port" "operations" "minutes" 60) | nindent 10 }}
+          {{- include "zapfs.probes" (dict "root" . "listener" "operations" "port" "operations" "minutes" 60 "caughtUp" true) | nindent 10 }}
           volumeMounts:
             - name: data
               mountPath: /data
@@ -69,7 +71,7 @@ spec:
             {{- include "zapfs.mounts" $role | nindent 12 }}
       volumes:
         # Only a copy of what the managers know. Kubernetes mounts every disk or starts no pod, so no record of them is
-        # needed, and a new disk is taken for what it is.
+        # needed. A new disk becomes a new device: see replace_devices.
         - name: data
           emptyDir: {}
         {{- include "zapfs.volumes" $role | nindent 8 }}
@@ -84,6 +86,7 @@ metadata:
   {{- include "zapfs.metadata" (list . $service "file") | nindent 2 }}
 spec:
   clusterIP: None
+  # A host serves while it catches up.
   publishNotReadyAddresses: true
   selector:
     {{- include "zapfs.pods" (list . "file") | nindent 4 }}

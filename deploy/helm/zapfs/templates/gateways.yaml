@@ -2,8 +2,9 @@
 {{- $name := printf "%s-gateway" (include "zapfs.fullname" .) }}
 {{- $any := include "zapfs.any" . }}
 {{- $isReplicated := include "zapfs.isReplicated" . }}
-{{- $role := dict "root" . "component" "gateway" "values" .Values.gateways "apart" list "database" (not $isReplicated)
-  "secrets" (list "cluster_secret" "iam_master_key") "listeners" (list "s3" "operations") }}
+{{- $role := dict "root" . "component" "gateway" "values" .Values.gateways "apart" (ternary list (list "kubernetes.io/hostname") (not (empty .Values.allowSharedNodes)))
+  "database" (not $isReplicated)
+  "secrets" (include "zapfs.requiredSecrets" . | fromYaml).gateway "listeners" (list "s3" "operations") }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -24,7 +25,11 @@ spec:
         # The first new pod updates the tables, while the old ones serve. Those that come at once take turns.
         - name: migrate
           {{- include "zapfs.container" $role | nindent 10 }}
-          args: [migrate]
+          # It waits for the database: Kubernetes would delay each further attempt, by up to five minutes.
+          command:
+            - sh
+            - -c
+            - trap 'exit 1' TERM; until zapfs migrate; do code=$?; [ $code = 1 ] || exit $code; sleep 5; done
           env:
             - name: ZAPFS_DATA_DIR
               value: /data/migrate

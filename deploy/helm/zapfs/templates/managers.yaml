@@ -2,7 +2,7 @@
 {{- $name := printf "%s-manager" (include "zapfs.fullname" .) }}
 {{- $any := include "zapfs.any" . }}
 {{- $role := dict "root" . "component" "manager" "values" .Values.managers "apart" (list "kubernetes.io/hostname")
-  "exclusive" true "secrets" (list "cluster_secret" "iam_master_key" "root_access_key" "root_secret_key") "listeners" (list "admin") }}
+  "exclusive" true "secrets" (include "zapfs.requiredSecrets" . | fromYaml).manager "listeners" (list "admin") }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -45,7 +45,7 @@ spec:
             - {name: control, containerPort: 8050}
             - {name: raft, containerPort: 8051}
             - {name: admin, containerPort: 8060}
-          {{- include "zapfs.probes" (dict "root" . "listener" "admin" "port" "admin" "minutes" 10) | nindent 10 }}
+          {{- include "zapfs.probes" (dict "root" . "listener" "admin" "port" "admin" "minutes" 10 "caughtUp" true) | nindent 10 }}
           volumeMounts:
             - name: data
               mountPath: /data

@@ -1,7 +1,7 @@
 {{- if eq .Values.mode "server" }}
 {{- $name := include "zapfs.fullname" . }}
 {{- $role := dict "root" . "component" "server" "values" .Values.server
-  "secrets" (list "iam_master_key" "root_access_key" "root_secret_key") "listeners" (list "s3" "admin") }}
+  "secrets" (include "zapfs.requiredSecrets" . | fromYaml).server "listeners" (list "s3" "admin") }}
 {{- $restoring := (.Values.backup | default dict).restoring }}
 apiVersion: apps/v1
 kind: StatefulSet
