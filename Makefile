@@ -118,7 +118,8 @@ providers: needs $(TEST) ## test single sign-on with Keycloak (downloads it)
 sdks: $(TEST) ## test MinIO's SDKs and OpenTofu (downloads them); needs Node.js 20, Go 1.25, a JDK and Maven
 	$(BIN)/python -m pytest -n 0 tests/sdks tests/system/minio/test_minio_requests.py
 
-kubernetes: $(TEST) ## test the Helm chart on a Kubernetes control plane (downloads it)
+kubernetes: $(TEST) ## test the Helm chart with real pods (downloads Kubernetes, builds images); needs root and cgroup v1
+	@$(BIN)/python deploy/needs.py kubernetes
 	$(BIN)/python -m pytest -n 0 tests/kubernetes
 
 mysql: $(TEST) ## test the metadata store on MySQL (downloads it): make mysql MYSQL=8.4.2

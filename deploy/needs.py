@@ -101,6 +101,11 @@ ROLLOUT: Final[Mapping[str, Callable[[], bool]]] = {
     "iptables": _program("iptables"),
 }
 
+KUBERNETES: Final[Mapping[str, Callable[[], bool]]] = {
+    **{package: ROLLOUT[package] for package in ("debootstrap", "iproute2", "podman", "runc", "iptables")},
+    "procps": _program("pgrep"),
+}
+
 BROKERS: Final[Mapping[str, Callable[[], bool]]] = {
     "default-jre-headless": _program("java"),
 }
@@ -174,7 +179,7 @@ def _can_install() -> bool:
 def main(what: list[str]) -> int:
     """Check or install the system packages for a make target.
 
-    `what`: run, compiler, test-system, rollout, brokers, providers. Returns 0 once everything is installed.
+    `what`: run, compiler, test-system, rollout, kubernetes, brokers, providers. Returns 0 once everything is installed.
     """
     if _VERSION not in PYTHONS:
         say(f"{sys.executable} is Python {_VERSION}; ZapFS runs on {', '.join(PYTHONS)}")
@@ -184,6 +189,7 @@ def main(what: list[str]) -> int:
         "compiler": COMPILER,
         "test-system": SYSTEM_TESTS,
         "rollout": ROLLOUT,
+        "kubernetes": KUBERNETES,
         "brokers": BROKERS,
         "providers": PROVIDERS,
     }

@@ -1,1 +1,1 @@
-"""The Helm chart on a real Kubernetes control plane: `make kubernetes`."""
+"""The Helm chart on real Kubernetes: `make kubernetes`."""

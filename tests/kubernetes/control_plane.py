@@ -16,11 +16,10 @@ import urllib3
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
+from tests.kubernetes.programs import ETCD, SERVER
 from tests.support.fetched import fetch_from_conda_forge
 from tests.support.ports import free_port
 
-KUBERNETES = "kubernetes-server ==1.34.3"
-ETCD = "etcd ==3.4.16"
 START_SECONDS = 240
 CONTROLLERS = "statefulset,deployment,replicaset,job,resourcequota,persistentvolume-binder,garbagecollector"
 UNTHROTTLED = ("--leader-elect=false", "--secure-port=0", "--kube-api-qps=500", "--kube-api-burst=500")
@@ -72,7 +71,7 @@ class ControlPlane:
 @contextmanager
 def control_plane(directory: Path) -> Iterator[ControlPlane]:
     """Runs the four processes, with their logs in `directory`."""
-    programs = fetch_from_conda_forge(KUBERNETES) / "bin"
+    programs = fetch_from_conda_forge(SERVER) / "bin"
     etcd = fetch_from_conda_forge(ETCD) / "bin" / "etcd"
     client, peer, port = (free_port() for _ in range(3))
     plane = ControlPlane(directory, port)
@@ -99,9 +98,14 @@ def control_plane(directory: Path) -> Iterator[ControlPlane]:
         yield plane
 
 
-def _api_server_options(directory: Path, store: str, port: int) -> list[str]:
+def write_account_key(directory: Path) -> None:
+    """The key that signs the tokens of ServiceAccounts."""
     key = rsa.generate_private_key(65537, 2048)
     (directory / "accounts.key").write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
+
+
+def _api_server_options(directory: Path, store: str, port: int) -> list[str]:
+    write_account_key(directory)
     return [
         f"--etcd-servers={store}",
         f"--secure-port={port}",
