@@ -16,6 +16,7 @@ from app.core.placement.cluster_map import (
     RedundancyCounts,
 )
 from app.core.placement.group_assignment import disk_losses_survived, host_losses_survived
+from app.core.placement.zones import zone_losses_survived
 from app.services.cluster.last_copies import Health, working_devices
 
 SETTLE_SECONDS: Final = limits.HEAL_WRITE_IN_PROGRESS_SECONDS + limits.HEAL_RETRY_SECONDS
@@ -106,8 +107,11 @@ def _lacks_redundancy(placement: Placement, profile: Profile, counts: Redundancy
         return False
     if counts.hosts_survived is None or counts.disks_survived is None:
         return True
-    lacks_hosts = counts.hosts_survived < host_losses_survived(placement, profile)
-    return lacks_hosts or counts.disks_survived < disk_losses_survived(placement, profile)
+    return (
+        counts.hosts_survived < host_losses_survived(placement, profile)
+        or counts.disks_survived < disk_losses_survived(placement, profile)
+        or (counts.zones_survived or 0) < zone_losses_survived(placement, profile)
+    )
 
 
 def _has_data(health: Health) -> bool:

@@ -36,7 +36,8 @@ FULL = RedundancyCounts(full=10)
 class Hosts:
     """Host fN begins with device N. `present`: the device IDs of each host. `counts`: reported by the last host."""
 
-    def __init__(self, count=3, copies=3):
+    def __init__(self, count=3, copies=3, zones=1):
+        self.zones = zones
         self.state = ClusterState()
         self.now = 0.0
         self.present = {}
@@ -62,7 +63,8 @@ class Hosts:
 
     def new_volume(self, name):
         self.present[name] = {os.urandom(16).hex()}
-        self.submit(RegisterNode, name, f"{name}:1", "zone", dict.fromkeys(self.present[name], 2**40), 1)
+        zone = f"zone-{int(name[1:]) % self.zones}"
+        self.submit(RegisterNode, name, f"{name}:1", zone, dict.fromkeys(self.present[name], 2**40), 1)
 
     def complete(self):
         for width, groups in self.placement.pending.items():
@@ -122,6 +124,13 @@ def test_host_of_an_empty_cluster_does_not_wait():
 def test_only_redundancy_that_can_be_restored_is_waited_for(counts, is_obstacle):
     hosts = Hosts()
     hosts.counts = counts
+    assert bool(hosts.obstacle_after()) == is_obstacle
+
+
+@pytest.mark.parametrize(("zones_survived", "is_obstacle"), [(None, True), (1, True), (2, False)])
+def test_misplaced_fragments_must_tolerate_the_loss_of_as_many_zones(zones_survived, is_obstacle):
+    hosts = Hosts(6, zones=3)
+    hosts.counts = RedundancyCounts(reduced=1, hosts_survived=2, disks_survived=2, zones_survived=zones_survived)
     assert bool(hosts.obstacle_after()) == is_obstacle
 
 
