@@ -326,6 +326,15 @@ class GroupWalk:
         """Whether a device of the cluster is down. A blob that has fragments only there would be overlooked."""
         return not self.view.serving <= self.view.up
 
+    def awaits_hosts(self, profile: Profile, blob: FragmentLocations) -> bool:
+        """Whether hosts that have sent no heartbeat yet, as in the start of a cluster, would make a blob readable."""
+        if self.at_ms >= self.state.since_ms + limits.HEAL_EPOCH_SETTLE_SECONDS * 1000:
+            return False
+        devices = self.view.placement.devices
+        unheard = {n for n in self.view.serving.intersection(self.homes) if devices[n].node_id not in self.view.health}
+        awaited = sum(home in unheard and not blob.where.get(i) for i, home in fragment_homes(profile, self.homes))
+        return blob.distinct_fragments + awaited >= profile.needed
+
     def is_waiting_for_moves(self) -> bool:
         """Whether fragments on former home devices and handoff devices are still left to their nodes, which move
         them."""
@@ -600,7 +609,10 @@ class GroupSweeper:
             if level != FULL:
                 found.counts.add_margin(profile.number, margin_of(walk.view.placement, profile, blob.where))
             if level == CRITICAL and blob.distinct_fragments < profile.needed and not blob.moved:
-                found.counts.unreadable[profile.number] += count
+                if walk.awaits_hosts(profile, blob):
+                    found.has_young = True  # so that it is counted again
+                else:
+                    found.counts.unreadable[profile.number] += count
         self._note_left(walk, pair, level, found)
 
     def _note_left(self, walk: GroupWalk, pair: ProfileAndBlob, after: str, found: WalkResult) -> None:

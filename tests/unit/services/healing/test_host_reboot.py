@@ -94,3 +94,18 @@ def test_digests_give_the_counts_and_margins_of_a_listing(monkeypatch, profile, 
         found.append(reports(world))
     assert found[0] == found[1]
     assert total(world, "reduced") + total(world, "critical") > 0
+
+
+def test_blobs_on_hosts_that_have_not_started_yet_count_as_unreadable_only_after_a_while():
+    world = filled(CODED, 10)
+    first = world.members["node-1"]
+    first.start()
+    unreadable = []
+    for _ in range(2):
+        first.health = {name: first.health[name] for name in ("node-1", "node-2")}
+        world.turn(first, "compare")
+        counts = first.healing.ledger().values()
+        assert sum(profile.critical for profile in counts) > 0
+        unreadable.append(any(profile.unreadable for profile in counts))
+        world.now_s += SETTLED_S
+    assert unreadable == [False, True]
