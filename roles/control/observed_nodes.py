@@ -23,17 +23,26 @@ class ObservedNodes:
     def __init__(self, cluster: RemoteCluster) -> None:
         self._cluster = cluster
         self._fetched_s = float("-inf")
+        self._devices = cluster.state().placement.devices  # as of the last attempt to fetch
 
     def refresh(self) -> None:
         """Fetch the heartbeats, if there is a leader."""
+        devices = self._cluster.state().placement.devices
         with suppress(Unavailable):  # the heartbeats become too old, and then no node counts as up
             self._fetch()
+        self._devices = devices
 
     def is_current(self) -> bool:
         return monotonic() - self._fetched_s <= limits.HEARTBEAT_SECONDS_MAX
 
     def health(self) -> Mapping[str, NodeHealth]:
-        """See HeartbeatClient."""
+        """See HeartbeatClient. After a change of the devices it fetches first, because a host that was just marked in
+        is still down in earlier heartbeats."""
+        if self._cluster.state().placement.devices != self._devices:
+            self.refresh()
+        return self._known()
+
+    def _known(self) -> Mapping[str, NodeHealth]:
         return without_settled_losses(self._cluster.state(), self._cluster.health()) if self.is_current() else {}
 
     def send_heartbeat(self, report: NodeReport) -> None:
@@ -63,4 +72,4 @@ class ObservedNodes:
     def _fetch(self) -> Mapping[str, NodeHealth]:
         self._cluster.fetch_health()
         self._fetched_s = monotonic()
-        return self.health()
+        return self._known()
