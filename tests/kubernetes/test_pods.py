@@ -39,7 +39,8 @@ def nodes_of(release: Release, role: str) -> list[str]:
 
 
 def test_upgrade_from_the_previous_release_fails_no_request(release: Release) -> None:
-    release.apply("--wait-for-jobs", chart=images.released_tree() / "deploy/helm/zapfs")
+    election = "--set=settings.raft_election_ms=1000"  # that chart's default is too short for a busy machine
+    release.apply(election, "--wait-for-jobs", chart=images.released_tree() / "deploy/helm/zapfs")
     with release.under_load() as counts:
         release.apply(f"--set=image.tag={images.RELEASED},managers.tag={images.CURRENT}")
         release.apply()

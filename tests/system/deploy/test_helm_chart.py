@@ -508,6 +508,14 @@ def test_the_job_leaves_a_new_volume_of_a_known_host_to_that_host() -> None:
     assert new_devices([dict(zip(("number", "node_id", "state"), row, strict=True)) for row in rows], 1) == [3]
 
 
+def test_the_job_fails_if_the_managers_stop_responding(tmp_path: Path) -> None:
+    listing = '{"devices": [{"number": 1, "node_id": "a", "state": "waiting"}]}'
+    (tmp_path / "zapfs").write_text(f"#!/bin/sh\n[ ! -e listed ] || exit 3\n: >listed\necho '{listing}'\n")
+    (tmp_path / "zapfs").chmod(0o755)
+    command = [sys.executable, helm.CHART / "files/add_devices.py", "a", "1"]
+    assert subprocess.run(command, cwd=tmp_path, env={"PATH": str(tmp_path)}, check=False).returncode == 3
+
+
 def test_a_private_issuer_signs_the_names_of_the_services() -> None:
     objects = helm.manifests({"tls": {"certManager": {"enabled": True, "issuer": {"name": "own-ca"}}}})
     (made,) = (each for each in objects if each["kind"] == "Certificate")

@@ -21,7 +21,7 @@ def main(hosts: list[str], number: int, redundancy: str = "") -> int:
     """Returns the exit code."""
     deadline = time.monotonic() + WAIT_SECONDS
     said = ""
-    while missing := missing_hosts(known_devices(), hosts, number):
+    while missing := missing_hosts(devices := known_devices(), hosts, number):
         waiting = f"waiting for devices of {', '.join(missing)}\n"
         if time.monotonic() > deadline:
             sys.stderr.write(f"gave up {waiting}")
@@ -34,7 +34,7 @@ def main(hosts: list[str], number: int, redundancy: str = "") -> int:
     # Before the devices, so that the first objects of a new cluster already use it.
     if redundancy and (code := admin("profile", "STANDARD", redundancy).returncode):
         return code
-    if numbers := new_devices(known_devices(), number):
+    if numbers := new_devices(devices, number):
         return admin("add-devices", *map(str, numbers)).returncode
     sys.stdout.write("no device is new\n")
     return 0
