@@ -90,8 +90,10 @@ SCALE := scale.starts scale.healing scale.deletions scale.checkpoints scale.jobs
 scale: $(TEST) ## count the cost of starts, recoveries and background jobs at two sizes; needs root, 50 GB and an hour
 	status=0; for part in $(SCALE); do $(BIN)/python -m tests.$$part || status=1; done; exit $$status
 
-chaos: $(TEST) ## inject faults into a cluster under load and verify the data: make chaos SEED=1 SEEDS=20
+chaos: $(TEST) ## inject faults into a cluster under load and verify the data; needs root: make chaos SEED=1 SEEDS=20
 	$(BIN)/python -m tests.chaos.cluster --seed $(SEED) --seeds $(SEEDS)
+	@$(BIN)/python deploy/needs.py test-system
+	$(BIN)/python -m tests.chaos.sick --seed $(SEED) --seeds $(SEEDS)
 
 operators: $(TEST) ## run 120 seeds of operator commands and faults; needs root
 	$(BIN)/python -m tests.chaos.operators

@@ -63,6 +63,7 @@ SYSTEM_TESTS: Final[Mapping[str, Callable[[], bool]]] = {
     "socat": _program("socat"),
     "openssl": _program("openssl"),
     "iproute2": _program("ss"),
+    "iptables": _program("iptables"),  # links that lose packets
     "e2fsprogs": _program("mkfs.ext4"),  # disks that fail or hang
     "btrfs-progs": _program("mkfs.btrfs"),
     "xfsprogs": _program("mkfs.xfs"),

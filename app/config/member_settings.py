@@ -64,5 +64,6 @@ class MemberSettings(BackupSettings):
         form.path,
         None,
         "PATH",
-        "An additional MariaDB options file. It cannot override addresses, replication or durability.",
+        "An additional MariaDB options file. It cannot override addresses, replication or durability. Its "
+        "`wsrep_provider_options` are merged with those of ZapFS.",
     )

@@ -9,12 +9,15 @@ Manual: docs/internals/replicated-database.md.
 """
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final, NamedTuple
 
+from app.core.sick_members import Vote, describe_symptom
+
 CONTINUE_COMMAND: Final = "zapfs database continue-without"
 STALLED_SECONDS: Final = 10.0  # without a majority, before a member stops for a bootstrap
+REGROUP_SECONDS: Final = 40.0  # the same, while the others form a majority without a sick member
 DISK_HANG_SECONDS: Final = 15.0  # for one write, before a member reports that it is not synced
 DISK_HANG_STOP_SECONDS: Final = 30.0  # meanwhile the others report their disks, in case all hang at once
 DETACHED_SECONDS: Final = 60.0  # outside a running cluster, before a member restarts to join it
@@ -62,6 +65,10 @@ class Report:
     - `token`: random; changes whenever the member enters WAITING.
     - `detail`: for operators.
     - `is_writer`, `bytes_free`: as of the last time that it was synced. Release 0.3.0 reports neither.
+    - `is_operational`: its server has been synced, responds, and has a working disk. It may lack a majority, because a
+      sick member can split the cluster.
+    - `vote`: on the other members; None from release 0.4.0 and older, which support no probes.
+    - `excluded`: the symptom of each member that this one keeps out of the cluster.
     """
 
     name: str
@@ -74,6 +81,9 @@ class Report:
     detail: str = ""
     is_writer: bool = False
     bytes_free: int | None = None
+    is_operational: bool = False
+    vote: Vote | None = None
+    excluded: Mapping[str, str] = field(default_factory=dict)
 
 
 Reports = Mapping[str, Report]
@@ -103,6 +113,8 @@ def decide(own: Report, earlier: Reports, latest: Reports, without: Collection[s
     `earlier` was collected completely before `latest` began. Only if both agree was there a moment at which all members
     were waiting. A single round could miss a cluster that moves from one member to another while it is collected.
     """
+    if symptom := exclusions(latest).get(own.name):
+        return _wait(f"{_excluded_because(symptom)}. It rejoins when the other members' probes succeed again")
     if synced := [report for report in latest.values() if report.phase is Phase.SYNCED]:
         return _decide_join(own, max(synced, key=lambda report: report.lineage.generation))
     needed = [name for name in own.members if name not in without]
@@ -132,15 +144,29 @@ def stop_reason(own: Report, seconds: float, latest: Reports, without: Collectio
     for report in synced:
         if report.lineage.database_id == own.lineage.database_id and report.lineage.generation > own.lineage.generation:
             return f"an operator has continued without this member on {report.name}"
+    if symptom := exclusions(latest).get(own.name):
+        return _excluded_because(symptom)
     if own.phase in (Phase.SYNCED, Phase.BOOTSTRAPPING):
         return ""
     if synced:
         is_stuck = own.phase is Phase.DETACHED and seconds >= DETACHED_SECONDS
         return "it has not rejoined the running cluster" if is_stuck else ""
     # While a member is unreachable, a stop gains nothing, and Galera may still recover by itself.
-    if seconds >= STALLED_SECONDS and all(name in latest or name in without for name in own.members):
+    is_complete = all(name in latest or name in without for name in own.members)
+    is_regrouping = any(report.excluded for report in latest.values())
+    if seconds >= (REGROUP_SECONDS if is_regrouping else STALLED_SECONDS) and is_complete:
         return "no member has a majority, so all restart from the most advanced one"
     return ""
+
+
+def exclusions(latest: Reports) -> dict[str, str]:
+    """The symptom of each member that a running cluster has excluded. A stopped cluster needs all its members."""
+    synced = (report for report in latest.values() if report.phase is Phase.SYNCED)
+    return {name: symptom for report in synced for name, symptom in report.excluded.items()}
+
+
+def _excluded_because(symptom: str) -> str:
+    return f"the other members have excluded it: {describe_symptom(symptom)}"
 
 
 def preferred_donors(latest: Reports) -> list[str]:
@@ -150,8 +176,9 @@ def preferred_donors(latest: Reports) -> list[str]:
 
 def must_leave(own: Report, disk_blocked_seconds: float, latest: Reports) -> bool:
     """Whether a member whose disk hangs kills its server, which blocks all writes. It does so only if the others keep
-    a majority with working disks."""
-    synced = sum(report.phase is Phase.SYNCED for report in latest.values() if report.name != own.name)
+    a majority with working disks, of which none may be about to be excluded."""
+    leaving = {own.name, *(name for report in latest.values() if report.vote for name in report.vote.accused)}
+    synced = sum(report.phase is Phase.SYNCED for report in latest.values() if report.name not in leaving)
     return disk_blocked_seconds >= DISK_HANG_STOP_SECONDS and 2 * synced > len(own.members)
 
 

@@ -148,6 +148,8 @@ def _database_value(message: pb.DatabaseReport) -> DatabaseReport:
             one.lag if one.HasField("lag") else None,
             one.detail,
             zone=one.zone,
+            symptom=one.symptom,
+            machine=one.machine,
         )
         for one in message.members
     )

@@ -87,7 +87,7 @@ class WorkReport(_message.Message):
     def __init__(self, kind: _Optional[str] = ..., done: _Optional[int] = ..., waiting: _Optional[int] = ..., bytes_per_s: _Optional[int] = ..., errors: _Optional[int] = ...) -> None: ...
 
 class DatabaseMember(_message.Message):
-    __slots__ = ("address", "state", "host", "is_writer", "votes", "lag", "detail", "zone")
+    __slots__ = ("address", "state", "host", "is_writer", "votes", "lag", "detail", "zone", "symptom", "machine")
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     HOST_FIELD_NUMBER: _ClassVar[int]
@@ -96,6 +96,8 @@ class DatabaseMember(_message.Message):
     LAG_FIELD_NUMBER: _ClassVar[int]
     DETAIL_FIELD_NUMBER: _ClassVar[int]
     ZONE_FIELD_NUMBER: _ClassVar[int]
+    SYMPTOM_FIELD_NUMBER: _ClassVar[int]
+    MACHINE_FIELD_NUMBER: _ClassVar[int]
     address: str
     state: str
     host: str
@@ -104,7 +106,9 @@ class DatabaseMember(_message.Message):
     lag: int
     detail: str
     zone: str
-    def __init__(self, address: _Optional[str] = ..., state: _Optional[str] = ..., host: _Optional[str] = ..., is_writer: _Optional[bool] = ..., votes: _Optional[bool] = ..., lag: _Optional[int] = ..., detail: _Optional[str] = ..., zone: _Optional[str] = ...) -> None: ...
+    symptom: str
+    machine: str
+    def __init__(self, address: _Optional[str] = ..., state: _Optional[str] = ..., host: _Optional[str] = ..., is_writer: _Optional[bool] = ..., votes: _Optional[bool] = ..., lag: _Optional[int] = ..., detail: _Optional[str] = ..., zone: _Optional[str] = ..., symptom: _Optional[str] = ..., machine: _Optional[str] = ...) -> None: ...
 
 class BackupReport(_message.Message):
     __slots__ = ("destination", "interval_s", "last_ms", "error", "host")

@@ -17,6 +17,7 @@ from app.core.placement.database_report import SYNCED, UNKNOWN, BackupReport, Da
 from app.core.placement.savings import Savings
 from app.core.space.report import SpaceSummary
 from app.operations.clock import now_ms
+from app.operations.database.excluded_machines import ExcludedMachines
 from app.operations.database.member_space import MemberSpace
 from app.operations.node.data_dir import DataDir
 from app.operations.storage import stores
@@ -48,6 +49,7 @@ class GatewayHeartbeat:
         self._observed_s = float("-inf")
         self._backup = _configured_backup(running.config.settings)
         self.space = MemberSpace(DataDir(running.config.settings.data_dir), monotonic)
+        self._excluded = ExcludedMachines(DataDir(running.config.settings.data_dir).excluded_machines, monotonic)
         self.savings: Callable[[], Savings | None] = lambda: None
         self.used_space: Callable[[], SpaceSummary | None] = lambda: None
         self.census: Callable[[], CensusReport] = CensusReport
@@ -102,6 +104,7 @@ class GatewayHeartbeat:
         self._database, self._replicas = str(address), replicas
         self._observed, self._observed_s = DatabaseReport(replication, members), began_s
         self.space.record(disks)
+        self._excluded.record(members)
 
     def _beat(self) -> None:
         settings, verdict = self._running.config.settings, self._verdict

@@ -11,6 +11,8 @@ from app.adapters.storage.repair_queue import RemoteRepairQueue
 from app.core import limits
 from app.core.cluster import ClusterState
 from app.core.placement.cluster_map import NodeHealth, Placement
+from app.operations.database.excluded_machines import ExcludedMachines
+from app.operations.node.data_dir import DataDir
 from app.ports.storage import DeviceStore, RepairQueue
 from app.runtime.tasks import ThreadPool
 from app.services.placement.fragments import PlacementDeps
@@ -58,7 +60,8 @@ def open_cluster_stores(
     devices = open_device_directory(running, state)
     repair_queue = RemoteRepairQueue(placement, devices)
     running.run_every("suspects", limits.REPAIR_REPORT_SECONDS, repair_queue.send_waiting)
-    chunks = open_chunk_store(devices, placement, repair_queue, running.offload, health)
+    excluded = ExcludedMachines(DataDir(running.config.settings.data_dir).excluded_machines, monotonic)
+    chunks = open_chunk_store(devices, placement, repair_queue, running.offload, health, excluded.includes)
     running.at_end(chunks.close)
     return ClusterStores(devices, chunks)
 
@@ -69,11 +72,16 @@ def open_chunk_store(
     suspects: RepairQueue,
     offload: ThreadPool,
     health: Health = no_health,
+    is_excluded: Callable[[str], bool] = lambda address: False,
 ) -> ClusterChunkStore:
-    """The chunk store. Close it before the devices."""
+    """The chunk store. Close it before the devices. `is_excluded`: whether a file host is on a sick machine."""
 
     def up(number: int) -> bool:
-        device = placement().devices.get(number)
+        current = placement()
+        device = current.devices.get(number)
+        node = None if device is None else current.nodes.get(device.node_id)
+        if node is not None and is_excluded(node.address):
+            return False
         health_of_node = None if device is None else health().get(device.node_id)
         return (health_of_node is None or health_of_node.up) and devices.is_node_up(number)
 

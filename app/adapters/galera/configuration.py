@@ -1,7 +1,7 @@
 """The configuration of a member's MariaDB server, which is written again before every start."""
 
 import shutil
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -11,11 +11,19 @@ from pymysql.converters import escape_string
 from app.core.health.database_space import MEMBER_DISK_TABLE, MEMBER_ZONE_VIEW
 from app.core.limits import MEMBER_PORTS
 from app.core.memory_budgets import galera_cache, redo_log
+from app.core.sick_members import PEER_TABLE
 
 ADMINISTRATOR: Final = "zapfs_supervisor"
 
 _READ_WRITE: Final = "SELECT, INSERT, UPDATE, DELETE"
 _MIGRATE: Final = f"{_READ_WRITE}, CREATE, ALTER, DROP, INDEX"
+_UNSAFE_PROVIDER_OPTIONS: Final = frozenset(
+    {
+        *("pc.bootstrap", "pc.ignore_quorum", "pc.ignore_sb", "pc.npvo", "pc.weight", "evs.auto_evict"),  # the majority
+        *("socket.ssl", "socket.dynamic", "base_host", "base_port", "base_dir", "gcache.dir", "gcache.name"),
+    }
+)
+"""Keep their defaults, whatever the operator's file says."""
 
 
 class MemberAddress(NamedTuple):
@@ -58,6 +66,7 @@ class MemberOptions:
     migration_password: str = field(repr=False)
     extra: Path | None = None
     zone: str = ""
+    provider: Mapping[str, str] = field(default_factory=dict)  # the wsrep_provider_options of `extra`
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,18 +83,20 @@ class LocalAccess:
 def server_options(
     options: MemberOptions, local: LocalAccess, listen: str, cluster_name: str, donors: Sequence[str] = ()
 ) -> str:
-    """The options file. The operator's file overrides the tuning, but nothing after it.
+    """The options file. The operator's file overrides the tuning, but nothing after it. Its options for Galera are
+    merged with ours.
 
     `listen`: an IP address. `donors`: the members to ask first for a state transfer.
     """
     own, tls = MemberAddress.of(options.name), local.root / "tls"
     bind = MemberAddress(f"[{listen}]" if ":" in listen else listen, own.port)
     provider = {
+        "gcache.size": galera_cache(options.memory_bytes, _room_for(local, "galera.cache")),
+        **{name: value for name, value in options.provider.items() if name not in _UNSAFE_PROVIDER_OPTIONS},
         "pc.recovery": "false",  # Galera's own restart does not wait for the member with the latest writes
         "gmcast.listen_addr": f"ssl://{bind.at(1)}",
         "ist.recv_addr": own.at(2),
         "ist.recv_bind": bind.at(2),
-        "gcache.size": galera_cache(options.memory_bytes, _room_for(local, "galera.cache")),
         "socket.ssl_key": tls / "key.pem",
         "socket.ssl_cert": tls / "certificate.pem",
         "socket.ssl_ca": tls / "authority.pem",
@@ -151,12 +162,15 @@ def accounts_script(options: MemberOptions, local: LocalAccess) -> str:
         "(id INT PRIMARY KEY, bytes_free BIGINT, bytes_total BIGINT, measured_s BIGINT) ENGINE = MEMORY",
         f"CREATE OR REPLACE SQL SECURITY INVOKER VIEW {MEMBER_ZONE_VIEW} "
         f"AS SELECT '{escape_string(options.zone)}' AS name",
+        f"CREATE TABLE IF NOT EXISTS {PEER_TABLE} (name VARBINARY(300) PRIMARY KEY, is_poor BOOL, "
+        "symptom VARBINARY(64), machine VARBINARY(64), measured_s BIGINT) ENGINE = MEMORY",
     ]
     for user, (password, privileges) in users.items():
         statements.append(f"CREATE OR REPLACE USER {user}@'%' IDENTIFIED BY '{escape_string(password)}'")
         statements.append(f"GRANT {privileges} ON zapfs.* TO {user}@'%'")
         statements.append(f"GRANT SELECT ON {MEMBER_DISK_TABLE} TO {user}@'%'")
         statements.append(f"GRANT SELECT ON {MEMBER_ZONE_VIEW} TO {user}@'%'")
+        statements.append(f"GRANT SELECT ON {PEER_TABLE} TO {user}@'%'")
     return "".join(f"{statement};\n" for statement in statements)
 
 

@@ -2,6 +2,9 @@
 
 A request may carry `without`, an operator's order to continue without some members. The response is a Report. Unknown
 fields are ignored, so that members can be upgraded one at a time.
+
+With `keep`, the connection stays open for another request. With `echo`, that many bytes follow the line, and are
+returned instead of a Report. Only a supervisor whose Report has a `vote` supports these two.
 """
 
 import json
@@ -17,10 +20,15 @@ from typing import Any, Final
 from app.adapters.galera.configuration import MemberAddress
 from app.adapters.node_tls import TlsIdentity, socket_context
 from app.core.database_members import Data, MemberLineage, Phase, Report
+from app.core.limits import KIB
+from app.core.sick_members import Vote
 
 _SECONDS_MAX: Final = 3.0
 _LINE_BYTES_MAX: Final = 16_384
 _CONNECTIONS_MAX: Final = 64
+_KEPT_SECONDS_MAX: Final = 6.0  # between two requests
+_SMALL_SEGMENT_BYTES: Final = 1024  # passes every link, so that reports arrive despite an MTU mismatch
+ECHO_BYTES_MAX: Final = 64 * KIB
 
 
 def report_as_json(report: Report) -> dict[str, Any]:
@@ -28,12 +36,74 @@ def report_as_json(report: Report) -> dict[str, Any]:
     return asdict(report) | {"lineage": report.lineage._asdict()}
 
 
-def _parse_report(line: bytes) -> Report:
+def parse_report(line: bytes, name: str) -> Report:
+    """The report of the member `name`. Raises ValueError, LookupError and TypeError."""
     found = json.loads(line)
-    lineage = MemberLineage(*(found["lineage"][name] for name in MemberLineage._fields))
+    if found["name"] != name:
+        raise ValueError(f"this address belongs to {found['name']}")
+    lineage = MemberLineage(*(found["lineage"][field] for field in MemberLineage._fields))
     state = Phase(found["phase"]), Data(found["data"]), lineage, int(found["position"])
-    extra = bool(found.get("is_writer")), found.get("bytes_free")
-    return Report(found["name"], tuple(found["members"]), *state, found["token"], found["detail"], *extra)
+    vote = found.get("vote")
+    return Report(
+        name,
+        tuple(found["members"]),
+        *state,
+        found["token"],
+        found["detail"],
+        is_writer=bool(found.get("is_writer")),
+        bytes_free=found.get("bytes_free"),
+        is_operational=bool(found.get("is_operational")),
+        vote=None if vote is None else Vote(dict(vote["accused"]), tuple(vote["trusted"])),
+        excluded=dict(found.get("excluded", {})),
+    )
+
+
+def encode_request(**fields: object) -> bytes:
+    return json.dumps(fields).encode() + b"\n"
+
+
+def connect_supervisor(address: MemberAddress, seconds: float, *, small_packets: bool) -> socket.socket:
+    """A connection without TLS. `small_packets` applies to both directions. Raises OSError."""
+    failure = OSError(f"{address.host} has no address")
+    for family, kind, protocol, _, target in socket.getaddrinfo(*address.supervisor, type=socket.SOCK_STREAM):
+        plain = socket.socket(family, kind, protocol)
+        try:
+            plain.settimeout(seconds)
+            plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if small_packets:
+                plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, _SMALL_SEGMENT_BYTES)
+            plain.connect(target)
+        except OSError as error:
+            plain.close()
+            failure = error
+        else:
+            return plain
+    raise failure
+
+
+def receive_line(connection: Callable[[], socket.socket]) -> bytes:
+    """A response, which may be cut off. `connection()` is called before each wait. Raises OSError."""
+    line = b""
+    while not line.endswith(b"\n") and (received := connection().recv(_LINE_BYTES_MAX - len(line))):
+        line += received
+    return line
+
+
+def _serve_connection(connection: socket.socket, respond: Callable[[Sequence[str]], Report]) -> None:
+    with connection.makefile("rb") as stream:
+        while True:
+            request = json.loads(stream.readline(_LINE_BYTES_MAX))
+            if size := int(request.get("echo", 0)):
+                if not 0 < size <= ECHO_BYTES_MAX:
+                    return
+                while size and (received := stream.read1(size)):
+                    connection.sendall(received)
+                    size -= len(received)
+            else:
+                connection.sendall(json.dumps(report_as_json(respond(request.get("without", ())))).encode() + b"\n")
+            if not request.get("keep"):
+                return
+            connection.settimeout(_KEPT_SECONDS_MAX)
 
 
 def serve_reports(listener: socket.socket, identity: TlsIdentity, respond: Callable[[Sequence[str]], Report]) -> None:
@@ -45,8 +115,8 @@ def serve_reports(listener: socket.socket, identity: TlsIdentity, respond: Calla
         try:
             # Anyone can connect, and a member that gets no response reports that itself.
             with plain, suppress(OSError, ValueError), context.wrap_socket(plain, server_side=True) as connection:
-                request = json.loads(_read_line(connection))
-                connection.sendall(json.dumps(report_as_json(respond(request.get("without", ())))).encode() + b"\n")
+                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                _serve_connection(connection, respond)
         finally:
             slots.release()
 
@@ -92,16 +162,8 @@ class Peers:
 
     def _ask(self, name: str, without: Collection[str]) -> Report:
         with (
-            socket.create_connection(MemberAddress.of(name).supervisor, _SECONDS_MAX) as plain,
+            connect_supervisor(MemberAddress.of(name), _SECONDS_MAX, small_packets=True) as plain,
             self._context.wrap_socket(plain) as connection,
         ):
-            connection.sendall(json.dumps({"without": list(without)}).encode() + b"\n")
-            report = _parse_report(_read_line(connection))
-        if report.name != name:
-            raise ValueError(f"this address belongs to {report.name}")
-        return report
-
-
-def _read_line(connection: socket.socket) -> bytes:
-    with connection.makefile("rb") as stream:
-        return stream.readline(_LINE_BYTES_MAX)
+            connection.sendall(encode_request(without=list(without)))
+            return parse_report(receive_line(lambda: connection), name)

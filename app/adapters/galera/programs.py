@@ -1,6 +1,7 @@
 """Finds MariaDB's programs, and initializes a data directory. Manual: docs/replicated-database.md."""
 
 import os
+import re
 import shutil
 import subprocess
 from collections.abc import Sequence
@@ -11,12 +12,15 @@ from app.core.errors import Unavailable
 
 SERVER: Final = "mariadbd"
 _INSTALL: Final = "mariadb-install-db"
+_PRINT_DEFAULTS: Final = "my_print_defaults"
+_PROVIDER_OPTIONS: Final = re.compile(r"^--(?:loose[-_])?wsrep[-_]provider[-_]options=(.*)$", re.MULTILINE)
 _INSTALL_SECONDS_MAX: Final = 300
 _PROVIDERS: Final = ("/usr/lib/galera", "/usr/lib64/galera-4", "/usr/lib64/galera", "/usr/lib/galera-4")
 _MEMBER_PROGRAMS: Final = {
     SERVER: "mariadb-server",
     _INSTALL: "mariadb-server",
     "wsrep_sst_mariabackup": "mariadb-server",
+    _PRINT_DEFAULTS: "mariadb-client-core",
     "mariadb-backup": "mariadb-backup",
     "socat": "socat",
     "openssl": "openssl",
@@ -77,6 +81,18 @@ def install_database(data: Path, *options: str) -> None:
         raise Unavailable(f"{_INSTALL} did not finish within {_INSTALL_SECONDS_MAX} s") from error
     if done.returncode != 0:
         raise Unavailable(f"{_INSTALL} failed: {first_error(done.stderr or done.stdout)}")
+
+
+def provider_options(file: Path) -> dict[str, str]:
+    """The wsrep_provider_options that the server would read from an options file. Raises Unavailable, OSError."""
+    command = [find_program(_PRINT_DEFAULTS), f"--defaults-file={file}", "--mysqld"]
+    environment = os.environ | {"PATH": search_path()}  # it asks the server for the names of its groups
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)  # noqa: S603 -- ours
+    if done.returncode != 0:
+        raise Unavailable(f"database_options: {file} cannot be parsed: {first_error(done.stderr or done.stdout)}")
+    last = ["", *_PROVIDER_OPTIONS.findall(done.stdout)][-1]
+    pairs = (option.partition("=") for option in last.split(";") if option.strip())
+    return {name.strip(): value.strip() for name, _, value in pairs}
 
 
 def first_error(output: str) -> str:

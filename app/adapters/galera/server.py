@@ -9,6 +9,7 @@ import subprocess
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -63,6 +64,41 @@ class ServerStatus(NamedTuple):
     position: int
 
 
+class AdministratorSession:
+    """A session on the local server that is opened when needed. Its changes are not replicated. Not thread-safe."""
+
+    def __init__(self, local: LocalAccess) -> None:
+        self._local = local
+        self._connection: pymysql.Connection[pymysql.cursors.Cursor] | None = None
+
+    def query(self, statement: str) -> Sequence[tuple[str, str]]:
+        """The rows of a statement with two columns or none. Raises MySQLError and OSError."""
+        try:
+            if self._connection is None:
+                self._connection = pymysql.connect(
+                    unix_socket=str(self._local.socket),
+                    user=ADMINISTRATOR,
+                    password=self._local.password,
+                    autocommit=None,
+                    init_command="SET SESSION wsrep_on = OFF",
+                    ssl_disabled=True,
+                    connect_timeout=_QUERY_SECONDS_MAX,
+                    read_timeout=_QUERY_SECONDS_MAX,
+                )
+            cursor = self._connection.cursor()
+            cursor.execute(statement)
+            return [(str(name), str(value)) for name, value in cursor.fetchall()]
+        except (pymysql.MySQLError, OSError):
+            self.close()
+            raise
+
+    def close(self) -> None:
+        if self._connection is not None:
+            with suppress(pymysql.MySQLError, OSError):  # it is usually lost already, and has no transaction
+                self._connection.close()
+            self._connection = None
+
+
 class MemberServer:
     """At most one process at a time. The caller must have adopted orphans, and must have no other children."""
 
@@ -71,7 +107,7 @@ class MemberServer:
         self._local = local
         self._identity = identity
         self._process: subprocess.Popen[bytes] | None = None
-        self._connection: pymysql.Connection[pymysql.cursors.Cursor] | None = None
+        self._session = AdministratorSession(local)
 
     def configure(self, lineage: MemberLineage, donors: Sequence[str] = ()) -> None:
         """Write the server's files. Members of different branches get different cluster names, so that Galera never
@@ -79,6 +115,9 @@ class MemberServer:
         local, identity = self._local, self._identity
         listen = str(socket.getaddrinfo(self._options.bind.strip("[]"), None)[0][4][0])
         name = f"zapfs-{lineage.branch}"
+        options = self._options
+        if options.extra:
+            options = replace(options, provider=programs.provider_options(options.extra))
         (local.root / "tls").mkdir(mode=0o700, exist_ok=True)
         for file, content in {
             "tls/key.pem": identity.key,
@@ -86,7 +125,7 @@ class MemberServer:
             "tls/authority.pem": identity.authority,
             "accounts.sql": accounts_script(self._options, local).encode(),
             "client.cnf": client_options(local).encode(),
-            "server.cnf": server_options(self._options, local, listen, name, donors).encode(),
+            "server.cnf": server_options(options, local, listen, name, donors).encode(),
         }.items():
             write_shared(local.root / file, content)
 
@@ -137,7 +176,7 @@ class MemberServer:
     def status(self) -> ServerStatus | None:
         """None if the server does not respond, as during its start and a state transfer."""
         try:
-            found = dict(self._query(_STATUS))
+            found = dict(self._session.query(_STATUS))
         except (pymysql.MySQLError, OSError):
             return None
         has_majority = found.get("wsrep_cluster_status") == "Primary"
@@ -149,25 +188,25 @@ class MemberServer:
         disk = shutil.disk_usage(self._local.data)
         row = f"1, {disk.free}, {disk.total}, UNIX_TIMESTAMP()"
         with warn_on_error("free space not published", pymysql.MySQLError):  # gateways see the age of the last row
-            self._query(f"REPLACE INTO {MEMBER_DISK_TABLE} VALUES ({row})")  # noqa: S608 -- numbers only
+            self._session.query(f"REPLACE INTO {MEMBER_DISK_TABLE} VALUES ({row})")  # noqa: S608 -- numbers only
         return disk.free
 
     def is_writer(self) -> bool:
         """Whether gateways use this member. False if that is unknown, as before the first schema migration."""
         with suppress(pymysql.MySQLError, OSError):  # the table may not exist yet; `status` reports a lost server
-            return dict(self._query(_WRITER)).get("0") == self._options.name
+            return dict(self._session.query(_WRITER)).get("0") == self._options.name
         return False
 
     def admit_writes(self) -> None:
         """Let gateways use the server. Raises Unavailable."""
         try:
-            self._query("SET GLOBAL read_only = OFF")
+            self._session.query("SET GLOBAL read_only = OFF")
         except (pymysql.MySQLError, OSError) as error:
             raise Unavailable(f"read_only cannot be switched off: {error}") from error
 
     def stop(self, seconds: float) -> None:
         """Shut the server down, or kill it after `seconds`, which loses nothing that it has acknowledged."""
-        self._disconnect()
+        self._session.close()
         if self._process is not None:
             self._process.terminate()
             with suppress(subprocess.TimeoutExpired):
@@ -176,7 +215,7 @@ class MemberServer:
 
     def kill(self) -> None:
         """Kill the server and the programs of a state transfer, which would keep writing to its directory."""
-        self._disconnect()
+        self._session.close()
         if self._process is not None:
             self._process.kill()
             self._process.wait()
@@ -206,29 +245,3 @@ class MemberServer:
             preexec_fn=partial(die_with_parent, os.getpid()),
         )
         return self._process
-
-    def _query(self, statement: str) -> Sequence[tuple[str, str]]:
-        try:
-            if self._connection is None:
-                self._connection = pymysql.connect(
-                    unix_socket=str(self._local.socket),
-                    user=ADMINISTRATOR,
-                    password=self._local.password,
-                    autocommit=None,
-                    init_command="SET SESSION wsrep_on = OFF",
-                    ssl_disabled=True,
-                    connect_timeout=_QUERY_SECONDS_MAX,
-                    read_timeout=_QUERY_SECONDS_MAX,
-                )
-            cursor = self._connection.cursor()
-            cursor.execute(statement)
-            return [(str(name), str(value)) for name, value in cursor.fetchall()]
-        except (pymysql.MySQLError, OSError):
-            self._disconnect()
-            raise
-
-    def _disconnect(self) -> None:
-        if self._connection is not None:
-            with suppress(pymysql.MySQLError, OSError):  # it is usually lost already, and has no transaction
-                self._connection.close()
-            self._connection = None

@@ -179,6 +179,12 @@ def server_identity(connection: Connection) -> ServerIdentity:
     return tuple(identity)
 
 
+def local_address(connection: Connection) -> str:
+    """The IP address of this end of a connection; "" for a Unix socket."""
+    name = connection._sock.getsockname()  # type: ignore[attr-defined]
+    return str(name[0]) if isinstance(name, tuple) else ""
+
+
 def drop_connection(connection: Connection) -> None:
     """Close the socket without a QUIT. The server rolls back an open transaction."""
     connection._force_close()  # type: ignore[attr-defined] # missing in the stubs

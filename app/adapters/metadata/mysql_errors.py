@@ -43,6 +43,10 @@ class ReadOnlyServer(UnsupportedServer):
     """The server accepts no writes: it is a replica, or a primary that is being replaced."""
 
 
+class MachineExcluded(UnsupportedServer):
+    """The gateway runs on the machine of an excluded member. Its slow transactions would block those of the others."""
+
+
 def is_connection_lost(error: Exception) -> bool:
     """Whether the connection failed. Its last statement may have been executed."""
     return isinstance(error, OSError | pymysql.InterfaceError) or error_code(error) in _LOST

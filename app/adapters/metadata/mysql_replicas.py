@@ -17,6 +17,7 @@ from app.adapters.metadata.mysql_address import MysqlAddress
 from app.adapters.metadata.mysql_connection import ReplicationKind, connect_error, connect_server, drop_connection
 from app.adapters.metadata.mysql_dump import as_text, query
 from app.adapters.metadata.mysql_errors import ReadOnlyServer, UnsupportedServer, is_connection_lost
+from app.adapters.metadata.mysql_peers import Exclusion, read_peer_view
 from app.adapters.metadata.mysql_writer import lists_all_members
 from app.core.errors import Unavailable
 from app.core.health.database_space import MEMBER_DISK_TABLE, MEMBER_ZONE_VIEW, DatabaseSpace, MemberDisks, member_floor
@@ -28,6 +29,7 @@ from app.core.limits import (
 )
 from app.core.placement import database_report as states
 from app.core.placement.database_report import DatabaseMember, host_failures_survived
+from app.core.sick_members import describe_symptom
 
 _STATUS: Final = (
     "SHOW GLOBAL STATUS WHERE Variable_name IN ('wsrep_cluster_status', 'wsrep_cluster_state_uuid', 'wsrep_ready', "
@@ -73,6 +75,7 @@ class ServerView(NamedTuple):
     group: tuple[DatabaseMember, ...] = ()
     disks: Mapping[str, DatabaseSpace | None] = {}
     zone: str = ""
+    exclusions: tuple[Exclusion, ...] = ()
 
     @property
     def is_in_galera_majority(self) -> bool:
@@ -84,7 +87,14 @@ def observe_database(address: MysqlAddress) -> Observation:
     """Ask all servers concurrently. Takes at most DATABASE_PROBE_SECONDS_MAX, and raises no store error."""
     probes = [gevent.spawn(_probe, server) for server in address.servers]
     try:
-        return observation_of([probe.get() for probe in probes])
+        views = [ServerView(_listed_name(server), Unavailable(f"{server}: excluded")) for server in address.servers]
+        waiting = {probe: number for number, probe in enumerate(probes)}
+        with gevent.iwait(probes) as finished:
+            for probe in finished:
+                views[waiting.pop(probe)] = probe.get()
+                if {views[number].address for number in waiting.values()} <= _exclusions(views).keys():
+                    break  # a sick member would delay the news of its own exclusion
+        return observation_of(views)
     finally:
         gevent.killall(probes)
 
@@ -118,8 +128,16 @@ def _galera_members(views: Sequence[ServerView]) -> list[DatabaseMember]:
         if voter not in members:
             name, detail = voter or f"arbitrator {number}", "it is in the cluster, but not in metadata_url"
             members[name] = DatabaseMember(name, states.UNKNOWN, votes=True, detail=detail)
+    for name, symptom, machine in _exclusions(views).values():
+        member = members.get(name) or DatabaseMember(name, states.EXCLUDED)
+        detail = describe_symptom(symptom)
+        members[name] = replace(member, state=states.EXCLUDED, detail=detail, symptom=symptom, machine=machine)
     writer = newest.fence if newest else ""
     return [replace(one, is_writer=one.address == writer and one.lag is not None) for one in members.values()]
+
+
+def _exclusions(views: Sequence[ServerView]) -> dict[str, Exclusion]:
+    return {exclusion.name: exclusion for view in views if view.is_in_galera_majority for exclusion in view.exclusions}
 
 
 def _galera_member(view: ServerView, newest: ServerView | None, *, votes: bool) -> DatabaseMember:
@@ -180,8 +198,12 @@ def _bounded(member: DatabaseMember) -> DatabaseMember:
     return replace(member, address=member.address[:most], host=member.host[:most], detail=member.detail[:most])
 
 
+def _listed_name(server: MysqlAddress) -> str:
+    return server.socket or (f"[{server.host}]" if ":" in server.host else server.host) + f":{server.port}"
+
+
 def _probe(server: MysqlAddress) -> ServerView:
-    listed = server.socket or (f"[{server.host}]" if ":" in server.host else server.host) + f":{server.port}"
+    listed = _listed_name(server)
     silent = Unavailable(f"{server}: no response within {DATABASE_PROBE_SECONDS_MAX} s")
     try:
         with gevent.Timeout(DATABASE_PROBE_SECONDS_MAX, silent):
@@ -211,7 +233,9 @@ def _read_view(cursor: Cursor, listed: str, replication: ReplicationKind) -> Ser
         writer = as_text(fence[0][0]) if fence else ""
         name = own["wsrep_node_incoming_address"]
         zone = "".join(as_text(row[0]) for row in _optional(cursor, _ZONE))
-        return ServerView(name, None, own["hostname"], status, writer, disks=_read_disk(cursor, name), zone=zone)
+        disks = _read_disk(cursor, name)
+        exclusions = read_peer_view(cursor).exclusions
+        return ServerView(name, None, own["hostname"], status, writer, disks=disks, zone=zone, exclusions=exclusions)
     status = {name: value for name, value in status.items() if not name.startswith("wsrep_")}
     group = _read_group(cursor) if replication is ReplicationKind.GROUP else ()
     return ServerView(listed, None, own.get("hostname", ""), status, group=group)

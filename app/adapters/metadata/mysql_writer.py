@@ -18,10 +18,25 @@ import pymysql
 from gevent.lock import Semaphore
 
 from app.adapters.metadata.mysql_address import MysqlAddress
-from app.adapters.metadata.mysql_connection import Connection, ReplicationKind, connect_error, drop_connection
-from app.adapters.metadata.mysql_errors import FENCE_COLUMN, NO_TABLES, ReadOnlyServer, UnsupportedServer, error_code
+from app.adapters.metadata.mysql_connection import (
+    Connection,
+    ReplicationKind,
+    connect_error,
+    drop_connection,
+    local_address,
+)
+from app.adapters.metadata.mysql_errors import (
+    FENCE_COLUMN,
+    NO_TABLES,
+    MachineExcluded,
+    ReadOnlyServer,
+    UnsupportedServer,
+    error_code,
+)
+from app.adapters.metadata.mysql_peers import read_peer_view
 from app.core.errors import Unavailable, WrongDatabase
 from app.core.limits import SQL_PROBE_SECONDS_MAX, SQL_TAKEOVER_SECONDS, SQL_USAGE_SLOTS
+from app.core.sick_members import describe_symptom
 
 FENCE: Final = (
     f"UPDATE writer_fence SET {FENCE_COLUMN} = IF(writer = @@wsrep_node_incoming_address, {FENCE_COLUMN} + 1, NULL) "
@@ -40,16 +55,28 @@ _GROUP_STATUS: Final = (
 _ACCESS_DENIED: Final = 1142
 
 
+class _Fence(NamedTuple):
+    """The state of the table `writer_fence`."""
+
+    writer: str = ""  # that all rows name; "" if one is missing
+    commits: int = 0  # grows with every transaction of any gateway
+
+
 class _Candidate(NamedTuple):
     """A server that accepts writes. Only a member of Galera may not be the writer. `name`: its own name in the fence.
-    `writer`: the name that the fence has. `is_orphaned`: that writer is not in the cluster."""
+    `is_orphaned`: the fence's writer is not in the cluster. `is_doubtful`: see PeerView."""
 
     server: MysqlAddress
     connection: Connection
     is_writer: bool = True
     name: str = ""
-    writer: str = ""
+    fence: _Fence = _Fence()
     is_orphaned: bool = False
+    is_doubtful: bool = False
+
+    @property
+    def needs_no_delay(self) -> bool:
+        return self.is_writer or (self.is_orphaned and not self.is_doubtful)
 
 
 class WriterLocator:
@@ -62,7 +89,7 @@ class WriterLocator:
         self._searching = Semaphore()
         self._searches = 0
         self._failure: Unavailable | None = None  # of the last search
-        self._unusable: tuple[str, float] | None = None  # a writer that is in its cluster, and since when it fails
+        self._unusable: tuple[_Fence, float] | None = None  # without a usable writer, and since when it is unchanged
 
     def connect(self) -> Connection:
         """A connection to the writer. Concurrent callers share one search.
@@ -117,7 +144,7 @@ class WriterLocator:
             with gevent.iwait(probes) as finished:
                 for probe in finished:
                     probe.get()
-                    if any(isinstance(one, _Candidate) and (one.is_writer or one.is_orphaned) for one in outcomes):
+                    if any(map(_ends_search, outcomes)):
                         break
             chosen = self._choose(outcomes)
         finally:
@@ -130,16 +157,21 @@ class WriterLocator:
     def _choose(self, outcomes: Sequence[_Candidate | Unavailable]) -> _Candidate:
         candidates = [one for one in outcomes if isinstance(one, _Candidate)]
         failures = [one for one in outcomes if isinstance(one, Unavailable)]
+        for failure in failures:
+            if isinstance(failure, MachineExcluded):
+                raise failure
         if not candidates:
             raise failures[0] if len(self._servers) == 1 else _no_writer(failures)
-        best = max(candidates, key=lambda one: (one.is_writer, one.is_orphaned))
+        best = max(candidates, key=lambda one: (one.is_writer, not one.is_doubtful, one.is_orphaned))
         if best.is_writer:
             return best
-        if self._unusable is None or self._unusable[0] != best.writer:
-            self._unusable = best.writer, monotonic()
-        if not best.is_orphaned and monotonic() - self._unusable[1] < SQL_TAKEOVER_SECONDS:
+        if self._unusable is None or self._unusable[0] != best.fence:
+            self._unusable = best.fence, monotonic()
+        is_due = monotonic() - self._unusable[1] >= SQL_TAKEOVER_SECONDS
+        # A doubtful member is the last resort when the writer has left, and never replaces one that is present.
+        if not (best.needs_no_delay or (is_due and (best.is_orphaned or not best.is_doubtful))):
             reasons = "; ".join(map(str, failures)) or "metadata_url does not list it"
-            raise ReadOnlyServer(f"the database's writer {best.writer} cannot be used: {reasons}")
+            raise ReadOnlyServer(f"the database's writer {best.fence.writer} cannot be used: {reasons}")
         try:
             with gevent.Timeout(SQL_PROBE_SECONDS_MAX, TimeoutError("no response")):
                 _take_over(best)
@@ -176,6 +208,10 @@ class WriterLocator:
         return _Candidate(server, connection)
 
 
+def _ends_search(outcome: _Candidate | Unavailable) -> bool:
+    return outcome.needs_no_delay if isinstance(outcome, _Candidate) else isinstance(outcome, MachineExcluded)
+
+
 def lists_all_members(status: Mapping[str, str]) -> bool:
     """A Galera member's `wsrep_incoming_addresses` can lack another member that joined during its state transfer,
     until the membership changes again."""
@@ -186,12 +222,17 @@ def _examine_galera(server: MysqlAddress, connection: Connection) -> _Candidate:
     cursor = connection.cursor()
     cursor.execute("SELECT @@wsrep_node_incoming_address")
     name = str(cursor.fetchall()[0][0])
+    peers = read_peer_view(cursor)
+    for exclusion in peers.exclusions:
+        if exclusion.machine and exclusion.machine == local_address(connection):
+            symptom = describe_symptom(exclusion.symptom)
+            raise MachineExcluded(f"this gateway is on the machine of the excluded member {exclusion.name}: {symptom}")
     try:
-        writer = _named_writer(connection, "")  # before the members, which are then at least as new
+        fence = _read_fence(connection, "")  # before the members, which are then at least as new
     except pymysql.MySQLError as error:
         if error_code(error) not in NO_TABLES:
             raise
-        writer = None
+        fence = None
     cursor.execute(_GALERA_STATUS)
     status = {str(variable): str(value) for variable, value in cursor.fetchall()}
     if status["wsrep_ready"] != "ON":
@@ -199,28 +240,29 @@ def _examine_galera(server: MysqlAddress, connection: Connection) -> _Candidate:
     members = status["wsrep_incoming_addresses"].split(",")
     if members.count(name) != 1 or name in ("", "AUTO"):
         raise UnsupportedServer(f"{server}: wsrep_node_incoming_address must be this member's own HOST:PORT")
-    if writer is None:  # before the schema migration, and without the table no transaction can begin
+    if fence is None:  # before the schema migration, and without the table no transaction can begin
         return _Candidate(server, connection)
-    has_left = writer not in members and lists_all_members(status)
-    return _Candidate(server, connection, writer == name, name, writer, not writer or has_left)
+    is_orphaned = not fence.writer or (fence.writer not in members and lists_all_members(status))
+    return _Candidate(server, connection, fence.writer == name, name, fence, is_orphaned, peers.is_doubtful)
 
 
-def _named_writer(connection: Connection, locking: str) -> str:
-    """The writer that all rows of the fence name; "" if one is missing."""
+def _read_fence(connection: Connection, locking: str) -> _Fence:
     cursor = connection.cursor()
-    cursor.execute(f"SELECT count(*), min(writer), max(writer) FROM writer_fence{locking}")
-    ((rows, first, last),) = cursor.fetchall()
-    return str(first) if rows == SQL_USAGE_SLOTS and first == last else ""
+    cursor.execute(f"SELECT count(*), min(writer), max(writer), sum({FENCE_COLUMN}) FROM writer_fence{locking}")
+    ((rows, first, last, commits),) = cursor.fetchall()
+    return _Fence(str(first) if rows == SQL_USAGE_SLOTS and first == last else "", int(commits or 0))
 
 
 def _take_over(candidate: _Candidate) -> None:
-    """Make the candidate the writer, unless another gateway has moved the fence to a third member meanwhile."""
+    """Make the candidate the writer, unless another gateway has used the writer or moved it to a third member."""
     cursor = candidate.connection.cursor()
     cursor.execute("START TRANSACTION")
-    writer = _named_writer(candidate.connection, " FOR UPDATE")
-    if writer not in (candidate.writer, candidate.name):
-        raise ReadOnlyServer(f"the database's writer has just changed to {writer}")
-    if writer != candidate.name:
+    fence = _read_fence(candidate.connection, " FOR UPDATE")
+    if fence.writer != candidate.name:
+        if fence.writer != candidate.fence.writer:
+            raise ReadOnlyServer(f"the database's writer has just changed to {fence.writer}")
+        if fence != candidate.fence and not candidate.is_orphaned:
+            raise ReadOnlyServer(f"the database's writer {fence.writer} serves other gateways")
         cursor.executemany(
             f"INSERT INTO writer_fence (slot, writer, {FENCE_COLUMN}) VALUES (%s, %s, %s) "
             "ON DUPLICATE KEY UPDATE writer = VALUES(writer)",

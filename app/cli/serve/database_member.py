@@ -13,22 +13,26 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from app.adapters.galera import programs
 from app.adapters.galera.configuration import LocalAccess, MemberAddress, MemberOptions
 from app.adapters.galera.directory import MemberDirectory
+from app.adapters.galera.eviction import Evictor
+from app.adapters.galera.link_probe import LinkProbe
 from app.adapters.galera.peers import Peers, report_as_json, serve_reports
 from app.adapters.galera.server import MemberServer
-from app.adapters.node_tls import TlsIdentity, create_identity
+from app.adapters.node_tls import TlsIdentity, create_identity, socket_context
 from app.cli.output import print_error, print_line
 from app.cli.serve.database_probe import serve_probes
 from app.cli.serve.listeners import listen
 from app.config.settings import Settings
 from app.core.cluster.database import ACCEPT_COMMAND
-from app.core.database_members import Data, Phase, Report, Reports
+from app.core.database_members import Data, Phase, Report, Reports, exclusions
 from app.core.errors import StoreError
+from app.core.sick_members import describe_symptom
 from app.operations.database.member_supervisor import MemberSupervisor
+from app.operations.database.member_watch import MemberWatch
 from app.operations.node import data_dir
 from app.operations.node.data_dir import CannotStart, InvalidSetting
 from app.runtime import process, service_manager
@@ -108,16 +112,21 @@ def _serve(settings: Settings, identity: TlsIdentity) -> int:
 
     with _socket_path(directory.root) as path:
         local = LocalAccess(directory.root, directory.data, path, provider, os.urandom(16).hex())
-        peers = Peers([name for name in options.members if name != options.name], identity)
+        others = [name for name in options.members if name != options.name]
+        peers = Peers(others, identity)
         report = Report(options.name, options.members, Phase.CHECKING)
         supervisor = MemberSupervisor(report, directory, MemberServer(options, local, identity), peers, write_log)
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: supervisor.stopping.set())
-        serve_reports(listener, identity, supervisor.respond)
         if settings.database_probe_bind:
             serve_probes(
                 listen(settings.database_probe_bind, settings.backlog, "probe"), lambda: supervisor.respond(())
             )
+        context = socket_context(identity, server=False)
+        probes = {name: LinkProbe(name, context, time.monotonic) for name in others}
+        watch = MemberWatch(probes, Evictor(local), write_log)
+        serve_reports(listener, identity, lambda without: watch.annotate(supervisor.respond(without)))
+        watch.start(lambda: watch.annotate(supervisor.respond(())), supervisor.stopping)
         service_manager.notify("READY=1")
         supervisor.run()
     return 0
@@ -176,10 +185,13 @@ def _show_members(given: argparse.Namespace, settings: Settings, identity: TlsId
             break
         time.sleep(_POLL_SECONDS)
     if given.json:
-        unreachable = {
+        unreachable: dict[str, dict[str, Any]] = {
             name: {"name": name, "phase": "unreachable", "detail": why} for name, why in peers.failures.items()
         }
         members = [unreachable.get(name) or report_as_json(reports[name]) for name in names]
+        excluded = exclusions(reports)
+        for member in members:
+            member["symptom"] = excluded.get(member["name"], "")
         print_line(json.dumps({"healthy": is_healthy, "members": members}, indent=2))
     else:
         _print_members(names, reports, peers)
@@ -188,14 +200,18 @@ def _show_members(given: argparse.Namespace, settings: Settings, identity: TlsId
 
 def _count_synced(reports: Reports) -> int:
     """Of the largest group of synced members that have the same database."""
-    lineages = [report.lineage.branch for report in reports.values() if report.phase is Phase.SYNCED]
+    admitted = [report for report in reports.values() if report.name not in exclusions(reports)]
+    lineages = [report.lineage.branch for report in admitted if report.phase is Phase.SYNCED]
     return max(map(lineages.count, lineages), default=0)
 
 
 def _print_members(names: Sequence[str], reports: Reports, peers: Peers) -> None:
     rows = [("MEMBER", "STATE", "POSITION", "DETAIL")]
+    excluded = exclusions(reports)
     for name in names:
-        if report := reports.get(name):
+        if name in excluded:
+            rows.append((name, "excluded", "-", describe_symptom(excluded[name])))
+        elif report := reports.get(name):
             rows.append((name, report.phase, str(report.position) if report.position >= 0 else "-", report.detail))
         else:
             rows.append((name, "unreachable", "-", peers.failures[name]))

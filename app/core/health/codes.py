@@ -276,6 +276,13 @@ DATABASE_MEMBER_DOWN: Final = ConditionKind(
     "run `zapfs database members`; start or replace the member, and do not stop another one",
     is_private=True,
 )
+MACHINE_EXCLUDED: Final = ConditionKind(
+    "machine_excluded",
+    WARNING,
+    "a machine is excluded because it would slow down the others",
+    "repair its network or its load, and do not stop another machine. It returns automatically",
+    is_private=True,
+)
 DATABASE_BACKUP_FAILED: Final = ConditionKind(
     "database_backup_failed",
     WARNING,

@@ -12,7 +12,8 @@ PARTITIONED: Final = "partitioned"
 UNREACHABLE: Final = "unreachable"
 UNUSABLE: Final = "unusable"
 UNKNOWN: Final = "unknown"
-MEMBER_STATES: Final = (SYNCED, JOINING, DONOR, PARTITIONED, UNREACHABLE, UNUSABLE, UNKNOWN)
+EXCLUDED: Final = "excluded"
+MEMBER_STATES: Final = (SYNCED, JOINING, DONOR, PARTITIONED, UNREACHABLE, UNUSABLE, UNKNOWN, EXCLUDED)
 
 GALERA: Final = "Galera"
 GROUP_REPLICATION: Final = "Group Replication"
@@ -32,6 +33,8 @@ class DatabaseMember:
     lag: int | None = None
     detail: str = ""
     zone: str = ""
+    symptom: str = ""  # why it is EXCLUDED
+    machine: str = ""  # its IP address while it is EXCLUDED, unless another member has that address too
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,6 +27,7 @@ from app.core.database_members import (
     Report,
     Reports,
     decide,
+    exclusions,
     must_leave,
     preferred_donors,
     stop_reason,
@@ -82,8 +83,8 @@ class MemberSupervisor:
         if without:
             self._order = without, time.monotonic() + ORDER_SECONDS
         report = self._report
-        if report.phase is Phase.SYNCED and time.monotonic() - self._reported_at > _STALE_SECONDS:
-            return replace(report, phase=Phase.DETACHED, detail="the supervisor is blocked")
+        if report.is_operational and time.monotonic() - self._reported_at > _STALE_SECONDS:
+            return replace(report, phase=Phase.DETACHED, detail="the supervisor is blocked", is_operational=False)
         return report
 
     def run(self) -> None:
@@ -225,7 +226,8 @@ class MemberSupervisor:
             is_synced = self._report.phase is Phase.SYNCED
             if reason or self.stopping.wait(_SYNCED_POLL_SECONDS if is_synced else _POLL_SECONDS):
                 self._publish(Phase.CHECKING, f"stopping: {reason or 'requested'}", "warning" if reason else "info")
-                self._server.stop(STOP_SECONDS if is_synced else _UNSYNCED_STOP_SECONDS)
+                is_member = is_synced and self._report.name not in exclusions(latest)
+                self._server.stop(STOP_SECONDS if is_member else _UNSYNCED_STOP_SECONDS)
                 self._failed_starts = 0
                 return
         self._publish(Phase.CHECKING, f"mariadbd exited with code {code}; its messages are above", "error")
@@ -239,14 +241,15 @@ class MemberSupervisor:
                 self._directory.complete(lineage)
                 self._server.admit_writes()
                 self._failed_starts = 0
+            own["is_operational"] = True
             self._publish(Phase.SYNCED, "", data=Data.INTACT, lineage=lineage, position=status.position, **own)
             return True
         if status is not None and status.has_majority:
             if is_admitted:
-                self._publish(Phase.JOINING, "catching up")
+                self._publish(Phase.JOINING, "catching up", is_operational=True)
         elif is_admitted or status is not None:
             detail = "it is not part of a majority" if status else "mariadbd does not respond"
-            self._publish(Phase.DETACHED, detail, "warning")
+            self._publish(Phase.DETACHED, detail, "warning", is_operational=is_admitted and status is not None)
         return is_admitted
 
     def _collect(self) -> Reports:
@@ -259,5 +262,6 @@ class MemberSupervisor:
     def _publish(self, phase: Phase, detail: str, level: str = "info", **changes: Any) -> None:
         if (phase, detail) != (self._report.phase, self._report.detail):
             self._log(level, f"database member {phase}", detail)
+        changes.setdefault("is_operational", False)
         self._report = replace(self._report, phase=phase, detail=detail, **changes)
         self._reported_at = time.monotonic()

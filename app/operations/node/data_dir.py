@@ -101,6 +101,11 @@ class DataDir:
         return self.run / "database-full"
 
     @property
+    def excluded_machines(self) -> Path:
+        """Exists on a gateway while the machine of a database member is excluded."""
+        return self.run / "excluded-machines"
+
+    @property
     def rates(self) -> Path:
         """Counters for rate limits, which the workers share."""
         return self.run / "rates"

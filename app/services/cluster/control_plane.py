@@ -316,6 +316,7 @@ def _check_report_size(report: NodeReport) -> None:
     database = report.database_report or DatabaseReport()
     names += [database.replication, database.backup.destination, database.backup.error, database.backup.host]
     names += [text for one in database.members for text in (one.address, one.state, one.host, one.detail, one.zone)]
+    names += [text for member in database.members for text in (member.symptom, member.machine)]
     if (
         len(database.members) > DATABASE_MEMBERS_MAX
         or len(report.devices) > DEVICES_OF_NODE_MAX

@@ -14,6 +14,7 @@ def database_gauges(status: MetadataStatus, now_ms: int) -> dict[str, tuple[str,
     """Name -> (help, value, or values by labels)."""
     states, backup = Counter(member.state for member in status.members), status.backup or BackupReport()
     writers = {member.address: member.is_writer for member in status.members} or {"none": False}
+    excluded = {member.address: member.symptom for member in status.members if member.symptom}
     return {
         "zapfs_single_point_of_failure": (
             "1 for each component that is a single point of failure: database, gateway, manager, backup.",
@@ -22,6 +23,11 @@ def database_gauges(status: MetadataStatus, now_ms: int) -> dict[str, tuple[str,
         "zapfs_database_members": (
             "Members of a replicated database by state.",
             {(("state", state),): float(states[state]) for state in MEMBER_STATES},
+        ),
+        "zapfs_database_member_excluded": (
+            "1 for each member that the others have excluded, with its symptom.",
+            {(("member", name), ("symptom", symptom)): 1.0 for name, symptom in excluded.items()}
+            or {(("member", "none"), ("symptom", "none")): 0.0},
         ),
         "zapfs_database_writer": (
             "1 for the member of a replicated database that is the writer.",

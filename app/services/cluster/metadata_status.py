@@ -13,7 +13,15 @@ from app.core.health.conditions import Condition
 from app.core.health.verdict import line_of
 from app.core.metadata_copies import MetadataCopies
 from app.core.placement.cluster_map import NodeHealth, NodeReport
-from app.core.placement.database_report import DONOR, SYNCED, UNKNOWN, BackupReport, DatabaseMember, DatabaseReport
+from app.core.placement.database_report import (
+    DONOR,
+    EXCLUDED,
+    SYNCED,
+    UNKNOWN,
+    BackupReport,
+    DatabaseMember,
+    DatabaseReport,
+)
 
 COMPONENTS: Final = ("database", "gateway", "manager", "backup")
 """What can be a single point of failure in a cluster."""
@@ -207,7 +215,10 @@ def _database_conditions(
     members: Sequence[DatabaseMember], backup: BackupReport | None, now_ms: int
 ) -> Iterator[Condition]:
     for member in members:
-        if member.state not in (SYNCED, UNKNOWN):
+        if member.state == EXCLUDED:
+            message = f"the machine of database member {member.address} is excluded: {member.detail}"
+            yield codes.MACHINE_EXCLUDED(message, subject=member.address)
+        elif member.state not in (SYNCED, UNKNOWN):
             state = ("a donor" if member.state == DONOR else member.state) + (
                 f": {member.detail}" if member.detail else ""
             )

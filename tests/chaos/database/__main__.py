@@ -14,10 +14,10 @@ import tempfile
 from functools import partial
 from pathlib import Path
 
+from tests.chaos.database.hosts import IN_NAMESPACES
 from tests.chaos.database.run import FAULTS, DatabaseCluster, Round, Run
 
 _INSIDE = "--inside"
-_NAMESPACES = ("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc")
 
 
 def main() -> int:
@@ -32,9 +32,8 @@ def main() -> int:
     options = parser.parse_args()
     if options.inside is None:
         root = tempfile.mkdtemp(prefix="zapfs-database-")
-        # A shell is the first process, which collects the orphans of killed members.
         command = [sys.executable, "-m", __package__, *sys.argv[1:], _INSIDE, root]
-        os.execvp(_NAMESPACES[0], [*_NAMESPACES, "bash", "-c", '"$@"; exit', "bash", *command])
+        os.execvp(IN_NAMESPACES[0], [*IN_NAMESPACES, *command])
     print(f"in {options.inside}", flush=True)
     database, rounds = DatabaseCluster(options.inside), []
     with database.cluster:

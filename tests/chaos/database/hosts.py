@@ -18,6 +18,9 @@ from tests.support.cluster.galera import signal_session
 from tests.support.waiting import wait_until
 
 ADDRESSES = ("10.78.0.11", "10.78.0.12", "10.78.0.13")
+_UNSHARE = ("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc")
+IN_NAMESPACES = (*_UNSHARE, "bash", "-c", '"$@"; exit', "bash")
+"""The prefix of a command. A shell is the first process, which collects the orphans of killed members."""
 _DISK_BYTES = 2 << 30  # sparse
 _SHUTDOWN, _WITHOUT_FLUSH = 0x8004587D, 2  # EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH
 
@@ -81,16 +84,16 @@ class Host:
         self.name, self.process = name, process
         self.address = name.partition(":")[0]
         self.disk = Disk(data_dir)
-        self._cable = f"cable{ADDRESSES.index(self.address)}"
+        self.cable = f"cable{ADDRESSES.index(self.address)}"
         holder = subprocess.Popen(["unshare", "--net", "sh", "-c", "echo; exec sleep infinity"], stdout=subprocess.PIPE)
         assert holder.stdout is not None
         holder.stdout.readline()
-        self._inside = ["nsenter", f"--net=/proc/{holder.pid}/ns/net"]
-        call("ip", "link", "add", self._cable, "type", "veth", "peer", "name", "eth0", "netns", str(holder.pid))
-        call("ip", "link", "set", self._cable, "master", "switch", "up")
+        self.inside = ["nsenter", f"--net=/proc/{holder.pid}/ns/net"]
+        call("ip", "link", "add", self.cable, "type", "veth", "peer", "name", "eth0", "netns", str(holder.pid))
+        call("ip", "link", "set", self.cable, "master", "switch", "up")
         for words in ("link set lo up", f"address add {self.address}/24 dev eth0", "link set eth0 up"):
-            call(*self._inside, "ip", *words.split())
-        process.command = [*self._inside, *process.command]
+            call(*self.inside, "ip", *words.split())
+        process.command = [*self.inside, *process.command]
 
     def signal(self, which: signal.Signals) -> None:
         assert self.process.pid is not None
@@ -103,10 +106,10 @@ class Host:
 
     def unplug(self) -> None:
         """Packets vanish, and neither end is notified."""
-        call("ip", "link", "set", self._cable, "nomaster")
+        call("ip", "link", "set", self.cable, "nomaster")
 
     def plug_in(self) -> None:
-        call("ip", "link", "set", self._cable, "master", "switch")
+        call("ip", "link", "set", self.cable, "master", "switch")
 
     def isolate(self, how: str) -> None:
         """Start or end a network partition.
@@ -114,7 +117,7 @@ class Host:
         `how`: add or delete. The other members become unreachable, but gateways still reach this one.
         """
         for other in set(ADDRESSES) - {self.address}:
-            call(*self._inside, "ip", "route", how, "blackhole", other)
+            call(*self.inside, "ip", "route", how, "blackhole", other)
 
     def cut_power(self) -> None:
         self.unplug()

@@ -58,21 +58,28 @@ class DatabaseCluster:
     """A cluster whose database members run on hosts of their own."""
 
     def __init__(self, root: Path) -> None:
+        self.cluster, self.hosts = self._create(root)
+        self.identity = create_identity(base64.b64decode(self.cluster.cluster.plan.kept["cluster_secret"]), "test")
+        self.peers = Peers([host.name for host in self.hosts], self.identity)
+
+    def _create(self, root: Path) -> tuple[ClusterUnderTest, list[Host]]:
         create_network()
-        self.cluster = ClusterUnderTest(root, SHAPE, database_hosts=ADDRESSES)
-        local = self.cluster.cluster
-        self.hosts = [
-            Host(one.settings["advertise"], local.databases[one.node_id], Path(one.settings["data_dir"]))
-            for one in local.plan.databases
+        cluster = ClusterUnderTest(root, SHAPE, database_hosts=ADDRESSES)
+        return cluster, self._hosts_of(cluster)
+
+    @staticmethod
+    def _hosts_of(cluster: ClusterUnderTest) -> list[Host]:
+        local = cluster.cluster
+        return [
+            Host(member.settings["advertise"], local.databases[member.node_id], Path(member.settings["data_dir"]))
+            for member in local.plan.databases
         ]
-        identity = create_identity(base64.b64decode(local.plan.kept["cluster_secret"]), "test")
-        self._peers = Peers([host.name for host in self.hosts], identity)
 
     def wait_synced(self) -> None:
         """Until all members are in one cluster and caught up. A supervisor's report can be a second old."""
 
         def is_synced() -> bool:
-            reports = self._peers.collect().values()
+            reports = self.peers.collect().values()
             if [report.phase for report in reports] != [Phase.SYNCED] * len(self.hosts):
                 return False
             status = "SHOW STATUS WHERE Variable_name IN ('wsrep_cluster_size', 'wsrep_local_state')"
@@ -81,19 +88,19 @@ class DatabaseCluster:
             except pymysql.MySQLError:
                 return False
 
-        wait_until(is_synced, SECONDS_MAX, describe=self._peers.collect, interval_s=0.5)
+        wait_until(is_synced, SECONDS_MAX, describe=self.peers.collect, interval_s=0.5)
 
     def wait_excluded(self, host: Host) -> None:
         other = next(one for one in self.hosts if one is not host)
         size = partial(self.query, other, "SHOW STATUS LIKE 'wsrep_cluster_size'")
-        wait_until(lambda: size()[0][1] == "2", SECONDS_MAX, describe=self._peers.collect, interval_s=0.5)
+        wait_until(lambda: size()[0][1] == "2", SECONDS_MAX, describe=self.peers.collect, interval_s=0.5)
 
     def transactions(self) -> int:
         return int(self.query(self.hosts[0], "SHOW STATUS LIKE 'wsrep_last_committed'")[0][1])
 
-    def writer(self) -> Host:
+    def writer(self, asked: int = 0) -> Host:
         ((name,),) = self.query(
-            self.hosts[0], "SET STATEMENT wsrep_sync_wait = 1 FOR SELECT DISTINCT writer FROM writer_fence"
+            self.hosts[asked], "SET STATEMENT wsrep_sync_wait = 1 FOR SELECT DISTINCT writer FROM writer_fence"
         )
         return next(host for host in self.hosts if host.name == name)
 

@@ -8,10 +8,11 @@ import gevent.event
 import pymysql
 import pytest
 
-from app.adapters.metadata import mysql
+from app.adapters.galera.programs import provider_options
+from app.adapters.metadata import mysql, mysql_writer
 from app.adapters.metadata.mysql import MysqlStore, Pipeline, parse_mysql_url
 from app.adapters.metadata.mysql_connection import connect_server
-from app.adapters.metadata.mysql_errors import UnsupportedServer, is_read_only
+from app.adapters.metadata.mysql_errors import ReadOnlyServer, UnsupportedServer, is_read_only
 from app.adapters.metadata.mysql_replicas import observe_database
 from app.config.settings import Settings
 from app.core.database_members import Data, Phase, preferred_donors
@@ -142,6 +143,28 @@ def test_a_writer_that_stays_in_the_cluster_but_is_read_only_is_replaced(galera,
         galera.sql(former, "SET GLOBAL read_only = OFF")
 
 
+def test_a_gateway_that_cannot_reach_the_writer_does_not_move_it_while_others_commit(galera, store, monkeypatch):
+    def connect(server):
+        if f"{server.host}:{server.port}" == galera.names[writer]:
+            raise Unavailable(f"{server}: no route")
+        return connect_server(server)
+
+    writer = galera.writer()
+    monkeypatch.setattr(mysql_writer, "SQL_TAKEOVER_SECONDS", 0.001)
+    locator = mysql_writer.WriterLocator(parse_mysql_url(galera.url), connect)
+    for number in range(3):
+        store.commit(inline(f"by another gateway {number}".encode()))
+        with pytest.raises(ReadOnlyServer, match="cannot be used"):
+            locator.connect()
+    assert galera.writer() == writer
+
+
+def test_an_operators_options_for_galera_are_read_as_the_server_reads_them(tmp_path):
+    (tmp_path / "more.cnf").write_text('[galera]\nloose-wsrep-provider-options = "gcache.size = 2G; gcs.fc_limit=99"\n')
+    (tmp_path / "own.cnf").write_text(f"[mysqld]\nwsrep_provider_options = a=1\n!include {tmp_path}/more.cnf\n")
+    assert provider_options(tmp_path / "own.cnf") == {"gcache.size": "2G", "gcs.fc_limit": "99"}
+
+
 def test_an_unsafe_setting_is_rejected_by_name(galera):
     galera.sql(0, "SET GLOBAL wsrep_provider_options = 'pc.ignore_sb=true'")
     try:
@@ -164,6 +187,26 @@ def test_the_locks_of_a_gateway_that_has_lost_power_are_released(galera, store):
         assert store.commit(inline(b"not blocked")).seq == 1
     finally:
         dead.kill()
+
+
+def test_the_majority_regroups_without_a_silent_member_that_has_split_the_cluster(galera, store):
+    def wait_for(number, name, value):
+        wait_until(lambda: galera.sql(number, f"SHOW STATUS LIKE '{name}'")[0][1] == value, 120, describe=galera.logs)
+
+    galera.processes[2].send_signal(signal.SIGSTOP)  # only the supervisor
+    try:
+        for number in range(3):
+            galera.sql(number, "SET GLOBAL wsrep_provider_options = 'gmcast.isolate=1'")
+        for number in (0, 1):
+            wait_for(number, "wsrep_cluster_size", "1")
+        for number in (0, 1):
+            galera.sql(number, "SET GLOBAL wsrep_provider_options = 'gmcast.isolate=0'")
+        wait_for(0, "wsrep_cluster_status", "Primary")
+        wait_until(lambda: "excluded" in galera.command(0, "members").stdout, describe=galera.logs)
+        assert store.commit(inline(b"regrouped")).seq == 1
+    finally:
+        galera.processes[2].send_signal(signal.SIGCONT)
+    galera.wait_synced()
 
 
 def test_a_lost_member_blocks_the_restart_until_an_operator_continues_without_it(galera, store):

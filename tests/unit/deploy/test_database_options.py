@@ -23,3 +23,12 @@ def test_a_state_transfer_uses_the_preferred_donors_and_the_family_of_the_listen
     text = server_options(options, LocalAccess(*[tmp_path] * 4, ""), "::1", "zapfs", ["c:3306"])
     assert 'wsrep_sst_donor = "member-3,"' in text
     assert 'sockopt = ",pf=ip6,bind=[::1]"' in text
+
+
+def test_an_operators_options_for_galera_are_merged_unless_they_endanger_the_majority(tmp_path):
+    given = {"gcache.size": "5G", "evs.suspect_timeout": "PT9S", "pc.recovery": "true", "pc.ignore_sb": "true"}
+    options = MemberOptions("a:3306", ("a:3306",), "a", GIB, "", "", provider=given)
+    text = server_options(options, LocalAccess(*[tmp_path] * 4, ""), "::1", "zapfs")
+    (line,) = re.findall(r'wsrep_provider_options = "(.*)"', text)
+    found = dict(option.split("=") for option in line.split(";"))
+    assert [found.get(name) for name in given] == ["5G", "PT9S", "false", None]

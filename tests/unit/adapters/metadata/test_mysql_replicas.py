@@ -3,6 +3,7 @@
 import pytest
 
 from app.adapters.metadata.mysql_errors import ReadOnlyServer, UnsupportedServer
+from app.adapters.metadata.mysql_peers import Exclusion
 from app.adapters.metadata.mysql_replicas import ServerView, observation_of
 from app.core.errors import Unavailable
 from app.core.placement.database_report import DatabaseMember
@@ -85,3 +86,12 @@ def test_only_synced_members_on_distinct_hosts_count_as_replicas(views, states, 
 )
 def test_semi_synchronous_replicas_count_as_one(status, expected):
     assert summary([ServerView("a", status=status)]) == ("synced*", expected)
+
+
+def test_only_the_majority_can_report_a_member_as_excluded():
+    majority = galera("a", "a,b")._replace(exclusions=(Exclusion("c", "mtu", "10.0.0.3"),))
+    minority = galera("c", "c", cluster_status="non-Primary")._replace(exclusions=(Exclusion("a", "mtu", ""),))
+    views = [majority, galera("b", "a,b"), minority]
+    assert summary(views) == ("synced* synced excluded", 0)
+    member = observation_of(views).members[2]
+    assert (member.symptom, member.machine, "MTU mismatch" in member.detail) == ("mtu", "10.0.0.3", True)

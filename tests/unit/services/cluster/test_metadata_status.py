@@ -92,3 +92,10 @@ def test_a_cluster_whose_gateways_are_all_down_is_not_serving_and_not_safe():
     assert not found.serving
     assert found.problems == ("gateway-a, gateway-b cannot serve: no gateway is reachable",)
     assert found.single_components == ("database", "gateway", "backup")
+
+
+def test_an_excluded_machine_is_named_with_its_symptom():
+    found = both(members=(A, B, replace(C, state="excluded", symptom="packet_loss", detail="its link loses packets")))
+    assert "database member c:3306 is excluded: its link loses packets" in found.warnings[0]
+    labels = ("member", "c:3306"), ("symptom", "packet_loss")
+    assert database_gauges(found, NOW_MS)["zapfs_database_member_excluded"][1] == {labels: 1}

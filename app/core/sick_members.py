@@ -1,0 +1,271 @@
+"""Decides which members of the replicated database are sick, from the probes between their supervisors.
+
+Every commit waits for every member, so one that is alive but badly connected or starved stops them all. Each member
+judges its own links (`review`) and publishes a Vote. A member is evicted only by a majority whose members all accuse it
+and all trust each other (`evictable`). No member accuses one that it has trusted within VOTE_CHANGE_SECONDS, or the
+reverse, and votes expire sooner. Two majorities share a member, so neither can evict a member of the other.
+
+Times are seconds of the member's own monotonic clock. Manual: docs/internals/replicated-database.md.
+"""
+
+import math
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, replace
+from enum import Enum, StrEnum, auto
+from itertools import combinations, dropwhile, pairwise
+from statistics import fmean, median
+from typing import Final, NamedTuple
+
+PEER_TABLE: Final = "zapfs_member.peer"
+"""A supervisor publishes its view of the other members in this table, which is in memory and is not replicated."""
+PEER_ROW_SECONDS_MAX: Final = 15  # an older row shows that the supervisor does not run properly
+PROBE_INTERVAL_SECONDS: Final = 1.0
+PROBE_SECONDS_MAX: Final = 1.5  # for each of a probe's two steps
+VOTE_SECONDS_MAX: Final = 3.0  # from the request for a vote until its last use in an eviction
+VOTE_CHANGE_SECONDS: Final = 4.0
+HOLD_SECONDS: Final = 10.0  # of good probes before the first return; doubles with each exclusion
+HOLD_SECONDS_MAX: Final = 640.0
+_FORGIVEN_SECONDS: Final = 3600.0  # without an exclusion, after which the hold starts again at HOLD_SECONDS
+_WINDOW_SECONDS: Final = 30.0
+_LATE_SECONDS: Final = 0.2  # just below TCP's shortest retransmission timeout
+_ROUND_TRIPS: Final = 10  # that a probe may take in addition, so that distance is no symptom
+_RECENT: Final = 8  # probes
+_BAD_OF_RECENT: Final = 4
+_BAD_OF_WINDOW: Final = 10
+_LOSS_OF_SICK: Final = 0.06  # of recent packets; with that, two bad probes suffice
+_LOSS_OF_HEALTHY: Final = 0.03  # at most, to end an accusation and to serve as a comparison
+_OUTAGE_SECONDS: Final = 9.0  # Galera removes a dead member sooner
+_DELAY_SECONDS_MIN: Final = 0.1  # of a bad probe, in addition to the time by which it was late
+_POOR_SECONDS: Final = 2.0  # the delays of the recent probes of a link that is not trusted
+_CONTRAST: Final = 4  # a sick member's link has this many times the delays of a healthy one
+_STARVED_CONTRAST: Final = 12  # of the probes' durations, because load also makes some machines busier than others
+_QUEUED_SECONDS: Final = 0.06  # above the shortest round trip; more than a delayed acknowledgement
+
+
+class Symptom(StrEnum):
+    """The most likely cause of bad probes. The values are metric labels, and are sent to other members."""
+
+    MTU = "mtu"
+    PACKET_LOSS = "packet_loss"
+    FLAPPING = "flapping"
+    LOW_BANDWIDTH = "low_bandwidth"
+    STARVED = "starved"
+
+
+_DESCRIPTIONS: Final[Mapping[str, str]] = {
+    Symptom.MTU: "large packets are lost, probably because of an MTU mismatch",
+    Symptom.PACKET_LOSS: "its link loses packets",
+    Symptom.FLAPPING: "its link is flapping",
+    Symptom.LOW_BANDWIDTH: "its link has very low bandwidth or is congested",
+    Symptom.STARVED: "it responds slowly although its link works, probably because of CPU starvation",
+}
+
+
+def describe_symptom(symptom: str) -> str:
+    """For operators. The symptom of a later release is shown as it is."""
+    return _DESCRIPTIONS.get(symptom, symptom)
+
+
+class Reach(Enum):
+    """How far a probe got."""
+
+    NOTHING = auto()
+    KERNEL = auto()  # the machine acknowledged the request, but the supervisor did not respond
+    RESPONSE = auto()  # the supervisor responded in small packets, but no large packet returned
+    TRANSFER = auto()
+
+
+class LinkSample(NamedTuple):
+    """One probe of a peer that supports them."""
+
+    ended_s: float
+    seconds: float
+    reach: Reach
+    round_trip_s: float = 0.0  # the kernel's current estimate; 0 if unknown
+    shortest_round_trip_s: float = 0.0
+    loss: float = 0.0  # the share of the sent packets that were lost
+
+    @property
+    def is_silent(self) -> bool:
+        return self.reach in (Reach.NOTHING, Reach.KERNEL)
+
+
+@dataclass(frozen=True, slots=True)
+class Link:
+    """What a member knows about one peer."""
+
+    probes: tuple[LinkSample, ...] = ()
+    delays: tuple[float, ...] = ()  # seconds that each probe has cost; 0 unless it was bad, that is failed or late
+    is_erratic: bool = False  # the probes show a symptom
+    loss: float = 0.0  # the mean of the recent probes
+    outage_s: float = 0.0  # for how long the peer has not responded at all
+    absent_s: float = -math.inf  # when it was last outside Galera's cluster
+    is_known: bool = False  # the last attempt was a probe, not a refusal or the response of an older release
+    distance_s: float = math.inf  # the shortest round trip
+    trusted_s: float = -math.inf  # when it was last trusted
+    accused_s: float = -math.inf  # when it was last accused
+    symptom: str = ""  # while it is accused
+    unwell_s: float = -math.inf  # when its probes were last not good
+    exclusions: int = 0  # recent ones, for the backoff
+    excluded_s: float = -math.inf  # when it was last excluded
+
+    @property
+    def hold_s(self) -> float:
+        """For how long the probes must be good before an accusation ends."""
+        return min(HOLD_SECONDS * 2.0 ** min(max(self.exclusions - 1, 0), 16), HOLD_SECONDS_MAX)
+
+    @property
+    def is_poor(self) -> bool:
+        """Whether the link is known to work badly or not at all."""
+        return self.is_known and (sum(self.delays[-_RECENT:]) >= _POOR_SECONDS or self.loss >= _LOSS_OF_SICK)
+
+    @property
+    def recent_bad(self) -> int:
+        return sum(map(bool, self.delays[-_RECENT:]))
+
+    @property
+    def is_good(self) -> bool:
+        return self.is_known and not self.is_poor and not self.probes[-1].is_silent
+
+    @property
+    def needs_large_probes(self) -> bool:
+        return bool(self.symptom) or self.loss > _LOSS_OF_HEALTHY or self.recent_bad > 0
+
+
+@dataclass(frozen=True, slots=True)
+class Vote:
+    """A member's judgment of the others. `accused`: the symptom of each."""
+
+    accused: Mapping[str, str] = field(default_factory=dict)
+    trusted: tuple[str, ...] = ()
+
+
+def record(link: Link, probe: LinkSample | None) -> Link:
+    """Add a probe. None: the peer's state is unknown, because its supervisor is stopped or supports no probes."""
+    if probe is None:
+        return replace(link, is_known=False)
+    expired = sum(probe.ended_s - earlier.ended_s > _WINDOW_SECONDS for earlier in link.probes)
+    distance_s = link.distance_s
+    if probe.shortest_round_trip_s:  # it rises slowly, so that a new route is accepted, but a full queue is not
+        distance_s = min(probe.shortest_round_trip_s, distance_s + 0.0001)
+    allowed_s = _LATE_SECONDS + (_ROUND_TRIPS * distance_s if distance_s < math.inf else 0.0)
+    probes = (*link.probes[expired:], probe)
+    late_s = probe.seconds - allowed_s if probe.reach is Reach.TRANSFER else PROBE_SECONDS_MAX
+    delays = (*link.delays[expired:], late_s + _DELAY_SECONDS_MIN if late_s > 0 else 0.0)
+    outage_s = link.outage_s + probe.seconds if probe.is_silent else 0.0
+    loss = sum(recent.loss for recent in probes[-_RECENT:] if not recent.is_silent) / _RECENT
+    link = replace(link, probes=probes, delays=delays, loss=loss, outage_s=outage_s, distance_s=distance_s)
+    return replace(link, is_erratic=_is_erratic(link), is_known=True)
+
+
+def review(links: Mapping[str, Link], in_cluster: Collection[str], now_s: float) -> tuple[dict[str, Link], Vote]:
+    """The links to all other members after a new judgment, and the vote that is valid at `now_s`.
+
+    `in_cluster`: the members that Galera waits for.
+    """
+    reviewed = {}
+    trusted = []
+    for name, link in links.items():
+        absent_s = link.absent_s if name in in_cluster else now_s
+        is_stuck = min(link.outage_s, now_s - absent_s) >= _OUTAGE_SECONDS
+        is_impaired = link.is_known and (link.is_erratic or is_stuck)
+        stands_out = any(link.delays) and _stands_out(link, links)
+        is_suspect = stands_out and (is_impaired or link.recent_bad > 1)
+        is_well = link.is_good and not is_suspect
+        unwell_s = link.unwell_s if is_well and link.loss <= _LOSS_OF_HEALTHY else now_s
+        symptom = link.symptom if now_s - unwell_s < link.hold_s else ""
+        if is_impaired and symptom and all(link.delays[-2:]):  # a recovery must not change the diagnosis
+            symptom = _diagnose(link)
+        elif is_impaired and not symptom and now_s - link.trusted_s >= VOTE_CHANGE_SECONDS:
+            symptom = _diagnose(link) if stands_out else ""
+            if symptom == Symptom.STARVED and not is_stuck and not _is_far_slower(link, links):
+                symptom = ""
+        accused_s = now_s if symptom else link.accused_s
+        if is_well and now_s - accused_s >= VOTE_CHANGE_SECONDS:
+            trusted.append(name)
+        trusted_s = now_s if name in trusted else link.trusted_s
+        reviewed[name] = replace(
+            link, absent_s=absent_s, unwell_s=unwell_s, symptom=symptom, accused_s=accused_s, trusted_s=trusted_s
+        )
+    return reviewed, Vote({name: link.symptom for name, link in reviewed.items() if link.symptom}, tuple(trusted))
+
+
+def note_exclusion(link: Link, now_s: float, *, is_new: bool) -> Link:
+    """Record that the peer is excluded, for the backoff."""
+    earlier = link.exclusions if now_s - link.excluded_s < _FORGIVEN_SECONDS else 0
+    return replace(link, exclusions=earlier + is_new, excluded_s=now_s)
+
+
+def evictable(own: str, votes: Mapping[str, Vote], size: int) -> dict[str, str]:
+    """The members that `own` may evict now, with their symptoms.
+
+    `votes`: of the members whose servers are operational, none older than VOTE_SECONDS_MAX. `size`: the number of
+    configured members.
+    """
+    found = {}
+    for name, symptom in votes[own].accused.items() if own in votes else ():
+        accusers = [voter for voter, vote in votes.items() if name in vote.accused and voter != own]
+        for others in combinations(accusers, size // 2):
+            pairs = combinations((own, *others), 2)
+            if all(first in votes[second].trusted and second in votes[first].trusted for first, second in pairs):
+                found[name] = symptom
+    return found
+
+
+def still_excluded(excluded: Mapping[str, str], votes: Mapping[str, Vote], size: int) -> dict[str, str]:
+    """Those of `excluded` that a majority still accuses. `votes`: as in `evictable`. Without such a majority the
+    cluster needs every member, even a sick one."""
+    found = {}
+    for name in excluded:
+        symptoms = [vote.accused[name] for _, vote in sorted(votes.items()) if name in vote.accused]
+        if 2 * len(symptoms) > size:
+            found[name] = max(symptoms, key=symptoms.count)
+    return found
+
+
+def _is_erratic(link: Link) -> bool:
+    """A single outage is a dead or restarted machine, which Galera handles. It therefore counts as one bad probe."""
+    silent = [probe.is_silent for probe in link.probes]
+    continues = [earlier and later for earlier, later in pairwise([False, *silent])]
+    bad = [delay_s > 0 for delay_s, is_same_outage in zip(link.delays, continues, strict=True) if not is_same_outage]
+    outages = sum(silent) - sum(continues)
+    is_frequent = sum(bad) >= _BAD_OF_WINDOW and any(bad[-_RECENT:])
+    is_lossy = link.loss >= _LOSS_OF_SICK and sum(bad[-_RECENT:]) > 1
+    return outages > 1 or sum(bad[-_RECENT:]) >= _BAD_OF_RECENT or is_frequent or is_lossy
+
+
+def _stands_out(link: Link, links: Mapping[str, Link]) -> bool:
+    """Whether the links to a majority are much better. If they are not, the fault is this member's or everyone's."""
+
+    def is_better(other: Link) -> bool:
+        is_faster = _CONTRAST * sum(other.delays) <= sum(link.delays) and other.loss <= _LOSS_OF_HEALTHY
+        return other.is_good and (is_faster or (link.loss >= _LOSS_OF_SICK and not other.loss))
+
+    return 2 * (sum(map(is_better, links.values())) + 1) > len(links) + 1
+
+
+def _is_far_slower(link: Link, links: Mapping[str, Link]) -> bool:
+    """Whether a slow peer is more than the busiest of many busy machines."""
+    limit_s = fmean(probe.seconds for probe in link.probes[-_RECENT:]) / _STARVED_CONTRAST
+    faster = sum(
+        other.is_good and fmean(probe.seconds for probe in other.probes) <= limit_s for other in links.values()
+    )
+    return 2 * (faster + 1) > len(links) + 1
+
+
+def _diagnose(link: Link) -> Symptom:
+    since = list(dropwhile(lambda pair: not pair[1], zip(link.probes, link.delays, strict=True)))
+    bad = [probe for probe, delay_s in since if delay_s]
+    if all(probe.reach is Reach.RESPONSE for probe in link.probes[-_BAD_OF_RECENT:]):
+        return Symptom.MTU
+    round_trips = [probe.round_trip_s for probe in bad if probe.round_trip_s]
+    if round_trips and median(round_trips) > 2 * link.distance_s + _QUEUED_SECONDS:
+        return Symptom.LOW_BANDWIDTH
+    is_lossless = 4 * sum(probe.loss > 0 or probe.reach is Reach.NOTHING for probe in bad) <= len(bad)
+    if is_lossless and link.loss <= _LOSS_OF_HEALTHY:
+        return Symptom.STARVED
+    # A link that flaps loses nothing while it is up.
+    prompt = [probe for probe, delay_s in since if not delay_s]
+    is_clean_between = 4 * sum(probe.loss > 0 for probe in prompt) < len(prompt)
+    has_outages = any(probe.reach is Reach.NOTHING for probe in bad)
+    return Symptom.FLAPPING if has_outages and is_clean_between else Symptom.PACKET_LOSS

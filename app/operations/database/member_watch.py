@@ -1,0 +1,182 @@
+"""Probes the other members of the replicated database, and evicts those that app/core/sick_members.py finds sick.
+
+Manual: docs/internals/replicated-database.md.
+"""
+
+import threading
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from app.adapters.galera.eviction import Evictor, GaleraMembership, PeerRow
+from app.adapters.galera.link_probe import LinkProbe
+from app.adapters.galera.peers import ECHO_BYTES_MAX
+from app.core import sick_members
+from app.core.database_members import Phase, Report
+from app.core.errors import Unavailable
+from app.core.limits import KIB
+from app.core.sick_members import PROBE_INTERVAL_SECONDS, VOTE_SECONDS_MAX, Link, Vote, describe_symptom
+from app.runtime.telemetry.tolerated import warn_on_error
+
+_SMALL_ECHO_BYTES: Final = 10 * KIB  # more than a jumbo frame
+_LARGE_EVERY: Final = 5  # probes of a good link; traffic between zones can cost money
+_PUBLISH_SECONDS: Final = 3.0  # if nothing has changed
+_ISOLATION_SECONDS_MAX: Final = 20.0
+_HOLDING_VOTE_SECONDS: Final = 15.0  # a late report must not readmit a sick member
+
+
+class _Heard(NamedTuple):
+    report: Report
+    asked_s: float
+
+
+class MemberWatch:
+    """Runs in threads of its own, so that it acts while the supervisor waits for the sick member.
+
+    `probes`: by the name of each other member. `log(level, event, reason)` writes a record.
+    """
+
+    def __init__(self, probes: Mapping[str, LinkProbe], evictor: Evictor, log: Callable[[str, str, str], None]) -> None:
+        self._probes = probes
+        self._evictor = evictor
+        self._log = log
+        self._lock = threading.Lock()
+        self._links = dict.fromkeys(probes, Link())
+        self._heard: dict[str, _Heard] = {}
+        self._in_cluster: Mapping[str, str] = {}
+        self._uuids: dict[str, str] = {}  # also of members that have left, and that would return as they are
+        self._isolated_s: float | None = None
+        self._regrouped_for: frozenset[str] = frozenset()
+        self._checked_s = 0.0
+        self._excluded: Mapping[str, str] = {}
+        self._published: tuple[list[PeerRow], float] = [], 0.0
+
+    def start(self, own: Callable[[], Report], stopping: threading.Event) -> None:
+        """Start the threads. `own()`: the member's current report."""
+        for name in self._probes:
+            threading.Thread(target=self._probe, args=(name, stopping), daemon=True).start()
+        if self._probes:
+            threading.Thread(target=self._act, args=(own, stopping), daemon=True).start()
+
+    def annotate(self, report: Report) -> Report:
+        """Add the member's current vote and the exclusions to its report. May be called from any thread."""
+        with self._lock:
+            self._links, vote = sick_members.review(self._links, self._in_cluster, time.monotonic())
+        return replace(report, vote=vote, excluded=self._excluded)
+
+    def _probe(self, name: str, stopping: threading.Event) -> None:
+        count = 0
+        while not stopping.is_set():
+            began_s = time.monotonic()
+            is_large = count % _LARGE_EVERY == 0 or self._links[name].needs_large_probes
+            probe, report = self._probes[name].run(ECHO_BYTES_MAX if is_large else _SMALL_ECHO_BYTES)
+            with self._lock:
+                is_older_release = report is not None and report.vote is None
+                self._links[name] = Link() if is_older_release else sick_members.record(self._links[name], probe)
+                if report is not None:
+                    self._heard[name] = _Heard(report, began_s)
+                elif probe is None:
+                    self._heard.pop(name, None)
+            count += 1
+            stopping.wait(max(0.0, began_s + PROBE_INTERVAL_SECONDS - time.monotonic()))
+
+    def _act(self, own: Callable[[], Report], stopping: threading.Event) -> None:
+        while not stopping.wait(PROBE_INTERVAL_SECONDS / 2):
+            report = own()
+            size = len(report.members)
+            self._set_excluded(
+                sick_members.still_excluded(self._excluded, self._votes(report, _HOLDING_VOTE_SECONDS), size)
+            )
+            if not report.is_operational:
+                self._in_cluster = {}
+                self._evictor.close()
+                continue
+            with warn_on_error("sick members cannot be excluded", Unavailable):
+                self._follow_cluster(own)
+                self._publish()
+
+    def _follow_cluster(self, own: Callable[[], Report]) -> None:
+        is_troubled = any(link.needs_large_probes for link in self._links.values()) or self._isolated_s is not None
+        if not is_troubled and time.monotonic() - self._checked_s < _PUBLISH_SECONDS:
+            return
+        cluster = self._evictor.membership()
+        self._checked_s = time.monotonic()
+        self._in_cluster = cluster.uuids
+        self._uuids |= cluster.uuids
+        report = own()
+        sick = sick_members.evictable(report.name, self._votes(report, VOTE_SECONDS_MAX), len(report.members))
+        self._set_excluded({**sick, **self._excluded})
+        stopped = self._stopped()
+        running = [self._uuids[name] for name in sorted(sick) if name in self._uuids and name not in stopped]
+        waiting = [uuid for uuid in running if uuid not in cluster.evicted]
+        # One at a time: Galera forms a majority without the evicted servers, and two could have one of their own.
+        if waiting and cluster.evicted.isdisjoint(cluster.uuids.values()):
+            self._evictor.evict(waiting[0])
+        elif cluster.evicted and cluster.is_primary and stopped.issuperset(report.vote.accused if report.vote else ()):
+            self._evictor.forget_evictions()  # they would delay each later change of membership by 5 s
+        self._regroup(report, cluster)
+
+    def _regroup(self, own: Report, cluster: GaleraMembership) -> None:
+        """A sick member can split the cluster before its eviction. Galera then waits for it, and considers the eviction
+        only at the next change of membership. One member causes such a change by leaving and returning."""
+        if self._isolated_s is not None:
+            if cluster.size == 1 or time.monotonic() - self._isolated_s > _ISOLATION_SECONDS_MAX:
+                self._evictor.isolate(is_isolated=False)
+                self._isolated_s = None
+            return
+        is_stuck = not cluster.is_primary and 2 * cluster.size > len(own.members)
+        is_first = own.name == min(self._votes(own, VOTE_SECONDS_MAX).keys() - self._excluded.keys(), default="")
+        if is_stuck and is_first and cluster.evicted - self._regrouped_for:
+            self._log("warning", "database member regrouping", "the cluster lost its majority before the eviction")
+            self._regrouped_for = cluster.evicted
+            self._isolated_s = time.monotonic()
+            self._evictor.isolate(is_isolated=True)
+
+    def _stopped(self) -> set[str]:
+        """The members whose servers were stopped when they last responded, and have left the cluster."""
+        with self._lock:
+            waiting = {name for name, heard in self._heard.items() if heard.report.phase is Phase.WAITING}
+        return waiting - self._in_cluster.keys()
+
+    def _votes(self, own: Report, age_s_max: float) -> dict[str, Vote]:
+        """Of the operational members that have the same database and the same list of members."""
+        with self._lock:
+            recent = [heard.report for heard in self._heard.values() if time.monotonic() - heard.asked_s <= age_s_max]
+        return {
+            report.name: report.vote
+            for report in (own, *recent)
+            if report.vote is not None
+            and report.is_operational
+            and report.lineage.branch == own.lineage.branch
+            and sorted(report.members) == sorted(own.members)
+        }
+
+    def _set_excluded(self, excluded: Mapping[str, str]) -> None:
+        before = self._excluded
+        self._excluded = excluded
+        with self._lock:
+            for name in excluded:
+                link = self._links[name]
+                self._links[name] = sick_members.note_exclusion(link, time.monotonic(), is_new=name not in before)
+        for name in excluded.keys() - before.keys():
+            reason = f"{name}: {describe_symptom(excluded[name])}"
+            retry = f"it may return after {self._links[name].hold_s:.0f} s of good probes"
+            self._log("warning", "database member excluded", f"{reason}; {retry}")
+        for name in before.keys() - excluded.keys():
+            self._log("info", "database member readmitted", name)
+
+    def _publish(self) -> None:
+        excluded = self._excluded
+        # Members that share an address, as on one test machine, say nothing about the gateways at that address.
+        shared = {probe.address for name, probe in self._probes.items() if name not in excluded}
+        shared |= {probe.local_address for probe in self._probes.values()}
+        rows = []
+        for name, probe in self._probes.items():
+            machine = probe.address if name in excluded and probe.address not in shared else ""
+            rows.append(PeerRow(name, self._links[name].is_poor, excluded.get(name, ""), machine))
+        if rows != self._published[0] or time.monotonic() - self._published[1] >= _PUBLISH_SECONDS:
+            self._evictor.publish(rows)
+            self._published = rows, time.monotonic()
+        if machines := {row.machine for row in rows if row.machine}:
+            self._evictor.end_transactions(machines)
