@@ -175,6 +175,7 @@ MESSAGES = (
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda message: message["type"])
 def test_a_message_survives_the_wire(message):
     assert raft_log.decode_message(raft_log.encode_message(message)) == message
+    assert raft_log.decode_message(raft_log.encode_message(message, padding=10_000)) == message
 
 
 def framed(head, tail=b""):

@@ -227,8 +227,8 @@ class BadMessage(ValueError):
     """An invalid message. Its connection is closed."""
 
 
-def encode_message(message: Message) -> bytes:
-    """The bytes of one message."""
+def encode_message(message: Message, padding: int = 0) -> bytes:
+    """The bytes of one message. `padding`: spaces after its JSON header, which every release ignores."""
     head, tail = dict(message), b""
     if "entries" in head:
         head["entries"] = [[len(command), index, term] for command, index, term in message["entries"]]
@@ -236,7 +236,7 @@ def encode_message(message: Message) -> bytes:
     if "data" in head:
         tail = message["data"]
         head["data"] = len(tail)
-    text = json.dumps(head, separators=(",", ":")).encode()
+    text = json.dumps(head, separators=(",", ":")).encode() + b" " * padding
     return _LENGTH.pack(len(text)) + text + tail
 
 

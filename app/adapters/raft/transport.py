@@ -26,6 +26,8 @@ from app.core import limits
 
 _RECEIVE_BYTES = 256 * limits.KIB
 _READ, _WRITE, _ERROR = POLL_EVENT_TYPE.READ, POLL_EVENT_TYPE.WRITE, POLL_EVENT_TYPE.ERROR
+_PADDING_BYTES = 10 * limits.KIB  # more than a jumbo frame
+_PADDING_SECONDS = 3.0
 _CONGESTED_BYTES = 1 * limits.MIB
 _BACKLOG = 32
 _SILENT_MS = 5_000  # after this a peer that acknowledges nothing is disconnected, and one that sends no hello
@@ -217,6 +219,7 @@ class Transport(LibraryTransport):  # type: ignore[misc]
         self._resolving: set[str] = set()
         self._faults: dict[str, str] = {}  # of addresses and nodes, as last logged
         self._dialed: dict[str, PeerConnection] = {}
+        self._padding_due: dict[str, tuple[int, float]] = {}  # in which term, and when
         self._dial_at: dict[str, float] = {}
         self._accepted: dict[PeerConnection, float | None] = {}  # time limit for the hello, None after it
         self._socket = _listening(settings.bind)
@@ -237,7 +240,18 @@ class Transport(LibraryTransport):  # type: ignore[misc]
         """Send a message if the peer is connected; otherwise it is lost, which Raft allows for."""
         connection = self._dialed.get(peer.id)
         if connection is not None and connection.ready:
-            connection.send(log.encode_message(message))
+            connection.send(log.encode_message(message, self._padding(peer.id, message)))
+
+    def _padding(self, node_id: str, message: log.Message) -> int:
+        """A leader whose large packets are lost could serve no node, but its heartbeats would keep it in office. Some
+        are therefore large. The first of a term is not, so that a former leader on such a link learns of the term."""
+        if message["type"] != "append":
+            return 0
+        term, due = self._padding_due.get(node_id, (None, 0.0))
+        if term == message["term"] and now() < due:
+            return 0
+        self._padding_due[node_id] = message["term"], now() + _PADDING_SECONDS
+        return _PADDING_BYTES if term == message["term"] else 0
 
     def congested(self, peer: Any) -> bool:
         """Whether more than 1 MiB waits to be sent to a peer."""
