@@ -171,13 +171,16 @@ class ManagerClient:
         self._channels = channels
         self._monotonic = monotonic
         self._leader = ""
+        self._stalled_s: dict[str, float] = {}  # when a call to each last failed slowly, until one succeeds
         self._restored = ""
         self._closed = threading.Event()
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """The managers' addresses, the last known leader first."""
-        return tuple(dict.fromkeys((self._leader, *self._addresses))) if self._leader else self._addresses
+        """The managers' addresses, the last known leader first. A badly connected manager could use up the time of
+        every call, so those that have stalled come last."""
+        ordered = sorted(self._addresses, key=lambda address: self._stalled_s.get(address, float("-inf")))
+        return tuple(dict.fromkeys((self._leader, *ordered) if self._leader else ordered))
 
     def set_addresses(self, addresses: Iterable[str]) -> None:
         """Set the addresses that the control state has. The configured ones are tried after them."""
@@ -249,12 +252,18 @@ class ManagerClient:
 
     def _call_once(self, address: str, method: RpcMethod, request: Any, seconds: float) -> Any:
         request.header.CopyFrom(self.header())
+        began_s = self._monotonic()
         try:
             reply = self._channels.call(address, method, request, seconds)
+        except grpc.RpcError:
+            if self._monotonic() - began_s >= CONTROL_RETRY_SECONDS_MAX:
+                self._stalled_s[address] = began_s
+            raise
         except ValueError as error:  # the channel was closed meanwhile
             raise Unavailable(f"{address}: {error}") from error
         self.check_header(reply.header)
         self._leader = address
+        self._stalled_s.pop(address, None)
         return reply
 
     def _handle_error(self, address: str, error: grpc.RpcError) -> tuple[str, str]:
