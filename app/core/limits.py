@@ -567,6 +567,7 @@ READ_AHEAD_BYTES_MAX: Final = 128 * MIB  # chunks read ahead by one worker proce
 HEDGES_PER_READ: Final = 0.1  # share of reads that may request a fragment from a second device
 HEDGES_AT_ONCE_MAX: Final = 100  # unused hedges that accumulate, for when a device stops responding
 SLOW_DEVICE_SECONDS: Final = 5.0  # other reads avoid a device for this long after it was slow
+SLOW_WRITES_SECONDS_MAX: Final = 40.0  # the same for writes to a device that stays slow; each try costs PUT_HANDOFF_S
 LOCATE_DEVICES_AT_ONCE: Final = 16  # devices searched concurrently for a misplaced blob
 FREE_SPACE_POLL_SECONDS: Final = 5.0  # between two requests for the devices' free space
 FREE_SPACE_UNKNOWN_BYTES: Final = GIB  # assumed until the first response

@@ -4,6 +4,7 @@ Lookups in a Placement are pure. Whatever computes for milliseconds (coding, com
 `offload` threads. See docs/internals/storage.md and docs/internals/cluster.md.
 """
 
+import math
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -253,25 +254,26 @@ def _next_batch(left: list[FragmentHolder], found: Mapping[int, memoryview], nee
 
 class SlowDevices:
     """Devices that responded late, remembered by this process for SLOW_DEVICE_SECONDS, so that other requests avoid
-    them."""
+    them. The time doubles, up to `seconds_max`, for a device that is late again soon after it was avoided."""
 
-    def __init__(self, now_s: Callable[[], float]) -> None:
+    def __init__(self, now_s: Callable[[], float], seconds_max: float = SLOW_DEVICE_SECONDS) -> None:
         self._now_s = now_s
+        self._seconds_max = seconds_max
+        self._avoided_s: dict[int, float] = {}  # for how long, the last time
         self._until_s: dict[int, float] = {}
 
     def mark_slow(self, number: int) -> None:
         """Remember that a request waited too long for this device."""
-        self._until_s[number] = self._now_s() + SLOW_DEVICE_SECONDS
+        since_s = self._now_s() - self._until_s.get(number, -math.inf)
+        if since_s >= 0:
+            doubled_s = min(2 * self._avoided_s.get(number, 0.0), self._seconds_max)
+            self._avoided_s[number] = doubled_s if since_s < 2 * SLOW_DEVICE_SECONDS else SLOW_DEVICE_SECONDS
+        self._until_s[number] = self._now_s() + self._avoided_s[number]
 
     def is_slow(self, number: int) -> bool:
-        """Whether the device responded late within the last SLOW_DEVICE_SECONDS."""
+        """Whether the device is being avoided."""
         until_s = self._until_s.get(number)
-        if until_s is None:
-            return False
-        if self._now_s() >= until_s:
-            del self._until_s[number]
-            return False
-        return True
+        return until_s is not None and self._now_s() < until_s
 
 
 class HedgeBudget:

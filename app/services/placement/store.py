@@ -373,7 +373,7 @@ class FragmentWriter:
         self._deps = deps
         self._budget = MemoryBudget(limits.FRAGMENTS_IN_FLIGHT_BYTES_MAX, limits.BUFFER_WAIT_SECONDS_MAX)
         self._memory = ReusedMemory(limits.FRAGMENTS_IDLE_BYTES_MAX)
-        self._slow_devices = SlowDevices(deps.now_s)
+        self._slow_devices = SlowDevices(deps.now_s, limits.SLOW_WRITES_SECONDS_MAX)
         self._in_background: set[gevent.Greenlet[..., None]] = set()
 
     def put(self, name: BlobName, data: memoryview) -> None:

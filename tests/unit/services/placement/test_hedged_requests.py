@@ -132,3 +132,18 @@ def test_a_missing_way_is_a_failure_like_another() -> None:
     race = Race()
     assert first_successful(1, [(1, missing)], (), race.patience()) == {}
     assert isinstance(race.failed[1], Missing)
+
+
+def test_a_device_that_stays_slow_is_avoided_for_longer_each_time():
+    now_s = 0
+    devices = SlowDevices(lambda: now_s, seconds_max=20)
+    avoided = []
+    for healthy_s in (2, 2, 2, 60, 0):
+        devices.mark_slow(1)
+        devices.mark_slow(1)  # by a concurrent write
+        began_s = now_s
+        while devices.is_slow(1):
+            now_s += 1
+        avoided.append(now_s - began_s)
+        now_s += healthy_s
+    assert avoided == [5, 10, 20, 20, 5]
