@@ -39,6 +39,7 @@ _DELAY_SECONDS_MIN: Final = 0.1  # of a bad probe, in addition to the time by wh
 _POOR_SECONDS: Final = 2.0  # the delays of the recent probes of a link that is not trusted
 _CONTRAST: Final = 4  # a sick member's link has this many times the delays of a healthy one
 _STARVED_CONTRAST: Final = 12  # of the probes' durations, because load also makes some machines busier than others
+_STARVED_SECONDS: Final = 8.0  # of delays within the window, so that a burst of work is no symptom
 _QUEUED_SECONDS: Final = 0.06  # above the shortest round trip; more than a delayed acknowledgement
 
 
@@ -246,6 +247,8 @@ def _stands_out(link: Link, links: Mapping[str, Link]) -> bool:
 
 def _is_far_slower(link: Link, links: Mapping[str, Link]) -> bool:
     """Whether a slow peer is more than the busiest of many busy machines."""
+    if sum(link.delays) < _STARVED_SECONDS:
+        return False
     limit_s = fmean(probe.seconds for probe in link.probes[-_RECENT:]) / _STARVED_CONTRAST
     faster = sum(
         other.is_good and fmean(probe.seconds for probe in other.probes) <= limit_s for other in links.values()
@@ -256,7 +259,7 @@ def _is_far_slower(link: Link, links: Mapping[str, Link]) -> bool:
 def _diagnose(link: Link) -> Symptom:
     since = list(dropwhile(lambda pair: not pair[1], zip(link.probes, link.delays, strict=True)))
     bad = [probe for probe, delay_s in since if delay_s]
-    if all(probe.reach is Reach.RESPONSE for probe in link.probes[-_BAD_OF_RECENT:]):
+    if 4 * sum(probe.reach is Reach.RESPONSE for probe in bad[-_RECENT:]) >= 3 * max(len(bad[-_RECENT:]), 4):
         return Symptom.MTU
     round_trips = [probe.round_trip_s for probe in bad if probe.round_trip_s]
     if round_trips and median(round_trips) > 2 * link.distance_s + _QUEUED_SECONDS:

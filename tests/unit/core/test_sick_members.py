@@ -206,6 +206,15 @@ def test_the_busiest_of_three_busy_machines_is_not_excluded():
     assert not model.evictions
 
 
+def test_a_burst_of_work_on_one_machine_is_no_symptom():
+    model = Model("abc")
+    model.impair("c", lambda now_s, _: probe(now_s, 1.0))
+    model.run(7)
+    model.faults.clear()
+    model.run(30)
+    assert not model.evictions
+
+
 def test_distance_and_one_bad_link_are_no_symptoms():
     model = Model("abc")
     model.members["a"].links["c"] = model.members["b"].links["c"] = Link()
