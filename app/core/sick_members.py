@@ -159,10 +159,13 @@ def record(link: Link, probe: LinkSample | None) -> Link:
     return replace(link, is_erratic=_is_erratic(link), is_known=True)
 
 
-def review(links: Mapping[str, Link], in_cluster: Collection[str], now_s: float) -> tuple[dict[str, Link], Vote]:
+def review(
+    links: Mapping[str, Link], in_cluster: Collection[str], now_s: float, donors: Collection[str] = ()
+) -> tuple[dict[str, Link], Vote]:
     """The links to all other members after a new judgment, and the vote that is valid at `now_s`.
 
-    `in_cluster`: the members that Galera waits for.
+    `in_cluster`: the members that Galera waits for. `donors`: those that may be busy with a state transfer for another
+    member. If that counted as starvation, each return could cause the next exclusion.
     """
     reviewed = {}
     trusted = []
@@ -179,7 +182,7 @@ def review(links: Mapping[str, Link], in_cluster: Collection[str], now_s: float)
             symptom = _diagnose(link)
         elif is_impaired and not symptom and now_s - link.trusted_s >= VOTE_CHANGE_SECONDS:
             symptom = _diagnose(link) if stands_out else ""
-            if symptom == Symptom.STARVED and not is_stuck and not _is_far_slower(link, links):
+            if symptom == Symptom.STARVED and (name in donors or not (is_stuck or _is_far_slower(link, links))):
                 symptom = ""
         accused_s = now_s if symptom else link.accused_s
         if is_well and now_s - accused_s >= VOTE_CHANGE_SECONDS:

@@ -23,6 +23,7 @@ _SMALL_ECHO_BYTES: Final = 10 * KIB  # more than a jumbo frame
 _LARGE_EVERY: Final = 5  # probes of a good link; traffic between zones can cost money
 _PUBLISH_SECONDS: Final = 3.0  # if nothing has changed
 _ISOLATION_SECONDS_MAX: Final = 20.0
+_AFTER_JOIN_SECONDS: Final = 15.0  # until the probes of a donor no longer show its work
 _HOLDING_VOTE_SECONDS: Final = 15.0  # a late report must not readmit a sick member
 
 
@@ -44,6 +45,7 @@ class MemberWatch:
         self._lock = threading.Lock()
         self._links = dict.fromkeys(probes, Link())
         self._heard: dict[str, _Heard] = {}
+        self._joining_s: dict[str, float] = {}  # when each member was last seen joining
         self._in_cluster: Mapping[str, str] = {}
         self._uuids: dict[str, str] = {}  # also of members that have left, and that would return as they are
         self._isolated_s: float | None = None
@@ -62,7 +64,12 @@ class MemberWatch:
     def annotate(self, report: Report) -> Report:
         """Add the member's current vote and the exclusions to its report. May be called from any thread."""
         with self._lock:
-            self._links, vote = sick_members.review(self._links, self._in_cluster, time.monotonic())
+            now_s = time.monotonic()
+            if report.phase is Phase.JOINING:
+                self._joining_s[report.name] = now_s
+            joiners = {name for name, at_s in self._joining_s.items() if now_s - at_s < _AFTER_JOIN_SECONDS}
+            donors = self._links.keys() - joiners if joiners else set()
+            self._links, vote = sick_members.review(self._links, self._in_cluster, now_s, donors)
         return replace(report, vote=vote, excluded=self._excluded)
 
     def _probe(self, name: str, stopping: threading.Event) -> None:
@@ -76,6 +83,8 @@ class MemberWatch:
                 self._links[name] = Link() if is_older_release else sick_members.record(self._links[name], probe)
                 if report is not None:
                     self._heard[name] = _Heard(report, began_s)
+                    if report.phase is Phase.JOINING:
+                        self._joining_s[name] = began_s
                 elif probe is None:
                     self._heard.pop(name, None)
             count += 1
