@@ -1,0 +1,66 @@
+"""When a gateway moves the writer of a Galera cluster, and to which member."""
+
+import pytest
+
+from app.adapters.metadata import mysql_writer
+from app.adapters.metadata.mysql_address import parse_mysql_url
+from app.adapters.metadata.mysql_errors import MachineExcluded, ReadOnlyServer
+from app.adapters.metadata.mysql_writer import WriterLocator, _Candidate, _Fence
+from app.core.errors import Unavailable
+from app.core.limits import SQL_TAKEOVER_SECONDS
+
+
+class Gateway:
+    """Cannot reach the writer a. `members`: how each other member appears to it."""
+
+    def __init__(self, monkeypatch, **members):
+        self.now_s = 0.0
+        self.commits = 0
+        self.moved_to = []
+        self._members = members
+        self._locator = WriterLocator(parse_mysql_url("mysql://user:secret@a,b,c/zapfs"), None)
+        monkeypatch.setattr(self._locator, "_probe", self._probe)
+        monkeypatch.setattr(mysql_writer, "monotonic", lambda: self.now_s)
+        monkeypatch.setattr(mysql_writer, "drop_connection", lambda _: None)
+        monkeypatch.setattr(mysql_writer, "_take_over", lambda candidate: self.moved_to.append(candidate.name))
+
+    def _probe(self, server):
+        found = self._members.get(server.host, Unavailable("no response"))
+        if isinstance(found, Unavailable):
+            return found
+        return _Candidate(server, server.host, False, server.host, _Fence("a", self.commits), **found)
+
+    def search(self):
+        """The new writer, if any. Afterwards the delay of a takeover passes."""
+        try:
+            self._locator.connect()
+        except ReadOnlyServer:
+            assert not self.moved_to
+        self.now_s += SQL_TAKEOVER_SECONDS
+        return "".join(self.moved_to)
+
+
+def test_a_writer_in_the_cluster_is_replaced_only_when_no_gateway_commits(monkeypatch):
+    gateway = Gateway(monkeypatch, b={})
+    for _ in range(3):
+        gateway.commits += 1
+        assert not gateway.search()
+    assert gateway.search() == "b"
+
+
+def test_a_doubtful_member_never_replaces_a_writer_in_the_cluster(monkeypatch):
+    gateway = Gateway(monkeypatch, b={"is_doubtful": True})
+    assert [gateway.search() for _ in range(3)] == [""] * 3
+
+
+def test_a_doubtful_member_is_the_last_resort_after_the_writer_has_left(monkeypatch):
+    doubtful = {"is_orphaned": True, "is_doubtful": True}
+    assert Gateway(monkeypatch, b=doubtful, c={"is_orphaned": True}).search() == "c"
+    gateway = Gateway(monkeypatch, b=doubtful)
+    assert [gateway.search(), gateway.search()] == ["", "b"]
+
+
+def test_the_gateway_of_an_excluded_machine_uses_no_member(monkeypatch):
+    gateway = Gateway(monkeypatch, b={"is_orphaned": True, "is_doubtful": True}, c=MachineExcluded("excluded"))
+    with pytest.raises(MachineExcluded):
+        gateway.search()
