@@ -40,6 +40,7 @@ _POOR_SECONDS: Final = 2.0  # the delays of the recent probes of a link that is 
 _CONTRAST: Final = 4  # a sick member's link has this many times the delays of a healthy one
 _STARVED_CONTRAST: Final = 12  # of the probes' durations, because load also makes some machines busier than others
 _STARVED_SECONDS: Final = 8.0  # of delays within the window, so that a burst of work is no symptom
+_OVERLOAD: Final = 12.0  # runnable tasks per processor
 _QUEUED_SECONDS: Final = 0.06  # above the shortest round trip; more than a delayed acknowledgement
 
 
@@ -160,12 +161,17 @@ def record(link: Link, probe: LinkSample | None) -> Link:
 
 
 def review(
-    links: Mapping[str, Link], in_cluster: Collection[str], now_s: float, donors: Collection[str] = ()
+    links: Mapping[str, Link],
+    in_cluster: Collection[str],
+    now_s: float,
+    donors: Collection[str] = (),
+    load: float = 0.0,
 ) -> tuple[dict[str, Link], Vote]:
     """The links to all other members after a new judgment, and the vote that is valid at `now_s`.
 
     `in_cluster`: the members that Galera waits for. `donors`: those that may be busy with a state transfer for another
-    member. If that counted as starvation, each return could cause the next exclusion.
+    member. If that counted as starvation, each return could cause the next exclusion. `load`: this machine's runnable
+    tasks per processor. An overloaded member cannot tell a starved peer from the overload of all.
     """
     reviewed = {}
     trusted = []
@@ -182,7 +188,8 @@ def review(
             symptom = _diagnose(link)
         elif is_impaired and not symptom and now_s - link.trusted_s >= VOTE_CHANGE_SECONDS:
             symptom = _diagnose(link) if stands_out else ""
-            if symptom == Symptom.STARVED and (name in donors or not (is_stuck or _is_far_slower(link, links))):
+            is_starved = is_stuck or (load < _OVERLOAD and _is_far_slower(link, links))
+            if symptom == Symptom.STARVED and (name in donors or not is_starved):
                 symptom = ""
         accused_s = now_s if symptom else link.accused_s
         if is_well and now_s - accused_s >= VOTE_CHANGE_SECONDS:

@@ -3,6 +3,7 @@
 Manual: docs/internals/replicated-database.md.
 """
 
+import os
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -63,13 +64,14 @@ class MemberWatch:
 
     def annotate(self, report: Report) -> Report:
         """Add the member's current vote and the exclusions to its report. May be called from any thread."""
+        load = os.getloadavg()[0] / (os.cpu_count() or 1)
         with self._lock:
             now_s = time.monotonic()
             if report.phase is Phase.JOINING:
                 self._joining_s[report.name] = now_s
             joiners = {name for name, at_s in self._joining_s.items() if now_s - at_s < _AFTER_JOIN_SECONDS}
             donors = self._links.keys() - joiners if joiners else set()
-            self._links, vote = sick_members.review(self._links, self._in_cluster, now_s, donors)
+            self._links, vote = sick_members.review(self._links, self._in_cluster, now_s, donors, load)
         return replace(report, vote=vote, excluded=self._excluded)
 
     def _probe(self, name: str, stopping: threading.Event) -> None:
