@@ -57,7 +57,8 @@ class StateGuard:
         """Read the recorded version and return it. Raises StoreError."""
         began_s = self._monotonic()
         recorded = self._database.control_version()
-        if recorded.is_missing_from(self._state()) and not self._was_current_recently() and not self.is_outdated():
+        has_time_left = self._was_current_recently(limits.CONTROL_LAG_SECONDS_MAX / 2)
+        if recorded.is_missing_from(self._state()) and not has_time_left and not self.is_outdated():
             self._wait_for_version(recorded.version)  # after an idle period or a start, the change may be on its way
         self._readings.append(_Reading(recorded, began_s))
         return recorded
@@ -94,9 +95,9 @@ class StateGuard:
         with warn_on_error("control state version not checked", StoreError):  # a later request tries again
             self.check()
 
-    def _was_current_recently(self) -> bool:
+    def _was_current_recently(self, seconds: float = limits.CONTROL_LAG_SECONDS_MAX) -> bool:
         state = self._state()
-        oldest_s = self._monotonic() - limits.CONTROL_LAG_SECONDS_MAX
+        oldest_s = self._monotonic() - seconds
         return any(
             reading.at_s >= oldest_s and not reading.recorded.is_missing_from(state)
             for reading in reversed(self._readings)

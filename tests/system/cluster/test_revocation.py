@@ -51,7 +51,6 @@ def assert_refuses_every_api(cluster: ClusterUnderTest, keys: Credentials) -> No
         assert (response.status, response.code) == (503, "ServiceUnavailable"), response
         assert b"Use another gateway" in response.body
     ready_at = cluster.member("gateway-2").ready_at
-    wait_until(lambda: unsigned(ready_at, "GET", lambda _: "/ready").status == 503, 5)
     assert "control_state_outdated" in unsigned(ready_at, "GET", lambda _: "/ready").headers["x-zapfs-conditions"]
     done = run_admin(cluster, cluster.member("gateway-2").settings["ops_bind"], "bucket", "list")
     assert (done.returncode, "Use another gateway" in done.stderr) == (3, True), done.stderr
@@ -70,7 +69,12 @@ def test_cut_off_gateway_is_named_stops_serving_and_resumes_with_the_state(tmp_p
         assert "have not confirmed it: gateway-2." in warning
         assert connected.call("GET", "/").code == "InvalidAccessKeyId"
         cluster.kill("manager-1")
-        wait_until(lambda: cut_off.call("GET", "/").status == 503, LIMIT_SECONDS)
+        ready_at = cluster.member("gateway-2").ready_at
+        # A worker that was idle refuses requests earlier than /ready fails.
+        wait_until(
+            lambda: cut_off.call("GET", "/").status == unsigned(ready_at, "GET", lambda _: "/ready").status == 503,
+            LIMIT_SECONDS,
+        )
         assert_refuses_every_api(cluster, keys)
         assert cluster.raw(0).call("PUT", "/without-managers").status == 200
 

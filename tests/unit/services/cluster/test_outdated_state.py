@@ -206,6 +206,15 @@ def test_idle_worker_waits_for_a_change_that_is_on_its_way(world):
     assert world.second.own == world.state
 
 
+def test_worker_that_was_idle_for_nearly_the_limit_waits_for_a_change_too(world):
+    world.now_s += LAG_SECONDS - 0.1
+    world.change()
+    world.first.step()
+    world.second.guard.check()
+    world.now_s += 0.2
+    assert world.serving() == (True, True)
+
+
 def test_worker_reads_once_a_second_and_keeps_its_verdict_while_the_database_fails(world, monkeypatch):
     cut_off_second(world)
     worker = world.second.new_guard()
