@@ -97,7 +97,8 @@ class Cluster:
         for claim in self.objects("persistentvolumeclaims", "--all-namespaces"):
             if claim["spec"].get("volumeName", "").startswith(f"{name}-"):
                 metadata = claim["metadata"]
-                self.kubectl("delete", "pvc", metadata["name"], f"--namespace={metadata['namespace']}")
+                # A StatefulSet creates the claim again at once, and kubectl would wait for that one too.
+                self.kubectl("delete", "pvc", metadata["name"], f"--namespace={metadata['namespace']}", "--wait=false")
 
     def ready_nodes(self) -> list[str]:
         return [node["metadata"]["name"] for node in self.objects("nodes") if is_ready(node)]

@@ -85,6 +85,7 @@ def test_every_object_is_served_while_a_node_is_lost(cluster: Cluster, release: 
 def test_replacing_every_node_and_its_volumes_loses_nothing(cluster: Cluster, release: Release) -> None:
     """As the upgrade of a node pool with local disks does it: only the disruption budgets set the pace."""
     refusals = []
+    release.wait_until_ready(PODS)
     with release.under_load():
         for node in cluster.ready_nodes():
             cluster.add_node()
