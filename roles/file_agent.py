@@ -176,11 +176,11 @@ class FileHost:
             state = self._cluster.state()
             self._steps = succession_steps(state, self._cluster.health(), self._settings.node_id, self._opened.keys())
         while self._steps:  # a step whose outcome is unknown is repeated
-            command = self._steps[0](new_id().hex())
-            outcome = self._cluster.submit(command)
+            step = self._steps[0]
+            outcome = self._cluster.submit(step.command(new_id().hex()))
             self._steps = [] if outcome.error else self._steps[1:]
             event = "device replacement refused" if outcome.error else "device replacement"
-            self._running.log.write("warning", event, reason=outcome.message or repr(command))
+            self._running.log.write("warning", event, reason=outcome.message or step.description)
 
     def _report(self) -> NodeReport:
         conditions = (*self.devices.conditions(self._settings.node_id), *self._foreign_conditions())

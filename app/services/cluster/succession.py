@@ -6,6 +6,7 @@ therefore given up only if every acknowledged write is known to be readable with
 
 from collections.abc import Callable, Set
 from functools import partial
+from typing import NamedTuple
 
 from app.core.cluster import ClusterState, Command
 from app.core.cluster.commands import RemoveDevices, ReplaceDevices, SetDeviceState
@@ -14,8 +15,10 @@ from app.core.placement.cluster_map import IN, OUT, WAITING, Device, Placement
 from app.services.cluster.census_exchange import without_settled_losses
 from app.services.cluster.last_copies import Health, is_given_up, may_hold_quorum, risk_of_loss, working_devices
 
-Step = Callable[[str], Command]
-"""Makes a command from its ID."""
+
+class Step(NamedTuple):
+    description: str  # for the log
+    command: Callable[[str], Command]  # takes the command's ID
 
 
 def succession_steps(state: ClusterState, health: Health, node_id: str, present: Set[str]) -> list[Step]:
@@ -39,10 +42,12 @@ def _replacement(placement: Placement, health: Health, absent: list[Device], new
     silent = [device for device in absent if device.silent]
     if not (inside or silent) or len(inside) > len(new) or risk_of_loss(placement, health, inside + silent):
         return []
-    steps: list[Step] = [partial(ReplaceDevices, added=_numbers(new), draining=(), out=_numbers(inside))]
+    replacement = partial(ReplaceDevices, added=_numbers(new), draining=(), out=_numbers(inside))
+    steps = [Step(f"replacing {_names(inside + silent)} with {_names(new)}", replacement)]
     if inside and may_hold_quorum(placement, health, inside):
         # As for an unreachable host: the data is rebuilt, and the devices are used again if they return.
-        steps.append(partial(SetDeviceState, numbers=_numbers(inside), state=OUT, silent=True))
+        keeping = partial(SetDeviceState, numbers=_numbers(inside), state=OUT, silent=True)
+        steps.append(Step(f"not giving up {_names(inside)}, which may have the only copies of recent writes", keeping))
     return steps
 
 
@@ -55,7 +60,12 @@ def _removal(placement: Placement, health: Health, absent: list[Device]) -> list
         removable = absent if is_alone and absent[0].silent and not risk_of_loss(placement, health, absent) else []
     else:
         removable = [device for device in absent if is_given_up(device)]
-    return [partial(RemoveDevices, numbers=_numbers(removable))] if removable else []
+    removal = partial(RemoveDevices, numbers=_numbers(removable))
+    return [Step(f"removing {_names(removable)}, whose data has been rebuilt", removal)] if removable else []
+
+
+def _names(devices: list[Device]) -> str:
+    return ", ".join(f"device {device.number}" for device in devices)
 
 
 def _numbers(devices: list[Device]) -> tuple[int, ...]:

@@ -89,7 +89,7 @@ class Hosts:
     def succeed(self, name="f1"):
         """Run the host's steps, and return the states of all devices."""
         for step in succession_steps(self.state, self.health(), name, self.present[name]):
-            self.submit(step)
+            self.submit(step.command)
         return {
             number: "silent" if device.silent else device.state for number, device in self.placement.devices.items()
         }
