@@ -90,7 +90,6 @@ def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer) -
     status = ClusterStatus(cluster, nodes, now_ms, rollout.managers, redundancy_file.open_history(running))
     running.run_every("redundancy", limits.HEARTBEAT_SECONDS, lambda: status.observe(is_current=nodes.is_current()))
     changes, membership = ClusterChanges(submitter, nodes), ManagerMembership(cluster)
-    changes.before_first_layout = partial(_raise_formats, nodes, rollout)
     raft = _RaftStatusPoller(settings)
     running.at_end(raft.core.close)
     running.run_every("managers", limits.HEARTBEAT_SECONDS, raft.poll)
@@ -126,11 +125,6 @@ def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer) -
             *live.common_endpoints(running),
         ],
     )
-
-
-def _raise_formats(nodes: ObservedNodes, rollout: Rollout) -> None:
-    nodes.await_file_hosts()
-    rollout.raise_now()
 
 
 def _start_backups(

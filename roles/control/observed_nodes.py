@@ -63,12 +63,6 @@ class ObservedNodes:
             ) or monotonic() > deadline_s:
                 return StopCheck(self._cluster.state(), health, self._cluster.manager_releases(), confirmed)
 
-    def await_file_hosts(self) -> None:
-        """Wait briefly for the first heartbeat of hosts that have just registered. Raises Unavailable."""
-        deadline_s = monotonic() + 2 * limits.HEARTBEAT_SECONDS
-        while self._cluster.state().placement.nodes.keys() - self._fetch().keys() and monotonic() < deadline_s:
-            gevent.sleep(_POLL_SECONDS)
-
     def _fetch(self) -> Mapping[str, NodeHealth]:
         self._cluster.fetch_health()
         self._fetched_s = monotonic()

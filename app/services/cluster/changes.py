@@ -1,11 +1,10 @@
 """Operator commands that change devices, storage profiles and healing. See docs/cluster.md."""
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
-from app.core.callbacks import do_nothing
 from app.core.cluster.commands import (
     Command,
     MoveDevices,
@@ -82,8 +81,6 @@ class ClusterChanges:
         self._commands = commands
         self._heartbeats = heartbeats
         self._wide = wide
-        self.before_first_layout: Callable[[], None] = do_nothing
-        """Called before the first devices are added, if they are in several zones. See Rollout.raise_now."""
 
     def add(self, chosen: DeviceSelection) -> DeviceChanges:
         """Put devices in: from the next epoch on they store their share. Also for devices that are draining or out, and
@@ -92,8 +89,6 @@ class ClusterChanges:
         moved = {} if chosen.waiting else self._moved_devices(chosen)
         adopted = [number for numbers in moved.values() for number in numbers]
         devices = self._devices(chosen, WAITING, DRAINING, OUT, may_be_none=bool(moved))
-        if not before.current.epoch and len({node.zone for node in before.nodes.values()}) > 1:
-            self.before_first_layout()
         for node_id, numbers in moved.items():
             self._commands.submit(partial(MoveDevices, numbers=tuple(numbers), node_id=node_id))
         return self._with_effects(before, {"added": sorted({*adopted, *self._set_device_state(devices, IN)})})

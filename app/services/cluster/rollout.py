@@ -80,13 +80,6 @@ class Rollout:
         if now - self._complete_since >= FORMATS_SETTLE_SECONDS:
             self._commands.submit(lambda command_id: RaiseFormats(command_id, FORMATS))
 
-    def raise_now(self) -> None:
-        """Raise the formats without waiting, if all known nodes read them. For a cluster without data: its first
-        layout would otherwise follow the rules of an earlier release. Raises Unavailable."""
-        self._managers = self._registry.manager_releases()
-        if self._cluster.state().formats < FORMATS and self._all_read_formats():
-            self._commands.submit(lambda command_id: RaiseFormats(command_id, FORMATS))
-
     def _all_read_formats(self) -> bool:
         """Gateways that are down do not count: only their heartbeats are known, and they may never return."""
         placement, health = self._cluster.state().placement, self._heartbeats.health()

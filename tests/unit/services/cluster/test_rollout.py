@@ -71,15 +71,6 @@ def test_one_old_node_is_waited_for(env, old):
     assert env.pass_time() == 0
 
 
-def test_formats_are_raised_at_once_only_if_all_nodes_are_new(env):
-    env.hear("file-1", FIRST_RELEASE)
-    env.rollout.raise_now()
-    assert env.known.written_formats == 0
-    env.hear("file-1", NEW)
-    env.rollout.raise_now()
-    assert env.known.written_formats == FORMATS
-
-
 def test_rollout_waits_for_unreachable_managers_and_file_hosts_but_not_gateways(env):
     env.hear("gateway-1", FIRST_RELEASE, up=False)
     env.managers["manager-2"] = None

@@ -253,12 +253,3 @@ def test_drain_reports_that_fewer_zones_may_fail():
     effects = observed.changes.drain(DeviceSelection(nodes=("c7",)))["effects"]
     assert effects == ["new objects of STANDARD survive the loss of no zone instead of 1"]
     assert "STANDARD (4+2) does not survive the loss of a zone" in observed.messages()
-
-
-def test_formats_are_raised_before_the_first_layout_with_zones():
-    observed = Observed(ZonedState(0))
-    observed.changes.before_first_layout = lambda: observed.cluster.apply(RaiseFormats, ZONES)
-    for zone in "aaabbb":
-        observed.cluster.register(zone)
-    observed.changes.add(DeviceSelection(waiting=True))
-    assert observed.cluster.standard.text == "3 copies"
