@@ -379,7 +379,10 @@ def node_id(value: object) -> str:
 
 
 def zone(value: object) -> str:
-    """Name of a zone. It may be a host name, such as that of a Kubernetes node."""
+    """Name of a zone. It may be a host name, such as that of a Kubernetes node. A node without the label for
+    zones gives its pods an empty one."""
+    if value == "":
+        return ""
     if not re.fullmatch(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?", text(value)):
         raise ValueError("must be 1 to 253 lower-case letters, digits, inner hyphens or inner dots")
     return text(value)

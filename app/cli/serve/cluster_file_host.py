@@ -24,6 +24,8 @@ def run(settings: Settings) -> int:
 def _prepare_host(settings: Settings) -> None:
     if not settings.devices:
         raise InvalidSetting("devices is required: set it to the directories in which this host stores data")
+    if not settings.zone:
+        raise InvalidSetting("zone is empty: set it to the name of this host's zone, or remove the setting")
     if not settings.advertise and ipaddress.ip_address(settings.blob_bind.host).is_unspecified:
         raise InvalidSetting(
             "advertise is required because blob_bind listens on all addresses: set it to the address at which other "

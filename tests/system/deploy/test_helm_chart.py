@@ -342,6 +342,7 @@ def test_members_gateways_and_file_hosts_get_settings_that_fit_together(tmp_path
     assert manager.backup_bucket
     (variables,) = (each["env"] for each in dict(pods(objects))["file"]["containers"])
     assert {"name": "ZAPFS_ZONE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}} in variables
+    assert member.zone == gateway.zone == manager.zone == host.zone != "default"
 
 
 @pytest.mark.parametrize(("mode", "component"), [("server", "server"), ("cluster", "gateway")])

@@ -50,6 +50,7 @@ env:
     value: $(POD_IP)
   - name: ZAPFS_DATABASE_MEMORY
     value: {{ .values.memory | default "256MiB" | quote }}
+  {{- include "zapfs.zoneEnv" $root | nindent 2 }}
   {{- if $hasProbe }}
   - name: ZAPFS_DATABASE_PROBE_BIND
     value: "{{ include "zapfs.any" $root }}:8086"

@@ -105,6 +105,17 @@ resources:
 {{- with .values.extraEnv }}{{ toYaml . }}{{ end -}}
 {{- end -}}
 
+{{/* Copies are spread across zones, so the node's name as the zone spreads them across nodes where pods share one. */}}
+{{- define "zapfs.zoneEnv" -}}
+{{- if .Values.fileHosts.zones -}}
+- name: ZAPFS_ZONE
+  valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+{{- else if and .Values.allowSharedNodes (not (include "zapfs.isOldImage" .)) -}}
+- name: ZAPFS_ZONE
+  valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+{{- end -}}
+{{- end -}}
+
 {{/* The variables of the image come before the file of settings, so those that it sets are set here too. */}}
 {{- define "zapfs.env" -}}
 {{- $root := .root -}}

@@ -39,14 +39,7 @@ spec:
               value: /data/file
             - name: ZAPFS_DEVICES
               value: {{ join "," $devices }}
-            {{- if .Values.fileHosts.zones }}
-            - name: ZAPFS_ZONE
-              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
-            {{- else if and .Values.allowSharedNodes (not (include "zapfs.isOldImage" .)) }}
-            # Copies are spread across zones, so this spreads them across nodes where pods share one.
-            - name: ZAPFS_ZONE
-              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
-            {{- end }}
+            {{- include "zapfs.zoneEnv" . | nindent 12 }}
             - name: ZAPFS_MANAGERS
               value: {{ include "zapfs.managers" . }}
             - name: ZAPFS_BLOB_BIND

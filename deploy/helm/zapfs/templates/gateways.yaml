@@ -62,6 +62,7 @@ spec:
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             {{- include "zapfs.env" $role | nindent 12 }}
+            {{- include "zapfs.zoneEnv" . | nindent 12 }}
             - name: ZAPFS_DATA_DIR
               value: /data/metadata
             {{- if $isReplicated }}

@@ -28,6 +28,7 @@ spec:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             {{- include "zapfs.env" $role | nindent 12 }}
+            {{- include "zapfs.zoneEnv" . | nindent 12 }}
             - name: ZAPFS_DATA_DIR
               value: /data/manager
             - name: ZAPFS_RAFT_DIR
