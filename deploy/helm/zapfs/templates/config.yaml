@@ -13,7 +13,9 @@ data:
 {{- end }}
 {{- /* A rollout can take hours, and a pod that it has not reached must still be able to restart. */}}
 {{- range $name, $data := and .Release.IsUpgrade (include "zapfs.mountedSettings" . | fromJson) | default dict }}
-{{- if not (has $name $current) }}
+{{- /* The chart of 0.2.0 wrote some secrets to its ConfigMap, which must not stay. */}}
+{{- $moved := include "zapfs.movedSettings" $ | fromYaml | keys | join "|" }}
+{{- if not (or (has $name $current) (regexMatch (printf "(?m)^(%s) = " $moved) (get $data "zapfs.toml"))) }}
 ---
 apiVersion: v1
 kind: ConfigMap
