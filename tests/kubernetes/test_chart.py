@@ -231,6 +231,8 @@ def test_settings_are_kept_as_long_as_a_pod_uses_them(plane: ControlPlane) -> No
     space.apply("--set=settings.log_level=debug")
     assert config_maps()[name] == before
     space.replace_pods("file")
+    space.nodes_of("file", 3)
+    assert name not in map(settings_of, space.pods("file"))
     space.apply("--set=settings.log_level=debug")
     assert name not in config_maps()
 

@@ -100,7 +100,12 @@ def test_replacing_every_node_and_its_volumes_loses_nothing(cluster: Cluster, re
 
 
 def test_all_pods_restart_together(release: Release) -> None:
-    release.kubectl("delete", "pods", *release.pods())
+    def identifiers() -> set[str]:
+        return {pod["metadata"]["uid"] for pod in release.pods().values()}
+
+    before = identifiers()
+    release.kubectl("delete", "pods", "--wait=false", *release.pods())  # it would also wait for their successors
+    release.cluster.wait_until(lambda: before.isdisjoint(identifiers()))
     release.wait_until_ready(PODS)
     release.verify_ledger()
 
@@ -110,14 +115,11 @@ def test_new_release_restores_a_backup(cluster: Cluster, release: Release) -> No
     destination.apply("--set=mode=server")
     aws = Path(sys.executable).with_name("aws")
     cluster.run(*destination.client(aws, f"--endpoint-url={destination.endpoint}", "s3", "mb", "s3://all"))
-    secret = f"--from-literal=backup_secret_key={destination.root_key('secret')}"
-    release.kubectl("create", "secret", "generic", "more", secret)
-    release.apply(f"--set=secrets.more=more,settings.backup_access_key={destination.root_key('access')}")
-    release.wait_until_ready(PODS)
+    keys = [f"ZAPFS_BACKUP_{kind.upper()}_KEY={destination.root_key(kind)}" for kind in ("access", "secret")]
     url = f"{destination.endpoint}/all"
-    release.execute(GATEWAY, "zapfs", "backup", "create", url)
-    recovery = release.execute(GATEWAY, "sh", "-ec", f"zapfs backup recovery-file /tmp/file {url} >&2; cat /tmp/file")
-    cluster.kubectl("delete", "namespace", "zapfs")
+    script = f"zapfs backup create {url} >&2; zapfs backup recovery-file /tmp/file {url} >&2; cat /tmp/file"
+    recovery = release.execute(GATEWAY, "env", *keys, "sh", "-ec", script)
+    cluster.kubectl("delete", "namespace", "zapfs", "--wait=false")
 
     restored = Release(cluster, "restored")
     restored.apply("--set=backup.restoring=true", "--wait-for-jobs")
