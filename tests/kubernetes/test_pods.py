@@ -115,10 +115,13 @@ def test_new_release_restores_a_backup(cluster: Cluster, release: Release) -> No
     destination.apply("--set=mode=server")
     aws = Path(sys.executable).with_name("aws")
     cluster.run(*destination.client(aws, f"--endpoint-url={destination.endpoint}", "s3", "mb", "s3://all"))
-    keys = [f"ZAPFS_BACKUP_{kind.upper()}_KEY={destination.root_key(kind)}" for kind in ("access", "secret")]
+    secret = f"--from-literal=backup_secret_key={destination.root_key('secret')}"
+    release.kubectl("create", "secret", "generic", "more", secret)
+    release.apply(f"--set=secrets.more=more,settings.backup_access_key={destination.root_key('access')}")
+    release.wait_until_ready(PODS)
     url = f"{destination.endpoint}/all"
     script = f"zapfs backup create {url} >&2; zapfs backup recovery-file /tmp/file {url} >&2; cat /tmp/file"
-    recovery = release.execute(GATEWAY, "env", *keys, "sh", "-ec", script)
+    recovery = release.execute(GATEWAY, "sh", "-ec", script)
     cluster.kubectl("delete", "namespace", "zapfs", "--wait=false")
 
     restored = Release(cluster, "restored")
