@@ -135,7 +135,7 @@ node() { # NUMBER
     exec kubelet --config ../kubelet.json --kubeconfig ../kubeconfig --node-ip "10.200.0.$((10 + $1))" &>>kubelet.log
 }
 
-in_hub() { exec nsenter --target "$(init_of hub)" --net --mount --pid --cgroup --wd="$1" "${@:2}"; } # DIRECTORY COMMAND...
+in_hub() { exec nsenter --target "$(init_of hub)" --net --mount --pid --cgroup env --chdir="$1" "${@:2}"; } # DIRECTORY COMMAND...
 
 # The nodes end with the hub's PID namespace.
 stop_hub() {
