@@ -22,7 +22,7 @@ from app.operations.clock import new_id, now_ms
 from app.operations.storage import local_devices
 from app.services.cluster.catch_up import CatchUp
 from app.services.cluster.conditions import disk_down
-from app.services.cluster.succession import Step, succession_steps
+from app.services.cluster.succession import SuccessionStep, succession_steps
 from app.services.healing.redundancy import ClusterDeps
 from roles.admin import node_health
 from roles.control.cluster_client import connection_conditions, follow_managers
@@ -66,7 +66,7 @@ class FileHost:
         self._healing = False
         self._refused = "this host is not registered yet"
         self._replaced = ReplacedStates(running, cluster)
-        self._steps: list[Step] = []
+        self._steps: list[SuccessionStep] = []
         self._started_s = monotonic()
         self.catch_up = CatchUp(self._settings.node_id, monotonic)
         self.devices = NodeDevices(running, self._settings.node_id, self._opened, self._placement)

@@ -16,12 +16,12 @@ from app.services.cluster.census_exchange import without_settled_losses
 from app.services.cluster.last_copies import Health, is_given_up, may_hold_quorum, risk_of_loss, working_devices
 
 
-class Step(NamedTuple):
+class SuccessionStep(NamedTuple):
     description: str  # for the log
     command: Callable[[str], Command]  # takes the command's ID
 
 
-def succession_steps(state: ClusterState, health: Health, node_id: str, present: Set[str]) -> list[Step]:
+def succession_steps(state: ClusterState, health: Health, node_id: str, present: Set[str]) -> list[SuccessionStep]:
     """The commands that are due, in order. `present`: the IDs of all devices that the host is configured with."""
     placement = state.placement
     own = [device for device in placement.devices.values() if device.node_id == node_id]
@@ -36,22 +36,24 @@ def succession_steps(state: ClusterState, health: Health, node_id: str, present:
     return _replacement(placement, health, absent, new) if new else _removal(placement, health, absent)
 
 
-def _replacement(placement: Placement, health: Health, absent: list[Device], new: list[Device]) -> list[Step]:
+def _replacement(placement: Placement, health: Health, absent: list[Device], new: list[Device]) -> list[SuccessionStep]:
     """Devices that an operator is draining or has given up get no successor."""
     inside = [device for device in absent if device.state == IN]
     silent = [device for device in absent if device.silent]
     if not (inside or silent) or len(inside) > len(new) or risk_of_loss(placement, health, inside + silent):
         return []
     replacement = partial(ReplaceDevices, added=_numbers(new), draining=(), out=_numbers(inside))
-    steps = [Step(f"replacing {_names(inside + silent)} with {_names(new)}", replacement)]
+    steps = [SuccessionStep(f"replacing {_names(inside + silent)} with {_names(new)}", replacement)]
     if inside and may_hold_quorum(placement, health, inside):
         # As for an unreachable host: the data is rebuilt, and the devices are used again if they return.
         keeping = partial(SetDeviceState, numbers=_numbers(inside), state=OUT, silent=True)
-        steps.append(Step(f"not giving up {_names(inside)}, which may have the only copies of recent writes", keeping))
+        steps.append(
+            SuccessionStep(f"not giving up {_names(inside)}, which may have the only copies of recent writes", keeping)
+        )
     return steps
 
 
-def _removal(placement: Placement, health: Health, absent: list[Device]) -> list[Step]:
+def _removal(placement: Placement, health: Health, absent: list[Device]) -> list[SuccessionStep]:
     """A device that may return is removed only if no other is absent: together, they could hold the only copies."""
     if placement.previous is not None:
         return []
@@ -61,7 +63,7 @@ def _removal(placement: Placement, health: Health, absent: list[Device]) -> list
     else:
         removable = [device for device in absent if is_given_up(device)]
     removal = partial(RemoveDevices, numbers=_numbers(removable))
-    return [Step(f"removing {_names(removable)}, whose data has been rebuilt", removal)] if removable else []
+    return [SuccessionStep(f"removing {_names(removable)}, whose data has been rebuilt", removal)] if removable else []
 
 
 def _names(devices: list[Device]) -> str:
