@@ -452,7 +452,9 @@ class StateFollower:
             raise Corrupt(f"received version {delta.version} after version {self._state.version}")
         self._needs_whole_state = True  # until the command has been applied
         if self._ahead:
-            raise Corrupt("the managers were behind this node, as after a restore; requesting the full state")
+            raise Corrupt(
+                "the managers were behind this node, as after a restart or restore; requesting the full state"
+            )
         state, _ = apply(self._state, state_file.decode_command(delta.command))
         if state.version != delta.version:
             raise Corrupt(f"version {delta.version} does not follow from version {self._state.version} on this node")

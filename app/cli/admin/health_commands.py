@@ -115,6 +115,8 @@ def _stop_refusal(response: Row) -> str:
         return ""
     if all(one["is_inherent"] for one in response["obstacles"]):
         return "stopping would interrupt the service; add redundancy, or accept the outage with --allow-downtime"
+    if any(one["is_inherent"] for one in response["obstacles"]):
+        return "stopping would interrupt the service; add redundancy, and fix the other obstacles"
     return "stopping now could interrupt the service; fix the problems that `zapfs admin check` shows, or wait"
 
 

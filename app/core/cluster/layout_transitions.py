@@ -261,7 +261,10 @@ def _move_devices(state: ClusterState, command: MoveDevices) -> ClusterState:
 
 def _spread_over_zones(state: ClusterState, command: SpreadOverZones) -> ClusterState:
     if state.formats < ZONES:
-        raise _invalid("spreading data over zones needs release 0.5.0 on all nodes: finish the upgrade first")
+        raise _invalid(
+            "spreading data over zones needs release 0.5.0 on all nodes: finish the upgrade first, and wait a minute "
+            "for the format upgrade"
+        )
     if not weak_profiles(state.placement):
         return state
     state = _with_placement(state, replace(state.placement, zoning=ZONES_FIRST))

@@ -125,7 +125,16 @@ class ClusterChanges:
             self._require_space(SpreadOverZones(""))
         if weak:
             self._commands.submit(SpreadOverZones)
-        spread = [f"{before.profiles[number].storage_class} ({before.profiles[number].text})" for number in weak]
+        spread = [
+            f"{profile.storage_class} ({profile.text}) will survive the loss of {n_zones(weak[number])}"
+            for number, profile in before.profiles.items()
+            if number in weak
+        ]
+        if not weak:
+            return {
+                "spread": [],
+                "effects": ["the layout already tolerates as many zone failures as the devices allow"],
+            }
         return self._with_effects(before, {}) | {"spread": spread}
 
     def cancel(self) -> DeviceChanges:

@@ -70,7 +70,8 @@ class StopCheck:
         zones = NodeZones(self.state, self.health, self.managers)
         members: dict[str, str] = {}
         for view in self._databases():
-            members |= {name: zone or members.get(name, "") for name, zone in zones.of_members(view).items()}
+            servers = zones.of_members(member for member in view if member.address not in zones.gateways)  # not SQLite
+            members |= {name: zone or members.get(name, "") for name, zone in servers.items()}
         return [*zones.file_hosts.items(), *zones.gateways.items(), *zones.managers.items(), *members.items()]
 
     def _nodes_of_zone(self, wanted: str) -> set[str]:

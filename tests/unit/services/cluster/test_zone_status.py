@@ -221,6 +221,12 @@ def test_fragments_that_are_not_at_home_count_where_they_are(counts, reads):
     assert observed.obstacles("zone=A") == (set() if reads else {"data"})
 
 
+def test_sqlite_is_in_the_zone_of_its_gateway():
+    observed = Observed(ZonedState().add("aabbcc"), gateways="c")
+    observed.members = (DatabaseMember("gateway-0", SYNCED, is_writer=True),)
+    assert (observed.obstacles("zone=b"), observed.obstacles("zone=c")) == (set(), {"database", "gateways"})
+
+
 def test_zone_can_be_stopped_only_if_writes_continue():
     observed = Observed(with_profile(FOUR_TWO).add("aabbcc", 1))
     assert "cannot accept writes while zone a is down: the write quorum is 5" in observed.messages()
@@ -239,13 +245,14 @@ def test_weak_layout_is_reported_with_the_command_that_fixes_it():
         observed.changes.spread_over_zones()
     observed.used = TIB // 10
     assert observed.changes.spread_over_zones() == {
-        "spread": ["STANDARD (4+2)"],
+        "spread": ["STANDARD (4+2) will survive the loss of 1 zone"],
         "effects": ["new objects of STANDARD survive the loss of 1 host instead of 2"],
     }
     assert observed.may_fail()["data_reads"] == 0
     observed.cluster.settle()
     assert observed.may_fail()["data_reads"] == 1
     assert "spread-zones" not in observed.messages()
+    assert "already tolerates" in observed.changes.spread_over_zones()["effects"][0]
 
 
 def test_drain_reports_that_fewer_zones_may_fail():
