@@ -98,6 +98,7 @@ start_node() { # NUMBER
     wait_for init_of "node$1"
     ip link add "node$1" type veth peer name eth0 address "$(printf 02:00:00:00:01:%02x "$1")" netns "$(init_of "node$1")"
     ip link set "node$1" master hub up
+    ip link set "node$1" type bridge_slave hairpin on # a Service may lead back to the same node
     ip route replace "10.244.$1.0/24" via "10.200.0.$((10 + $1))"
 }
 
