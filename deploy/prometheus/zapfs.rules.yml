@@ -140,7 +140,7 @@ groups:
       - alert: ZapfsDatabaseMemberDown
         expr: >-
           max by (job) (zapfs_database_members{state!~"synced|unknown"}) > 0
-          or max by (job) (zapfs_condition{code="database_member_down"})
+          or max by (job) (zapfs_condition{code=~"database_member_down|machine_excluded"})
         for: 10m
         labels: {severity: warning}
         annotations:
