@@ -46,7 +46,9 @@ class Readiness:
 
     def _obstacles(self) -> Iterator[Condition]:
         yield from self._preconditions()
-        yield from codes.DATABASE_UNAVAILABLE.each([self._unwritable()])
+        if reason := self._unwritable():
+            yield from self._preconditions()  # one that has failed in the meantime is the cause
+            yield codes.DATABASE_UNAVAILABLE(reason)
         yield from codes.WORKERS_UNAVAILABLE.each([self._unreachable()])
 
     def _unwritable(self) -> str:

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from app.config.settings import Settings
-from app.core.errors import Corrupt
+from app.core.errors import Corrupt, Unavailable
 from app.core.health import codes
 from app.operations.storage.database_status import ScrubReport, metadata_copies, write_report
 from app.services.health import HealthRegistry
@@ -36,6 +36,17 @@ def test_unknown_free_space_of_the_database_disk_is_a_failed_check(tmp_path, mon
     config = SimpleNamespace(settings=Settings(data_dir=tmp_path / "gone"), s3_port=0)
     (condition,) = Readiness(config, None, list).conditions()
     assert (condition.code, condition.subject) == (codes.CHECK_FAILED.code, "database disk")
+
+
+def test_precondition_that_fails_during_the_check_is_named_instead_of_the_database(tmp_path):
+    failed = []
+
+    def lease_take(*_):
+        failed.append(codes.CONTROL_STATE_OUTDATED())
+        raise Unavailable("the control state is outdated")
+
+    config = SimpleNamespace(settings=Settings(data_dir=tmp_path), s3_port=0)
+    assert Readiness(config, SimpleNamespace(lease_take=lease_take), failed.copy).conditions() == failed
 
 
 def test_damaged_state_of_a_takeover_is_a_failed_check():
