@@ -159,13 +159,13 @@ def test_new_root_credentials_count_at_a_manager_that_follows(three: Managers):
     assert [key.access_key for key in client.state().accounts["root"].keys] == ["AKIANEWNEWNEW"]
 
 
-def test_wiped_manager_with_bootstrap_flag_starts_no_second_cluster(three: Managers):
+def test_wiped_manager_with_bootstrap_flag_starts_no_second_cluster(three: Managers, tmp_path):
     lost = three.all["manager-1"]
     client = three.client("heir")
     lost.kill()
     assert eventually(lambda: three.leader() is not lost)
     shutil.rmtree(three.root / "manager-1" / "raft")
-    lost.start(bootstrap="true")
+    lost.start(bootstrap="true", data_dir=str(tmp_path))  # with a saved state, it would ask the others and refuse
     assert lost.process is not None
     assert lost.process.wait(30) == EXIT_DISK
     assert "join under a NEW node id" in lost.log_path.read_text()
