@@ -269,11 +269,11 @@ def _is_far_slower(link: Link, links: Mapping[str, Link]) -> bool:
 def _diagnose(link: Link) -> Symptom:
     since = list(dropwhile(lambda pair: not pair[1], zip(link.probes, link.delays, strict=True)))
     bad = [probe for probe, delay_s in since if delay_s][-_RECENT:]  # earlier ones may have another cause
-    if 4 * sum(probe.reach is Reach.RESPONSE for probe in bad) >= 3 * max(len(bad), 4):
-        return Symptom.MTU
     round_trips = [probe.round_trip_s for probe in bad if probe.round_trip_s]
     if round_trips and median(round_trips) > 2 * link.distance_s + _QUEUED_SECONDS:
-        return Symptom.LOW_BANDWIDTH
+        return Symptom.LOW_BANDWIDTH  # first, because large probes also time out in a full queue
+    if 4 * sum(probe.reach is Reach.RESPONSE for probe in bad) >= 3 * max(len(bad), 4):
+        return Symptom.MTU
     is_lossless = 4 * sum(probe.loss > 0 or probe.reach is Reach.NOTHING for probe in bad) <= len(bad)
     if is_lossless and link.loss <= _LOSS_OF_HEALTHY:
         return Symptom.STARVED

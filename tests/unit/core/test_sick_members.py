@@ -157,6 +157,12 @@ def test_the_majority_excludes_sick_members_and_names_the_symptom(symptom, names
     assert {name for _, name in model.evictions} == set(sick)
 
 
+def test_large_probes_that_time_out_in_a_full_queue_are_no_mtu_mismatch():
+    model = Model("abc")
+    model.impair("c", lambda now_s, _: probe(now_s, 1.5, Reach.RESPONSE, round_trip_s=0.3))
+    assert model.run(30) == {"c": Symptom.LOW_BANDWIDTH}
+
+
 @pytest.mark.parametrize("fault", [*FAULTS.values(), loss(0.15), loss(0.3), loss(0.5)])
 @pytest.mark.parametrize(("names", "sick"), [("abc", "abc"), ("abc", "bc"), ("abcde", "cde"), ("ab", "b")])
 def test_a_fault_of_most_machines_excludes_none(fault, names, sick):
