@@ -36,6 +36,7 @@ from app.core.placement.zones import (
     plan_for_map,
     room_of_zones,
     smallest_bound,
+    spare_of,
     tolerance_of_shares,
     zone_of,
 )
@@ -639,7 +640,7 @@ def host_losses_survived(placement: Placement, profile: Profile) -> int:
             return 0
         of_hosts = Counter(node_of[homes[index % len(homes)]] for index in range(profile.width))
         shares.add(tuple(sorted(of_hosts.values(), reverse=True)))
-    return min((failures_survived(share, profile.width - profile.needed) for share in shares), default=0)
+    return min((failures_survived(share, spare_of(profile)) for share in shares), default=0)
 
 
 def disk_losses_survived(placement: Placement, profile: Profile) -> int:
@@ -649,7 +650,7 @@ def disk_losses_survived(placement: Placement, profile: Profile) -> int:
         for homes in placement.current.maps.get(profile.width, ())
         if homes
     }
-    return min((failures_survived(share, profile.width - profile.needed) for share in shares), default=0)
+    return min((failures_survived(share, spare_of(profile)) for share in shares), default=0)
 
 
 def with_profile(placement: Placement, profile: Profile) -> Placement:

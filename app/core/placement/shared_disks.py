@@ -3,11 +3,11 @@
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
-from itertools import accumulate
 from typing import NamedTuple, TypeVar
 
 from app.core.limits import CHUNK_BYTES_MAX, NODE_NAME_CHARS_MAX
 from app.core.placement.cluster_map import IN, OUT, DeviceReport, NodeHealth, Placement
+from app.core.placement.margins import failures_survived
 
 Key = TypeVar("Key")
 
@@ -60,8 +60,8 @@ def _serving(placement: Placement, health: Mapping[str, NodeHealth]) -> Iterable
 def physical_losses_survived(placement: Placement, health: Mapping[str, NodeHealth], hosts: int, devices: int) -> int:
     """How many physical disks may fail, if this many hosts or this many devices may. A lower bound."""
     sizes = Counter((name, report.disk) for name, report in _serving(placement, health) if report.disk)
-    largest = [*sorted(sizes.values(), reverse=True), *[1] * devices]
-    return max(min(hosts, devices), sum(lost <= devices for lost in accumulate(largest)))
+    disks = [*sizes.values(), *[1] * devices]
+    return max(min(hosts, devices), failures_survived(disks, devices))
 
 
 def count_unverified(placement: Placement, health: Mapping[str, NodeHealth]) -> int:
