@@ -30,6 +30,7 @@ from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node import credentials
 from app.operations.remotes import remote_clients
 from app.ports.cluster import QuorumStatus, Survivors
+from app.ports.nodes import MANAGER
 from app.services.auth.principals import PrincipalTranslator
 from app.services.backup.isolation import ISOLATED
 from app.services.cluster.admin import ClusterStatus
@@ -41,10 +42,10 @@ from app.services.cluster.rollout import Rollout
 from app.services.cluster.silences import Silences
 from app.services.iam.iam import Accounts, Iam
 from app.services.kms import KmsKeys
-from roles.admin import admin_api, console, key_scans, live, node_health
+from roles.admin import admin_api, console, key_scans, live, node_health, routing
 from roles.admin.console import ConsoleDeps
 from roles.admin.nodes import nodes_of_cluster
-from roles.control import cluster_client, outdated_state
+from roles.control import cluster_client
 from roles.control.cluster_client import follow_managers, manager_access
 from roles.control.key_services import build_key_services
 from roles.control.observed_nodes import ObservedNodes
@@ -69,7 +70,7 @@ def build(config: InheritedConfig) -> Application:
     authenticator = admin_api.build_authenticator(running, cluster, sealer)
     api = _admin_api(running, cluster, sealer)
     flask = admin_application(authenticator, api, lambda error: running.log.failure("admin request failed", error))
-    outdated_state.confirm_changes(running, flask, cluster)
+    routing.add(flask, running, cluster, sealer, MANAGER)
     deps = ConsoleDeps(cluster, sealer, authenticator, api.endpoints, nodes_of_cluster(cluster))
     console.add(flask, running, deps)
     return Application(flask.wsgi_app, running)
@@ -117,7 +118,6 @@ def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer) -
             *user_search_endpoints(iam),
             *system.kms_endpoints(kms_keys, key_scans.through_gateways(nodes_of_cluster(cluster), sealer)),
             *endpoints_of(components),
-            *admin_api.principal_simulation_endpoints(cluster),
             admin_api.key_use_endpoint(running, cluster),
             *admin_api.command_endpoints(submitter, sealer, remote_clients(cluster, sealer)),
             *admin_api.settings_endpoints(settings),

@@ -38,6 +38,7 @@ from app.services.cluster.control_plane import (
 )
 from roles.control import manager_bootstrap
 from roles.node import inherited_config
+from roles.node.gateway_urls import manager_admin_url
 from roles.node.inherited_config import InheritedConfig, change_working_directory
 
 COMMAND_CODEC: Final = CommandCodec(state_file.encode_command, state_file.decode_command, state_machine.decode_result)
@@ -78,7 +79,10 @@ class ManagerCore:
     async def serve(self) -> int:
         """Serve until SIGTERM; returns the exit code 0."""
         settings = self.config.settings
-        deps = ControlServiceDeps(self.member.node_id, self.authority, self.heartbeats, self.machine, settings.zone)
+        admin_url = manager_admin_url(self.config, self.member.grpc_address)
+        deps = ControlServiceDeps(
+            self.member.node_id, self.authority, self.heartbeats, self.machine, settings.zone, admin_url
+        )
         service = ControlService(deps)
         self.machine.watch(service.on_state_changed)
         own = node_tls.create_identity(settings.cluster_secret, settings.node_id, settings.cluster_secret_secondary)

@@ -27,6 +27,7 @@ from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.database import gateway_database
 from app.operations.node.credentials import command_submitter
 from app.operations.node.data_dir import DataDir
+from app.ports.nodes import GATEWAY
 from app.ports.storage import ChunkStore
 from app.services.background.shared_reads import ClusterReadTracker
 from app.services.backup.isolation import IsolatedRemotes, is_isolated
@@ -38,7 +39,7 @@ from app.services.cluster.outdated_state import StateGuard
 from app.services.healing.redundancy import BucketRedundancyChecker, ClusterView
 from app.services.key_harm import scan_key_harm
 from app.services.storage.storage_classes import BucketProfiles, ProfileSelector
-from roles.admin import admin_api, key_scans, live, node_health
+from roles.admin import admin_api, key_scans, live, node_health, routing
 from roles.admin.readiness import Readiness
 from roles.control import cluster_client, control_plane, outdated_state, rate_limits
 from roles.control.cluster_client import follow_managers
@@ -211,7 +212,7 @@ def _application(
 ) -> Application:
     report = partial(running.log.failure, "operations request failed")
     flask = admin_application(authenticator, api, report)
-    outdated_state.confirm_changes(running, flask, cluster)
+    routing.add(flask, running, cluster, sealer, GATEWAY)
     key_scans.serve(flask, sealer, partial(scan_key_harm, store, now_ms))
     settings = running.config.settings
     if settings.minio_compatibility:

@@ -122,7 +122,7 @@ def build_application(running: WorkerProcess, deps: S3Deps) -> Application:
     websites = WebsiteServer(domains, table.handlers, authenticator, store.bucket_get) if domains else None
     submitter = credentials.command_submitter(cluster, CLOCK_AND_IDS)
     iam = app.iam_service(
-        IamUseCases(Iam(submitter, naming), Accounts(submitter, sealer.seal), key_use.last_used(running))
+        IamUseCases(Iam(submitter, naming), Accounts(submitter, sealer.seal), key_use.last_used(running, sealer))
     )
     query = QueryApplication([iam, sts_actions(settings, cluster, tokens).service()], authenticator, deps.admit)
     application = S3Application(

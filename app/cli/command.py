@@ -489,8 +489,8 @@ def _connection_flags() -> argparse.ArgumentParser:
     common.add_argument(
         "--endpoint",
         metavar="URL",
-        help="address of the admin API; HOST:PORT means https, or http for a loopback address; also ZAPFS_ENDPOINT "
-        f"(default: admin_bind, or {ADMIN_ENDPOINT})",
+        help="address of the admin API, or several separated by commas; HOST:PORT means https, or http for a loopback "
+        f"address; also ZAPFS_ENDPOINT (default: admin_bind, or {ADMIN_ENDPOINT})",
     )
     common.add_argument(
         "--profile",

@@ -74,7 +74,7 @@ class ListenerSettings(SignInSettings):
         form.bind,
         Bind("127.0.0.1", 8060),
         "HOST:PORT",
-        "Address of the admin API, health checks and metrics.",
+        "Address of the admin API, health checks and metrics. In a cluster, managers and gateways must reach it.",
     )
     public_s3_url: str = setting(
         (ADDRESSES, ADMIN_ROLES),
@@ -94,7 +94,12 @@ class ListenerSettings(SignInSettings):
         rare=True,
     )
     web_console: bool = setting(
-        (ADDRESSES, ADMIN_ROLES), form.flag, True, BOOLEAN, "Serve the web console at admin_bind.", rare=True
+        (ADDRESSES, (*ADMIN_ROLES, GATEWAY)),
+        form.flag,
+        True,
+        BOOLEAN,
+        "Serve the web console at admin_bind. A gateway serves the managers' console at ops_bind.",
+        rare=True,
     )
     blob_bind: Bind = setting(
         (ADDRESSES, (FILE_HOST,)),
@@ -108,7 +113,7 @@ class ListenerSettings(SignInSettings):
         form.bind,
         Bind("127.0.0.1", 8085),
         "HOST:PORT",
-        "Address of health checks and metrics. On a gateway, it also serves the admin API for buckets.",
+        "Address of health checks and metrics. On a gateway, it also serves the admin API and the web console.",
     )
     grpc_bind: Bind = setting(
         (ADDRESSES, (MANAGER,)),

@@ -363,6 +363,14 @@ KMS_DELETION_OVERDUE_MS: Final = 3_600_000  # before status warns; a restart del
 KMS_DELETION_CHECK_SECONDS: Final = 5.0
 CALLERS_KEPT_MAX: Final = 1_024  # callers whose collected policies a process caches
 ADMIN_BODY_BYTES_MAX: Final = 64 * KIB  # one request to the admin API
+RELAY_FRAME_BYTES: Final = 256 * KIB  # of a forwarded admin request or response, encrypted and sent at a time
+RELAY_TICKETS_MAX: Final = 4_096  # issued and not used yet; a ticket is used one round trip later
+RELAY_CONTACT_SECONDS_MAX: Final = 5.0  # until a node shows that it responds; then the next one is tried
+RELAY_DOWN_CONTACT_SECONDS_MAX: Final = 1.0  # the same for a gateway that sends no heartbeats
+RELAY_SUSPECT_SECONDS: Final = 30.0  # a node that failed is tried last for this long
+RELAY_SILENT_SECONDS_MAX: Final = 120.0  # without a byte of a forwarded response; copying a large object takes a while
+RELAY_VIEW_SECONDS_MAX: Final = 20.0  # the same for one node's part of a view; below the 60 s of `zapfs admin`
+RELAY_NODES_AT_ONCE: Final = 64  # asked concurrently for a view
 SECRET_FILE_BYTES_MAX: Final = 64 * KIB  # a file with the secret of a setting
 ROOT_CREDENTIALS_REMEMBERED: Final = 100
 """Root credentials from its settings that a node has applied, newest last: one that was removed later is not applied

@@ -1,9 +1,12 @@
 """HTTP between ZapFS processes: node addresses, and the client on whose behalf the web console sends a request."""
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from app.core.callbacks import always_false, empty_tuple
+
+MANAGER: Final = "manager"
+GATEWAY: Final = "gateway"
 
 
 class NodeAddress(NamedTuple):
@@ -16,6 +19,16 @@ class NodeAddress(NamedTuple):
     url: str
     certificate: str = ""
     authorities: str = ""
+
+
+class AdminNode(NamedTuple):
+    """A node that serves the admin API."""
+
+    node_id: str
+    kind: str  # MANAGER or GATEWAY
+    address: NodeAddress = NodeAddress("")  # empty for a manager, which is asked for it when it is needed
+    is_up: bool = True  # as far as heartbeats show
+    is_older: bool = False  # it runs 0.4.0 or earlier, and cannot receive sealed requests
 
 
 class Readable(Protocol):

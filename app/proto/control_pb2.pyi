@@ -408,20 +408,22 @@ class Member(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., grpc_address: _Optional[str] = ..., raft_address: _Optional[str] = ...) -> None: ...
 
 class StatusReply(_message.Message):
-    __slots__ = ("header", "leader", "version", "term", "behind", "members")
+    __slots__ = ("header", "leader", "version", "term", "behind", "members", "admin_url")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     BEHIND_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    ADMIN_URL_FIELD_NUMBER: _ClassVar[int]
     header: Header
     leader: str
     version: int
     term: int
     behind: int
     members: _containers.RepeatedCompositeFieldContainer[Member]
-    def __init__(self, header: _Optional[_Union[Header, _Mapping]] = ..., leader: _Optional[str] = ..., version: _Optional[int] = ..., term: _Optional[int] = ..., behind: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ...) -> None: ...
+    admin_url: str
+    def __init__(self, header: _Optional[_Union[Header, _Mapping]] = ..., leader: _Optional[str] = ..., version: _Optional[int] = ..., term: _Optional[int] = ..., behind: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., admin_url: _Optional[str] = ...) -> None: ...
 
 class ChangeRequest(_message.Message):
     __slots__ = ("header", "add", "remove")

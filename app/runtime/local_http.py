@@ -1,11 +1,11 @@
-"""HTTP connections to local ports, for health checks."""
+"""HTTP connections without certificate checks, for local health checks and for requests that are sealed themselves."""
 
 import http.client
 import ssl
 
 
 def connect_locally(address: tuple[str, int], seconds: float, *, encrypted: bool) -> http.client.HTTPConnection:
-    """The certificate is not verified: it need not be valid for a loopback address, and nothing secret may be sent."""
+    """The certificate is not verified: it need not be valid for the address. Secrets must be sealed."""
     if not encrypted:
         return http.client.HTTPConnection(*address, timeout=seconds)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

@@ -221,7 +221,7 @@ def diagnostic_endpoints(running: WorkerProcess, cluster: Cluster, store: Metada
 
 
 def key_use_endpoint(running: WorkerProcess, cluster: Cluster) -> Endpoint:
-    """For every process with an admin API. Each node knows only the requests that it served."""
+    """For every process with an admin API. In a cluster, the router merges the responses of all nodes."""
     path = DataDir(running.config.settings.data_dir).key_use
 
     def used(account: str) -> dict[str, str]:
@@ -234,11 +234,6 @@ def key_use_endpoint(running: WorkerProcess, cluster: Cluster) -> Endpoint:
         }
 
     return iam.key_use_endpoint(used)
-
-
-def principal_simulation_endpoints(cluster: Cluster) -> list[Endpoint]:
-    """For managers of a cluster: simulation without bucket policies, which they do not have."""
-    return system.simulation_endpoints(PolicySimulator(cluster, CLOCK_AND_IDS, None))
 
 
 # --- limits

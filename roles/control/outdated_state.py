@@ -1,5 +1,6 @@
 """Builds the checks that stop a gateway with an outdated control state, and report gateways that lack a change."""
 
+from collections.abc import Callable
 from functools import partial
 from time import monotonic
 
@@ -39,8 +40,15 @@ def _wait_until_saved(mirror: StateFileMirror, version: int) -> None:
         gevent.sleep(limits.COMMAND_SEEN_POLL_SECONDS)
 
 
-def confirm_changes(running: WorkerProcess, flask: Flask, cluster: RemoteCluster) -> None:
-    """Let the admin API name the gateways that lack a change."""
+def confirm_changes(
+    running: WorkerProcess, flask: Flask, cluster: RemoteCluster, save_gateways: Callable[[], object]
+) -> None:
+    """Let the admin API name the gateways that lack a change. `save_gateways` runs in the same task."""
     gateways = GatewayConfirmations(cluster.fetch_health, monotonic, gevent.sleep)
-    running.run_every("known gateways", limits.HEARTBEAT_SECONDS, lambda: gateways.observe(cluster.health()))
+
+    def observe() -> None:
+        gateways.observe(cluster.health())
+        save_gateways()
+
+    running.run_every("known gateways", limits.HEARTBEAT_SECONDS, observe)
     report_unconfirmed(flask, cluster.state, gateways)

@@ -6,7 +6,7 @@ from functools import partial
 from pathlib import Path
 
 from app.adapters.cluster.local import StateFileFollower
-from app.adapters.kms.local import Sealer, key_id_of
+from app.adapters.kms.local import PurposeSealer, Sealer, key_id_of
 from app.adapters.standby.files import SECRETS
 from app.core.callbacks import do_nothing
 from app.core.errors import Unavailable
@@ -39,6 +39,11 @@ def viewer_seal(sealer: Sealer) -> ViewerSeal:
     """Writes and reads the addresses of people behind the console."""
     box = sealer.box("viewer")
     return ViewerSeal(box.seal, box.open, now_ms)
+
+
+def relay_cipher(sealer: Sealer) -> PurposeSealer:
+    """Encrypts the admin requests that nodes forward to each other."""
+    return sealer.box("admin relay")
 
 
 class MasterKeyWatcher:

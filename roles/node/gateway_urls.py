@@ -1,4 +1,4 @@
-"""The URLs at which the managers of a cluster reach a gateway. Each gateway reports them in its heartbeats."""
+"""The URLs at which other nodes reach a gateway, which reports them in its heartbeats, or a manager's admin API."""
 
 import ipaddress
 import socket
@@ -42,6 +42,23 @@ class OwnUrls:
             f"{tls.scheme(settings, tls.OPERATIONS)}://{admin}" if admin else "",
             _certificate(settings, _host_of(s3 or admin)),
         )
+
+
+def manager_admin_url(config: InheritedConfig, grpc_address: str) -> str:
+    """The URL of a manager's admin API. `grpc_address`: where other nodes reach its control plane.
+
+    A loopback address is reported too, for a gateway on the same machine. Any other node that responds there refuses
+    the request, which names its receiver.
+    """
+    bind = config.settings.admin_bind
+    host = _host_of(grpc_address) if not bind.loopback and _shares_grpc_host(config.settings) else bind.host
+    return f"{tls.scheme(config.settings, tls.ADMIN)}://{Bind(host, config.admin_port)}"
+
+
+def _shares_grpc_host(settings: Settings) -> bool:
+    """Whether the admin API shares the address of the control plane."""
+    host = settings.admin_bind.host
+    return host == settings.grpc_bind.host or ipaddress.ip_address(host).is_unspecified
 
 
 def outward_address(managers: Sequence[str]) -> str | None:

@@ -29,14 +29,16 @@ class ServerAddress:
     certificate: str = ""
 
 
-def write_server_address(directory: DataDir, address: tuple[str, int] | None, settings: Settings) -> None:
+def write_server_address(
+    directory: DataDir, address: tuple[str, int] | None, settings: Settings, listener: str = tls.ADMIN
+) -> None:
     """Record how local commands reach this server.
 
-    `address`: of the admin API; None for nodes that serve only a part of it. Raises CannotStart.
+    `address`: of the admin API; None on a file host. `listener`: its name in tls_listeners. Raises CannotStart.
     """
-    encrypted = tls.is_encrypted(settings, tls.ADMIN if address else tls.OPERATIONS)
+    encrypted = tls.is_encrypted(settings, listener)
     content = {
-        "endpoint": f"{tls.scheme(settings, tls.ADMIN)}://{Bind(*address)}" if address else "",
+        "endpoint": f"{tls.scheme(settings, listener)}://{Bind(*address)}" if address else "",
         "master_key_file": str(settings.iam_master_key_file or ""),
         "certificate": tls.certificates(settings).certificates[0].leaf if encrypted else "",
     }

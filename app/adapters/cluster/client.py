@@ -586,13 +586,31 @@ class RemoteCluster:
         return {node_id: self._release_of(node_id, address) for node_id, address in self.state().managers.items()}
 
     def _release_of(self, node_id: str, address: str) -> NodeRelease | None:
+        reply = self._status_of(node_id, address, CONTROL_TRY_SECONDS_MAX)
+        return None if reply is None else control.release_value(reply.header)
+
+    def _status_of(self, node_id: str, address: str, seconds: float) -> pb.StatusReply | None:
         """None also if another manager responds at the address."""
         request = pb.StatusRequest(header=self._managers.header())
         try:
-            reply = self._channels.call(address, control.STATUS, request, CONTROL_TRY_SECONDS_MAX)
+            reply: pb.StatusReply = self._channels.call(address, control.STATUS, request, seconds)
         except (grpc.RpcError, ValueError):  # ValueError: the channels are closed
             return None
-        return control.release_value(reply.header) if reply.header.node_id == node_id else None
+        return reply if reply.header.node_id == node_id else None
+
+    def manager_names(self) -> list[str]:
+        """The node ids of the managers, the last known leader first."""
+        managers = self.state().managers
+        ranks = {address: rank for rank, address in enumerate(self._managers.addresses)}
+        return sorted(managers, key=lambda node_id: ranks.get(managers[node_id], len(ranks)))
+
+    def admin_url(self, node_id: str, seconds: float) -> str:
+        """Ask a manager for the URL of its admin API; "" before release 0.5.0. Raises Unavailable."""
+        address = self.state().managers.get(node_id)
+        reply = self._status_of(node_id, address, seconds) if address else None
+        if reply is None:
+            raise Unavailable("its control plane is unreachable")
+        return reply.admin_url
 
     def survivors(self) -> list[Survivors]:
         """The states that nodes of other clusters offer to each manager. Raises Unavailable, Corrupt."""

@@ -13,7 +13,7 @@ from functools import cache, partial
 from typing import Any, Final, NamedTuple
 
 from flask import Blueprint, Response
-from pydantic import BaseModel, ConfigDict, RootModel
+from pydantic import BaseModel, ConfigDict, Field, RootModel
 from pydantic.json_schema import models_json_schema
 
 from app.core.cluster import Entity
@@ -22,6 +22,8 @@ from app.services.context import RequestContext
 PREFIX: Final = "/v1"
 ACCOUNT_SCOPE: Final = "account"
 SYSTEM_SCOPE: Final = "system"
+LOCAL_NODE: Final = "local"
+NODE_QUERY: Final = {"node": f"in a cluster, only this manager or gateway; {LOCAL_NODE} for the one that is addressed"}
 
 
 class Shape(BaseModel):
@@ -29,6 +31,22 @@ class Shape(BaseModel):
 
     # Most processes use few shapes, so each validator is built at its first use.
     model_config = ConfigDict(extra="forbid", frozen=True, strict=True, defer_build=True)
+
+
+class UnreachableNodeShape(Shape):
+    """A manager or gateway whose data is missing from a response."""
+
+    node: str
+    reason: str
+
+
+class ViewShape(Shape):
+    """The fields that routing/views.py fills in. A single server leaves them empty."""
+
+    nodes: list[str] = Field(default=[], description="In a cluster, the nodes whose data is included.")
+    unreachable: list[UnreachableNodeShape] = Field(
+        default=[], description="The response is incomplete unless this is empty."
+    )
 
 
 class UntypedResponse(RootModel[dict[str, Any]]):
@@ -279,7 +297,7 @@ def _operation(endpoint: Endpoint) -> dict[str, Any]:
         "responses": {
             **_success(endpoint),
             "401": _response_reference("unauthorized"),
-            **{status: _response_reference("error") for status in ("4XX", "503", "507")},
+            **{status: _response_reference("error") for status in ("4XX", "503", "504", "507")},
         },
     }
     if endpoint.body is not None:

@@ -12,6 +12,7 @@ from typing import Any, Final
 from pydantic import Field, create_model
 
 from app.api.admin.endpoints import (
+    NODE_QUERY,
     SYSTEM_FIELDS,
     AdminRequest,
     Endpoint,
@@ -20,6 +21,7 @@ from app.api.admin.endpoints import (
     ExtraPermissionsOf,
     ResourceOf,
     Shape,
+    ViewShape,
     build_endpoints,
 )
 from app.core.cluster import (
@@ -222,10 +224,12 @@ def _account_key_endpoints(control: Accounts, iam: Iam) -> list[Endpoint]:
     )
 
 
-class KeyUseShape(Shape):
-    """Maps each access key to the time of its last use on this node. Keys without a recorded use are omitted."""
+class KeyUseShape(ViewShape):
+    """Maps each access key to the time of its last use. Keys without a recorded use are omitted.
+    `last_used_on`: in a cluster, the node that served that request."""
 
     last_used: dict[str, str]
+    last_used_on: dict[str, str] = Field(default={})
 
 
 def key_use_endpoint(last_used: Callable[[str], Mapping[str, str]]) -> Endpoint:
@@ -234,9 +238,13 @@ def key_use_endpoint(last_used: Callable[[str], Mapping[str, str]]) -> Endpoint:
         "GET",
         "/iam/access-keys/last-used",
         "GetAccessKeyLastUsed",
-        "Show when the access keys of an account and its users were last used on this node.",
+        "Show when the access keys of an account and its users were last used.",
         lambda request: KeyUseShape(last_used=dict(last_used(request.account))),
-        query={"account": "name of another account; for the operator's account only"},
+        query={
+            "account": "name of another account; for the operator's account only",
+            "partial": "true: respond although nodes are unreachable, so that used keys may be missing",
+            **NODE_QUERY,
+        },
         response=KeyUseShape,
     )
 

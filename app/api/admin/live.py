@@ -1,7 +1,7 @@
 """Endpoints for current activity: history, recent requests, the audit log, and background work.
 
-Each node reports on itself. Responses of several nodes can be added up: they have counts, and latencies as counts by
-class. Manual: docs/monitoring.md
+Each node reports on itself, and routing/views.py merges the responses of a cluster.
+Manual: docs/monitoring.md
 """
 
 import re
@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
 from app.api.admin.buckets import account_filter
-from app.api.admin.endpoints import SYSTEM_SCOPE, AdminRequest, Endpoint, Shape
+from app.api.admin.endpoints import NODE_QUERY, SYSTEM_SCOPE, AdminRequest, Endpoint, Shape, ViewShape
 from app.api.admin.system import RequestShape, request_shape
 from app.core.errors import S3Error
 from app.core.limits import ADMIN_PAGE, ADMIN_PAGE_MAX, HISTORY_SECONDS_MAX
@@ -104,11 +104,12 @@ class ActivityShape(Shape):
     latencies: list[list[int]]
 
 
-class HistoryShape(Shape):
-    """The activity of a node in steps of `step_s` seconds, oldest first. Steps without records are omitted. `times`:
+class HistoryShape(ViewShape):
+    """The activity in steps of `step_s` seconds, oldest first. Steps without records are omitted. `times`:
     the start of each step, in seconds since 1970. `covered_s`: the seconds counted in each step, fewer in the newest.
     `free_bytes`: free disk space at the end of the step. `latency_bounds_s`: the upper bound of each latency class in
-    seconds; one more class counts slower requests. `operations`: by kind: read, write, list, delete, other."""
+    seconds; one more class counts slower requests. `operations`: by kind: read, write, list, delete, other. `node`:
+    "" for the sum of several nodes."""
 
     node: str
     step_s: int
@@ -162,11 +163,11 @@ def history_endpoints(node: str, activity: ReadHistory, usage: ReadUsage, bucket
             "GET",
             "/history",
             "GetHistory",
-            "Get the requests, errors, bytes and latencies of this node over time.",
+            "Get the requests, errors, bytes and latencies over time.",
             get_history,
             SYSTEM_SCOPE,
             response=HistoryShape,
-            query=reach,
+            query=reach | NODE_QUERY,
         ),
         Endpoint(
             "GET",
@@ -229,7 +230,7 @@ def _usage_shape(step_s: int, steps: Sequence[Step]) -> UsageShape:
 # Recent requests.
 
 
-class RequestsShape(Shape):
+class RequestsShape(ViewShape):
     """Matching requests, newest or slowest first. `older`: the value of `older` for the next page, "" if there is none.
     `searched_since`: all requests since this time were searched, "" if there were none."""
 
@@ -270,7 +271,7 @@ def request_list_endpoint(requests: RequestTraces) -> Endpoint:
         "GET",
         "/requests",
         "ListRequests",
-        "List recent requests to this node, with the duration of each stage.",
+        "List recent requests, with the duration of each stage.",
         list_requests,
         response=RequestsShape,
         query={
@@ -284,6 +285,7 @@ def request_list_endpoint(requests: RequestTraces) -> Endpoint:
             "order": "newest (default), or slowest among the requests that were searched",
             "limit": _LIMIT,
             "older": _OLDER,
+            **NODE_QUERY,
         },
     )
 
@@ -298,16 +300,17 @@ def _parse_seconds(request: AdminRequest) -> float:
 # The audit log.
 
 
-class AuditShape(Shape):
+class AuditShape(ViewShape):
     """Audit log entries, newest first, with the fields listed in docs/monitoring.md. `kept`: file (all entries) or
     changes (only the newest changes, without the setting audit_file). `older`: the value of `older` for the next page,
-    "" if there is none; an empty page can have a next page. The values from several nodes can be joined with commas and
-    sent to each node. `searched_since`: the time of the oldest entry that was searched."""
+    "" if there is none; an empty page can have a next page. `searched_since`: the time of the oldest entry that was
+    searched. `places`: used between nodes to merge their pages."""
 
     kept: str
     lines: list[dict[str, Any]]
     older: str
     searched_since: str
+    places: list[str]
 
 
 class AuditSource(NamedTuple):
@@ -323,6 +326,23 @@ class AuditSource(NamedTuple):
 
 _PLACE: Final = re.compile(r"(?:^|,)([^,]*)/([0-9]{1,20}\.[0-9]{1,18})(?=,|$)")
 """The name of a node, and a place in its log."""
+NEWEST_PLACE: Final = "0.0"
+"""The place of a node none of whose lines were on the earlier pages."""
+
+
+def parse_places(older: str) -> dict[str, str]:
+    """The places in a continuation marker, by node."""
+    return dict(_PLACE.findall(older))
+
+
+def _parse_audit_filter(request: AdminRequest) -> AuditFilter:
+    return AuditFilter(
+        **{name: request.query.get(name, "") for name in ("caller", "action", "resource")},
+        status=_parse_status(request),
+        changes=_parse_flag(request, "changes"),
+        since_ms=_parse_time(request, "since"),
+        before_ms=_parse_time(request, "before"),
+    )
 
 
 def audit_endpoint(source: AuditSource) -> Endpoint:
@@ -330,27 +350,23 @@ def audit_endpoint(source: AuditSource) -> Endpoint:
 
     def search(request: AdminRequest) -> AuditShape:
         query = request.query
-        wanted = AuditFilter(
-            **{name: query.get(name, "") for name in ("caller", "action", "resource")},
-            status=_parse_status(request),
-            changes=_parse_flag(request, "changes"),
-            since_ms=_parse_time(request, "since"),
-            before_ms=_parse_time(request, "before"),
-        )
+        wanted = _parse_audit_filter(request)
         count, older = _parse_count(request, "limit", ADMIN_PAGE, ADMIN_PAGE_MAX), query.get("older", "")
-        places = dict(_PLACE.findall(older))
+        places = parse_places(older)
         if older and not places:
             raise S3Error("InvalidRequest", "older must be the value that the previous page returned.")
         if older and source.node not in places:  # other nodes have older lines, this one has none
-            return AuditShape(kept=source.kept, lines=[], older="", searched_since="")
+            return AuditShape(kept=source.kept, lines=[], older="", searched_since="", places=[])
+        place = places.get(source.node, NEWEST_PLACE)
         try:
-            page = source.search(wanted, count, places.get(source.node, ""))
+            page = source.search(wanted, count, "" if place == NEWEST_PLACE else place)
         except ValueError as error:
             raise S3Error("InvalidRequest", str(error)) from None
         lines = [{name: value for name, value in line.items() if name != "time_ms"} for line in page.lines]
         return AuditShape(
             kept=source.kept,
             lines=lines,
+            places=list(page.places),
             older=f"{source.node}/{page.older}" if page.older else "",
             searched_since=iso_time_or_empty(page.searched_ms),
         )
@@ -359,7 +375,7 @@ def audit_endpoint(source: AuditSource) -> Endpoint:
         "GET",
         "/audit",
         "SearchAuditLog",
-        "Search the audit log of this node.",
+        "Search the audit log.",
         search,
         SYSTEM_SCOPE,
         response=AuditShape,
@@ -373,6 +389,7 @@ def audit_endpoint(source: AuditSource) -> Endpoint:
             "before": _TIME_TEXT,
             "limit": _LIMIT,
             "older": _OLDER,
+            **NODE_QUERY,
         },
     )
 
@@ -386,6 +403,7 @@ class TaskShape(Shape):
     "" if it succeeded. `failed`: the time of the last failure, "" for none. `last_error`: the reason for that failure.
     Failures of individual buckets or targets count too. `counts`: pending and completed work."""
 
+    node: str
     name: str
     about: str
     interval_s: float
@@ -400,9 +418,9 @@ class TaskShape(Shape):
     counts: dict[str, float]
 
 
-class WorkShape(Shape):
-    """The background tasks of a node's own process, sorted by name. S3 workers run separate tasks, whose failures
-    appear in the log and the metrics."""
+class WorkShape(ViewShape):
+    """The background tasks of each node's own process, sorted by node and name. S3 workers run separate tasks, whose
+    failures appear in the log and the metrics. `node`: "" for several nodes."""
 
     node: str
     tasks: list[TaskShape]
@@ -428,7 +446,11 @@ def work_endpoint(node: str, source: WorkSource) -> Endpoint:
         named = [(source.about(name), task) for name, task in sorted(source.tasks.items())]
         return WorkShape(
             node=node,
-            tasks=[_task_shape(task, about, counts.get(task.name, {})) for about, task in named if about or task.error],
+            tasks=[
+                _task_shape(node, task, about, counts.get(task.name, {}))
+                for about, task in named
+                if about or task.error
+            ],
         )
 
     return Endpoint(
@@ -439,11 +461,13 @@ def work_endpoint(node: str, source: WorkSource) -> Endpoint:
         list_work,
         SYSTEM_SCOPE,
         response=WorkShape,
+        query=NODE_QUERY,
     )
 
 
-def _task_shape(task: TaskRecord, about: str, counts: Mapping[str, float]) -> TaskShape:
+def _task_shape(node: str, task: TaskRecord, about: str, counts: Mapping[str, float]) -> TaskShape:
     return TaskShape(
+        node=node,
         name=task.name,
         about=about,
         interval_s=task.interval_s,

@@ -11,6 +11,7 @@ from typing import Annotated, Any, Final
 from pydantic import Field
 
 from app.api.admin.endpoints import (
+    NODE_QUERY,
     SYSTEM_FIELDS,
     SYSTEM_SCOPE,
     AdminRequest,
@@ -384,12 +385,9 @@ class ConfigurationShape(Shape):
 def configuration_endpoints(settings: Mapping[str, Any]) -> list[Endpoint]:
     """Build the endpoint that returns `settings`, whose secrets must already be masked."""
     response = ConfigurationShape(settings=dict(settings))
-    summary = "Get the settings this process was started with, with secrets masked."
-    return [
-        Endpoint(
-            "GET", "/config", "GetConfiguration", summary, lambda _: response, SYSTEM_SCOPE, response=ConfigurationShape
-        )
-    ]
+    summary = "Get the settings that a node was started with, with secrets masked."
+    row = "GET", "/config", "GetConfiguration", summary, lambda _: response, None, ConfigurationShape
+    return build_endpoints({**SYSTEM_FIELDS, "query": NODE_QUERY}, row)
 
 
 # Traces of recent S3 requests.
@@ -442,9 +440,9 @@ def request_endpoints(requests: RequestTraces) -> list[Endpoint]:
             "GET",
             "/requests/{request_id}",
             "GetRequest",
-            "Get the trace of a recent request to this node. Only the requesting account and the operator's account "
-            "may see it.",
+            "Get the trace of a recent request. Only the requesting account and the operator's account may see it.",
             get,
+            query=NODE_QUERY,
             response=RequestShape,
         )
     ]
@@ -490,8 +488,7 @@ class ForetoldShape(Shape):
 
     `decision`: allowed, explicitDeny or implicitDeny. `kind`, `policy`, `statement`: what decided. `missing`: the kind
     of policy that would have had to allow the request. `resource_policy`: the one evaluated: "its own" (the bucket's),
-    "given" (the simulation's), "none", "not known here" (no database on this node) or "not told" (the bucket of another
-    account).
+    "given" (the simulation's), "none" or "not told" (the bucket of another account).
     """
 
     decision: str
@@ -505,7 +502,7 @@ class ForetoldShape(Shape):
 
 
 def simulation_endpoints(simulator: PolicySimulator) -> list[Endpoint]:
-    """Managers serve it too, but only nodes with the metadata database know bucket policies."""
+    """Nodes with the metadata database serve it, because only they know bucket policies."""
 
     def simulate(request: AdminRequest) -> ForetoldShape:
         body = request.body

@@ -96,6 +96,7 @@ class ConsoleContext:
     host: str
     call: RequestContext = field(init=False, repr=False)
     rights: Rights = field(init=False)
+    unreachable: set[str] = field(init=False, default_factory=set)  # nodes whose data the page lacks
 
     def __post_init__(self) -> None:
         facts = RequestFacts({}, {}, self.viewer.address, self.viewer.secure, "REST-HEADER", "AWS4-HMAC-SHA256")
@@ -137,21 +138,17 @@ class ConsoleContext:
 
     # --- the admin API
 
-    def admin(self, method: str, path: str, content: object = None, *, with_buckets: bool = False) -> Any:
+    def admin(self, method: str, path: str, content: object = None) -> Any:
         """The JSON that the admin API returns, None for an empty response. `path`: as "/v1/iam/users?after=x".
-
-        Requests that this node cannot serve are forwarded to one that can. `with_buckets`: the response depends on
-        buckets, which managers do not know although they have the path. Raises ApiError, Unavailable.
-        """
+        Raises ApiError."""
         body = b"" if content is None else json.dumps(content).encode()
-        for address in self.parts.nodes.admin() if with_buckets else ():
-            return _parse_json_response(*self._ask_node(address, method, path, body))
-        status, response, request_id = self._ask_here(method, path, body)
-        if status == 404 and _error_code(response) == "NoSuchPath":
-            for address in self.parts.nodes.admin():
-                status, response, request_id = self._ask_node(address, method, path, body)
-                break
-        return _parse_json_response(status, response, request_id)
+        return _parse_json_response(*self._ask_here(method, path, body))
+
+    def admin_view(self, path: str) -> Any:
+        """The JSON of a GET that covers all nodes. The page names those that did not respond. Raises ApiError."""
+        response = self.admin("GET", path)
+        self.unreachable.update(node["node"] for node in response["unreachable"])
+        return response
 
     def admin_all(self, path: str) -> Any:
         """The response to a GET with all pages of its list, of which there may be _PAGES_MAX."""
@@ -163,21 +160,6 @@ class ConsoleContext:
             for name, value in response.items():
                 whole[name] = whole[name] + value if isinstance(value, list) else value
         return whole
-
-    def admin_of_each(self, path: str) -> list[tuple[str, Any]]:
-        """(address, JSON of a GET) of every node that has this path: in a cluster, of this manager and all gateways. ""
-        is this node. Nodes that do not respond are left out."""
-        status, response, request_id = self._ask_here("GET", path, b"")
-        found = []
-        if status != 404 or _error_code(response) != "NoSuchPath":
-            found.append(("", _parse_json_response(status, response, request_id)))
-        for address in self.parts.nodes.admin():
-            try:
-                found.append((address.url, _parse_json_response(*self._ask_node(address, "GET", path, b""))))
-            except Exception as error:
-                if isinstance(error, ApiError) and error.status == 403:
-                    raise
-        return found
 
     def _ask_here(self, method: str, path: str, body: bytes) -> tuple[int, bytes, str]:
         """(status, body, request id) of this process's own admin API, called without a connection."""
@@ -212,21 +194,6 @@ class ConsoleContext:
             getattr(pieces, "close", lambda: None)()
         status, answered = started[0][:2]
         return int(status.split()[0]), content, dict(answered).get("x-amz-request-id", "")
-
-    def _ask_node(self, address: NodeAddress, method: str, path: str, body: bytes) -> tuple[int, bytes, str]:
-        host = urlsplit(address.url).netloc
-        headers = self._signed(ADMIN_SERVICE, method, path, host, sigv4.body_sha256(body))
-        sent = {
-            **headers,
-            **self.viewer_headers(),
-            "content-type": "application/json",
-            "content-length": str(len(body)),
-        }
-        response = self.parts.http.send(address, method, path, sent, body)
-        try:
-            return response.status, response.read(), response.headers.get("x-amz-request-id", "")
-        finally:
-            response.close()
 
     def _signed(
         self, service: str, method: str, target: str, host: str, digest: str, more: Mapping[str, str] | None = None
@@ -315,13 +282,6 @@ def done_text(name: str) -> str:
     try:
         return say(f"done.{name}")
     except KeyError:
-        return ""
-
-
-def _error_code(body: bytes) -> str:
-    try:
-        return str(json.loads(body)["error"])
-    except (ValueError, KeyError, TypeError):
         return ""
 
 

@@ -53,8 +53,8 @@ def show_overview(console: ConsoleContext) -> Any:
         return console.go("/console/live/requests")
     last = request.args.get("last", "")
     last = last if last in _RANGES else "5m"
-    responses = [response for _, response in console.admin_of_each(f"/v1/history?last={last}")]
-    activity = _add_up(responses)
+    history = console.admin_view(f"/v1/history?last={last}")
+    activity = _activity_of(history)
     return console.page(
         "live/overview.html",
         ranges=_RANGES,
@@ -64,32 +64,29 @@ def show_overview(console: ConsoleContext) -> Any:
         half=_took(latency(activity.classes, 0.5)),
         most=_took(latency(activity.classes, 0.99)),
         moving=last == "5m",
-        nodes=len(responses),
+        nodes=len(history["nodes"]),
     )
 
 
 def last_hour(console: ConsoleContext) -> Mapping[str, Any]:
     """For the overview: the `total` counts of all nodes, and the `chart` of their requests."""
-    activity = _add_up([response for _, response in console.admin_of_each("/v1/history?last=1h")])
+    activity = _activity_of(console.admin_view("/v1/history?last=1h"))
     return {"total": activity.total, "chart": _draw_all(activity, console.parts.now_ms() / 1000, "1h")[0]}
 
 
-def _add_up(responses: Sequence[Mapping[str, Any]]) -> _Activity:
-    """The histories of all nodes as one. Their steps begin at the same times."""
+def _activity_of(history: Mapping[str, Any]) -> _Activity:
     points: dict[int, _Point] = defaultdict(_Point)
     total: dict[str, int] = dict.fromkeys(_COUNTS, 0)
-    for response in responses:
-        for number, (at_s, covered_s) in enumerate(zip(response["times"], response["covered_s"], strict=True)):
-            point = points[at_s]
-            for kind, counts in response["operations"].items():
-                for name in _COUNTS:
-                    total[name] += counts[name][number]
-                    point.rates[name] += counts[name][number] / covered_s
-                point.rates[_LINES[kind]] += counts["requests"][number] / covered_s
-                point.classes = [sum(both) for both in zip(point.classes, counts["latencies"][number], strict=True)]
+    for number, (at_s, covered_s) in enumerate(zip(history["times"], history["covered_s"], strict=True)):
+        point = points[at_s]
+        for kind, counts in history["operations"].items():
+            for name in _COUNTS:
+                total[name] += counts[name][number]
+                point.rates[name] += counts[name][number] / covered_s
+            point.rates[_LINES[kind]] += counts["requests"][number] / covered_s
+            point.classes = [sum(both) for both in zip(point.classes, counts["latencies"][number], strict=True)]
     classes = [sum(counts) for counts in zip(*(point.classes for point in points.values()), strict=True)]
-    step_s = max((response["step_s"] for response in responses), default=1)
-    return _Activity(step_s, dict(sorted(points.items())), total, classes)
+    return _Activity(history["step_s"], dict(points), total, classes)
 
 
 def _draw_all(activity: _Activity, now_s: float, last: str) -> list[Chart]:
@@ -201,26 +198,17 @@ def show_requests(console: ConsoleContext) -> Any:
     order = request.args.get("order", "newest")
     older = request.args.get("older", "")
     asked = {name: value for name, value in {**given, "order": order, "older": older}.items() if value}
-    responses = [
-        response for _, response in console.admin_of_each(f"/v1/requests?{urlencode({**asked, 'limit': _LISTED_MAX})}")
-    ]
-    found = [one for response in responses for one in response["requests"]]
-    if order == "slowest":
-        found, older = sorted(found, key=lambda one: -float(one["seconds"]))[:_LISTED_MAX], ""
-    else:
-        # Every node has responded completely from this time on.
-        reached = max((int(response["older"]) for response in responses if response["older"]), default=0)
-        found = sorted((one for one in found if one["time_ms"] >= reached), key=lambda one: -int(one["time_ms"]))
-        older = f"?{urlencode(asked | {'older': str(reached)})}" if reached else ""
+    page = console.admin_view(f"/v1/requests?{urlencode({**asked, 'limit': _LISTED_MAX})}")
+    older = f"?{urlencode(asked | {'older': page['older']})}" if page["older"] and order != "slowest" else ""
     return console.page(
         "live/requests.html",
-        requests=[(one, _parts(one), _took(one["seconds"])) for one in found],
+        requests=[(one, _parts(one), _took(one["seconds"])) for one in page["requests"]],
         who=_names_for(console),
         given=given,
         order=order,
         older=older,
         stages=(*_STAGES, _REST),
-        searched=min((response["searched_since"] for response in responses if response["searched_since"]), default=""),
+        searched=page["searched_since"],
     )
 
 
@@ -254,24 +242,19 @@ def show_audit(console: ConsoleContext) -> Any:
         asked["since"] = str(console.parts.now_ms() - seconds * 1000)
     asked |= {} if reading else {"changes": "true"}
     place = {"older": request.args["older"]} if request.args.get("older") else {}
-    responses = [
-        response
-        for _, response in console.admin_of_each(f"/v1/audit?{urlencode({**asked, **place, 'limit': _LISTED_MAX})}")
-    ]
-    older = ",".join(response["older"] for response in responses if response["older"])
+    page = console.admin_view(f"/v1/audit?{urlencode({**asked, **place, 'limit': _LISTED_MAX})}")
+    older = page["older"]
     again = {name: value for name, value in given.items() if value} | ({"reading": "on"} if reading else {})
     return console.page(
         "live/audit.html",
-        lines=sorted((line for response in responses for line in response["lines"]), key=lambda line: line["time"])[
-            ::-1
-        ],
-        kept={response["kept"] for response in responses},
-        several=len(responses) > 1,
+        lines=page["lines"],
+        kept=page["kept"],
+        several=len(page["nodes"]) > 1,
         given=given,
         reading=reading,
         spans=_SINCE,
         who=_names_for(console),
-        searched=min((response["searched_since"] for response in responses if response["searched_since"]), default=""),
+        searched=page["searched_since"],
         older=f"?{urlencode(again | {'older': older})}" if older else "",
     )
 
@@ -281,4 +264,4 @@ def show_audit(console: ConsoleContext) -> Any:
 
 def show_work(console: ConsoleContext) -> Any:
     """What the tasks of each node did last."""
-    return console.page("live/work.html", nodes=console.admin_of_each("/v1/work"), took=_took)
+    return console.page("live/work.html", tasks=console.admin_view("/v1/work")["tasks"], took=_took)

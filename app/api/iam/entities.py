@@ -132,7 +132,7 @@ def delete_access_key(request: IamRequest) -> ResultValues:
 
 
 def get_access_key_last_used(request: IamRequest) -> ResultValues:
-    """The key's user, and when this node last accepted a request signed with it."""
+    """The key's user, and when any node last accepted a request signed with it."""
     access_key = request.required("AccessKeyId")
     holder = request.use_cases.iam.holder_of(access_key)
     account = request.account

@@ -173,7 +173,7 @@ _PREFIX: Final = re.compile(r"/[\x21-\x7f]{0,511}", re.ASCII)
 
 
 class IamUseCases(NamedTuple):
-    """The use cases that IAM's actions call. `last_used(access_key)`: when this node last accepted a request signed
+    """The use cases that IAM's actions call. `last_used(access_key)`: when any node last accepted a request signed
     with it, in ms since the epoch; None if unknown."""
 
     iam: Iam

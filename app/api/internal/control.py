@@ -41,13 +41,14 @@ _INCOMPATIBLE_PEER: Final = grpc.StatusCode.FAILED_PRECONDITION
 
 @dataclass(frozen=True, slots=True)
 class ControlServiceDeps:
-    """What the service calls. `node_id`, `zone`: this manager's. `book`: the committed control state."""
+    """What the service calls. `node_id`, `zone`, `admin_url`: this manager's. `book`: the committed control state."""
 
     node_id: str
     authority: ControlPlane
     heartbeats: HeartbeatRegistry
     book: CommittedState
     zone: str = ""
+    admin_url: str = ""
 
 
 class ControlService:
@@ -121,7 +122,9 @@ class ControlService:
 
     async def _status(self, request: pb.StatusRequest, context: GrpcContext) -> pb.StatusReply:
         await self._check_header(request.header, context)
-        return _status_reply(self._header(), self._deps.authority.status())
+        reply = _status_reply(self._header(), self._deps.authority.status())
+        reply.admin_url = self._deps.admin_url
+        return reply
 
     async def _change(self, request: pb.ChangeRequest, context: GrpcContext) -> pb.StatusReply:
         await self._check_header(request.header, context)

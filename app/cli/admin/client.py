@@ -10,7 +10,7 @@ import ssl
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from http import HTTPStatus
@@ -52,10 +52,8 @@ from roles.node.server_address import ServerAddress
 
 
 _SECONDS_MAX: Final = 60  # a garbage collection may take a while
+_PROBE_SECONDS_MAX: Final = 5  # for each of several endpoints, before one is chosen
 _SERVICE: Final = "zapfs"  # the service name in signatures: see app/api/admin/app.py
-_WHERE: Final = (
-    "in a cluster, gateways (ops_bind) and managers handle different commands, so try the other kind of node"
-)
 _NEEDS_DEVICES: Final = "a single server supports storage profiles only when `devices` is set (--devices DIR)"
 _ENDPOINT_FORMS: Final = "HOST:PORT, http://HOST:PORT or https://HOST:PORT"
 _BUSY_STATUSES: Final = frozenset({429, 502, 503, 504, 507})
@@ -171,6 +169,17 @@ class AdminClient:
                 ) from error
             raise Absent(f"{self._endpoint} is unreachable: {reason}") from error
 
+    def readiness(self) -> int:
+        """The status of /ready. Raises Absent."""
+        try:
+            with self._opener.open(f"{self._endpoint}/ready", timeout=_PROBE_SECONDS_MAX) as response:
+                return int(response.status)
+        except urllib.error.HTTPError as error:
+            error.close()
+            return error.code
+        except (OSError, HTTPException, ValueError) as error:
+            raise Absent(f"{self._endpoint} is unreachable: {getattr(error, 'reason', error)}") from error
+
     def _raise_refused(self, error: urllib.error.HTTPError, request: str) -> NoReturn:
         """Raises RequestRefused or ServerUnavailable for an error response."""
         text = b""
@@ -185,8 +194,10 @@ class AdminClient:
                 raise Absent(f"{self._endpoint} uses TLS: begin the endpoint with https://") from error
             self._raise_not_admin_api(f"{error.code}")
         if code == "NoSuchPath":
-            reason = f"{code}: {self._endpoint} does not provide {request}; {_WHERE}"
-            if "/v1/cluster" in request or request.endswith("/profile"):
+            reason = f"{code}: {self._endpoint} does not provide {request}"
+            if "single server" in document["message"]:
+                reason = f"{code}: {document['message']}"
+            elif "/v1/cluster" in request or request.endswith("/profile"):
                 reason += f"; {_NEEDS_DEVICES}"
         raise (ServerUnavailable if error.code in _BUSY_STATUSES else RequestRefused)(reason) from error
 
@@ -207,6 +218,49 @@ class AdminClient:
             headers["x-amz-security-token"] = identity.session_token
         credentials = sigv4.Credentials(identity.access_key, identity.secret_key, self._region, _SERVICE)
         return sigv4.sign(credentials, method, path, headers, time.time(), sigv4.body_sha256(body))
+
+
+class FailoverClient(AdminClient):
+    """Uses the first of several endpoints that is ready. Only reads are repeated at another one."""
+
+    def __init__(self, endpoints: str, clients: Sequence[AdminClient]) -> None:
+        self._endpoint = endpoints
+        self._clients = clients
+        self._chosen: AdminClient | None = None
+
+    def request_bytes(self, method: str, path: str, body: bytes = b"") -> bytes:
+        """See AdminClient."""
+        left = list(self._clients)
+        failure: ServerUnavailable | None = None
+        while True:
+            try:
+                client = self._chosen = self._chosen or _first_ready(left)
+            except Absent:
+                if failure is not None:
+                    raise failure from None
+                raise
+            try:
+                return client.request_bytes(method, path, body)
+            except ServerUnavailable as error:
+                left.remove(client)
+                self._chosen, failure = None, error
+                if method != "GET" or not left:
+                    raise
+
+
+def _first_ready(clients: Sequence[AdminClient]) -> AdminClient:
+    """Without a ready one, the first that responds: it may serve the command that fixes it. Raises Absent."""
+    responding, reasons = [], []
+    for client in clients:
+        try:
+            if client.readiness() == HTTPStatus.OK:
+                return client
+            responding.append(client)
+        except Absent as error:
+            reasons.append(str(error))
+    if not responding:
+        raise Absent("; ".join(reasons))
+    return responding[0]
 
 
 def _warn_of_unconfirmed(header: str) -> None:
@@ -238,7 +292,7 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
                     argparse.Namespace(**vars(given) | {"endpoint": manager}), settings
                 ).request
             return command.runs(client.request, vars(given)) or 0
-        response = _send_command(client, command, given)
+        response = _send_with_fallback(client, command, given)
         waits = command.settled is not None and given.wait and not vars(given).get("dry_run")
         return _wait(client, command, given, response) if waits else 0
     except (OSError, ValueError) as error:
@@ -267,6 +321,15 @@ def _error_text(error: OSError | ValueError) -> str:
     """The message of an error, with the name of the file if it is about one."""
     named = isinstance(error, OSError) and error.filename and error.strerror
     return f"{error.filename}: {error.strerror}" if named else str(error)  # type: ignore[union-attr]
+
+
+def _send_with_fallback(client: AdminClient, command: AdminCommand, given: argparse.Namespace) -> Any:
+    try:
+        return _send_command(client, command, given)
+    except RequestRefused as error:
+        if command.fallback is None or not str(error).startswith("NoSuchPath"):
+            raise
+    return _send_command(client, command.fallback, given)
 
 
 def _send_command(client: AdminClient, command: AdminCommand, given: argparse.Namespace) -> Any:
@@ -323,7 +386,7 @@ def final_response(client: AdminClient, command: AdminCommand, response: Any) ->
 
 
 def _warn_if_missing(client: AdminClient, bucket: str) -> None:
-    """Silent where that cannot be found out: managers do not know buckets, and the caller may lack the permission."""
+    """Silent where that cannot be found out: no gateway may be up, and the caller may lack the permission."""
     try:
         client.request("GET", f"/v1/buckets/{bucket}")
     except (RequestRefused, ServerUnavailable, Absent) as error:
@@ -393,7 +456,7 @@ _OTHERS: Final = 0o077
 
 
 class _Profile(NamedTuple):
-    """One table of the profiles file; "" for what it does not have."""
+    """One table of the profiles file; "" for what it does not have. Commas separate several endpoints."""
 
     endpoint: str
     identity: AdminCredentials
@@ -412,18 +475,20 @@ def connect(given: argparse.Namespace, settings: Settings) -> AdminClient:
     endpoint = given.endpoint or profile.endpoint or os.environ.get(ENDPOINT_VARIABLE)
     ca_file = given.ca_file or profile.ca_file or os.environ.get(CA_VARIABLE)
     trust = None
-    if not endpoint and settings.cluster_secret and vars(given).get("command") == "backup":
+    here = ServerAddress() if endpoint else server_address.read_server_address(DataDir(settings.data_dir))
+    if not (endpoint or here.endpoint) and settings.cluster_secret and vars(given).get("command") == "backup":
         endpoint, trust = _local_gateway(settings)
     elif not endpoint:
-        here = server_address.read_server_address(DataDir(settings.data_dir))
         # A restored copy has the keys of its original, whose admin_bind the settings file may name.
-        is_chosen = vars(given).get("command") == "backup" and vars(given).get("data_dir")
+        is_chosen = settings.cluster_secret or (vars(given).get("command") == "backup" and vars(given).get("data_dir"))
         endpoint = here.endpoint if is_chosen and here.endpoint else _local_endpoint(settings, local, here)
         trust = trust_only(here.certificate) if here.certificate and endpoint == here.endpoint else None
-    endpoint = with_scheme(endpoint)
-    if ca_file and endpoint.startswith("https:"):
+    urls = [with_scheme(text.strip()) for text in endpoint.split(",")]
+    if ca_file and any(url.startswith("https:") for url in urls):
         trust = _trust_file(ca_file)
-    return AdminClient(endpoint, identity or _root_credentials(settings, local), settings.region, trust)
+    identity = identity or _root_credentials(settings, local)
+    clients = [AdminClient(url, identity, settings.region, trust) for url in urls]
+    return clients[0] if len(clients) == 1 else FailoverClient(" or ".join(urls), clients)
 
 
 def with_scheme(endpoint: str) -> str:
@@ -500,7 +565,7 @@ def _local_endpoint(settings: Settings, local: ServerAddress, here: ServerAddres
 
 
 def _local_gateway(settings: Settings) -> tuple[str, ssl.SSLContext | None]:
-    """The operations address of the gateway with these settings, and trust in the certificate that it has recorded."""
+    """The operations address of a gateway that has recorded none, as 0.4.0 does not, and trust in its certificate."""
     address = Bind(settings.ops_bind.local_host, settings.ops_bind.port)
     certificate = server_address.read_server_address(DataDir(settings.data_dir)).certificate
     return f"{tls.scheme(settings, tls.OPERATIONS)}://{address}", trust_only(certificate) if certificate else None
@@ -539,6 +604,9 @@ def _login_profile(name: str) -> _Profile:
 def _parse_profile(where: str, table: object) -> _Profile:
     if not isinstance(table, Mapping):
         raise CannotStart(f"{where} does not exist")
+    endpoints = table.get("endpoint")
+    if isinstance(endpoints, list) and endpoints and all(isinstance(endpoint, str) for endpoint in endpoints):
+        table = {**table, "endpoint": ",".join(endpoints)}
     for name, value in table.items():
         if name not in ("endpoint", "ca_file", *_FIELDS) or not isinstance(value, str):
             raise CannotStart(f"{where}: {name} is an unknown key, or its value is not a string")

@@ -1,6 +1,7 @@
 """The commands of `zapfs admin cluster` and `zapfs admin disk`."""
 
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -94,7 +95,7 @@ CLUSTER_COMMANDS: Final[Mapping[str, AdminCommand]] = {
         "show which devices store each placement group", "GET", f"{_CLUSTER}/layout", shown=output.format_layout
     ),
     "accept-database": AdminCommand(
-        "accept an empty, older or foreign database that the gateways reject; send this to a gateway (--endpoint)",
+        "accept an empty, older or foreign database that the gateways reject",
         "POST",
         f"{_CLUSTER}/accept-database",
         shown=lambda response: [
@@ -175,7 +176,7 @@ CLUSTER_COMMANDS: Final[Mapping[str, AdminCommand]] = {
         "now!",
     ),
     "redundancy": AdminCommand(
-        "count a bucket's copies and fragments without reading them; send this to a gateway (--endpoint)",
+        "count a bucket's copies and fragments without reading them",
         "GET",
         f"{_CLUSTER}/redundancy",
         ("bucket",),
@@ -241,10 +242,14 @@ def _flags(given: Arguments, *names: str) -> dict[str, bool]:
 
 
 STATUS: Final = AdminCommand(
-    "show the disks and the redundancy of a single server", "GET", _DISKS, shown=output.format_disks
+    "show the disks and the redundancy of a server, or the status of a cluster",
+    "GET",
+    _DISKS,
+    shown=output.format_disks,
+    fallback=CLUSTER_COMMANDS["status"],
 )
 DISK_COMMANDS: Final[Mapping[str, AdminCommand]] = {
-    "status": STATUS,
+    "status": replace(STATUS, text="show the disks and the redundancy of a single server", fallback=None),
     "add": AdminCommand(
         "add new disks and rebalance data onto them",
         "POST",

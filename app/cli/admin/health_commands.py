@@ -121,7 +121,7 @@ def _stop_refusal(response: Row) -> str:
 
 
 CHECK: Final = AdminCommand(
-    "show the health verdict, and each problem with its next step; in a cluster, use a manager",
+    "show the health verdict, and each problem with its next step",
     "GET",
     _HEALTH,
     options=("silence", "unsilence", "reason", "for"),

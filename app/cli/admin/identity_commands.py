@@ -18,7 +18,9 @@ from app.cli.admin.spec import (
     policy_document,
     read_json_file,
     tags_field,
+    unreachable_nodes,
 )
+from app.cli.output import Row, format_fields, format_table
 
 # --- accounts and access keys
 
@@ -87,10 +89,32 @@ ACCOUNT_COMMANDS: Final[Mapping[str, AdminCommand]] = {
     ),
     **_key_commands(_ACCOUNT + "/access-keys", AdminCommand, "key "),
 }
+
+
+def _format_key_use(response: Row) -> list[str]:
+    if not response.get("nodes"):
+        return format_fields({"last_used": response["last_used"]})
+    nodes = response["last_used_on"]
+    rows = [{"access_key": key, "last_used": time, "node": nodes[key]} for key, time in response["last_used"].items()]
+    return format_table(rows) if rows or not response["unreachable"] else []
+
+
+def _key_use_failure(response: Row) -> str:
+    reason = unreachable_nodes(response)
+    return reason and f"{reason}. Any key may have been used more recently, even one that is not listed"
+
+
 KEY_COMMANDS: Final[Mapping[str, AdminCommand]] = {
     **_key_commands("/v1/iam/users/{name}/access-keys", _user_command),
-    "used": _user_command(
-        "show when the access keys of an account were last used on this node", "GET", "/v1/iam/access-keys/last-used"
+    "used": AdminCommand(
+        "show when the access keys of an account were last used",
+        "GET",
+        "/v1/iam/access-keys/last-used?partial=true",
+        options=("node",),
+        query=("node",),
+        account=True,
+        shown=_format_key_use,
+        failure=_key_use_failure,
     ),
 }
 
@@ -399,8 +423,10 @@ SIMULATE: Final = AdminCommand(
     account=True,
 )
 REQUEST: Final = AdminCommand(
-    "show the caller, access decision and timing of a recent request; in a cluster, use the gateway that served it",
+    "show the caller, access decision and timing of a recent request",
     "GET",
     "/v1/requests/{request_id}",
     ("request_id",),
+    options=("node",),
+    query=("node",),
 )

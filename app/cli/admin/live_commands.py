@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from app.cli.admin.spec import AdminCommand
+from app.cli.admin.spec import AdminCommand, unreachable_nodes
 from app.cli.output import Row, format_size, format_table, format_time, printable
 from app.runtime.telemetry.activity import latency
 
@@ -12,6 +12,11 @@ _LINES_MAX: Final = 30  # of a history; a longer one has several steps in a line
 
 def _next_page(response: Row) -> list[str]:
     return [f"next page: --older {response['older']}"] if response["older"] else []
+
+
+def _node_column(response: Row, entry: Row) -> Row:
+    """Only a cluster has it."""
+    return {"node": entry["node"]} if response.get("nodes") else {}
 
 
 def _seconds(value: float | None) -> str:
@@ -52,6 +57,7 @@ def _requests(response: Row) -> list[str]:
     rows = [
         {
             "time": one["time"],
+            **_node_column(response, one),
             "request": one["request_id"],
             "status": one["status"],
             "duration": _seconds(one["seconds"]),
@@ -68,11 +74,13 @@ def _requests(response: Row) -> list[str]:
 def _audit(response: Row) -> list[str]:
     names = ("time", "action", "status", "code", "resource", "arn", "remote", "person")
     rows = [
-        {name: printable(str(line.get(name, ""))) for name in names} | {"parameters": _parameters(line)}
+        {name: printable(str(line.get(name, ""))) for name in names}
+        | {**_node_column(response, line), "parameters": _parameters(line)}
         for line in response["lines"]
     ]
+    recorder = "Some nodes record" if len(response.get("nodes", ())) > 1 else "This node records"
     partly = (
-        ["This node records only changes. Set audit_file to record all administrative requests."]
+        [f"{recorder} only changes. Set audit_file to record all administrative requests."]
         if response["kept"] == "changes"
         else []
     )
@@ -87,7 +95,8 @@ def _parameters(line: Row) -> str:
 
 def _work(response: Row) -> list[str]:
     names = ("name", "last", "seconds", "runs", "failures", "counts", "error", "failed", "last_error")
-    return format_table([{**one, "counts": _whole(one["counts"])} for one in response["tasks"]], names)
+    rows = [{**task, "counts": _whole(task["counts"])} for task in response["tasks"]]
+    return format_table(rows, ("node", *names) if response.get("nodes") else names)
 
 
 def _whole(counts: Mapping[str, float]) -> dict[str, Any]:
@@ -100,16 +109,17 @@ def _usage(response: Row) -> list[str]:
 
 _LAST: Final = ("last",)
 _REQUEST_FILTERS: Final = (
-    "bucket", "prefix", "operation", "status", "caller", "slower", "before", "order", "limit", "older",
+    "bucket", "prefix", "operation", "status", "caller", "slower", "before", "order", "limit", "older", "node",
 )  # fmt: skip
-_AUDIT_FILTERS: Final = ("caller", "action", "resource", "status", "since", "before", "limit", "older")
+_AUDIT_FILTERS: Final = ("caller", "action", "resource", "status", "since", "before", "limit", "older", "node")
 
 HISTORY: Final = AdminCommand(
-    "show requests, errors, traffic and latency over time; in a cluster, each gateway has its own history",
+    "show requests, errors, traffic and latency over time",
     "GET",
     "/v1/history",
-    options=_LAST,
-    query=_LAST,
+    options=(*_LAST, "node"),
+    query=(*_LAST, "node"),
+    failure=unreachable_nodes,
     shown=_history,
 )
 USAGE: Final = AdminCommand(
@@ -129,7 +139,15 @@ BUCKET_USAGE: Final = AdminCommand(
     query=_LAST,
     shown=_usage,
 )
-WORK: Final = AdminCommand("show the last run and the backlog of each background task", "GET", "/v1/work", shown=_work)
+WORK: Final = AdminCommand(
+    "show the last run and the backlog of each background task",
+    "GET",
+    "/v1/work",
+    options=("node",),
+    query=("node",),
+    shown=_work,
+    failure=unreachable_nodes,
+)
 REQUESTS_COMMANDS: Final[Mapping[str, AdminCommand]] = {
     "list": AdminCommand(
         "list recent requests, newest or slowest first, with the duration of each stage",
@@ -139,15 +157,17 @@ REQUESTS_COMMANDS: Final[Mapping[str, AdminCommand]] = {
         query=_REQUEST_FILTERS,
         account=True,
         shown=_requests,
+        failure=unreachable_nodes,
     )
 }
 AUDIT_COMMANDS: Final[Mapping[str, AdminCommand]] = {
     "search": AdminCommand(
-        "search the audit log of a node, newest entries first",
+        "search the audit log, newest entries first",
         "GET",
         "/v1/audit",
         options=(*_AUDIT_FILTERS, "changes!"),
         query=(*_AUDIT_FILTERS, "changes"),
         shown=_audit,
+        failure=unreachable_nodes,
     )
 }

@@ -158,7 +158,7 @@ RUN_MIGRATION: Final = AdminCommand(
     ),
     runs=lambda send, given: _Run(send, given).run(),
     helps={
-        "manager_endpoint": "in a cluster, the admin API of a manager; --endpoint names a gateway",
+        "manager_endpoint": "the admin API of a manager; needed only for a cluster of release 0.4.0",
         "from": "name of a remote, or a URL, which is added as a remote with the name of the migration",
         "access_key": "access key of the source, if --from is a URL",
         "root_user": "name of MinIO's root user (default: the access key of the source)",

@@ -48,7 +48,7 @@ TASKS: Final = (
     HelpGroup(
         "Manage disks and clusters",
         ("disk", "cluster", "gc"),
-        ("disk add /disks/e/zapfs", "cluster status --endpoint https://manager-1:8060"),
+        ("disk add /disks/e/zapfs", "cluster status"),
     ),
     HelpGroup(
         "Replicate, tier and migrate",
@@ -69,9 +69,8 @@ _NOTES: Final = (
     "The endpoint and the credentials come from the options, a profile, the environment (ZAPFS_ENDPOINT, "
     "ZAPFS_ACCESS_KEY, ZAPFS_SECRET_KEY) or the data directory of a local server, in this order. An endpoint without "
     "a scheme uses https, or http if it is a loopback address.",
-    "In a cluster, send the commands for buckets, objects, snapshots, declared state, lifecycle rules, replication, "
-    "bucket migrations, tiers, garbage collection, sign-in tests and requests to a gateway. "
-    "Send all other commands to a manager.",
+    "In a cluster, any manager or gateway serves every command. Separate several endpoints with commas: the first "
+    "that is ready is used.",
     EXIT_CODES_HELP,
 )
 

@@ -98,8 +98,20 @@ IMPORT: Final = AdminCommand(
     query=("dry_run", "root_user"),
     sends="file",
 )
-CONFIG: Final = AdminCommand("show the settings of the server, without secrets", "GET", "/v1/config")
-API: Final = AdminCommand("show the OpenAPI document of the admin API", "GET", "/v1/openapi.json")
+CONFIG: Final = AdminCommand(
+    "show the settings of the server or node, without secrets",
+    "GET",
+    "/v1/config",
+    options=("node",),
+    query=("node",),
+    helps={"node": "node_id of a manager or gateway (default: the node at the endpoint)"},
+)
+API: Final = AdminCommand(
+    "show the OpenAPI document of the admin API",
+    "GET",
+    "/v1/openapi.json",
+    failure=lambda document: document["info"].get("x-incomplete", ""),
+)
 TOKEN: Final = AdminCommand(
     "create a bearer token for the admin API, for ZAPFS_TOKEN or an Authorization header",
     "POST",

@@ -48,6 +48,7 @@ class AdminCommand:
     - `progress`: a line about a pending response of a job. With it, polling survives a restart of the server.
     - `runs`: sends the requests and prints the output itself, for a command whose results arrive piece by piece.
       It may return an exit code. `exit_codes` then explains those, and `error_code` is that of every failure.
+    - `fallback`: runs instead if the installation has no such path.
     - `helps`: the help of those arguments whose general help does not fit this command.
     """
 
@@ -74,6 +75,7 @@ class AdminCommand:
     runs: Callable[[SendRequest, Arguments], int | None] | None = None
     error_code: int = 0
     exit_codes: str = ""
+    fallback: "AdminCommand | None" = None
     helps: Mapping[str, str] = field(default_factory=dict)
 
     def request_target(self, given: Arguments) -> str:
@@ -85,7 +87,13 @@ class AdminCommand:
             f"{name}={quote('true' if value is True else str(value), '')}" for name, value in values.items() if value
         )
         path = self.path.format_map(_PathArguments(named)).rstrip("/")
-        return path + (f"?{query}" if query else "")
+        return path + (f"{'&' if '?' in path else '?'}{query}" if query else "")
+
+
+def unreachable_nodes(response: Mapping[str, Any]) -> str:
+    """The `failure` of a command that asks all nodes of a cluster."""
+    nodes = ", ".join(f"{node['node']} ({node['reason']})" for node in response.get("unreachable", ()))
+    return nodes and f"the result is incomplete, because these nodes did not respond: {nodes}"
 
 
 def given_fields(*names: str) -> Callable[[Arguments], RequestBody]:

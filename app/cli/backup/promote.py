@@ -69,7 +69,7 @@ def _await_silence(client: AdminClient, query: str, preview: Mapping[str, Any]) 
 
 def _promote_unchecked(client: AdminClient, given: argparse.Namespace) -> int:
     """A node of 0.4.0 promotes without any check."""
-    client.request("GET", _PATH)  # a manager refuses this too
+    client.request("GET", _PATH)  # a manager of 0.4.0 refuses this too
     if given.dry_run or not given.force:
         print_error(
             "nothing was changed: this node runs an older release, which cannot check whether the original is "

@@ -12,7 +12,7 @@ from app.cli.output import ProgressDisplay, format_size
 from app.core.backup.progress import Progress
 
 CLUSTER_REFUSALS: Final = {
-    "backup": "the gateways make the backups of a cluster: pass a gateway's --config, or its ops_bind as --endpoint",
+    "backup": "this node runs an older release, which does not serve backups; upgrade it",
     "checkpoint": "checkpoints are for `zapfs server` only. To back up a cluster, use `zapfs backup create`",
 }
 _TERMINAL_SECONDS: Final = 0.2  # between two updates of the progress bar

@@ -27,9 +27,9 @@ def backup_status(client: AdminClient) -> Json:
     try:
         status = client.request("GET", "/v1/server-backups")
     except RequestRefused as error:
-        if not str(error).startswith("NoSuchPath"):
+        if not str(error).startswith(("NoSuchPath", "Unavailable: This request needs a gateway")):
             raise
-        status, kinds = {}, [_Schedule("objects", note="unknown to managers: ask a gateway"), _database(client)]
+        status, kinds = {}, [_Schedule("objects", note=f"unknown: {error}"), *_database(client)]
     else:
         kinds = [_of_server("objects", status), *_checkpoints(client)]
     return {**status, "kinds": [each._asdict() for each in (*kinds, *_control_state(client))]}
@@ -64,14 +64,15 @@ def _of_server(kind: str, status: Json) -> _Schedule:
 
 
 def _checkpoints(client: AdminClient) -> list[_Schedule]:
+    """A cluster has database backups instead."""
     try:
         return [_of_server("checkpoint", client.request("GET", "/v1/checkpoints"))]
     except RequestRefused as error:
-        return _unknown("checkpoint", error)
+        return _database(client) if str(error).startswith("NoSuchPath") else _unknown("checkpoint", error)
 
 
 def _unknown(kind: str, error: RequestRefused) -> list[_Schedule]:
-    """Each kind has its own permission, and gateways serve only one kind."""
+    """Each kind has its own permission, and a gateway of 0.4.0 serves only one kind."""
     return [] if str(error).startswith("NoSuchPath") else [_Schedule(kind, note=f"unknown: {error}")]
 
 
@@ -86,9 +87,12 @@ def _control_state(client: AdminClient) -> list[_Schedule]:
     ] or [_Schedule("control state", note=_UNSCHEDULED)]
 
 
-def _database(client: AdminClient) -> _Schedule:
-    found = client.request("GET", "/v1/cluster").get("metadata", {}).get("backup")
+def _database(client: AdminClient) -> list[_Schedule]:
+    try:
+        found = client.request("GET", "/v1/cluster").get("metadata", {}).get("backup")
+    except RequestRefused as error:
+        return _unknown("database", error)
     if found is None:
-        return _Schedule("database", note="unknown: no gateway reports on it")
+        return [_Schedule("database", note="unknown: no gateway reports on it")]
     note = found["error"] or ("" if found["destination"] else _UNSCHEDULED)
-    return _Schedule("database", found["destination"], found["interval_s"], found["last_ms"], note)
+    return [_Schedule("database", found["destination"], found["interval_s"], found["last_ms"], note)]

@@ -130,7 +130,8 @@ def _prepare_start(settings: Settings, kind: NodeKind) -> PreparedNode:
         raise CannotStart(
             f"{kind.name} {settings.node_id}: {error}{disk_checks.full_disk_hint(directory.root)}"
         ) from error
-    server_address.write_server_address(directory, None, settings)
+    admin = local_address(listeners[1]) if kind.workers == inherited_config.GATEWAY else None
+    server_address.write_server_address(directory, admin, settings, tls.OPERATIONS)
     disk_checks.warn_about_disks([directory.root])
     workers, agent = (listener.getsockname()[1] for listener in listeners)
     return PreparedNode(settings, directory, lock, listeners, (workers, agent))

@@ -61,7 +61,7 @@ def wrong_database_reason(found: FoundDatabase, expected: DatabaseMark) -> str:
         return ""
     return (
         f"the metadata database {what}. Restore the right database, or accept the loss of the missing changes by "
-        f"running `{ACCEPT_COMMAND}` on a gateway"
+        f"running `{ACCEPT_COMMAND}`"
     )
 
 

@@ -38,21 +38,16 @@ class CensusReport:
             return f"object data is unreadable; the objects are being identified, {self.unreadable} so far"
         return f"unreadable object versions: {_count(self.unreadable)}" if self.unreadable else ""
 
-    def conditions(self, endpoint: str = "") -> Iterator[Condition]:
-        """The conditions of this result. `endpoint`: the admin API of a gateway, for the commands in remedies."""
-        option = f" --endpoint {endpoint}" if endpoint else ""
+    def conditions(self) -> Iterator[Condition]:
+        """The conditions of this result."""
         if self.loss:
-            remedy = codes.OBJECTS_UNREADABLE.remedy.replace(" list`", f" list{option}`")
-            yield codes.OBJECTS_UNREADABLE(self.loss, remedy=remedy.replace(" --all`", f" --all{option}`"))
+            yield codes.OBJECTS_UNREADABLE(self.loss)
         if self.unconfirmed:
             yield codes.CENSUS_INCOMPLETE(f"objects are not confirmed to be readable: {self.unconfirmed}")
         elif self.running:
             yield codes.CENSUS_RUNNING(f"{codes.CENSUS_RUNNING.summary}: {self.running}")
         if self.acknowledged:
-            yield codes.LOSS_ACKNOWLEDGED(
-                f"object versions whose loss was acknowledged: {_count(self.acknowledged)}",
-                remedy=codes.LOSS_ACKNOWLEDGED.remedy.replace("acknowledged`", f"acknowledged{option}`"),
-            )
+            yield codes.LOSS_ACKNOWLEDGED(f"object versions whose loss was acknowledged: {_count(self.acknowledged)}")
 
 
 def _count(count: int) -> str:

@@ -73,6 +73,11 @@ class DataDir:
         return self.root / "cluster"
 
     @property
+    def known_gateways(self) -> Path:
+        """On managers and gateways: the gateways of the last day, so that one that is down can be named."""
+        return self.root / "known-gateways.json"
+
+    @property
     def secrets(self) -> Path:
         return self.root / "secrets"
 

@@ -304,11 +304,13 @@ class AuditFilter(NamedTuple):
 
 class AuditPage(NamedTuple):
     """Lines that were found, newest first. `older`: where the next page begins, "" when all was searched.
-    `searched_ms`: time of the oldest line that was looked at, 0 for none."""
+    `searched_ms`: time of the oldest line that was looked at, 0 for none. `places`: where a page that continues behind
+    each line begins."""
 
     lines: list[Mapping[str, Any]]
     older: str
     searched_ms: int
+    places: list[str]
 
 
 def search_audit_file(path: Path, wanted: AuditFilter, count: int, place: str = "") -> AuditPage:
@@ -318,6 +320,7 @@ def search_audit_file(path: Path, wanted: AuditFilter, count: int, place: str = 
     cannot be read, and ValueError for a place that is in neither file.
     """
     found: list[Mapping[str, Any]] = []
+    places: list[str] = []
     searched_ms, bytes_left = 0, AUDIT_SEARCHED_BYTES_MAX
     try:
         for reached, text, bytes_read in _newest_lines(path, place, wanted):
@@ -329,12 +332,13 @@ def search_audit_file(path: Path, wanted: AuditFilter, count: int, place: str = 
                 in_time = wanted.since_ms <= searched_ms and (searched_ms < wanted.before_ms or not wanted.before_ms)
                 if in_time and wanted.matches(line):
                     found.append(line)
+                    places.append(reached)
             bytes_left -= bytes_read
             if len(found) >= count or bytes_left <= 0:
-                return AuditPage(found, reached, searched_ms)
+                return AuditPage(found, reached, searched_ms, places)
     except OSError as error:
         raise Unavailable(f"{path}: {error.strerror}") from error
-    return AuditPage(found, "", searched_ms)
+    return AuditPage(found, "", searched_ms, places)
 
 
 def _newest_lines(path: Path, place: str, wanted: AuditFilter) -> Iterator[tuple[str, bytes, int]]:

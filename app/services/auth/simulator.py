@@ -303,10 +303,7 @@ class RequestTraces:
         """
         trace = self._find(request_id)
         if trace is None or not self._may_see(caller, trace):
-            text = (
-                "This node has no trace of this request. Only the node that served a request keeps its trace, and "
-                "only for a limited time."
-            )
+            text = "There is no trace of this request. Traces are kept only for a limited time."
             raise CommandRefused("NoSuchEntity", text)
         return trace
 

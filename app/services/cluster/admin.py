@@ -243,7 +243,7 @@ class ClusterStatus:
 
     def _census(self) -> CensusReport:
         found = result_of(self._cluster.state(), self._heartbeats.health())
-        return CensusReport() if found is None else found[0]
+        return CensusReport() if found is None else found
 
     def _levels(self) -> dict[str, Redundancy]:
         """By profile number, and for everything, which includes the objects that no device lists."""
@@ -352,7 +352,7 @@ class ClusterStatus:
         silent = {name: NodeHealth(name, False, 0) for name in self._silent_hosts(health)}
         yield from node_conditions(placement, {**silent, **health}, managers, now_ms)
         if found := result_of(self._cluster.state(), health):
-            yield from found[0].conditions(endpoint=found[1])
+            yield from found.conditions()
         yield from codes.MIXED_RELEASES.each([describe_mixed(node_releases(placement, health, managers))])
         yield from node_tls_conditions(node_tls_status(placement, health))
         yield from key_deletion_conditions(self._cluster.state(), now_ms)

@@ -59,8 +59,8 @@ def is_responsible(node_id: str, health: Health) -> bool:
     return node_id == min((one.node_id for one in _ready(health)), default=node_id)
 
 
-def result_of(state: ClusterState, health: Health) -> tuple[CensusReport, str] | None:
-    """The result that counts for the status, and the admin URL of its gateway; None if no node has sent one."""
+def result_of(state: ClusterState, health: Health) -> CensusReport | None:
+    """The result that counts for the status; None if no node has sent one."""
     ready = _ready(health)
     last = max((one for one in health.values() if one.report and one.report.census), key=_seen_ms, default=None)
     report = min(ready, key=lambda one: one.node_id, default=last.report if last else None)
@@ -68,7 +68,7 @@ def result_of(state: ClusterState, health: Health) -> tuple[CensusReport, str] |
         return None
     if not ready:
         result = replace(result, unconfirmed="no gateway can check them")
-    return as_of(state, result), report.admin_url
+    return as_of(state, result)
 
 
 def as_of(state: ClusterState, result: CensusReport) -> CensusReport:
@@ -83,7 +83,7 @@ def without_settled_losses(state: ClusterState, health: Health) -> Health:
     was acknowledged."""
     lost = evidence_of(state.placement, health).swept_lost
     found = result_of(state, health) if lost else None
-    if found is None or found[0].loss or found[0].unconfirmed or lost > found[0].swept_lost:
+    if found is None or found.loss or found.unconfirmed or lost > found.swept_lost:
         return health
     return {name: replace(one, report=one.report and _without_lost(one.report)) for name, one in health.items()}
 

@@ -41,7 +41,7 @@ class Operator:
         keys = {"ZAPFS_ACCESS_KEY": self._kept["access_key"], "ZAPFS_SECRET_KEY": self._kept["secret_key"]}
         for line in lines:
             line = line.replace("/etc/zapfs/metadata.toml", str(self.config))
-            run_line(line, self._root, self._root, {**keys, "GATEWAY": self._gateway})
+            run_line(line, self._root, self._root, {**keys, "ZAPFS_ENDPOINT": self._gateway})
 
     def ready(self) -> str:
         """The body of /ready, and its status."""

@@ -167,7 +167,7 @@ def sides(root: Path) -> Iterator[tuple[Side, Side]]:
         both = prepared(root, "command", servers[0].endpoint), prepared(root, "curl", servers[1].endpoint)
         for side, server, empty in zip(both, servers[:2], servers[2:], strict=True):
             address = f"http://127.0.0.1:{server.admin_port}"
-            side.variables |= {"M": address, "G": address, "EMPTY": f"http://127.0.0.1:{empty.admin_port}"}
+            side.variables |= {"M": address, "EMPTY": f"http://127.0.0.1:{empty.admin_port}"}
         yield both
 
 
@@ -217,7 +217,7 @@ def test_every_line_for_a_cluster_does_the_same_by_the_command_and_by_curl(root,
         ports = {name: f"http://127.0.0.1:{port}" for name, port in kept["ports"].items()}
         keys = Credentials(kept["access_key"], kept["secret_key"])
         side = prepared(root, "cluster", ports["gateway-1.s3_bind"], keys)
-        side.variables |= {"M": ports["manager-1.admin_bind"], "G": ports["gateway-1.ops_bind"]}
+        side.variables |= {"M": ports["manager-1.admin_bind"]}
         use(side, monkeypatch)
         for line, twin in lines("cluster"):
             if not twin:

@@ -243,7 +243,7 @@ def http(status, content, *headers):
         (
             http("404 Not Found", '{"error": "NoSuchPath", "message": "no"}'),
             1,
-            "does not provide GET /v1/iam/users; in a cluster",
+            "does not provide GET /v1/iam/users",
         ),
         (http("200 OK", "{}"), 0, ""),
     ],

@@ -135,7 +135,7 @@ def claims(cluster):
 
 def test_loss_that_no_device_lists_outlasts_the_gateway_that_reported_it(cluster):
     report_census(cluster, unreadable=3)
-    assert "`zapfs admin loss list --endpoint http://gateway:8085`" in cluster.status.verdict().problems[0].remedy
+    assert "`zapfs admin loss list`" in cluster.status.verdict().problems[0].remedy
     cluster.silence("gateway-1")
     assert claims(cluster) == ("critical", False, "lost")
 

@@ -131,10 +131,12 @@ def _explain(people: People, text: str) -> Explanation:
         return _foretell(people, Question(_arn_of(people, message[1]), message[2], message[3]))
     if not _REQUEST_ID.fullmatch(text):
         raise ApiError(400, "InvalidRequest", say("access.not_an_id"))
-    traces = people.console.admin_of_each(f"/v1/requests{steps(text)}")
-    if not traces:
-        raise ApiError(404, "NoSuchEntity", say("access.no_trace"))
-    trace = traces[0][1]
+    try:
+        trace = people.console.admin("GET", f"/v1/requests{steps(text)}")
+    except ApiError as error:
+        if error.status != 404:
+            raise
+        raise ApiError(404, "NoSuchEntity", say("access.no_trace")) from error
     resource = f"{_BUCKETS}{trace['bucket']}{'/' if trace['key'] else ''}{trace['key']}"
     question = Question(trace["arn"] or EVERYBODY, trace.get("action") or trace["operation"], resource)
     decision = {"kind": trace.get("policy_kind", ""), **{name: trace.get(name, "") for name in _DECIDED}}
@@ -147,7 +149,7 @@ _DECIDED: Final = ("policy", "statement", "missing")
 def _foretell(people: People, question: Question) -> Explanation:
     """The decision under the current policies. Raises ApiError."""
     content = {"principal": question.who, "action": question.action, "resource": question.resource}
-    details = people.console.admin("POST", "/v1/iam/simulate", content, with_buckets=True)
+    details = people.console.admin("POST", "/v1/iam/simulate", content)
     return _explanation(people, question, details["decision"] == "allowed", details)
 
 

@@ -62,14 +62,11 @@ class People(NamedTuple):
         return self.ask("GET", f"/v1/iam/user-search?{urlencode(query, quote_via=quote)}")
 
     def last_used(self) -> dict[str, str]:
-        """Access key -> when it was last used, for those whose use is known."""
+        """Access key -> when it was last used, for those whose use is known. Empty while a node does not respond."""
         if not self.console.may("GetAccessKeyLastUsed"):
             return {}
-        found: dict[str, str] = {}
-        for _, response in self.console.admin_of_each(self._about("/v1/iam/access-keys/last-used")):
-            for access_key, moment in response["last_used"].items():
-                found[access_key] = max(moment, found.get(access_key, ""))
-        return found
+        response = self.console.admin_view(self._about("/v1/iam/access-keys/last-used?partial=true"))
+        return {} if response["unreachable"] else dict(response["last_used"])
 
     def at(self, *names: str, **query: str) -> str:
         """The address of a page below /console/people."""

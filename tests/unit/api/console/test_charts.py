@@ -1,4 +1,4 @@
-"""The charts of the console: round axes, gaps, and the sums over several nodes."""
+"""The charts of the console: round axes, gaps, and rates."""
 
 import pytest
 
@@ -45,13 +45,11 @@ def answer(times, covered_s, **reads):
     return {"step_s": 5, "times": times, "covered_s": covered_s, "operations": kinds | {"read": counts | reads}}
 
 
-def test_the_rates_of_all_nodes_are_added_up_also_when_one_was_just_started():
-    first = answer([1_000, 1_005, 1_010], [5, 5, 5], requests=[10, 20, 30], failed=[0, 0, 5])
-    second = answer([1_010], [1], requests=[4])
-    one = live._add_up([first, second])
-    assert {at: point.rates["reads"] for at, point in one.points.items()} == {1_000: 2, 1_005: 4, 1_010: 10}
-    assert (one.total["requests"], one.total["failed"]) == (64, 5)
-    assert live._add_up([]).total["requests"] == 0
+def test_rates_count_only_the_covered_part_of_a_step():
+    activity = live._activity_of(answer([1_000, 1_005, 1_010], [5, 5, 1], requests=[10, 20, 4], failed=[0, 0, 3]))
+    assert {at: point.rates["reads"] for at, point in activity.points.items()} == {1_000: 2, 1_005: 4, 1_010: 4}
+    assert (activity.total["requests"], activity.total["failed"]) == (34, 3)
+    assert live._activity_of(answer([], [])).total["requests"] == 0
 
 
 def test_the_stages_of_a_request_fill_its_bar():

@@ -1,0 +1,1 @@
+"""Lets every manager and gateway serve every admin request. Design: docs/internals/admin-routing.md"""
