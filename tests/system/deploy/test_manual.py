@@ -37,7 +37,8 @@ OPERATOR = Credentials("AKIAROOTROOTROOTROOT", "a-secret-of-the-operator")
 MASTER_KEY = "MDEyMzQ1Njc4OTAxMjM0NTY3ODkwMTIzNDU2Nzg5MDE="
 VARIES = re.compile(
     r"(_id|_ms|_key|^created|^time|^expires|^expiration|^token|^arn|^remote|^deletion|seconds|^stages|^worker|^node|ago|_dir|_bind|_free|^version"
-    r"|^operations|^times|^covered_s|^free_bytes|^steps|^requests|^lines|^older|^searched_since|^tasks|^last_used)$"
+    r"|^operations|^times|^covered_s|^free_bytes|^steps|^requests|^lines|^older|^searched_since|^tasks|^last_used"
+    r"|^places)$"
 )
 BLOCK = re.compile(r"^```(\w+)(?: (\S+))?\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 ASSIGNMENT = re.compile(r"^([A-Z]+)=")
