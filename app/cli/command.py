@@ -5,13 +5,12 @@ A command's module is imported when the command is given, so that `zapfs version
 """
 
 import argparse
-import gc
 import os
 import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import cache
 from pathlib import Path
@@ -22,6 +21,7 @@ from app.cli.backup import arguments as backup_arguments
 from app.cli.login import arguments as login_arguments
 from app.cli.minio_start import environment as minio_environment
 from app.cli.output import EXIT_INTERRUPTED, EXIT_PIPE_CLOSED, OutputFailed, print_error, print_lines
+from app.cli.serve.role_start import serve_role
 from app.config import reference, volume
 from app.config.declaration import DATABASE_MEMBER
 from app.config.secret_files import CREDENTIALS_VARIABLE
@@ -41,7 +41,6 @@ from app.config.settings import (
     resolve_settings,
     variable_of,
 )
-from app.core.limits import CONNECTIONS_MAX
 
 ADMIN_ENDPOINT: Final = "http://127.0.0.1:8060"
 _ROLE_TEXTS: Final[Mapping[str, str]] = {
@@ -115,7 +114,7 @@ def _run_command(given: argparse.Namespace) -> int:
 
 def _run_with_settings(given: argparse.Namespace, settings: Settings) -> int:
     if given.command in ROLES:
-        return _serve(given.command, settings)
+        return serve_role(given.command, settings)
     if minio_environment.variables_of(os.environ) and not (settings.iam_master_key or settings.iam_master_key_file):
         from app.cli.minio_start.form import master_key_setting
 
@@ -148,7 +147,7 @@ def _start_server(given: argparse.Namespace) -> int:
             print_error(f"{error.filename} cannot be used: {error.strerror}. Mount a writable volume there")
             return 1
     with minio.providing_files():
-        return _serve(SERVER, settings)
+        return serve_role(SERVER, settings)
 
 
 def _maintain(given: argparse.Namespace, settings: Settings) -> int:
@@ -187,40 +186,6 @@ def _administer(given: argparse.Namespace, settings: Settings) -> int:
     from app.cli.admin import client as admin
 
     return admin.run(given, settings)
-
-
-def _serve(role: str, settings: Settings) -> int:
-    """Run a role until it is stopped."""
-    from app.runtime import process
-
-    run: Callable[[Settings], int]
-    process.silence_grpc()
-    gc.disable()  # what is imported stays: looking for garbage in it takes a sixth of the time
-    if role == SERVER:
-        from app.cli.serve import server
-
-        run = server.run
-    elif role == MANAGER:
-        from app.cli.serve import cluster_manager
-
-        run = cluster_manager.run
-    elif role == GATEWAY:
-        from app.cli.serve import cluster_gateway
-
-        run = cluster_gateway.run
-    else:
-        from app.cli.serve import cluster_file_host
-
-        run = cluster_file_host.run
-    gc.freeze()
-    gc.enable()
-    open_files = process.raise_open_file_limit()
-    if (connections := process.connections_max(open_files)) < CONNECTIONS_MAX:
-        text = f"warning: with the hard limit of {open_files} open files, each worker serves {connections} connections"
-        print_error(
-            f"{text} instead of {CONNECTIONS_MAX}. Raise the limit with ulimit -n, LimitNOFILE= or --ulimit nofile="
-        )
-    return run(settings)
 
 
 _DOCUMENTS: Final = ("version", "completion", "man")

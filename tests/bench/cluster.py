@@ -11,15 +11,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from app.cli.serve.local_cluster import (
-    GATEWAY,
-    MANAGER,
-    ClusterSize,
-    LocalCluster,
-    PlanOptions,
-    claim_directory,
-    write_plan,
-)
+from app.cli.serve.local_cluster import ClusterSize, LocalCluster, PlanOptions, claim_directory, write_plan
+from app.cli.serve.role_plan import GATEWAY, MANAGER
 from tests.bench.client import MIB
 from tests.bench.crew import Score, Shot, measure, names_of
 from tests.support.server import Server, pids_of_group

@@ -9,7 +9,7 @@ import signal
 import sys
 from dataclasses import replace
 
-from app.cli.serve.local_cluster import FILE_HOST
+from app.cli.serve.role_plan import FILE_HOST
 from app.core import limits
 from tests.bench.client import MIB
 from tests.bench.cluster import PROFILES, running_cluster, settle

@@ -21,16 +21,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from app.adapters.galera.programs import has_mariadb
-from app.cli.serve.local_cluster import (
-    FILE_HOST,
-    GATEWAY,
-    MANAGER,
-    ClusterSize,
-    LocalCluster,
-    PlanOptions,
-    claim_directory,
-    write_plan,
-)
+from app.cli.serve.local_cluster import ClusterSize, LocalCluster, PlanOptions, claim_directory, write_plan
+from app.cli.serve.role_plan import FILE_HOST, GATEWAY, MANAGER
 from tests.bench.client import MIB
 from tests.bench.crew import Shot, measure
 from tests.bench.machine import processor

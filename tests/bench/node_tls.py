@@ -12,15 +12,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from app.cli.serve.local_cluster import (
-    FILE_HOST,
-    GATEWAY,
-    ClusterSize,
-    LocalCluster,
-    PlanOptions,
-    claim_directory,
-    write_plan,
-)
+from app.cli.serve.local_cluster import ClusterSize, LocalCluster, PlanOptions, claim_directory, write_plan
+from app.cli.serve.role_plan import FILE_HOST, GATEWAY
 from app.core.limits import KIB, MIB
 from tests.bench.cluster import Target
 from tests.bench.machine import cpu_seconds, load_average, processor

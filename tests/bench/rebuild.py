@@ -24,7 +24,8 @@ from unittest import mock
 
 from app.cli.admin.client import AdminClient, AdminCredentials
 from app.cli.serve import local_cluster
-from app.cli.serve.local_cluster import FILE_HOST, GATEWAY, MANAGER, ClusterSize, LocalCluster, PlanOptions
+from app.cli.serve.local_cluster import ClusterSize, LocalCluster, PlanOptions
+from app.cli.serve.role_plan import FILE_HOST, GATEWAY, MANAGER
 from tests.bench import machine
 from tests.bench.rebuild_fill import BUCKET, Dataset, chunk_of, objects_of
 from tests.support.server import ROOT, ZAPFS, Server, clean_environment, pids_of_group, temporary_directory

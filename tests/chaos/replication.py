@@ -24,7 +24,8 @@ from typing import Any
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from app.cli.serve.local_cluster import GATEWAY, ClusterSize
+from app.cli.serve.local_cluster import ClusterSize
+from app.cli.serve.role_plan import GATEWAY
 from tests.chaos.cluster.under_test import ClusterUnderTest
 from tests.support.server import DEVELOPMENT, Server, sdk_client
 from tests.support.wire.signer import Credentials

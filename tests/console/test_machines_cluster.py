@@ -11,15 +11,8 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 
 from app.cli.admin.client import AdminClient, AdminCredentials
-from app.cli.serve.local_cluster import (
-    GATEWAY,
-    MANAGER,
-    ClusterSize,
-    LocalCluster,
-    PlanOptions,
-    claim_directory,
-    write_plan,
-)
+from app.cli.serve.local_cluster import ClusterSize, LocalCluster, PlanOptions, claim_directory, write_plan
+from app.cli.serve.role_plan import GATEWAY, MANAGER
 from tests.console.browsing import press, sign_in
 from tests.support.ports import own_ports
 from tests.support.server import pids_of_group

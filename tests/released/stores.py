@@ -11,8 +11,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from app.cli.serve.local_cluster import ClusterProcess
 from app.cli.serve.local_database import database_command
+from app.cli.serve.role_processes import ClusterProcess
 from tests.support.backup.backup_cluster import cluster_at
 from tests.support.backup.backups import zapfs
 from tests.support.cluster.local_cluster import running

@@ -6,13 +6,11 @@ A node that ends is reported and not started again, so that one can watch how th
 import argparse
 import base64
 import fcntl
-import http.client
 import json
 import os
 import random
 import signal
 import socket
-import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -22,11 +20,21 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-import app
 from app.adapters.galera.programs import has_mariadb
 from app.cli.admin.client import AdminClient, AdminCredentials, RequestRefused
 from app.cli.output import print_error, print_line
 from app.cli.serve.local_database import database_command
+from app.cli.serve.role_plan import BINDS, DATABASE, FILE_HOST, GATEWAY, MANAGER, ClusterWiring, Member
+from app.cli.serve.role_processes import (
+    INHERITED_VARIABLES,
+    STOP_ORDER,
+    ZAPFS,
+    ClusterProcess,
+    is_ready,
+    process_of_member,
+    run_migration,
+    stop_processes,
+)
 from app.config.settings import ROLES, SETTINGS, SettingsError, resolve_settings, variable_of
 from app.core.callbacks import do_nothing
 from app.core.limits import MEMBER_PORTS
@@ -38,24 +46,12 @@ from app.runtime.process import die_with_parent
 # --- the plan: directory, secrets, addresses, and a settings file for each node
 
 
-_INHERITED: Final = ("ZAPFS_LDAP_", "ZAPFS_OIDC_", "ZAPFS_IDENTITY_", "ZAPFS_AUDIT_")
-"""Variables that the nodes inherit, because they do not affect the layout."""
 HOST: Final = "127.0.0.1"
 PLAN_FILE: Final = "cluster.json"
 _PORTS: Final = range(12_000, 32_000)  # below the ports of outgoing connections
 _PORT_TRIES: Final = 1_000
 
-MANAGER: Final = "manager"
-GATEWAY: Final = "metadata"
-FILE_HOST: Final = "file"
-DATABASE: Final = "database serve"
 _CALLED: Final[Mapping[str, str]] = {MANAGER: "manager", FILE_HOST: "file", GATEWAY: "gateway"}
-_BINDS: Final[Mapping[str, tuple[str, ...]]] = {
-    MANAGER: ("grpc_bind", "raft_bind", "admin_bind"),
-    FILE_HOST: ("blob_bind", "ops_bind"),
-    GATEWAY: ("s3_bind", "ops_bind"),
-}
-"""Role -> its binds; other nodes use the first."""
 _FIRST: Final[Mapping[str, int]] = {
     "grpc_bind": 8050,
     "raft_bind": 8051,
@@ -84,27 +80,6 @@ class ClusterSize:
         """(role, node id) of every node, in the order of their start."""
         counts = {MANAGER: self.managers, FILE_HOST: self.hosts, GATEWAY: self.gateways}
         return [(kind, f"{_CALLED[kind]}-{number}") for kind, count in counts.items() for number in range(1, count + 1)]
-
-
-@dataclass(frozen=True, slots=True)
-class Member:
-    """One node. `kind`: its role, which is the zapfs command that runs it. `settings`: all its settings, secrets
-    included, as written to `config`."""
-
-    kind: str
-    node_id: str
-    config: Path
-    settings: Mapping[str, Any] = field(repr=False)
-
-    def bind(self, name: str) -> tuple[str, int]:
-        """Host and port of one of its binds."""
-        host, _, port = str(self.settings[name]).rpartition(":")
-        return host, int(port)
-
-    @property
-    def ready_at(self) -> tuple[str, int]:
-        """The address of /ready."""
-        return self.bind("admin_bind" if self.kind == MANAGER else "ops_bind")
 
 
 @dataclass(frozen=True, slots=True)
@@ -207,7 +182,7 @@ def write_plan(root: Path, size: ClusterSize, options: PlanOptions) -> ClusterPl
             **options.extra.get(node_id, {}),
         }
         member = Member(kind, node_id, root / f"{node_id}.toml", settings)
-        write_durably(member.config, _toml(settings))
+        member.write()
         plan.members.append(member)
     write_durably(root / PLAN_FILE, json.dumps(plan.kept, indent=1).encode() + b"\n")
     return plan
@@ -230,17 +205,14 @@ def _plan_databases(plan: ClusterPlan) -> None:
     single = plan.root / "mariadb" / "data"
     for node_id, name in names.items():
         settings = {
-            "data_dir": str(plan.root / node_id),
-            "cluster_secret": plan.kept["cluster_secret"],
-            "database_members": list(names.values()),
+            **_wiring(plan, (), list(names.values())).settings(DATABASE, node_id, plan.root / node_id),
             "advertise": name,
-            "database_password": plan.kept["database_password"],
             "database_memory": "64MiB",
             **({"database_dir": str(single)} if single.exists() and not plan.databases else {}),
             **plan.options.extra.get(node_id, {}),
         }
         plan.databases.append(Member(DATABASE, node_id, plan.root / f"{node_id}.toml", settings))
-        write_durably(plan.databases[-1].config, _toml(settings))
+        plan.databases[-1].write()
 
 
 def _load_secrets(root: Path) -> dict[str, Any]:
@@ -270,28 +242,29 @@ def database_port(plan: ClusterPlan) -> int:
     return plan.port("database", _FIRST["database"])
 
 
+def _wiring(plan: ClusterPlan, managers: Sequence[str], databases: Sequence[str]) -> ClusterWiring:
+    master_key = {"iam_master_key": plan.kept["iam_master_key"]}
+    return ClusterWiring(plan.kept["cluster_secret"], master_key, plan.kept["database_password"], managers, databases)
+
+
 def _settings(plan: ClusterPlan, kind: str, node_id: str, managers: list[str]) -> dict[str, Any]:
     """The settings of a node. Advertised addresses have the same ports."""
-    settings: dict[str, Any] = {
-        "node_id": node_id,
-        "data_dir": str(plan.root / node_id),
-        "cluster_secret": plan.kept["cluster_secret"],
+    databases = [member.settings["advertise"] for member in plan.databases]
+    if kind == GATEWAY and plan.options.database and not databases:
+        databases = [f"{HOST}:{database_port(plan)}"]
+    settings = {
+        **_wiring(plan, managers, databases).settings(kind, node_id, plan.root / node_id),
         "metrics_token": plan.kept["metrics_token"],
-        **{name: f"{HOST}:{_port(plan, node_id, name)}" for name in _BINDS[kind]},
+        **{name: f"{HOST}:{_port(plan, node_id, name)}" for name in BINDS[kind]},
     }
-    if kind != FILE_HOST:
-        settings["iam_master_key"] = plan.kept["iam_master_key"]
     if kind == MANAGER:
         settings |= _manager_settings(plan, node_id, managers)
     else:
-        settings |= {"managers": managers, "workers": plan.shape.workers}
-    if kind == GATEWAY and plan.options.database:
-        servers = ",".join(one.settings["advertise"] for one in plan.databases) or f"{HOST}:{database_port(plan)}"
-        settings["metadata_url"] = f"mysql://zapfs:{plan.kept['database_password']}@{servers}/zapfs"
+        settings["workers"] = plan.shape.workers
     if kind == FILE_HOST:
         settings["devices"] = [str(path) for path in device_directories(plan, node_id)]
     if plan.options.advertised != HOST:
-        settings["advertise"] = f"{plan.options.advertised}:{_port(plan, node_id, _BINDS[kind][0])}"
+        settings["advertise"] = f"{plan.options.advertised}:{_port(plan, node_id, BINDS[kind][0])}"
     return settings
 
 
@@ -299,21 +272,15 @@ def _manager_settings(plan: ClusterPlan, node_id: str, managers: list[str]) -> d
     """The first manager starts the cluster, the others join it. Both settings are ignored once there is a log."""
     first = f"{MANAGER}-1"
     return {
-        "raft_dir": str(plan.root / node_id / "raft"),
         "root_access_key": plan.access_key,
         "root_secret_key": plan.secret_key,
-        **({"bootstrap": True, "managers": managers} if node_id == first else {"join_manager": managers[0]}),
+        **({"bootstrap": True} if node_id == first else {"join_manager": managers[0], "managers": []}),
     }
 
 
 def device_directories(plan: ClusterPlan, node_id: str) -> list[Path]:
     """The directories of a file host's devices."""
     return [plan.root / "devices" / f"{node_id}-{number}" for number in range(1, plan.shape.devices + 1)]
-
-
-def _toml(settings: Mapping[str, Any]) -> bytes:
-    """JSON strings, numbers, booleans and lists of strings are valid TOML."""
-    return "".join(f"{name} = {json.dumps(value)}\n" for name, value in settings.items()).encode()
 
 
 def _free(port: int) -> bool:
@@ -339,102 +306,7 @@ def free_ports(ports: range, taken: set[int], count: int) -> int:
     raise CannotStart(f"too few ports are free from {ports[0]} to {ports[-1]}; choose another range with --port-range")
 
 
-# --- processes, each with a log of its own
-
-
-_ROOT = Path(app.__file__).parent.parent
-
-
-class ClusterProcess:
-    """The front process of a node, or the database server."""
-
-    def __init__(self, name: str, command: Sequence[str], log: Path) -> None:
-        self.name = name
-        self.command = list(command)
-        self.log = log
-        self._process: subprocess.Popen[bytes] | None = None
-
-    def start(self, at_birth: Callable[[], None] | None = None) -> None:
-        """Start it in its own session, so that Ctrl-C does not reach it. `at_birth` runs in the child before the
-        command. Raises OSError."""
-        environment = {
-            name: value
-            for name, value in os.environ.items()
-            if not name.startswith("ZAPFS_") or name.startswith(_INHERITED)
-        }
-        with self.log.open("ab") as log:
-            self._process = subprocess.Popen(  # noqa: S603 -- our own interpreter, or a server found on this machine
-                self.command,
-                cwd=_ROOT,
-                env=environment,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                start_new_session=True,
-                preexec_fn=at_birth,
-            )
-
-    @property
-    def pid(self) -> int | None:
-        """Its process id, which is also the id of its session and group; None before the start."""
-        return None if self._process is None else self._process.pid
-
-    def ended(self) -> int | None:
-        """Its exit code; None while it runs or if it was never started."""
-        return None if self._process is None else self._process.poll()
-
-    def alive(self) -> bool:
-        """Whether it runs."""
-        return self._process is not None and self._process.poll() is None
-
-    def signal(self, number: signal.Signals) -> None:
-        """Send a signal to the front process, which stops its children."""
-        if self.alive() and self._process is not None:
-            self._process.send_signal(number)
-
-    def wait(self, seconds: float) -> bool:
-        """Wait for its end; returns whether it came in time."""
-        try:
-            return self._process is None or self._process.wait(seconds) is not None
-        except subprocess.TimeoutExpired:
-            return False
-
-    def last_line(self) -> str:
-        """The last line of its log."""
-        try:
-            lines = self.log.read_text(errors="replace").strip().splitlines()
-        except OSError:
-            return ""
-        return lines[-1] if lines else ""
-
-
-ZAPFS: Final = (sys.executable, "-m", "app.cli")
-"""The command line of this program."""
-
-
-def process_of_member(member: Member, logs: Path, zapfs: Sequence[str] = ZAPFS) -> ClusterProcess:
-    """The process of a node, not started yet."""
-    command = [*zapfs, *member.kind.split(), "--config", str(member.config)]
-    return ClusterProcess(member.node_id, command, logs / f"{member.node_id}.log")
-
-
-def run_migration(member: Member, logs: Path, zapfs: Sequence[str] = ZAPFS) -> bool:
-    """Run `zapfs migrate` for the database; returns whether it succeeded."""
-    command = [*zapfs, "migrate", "--config", str(member.config)]
-    with (logs / "migrate.log").open("ab") as log:
-        return subprocess.run(command, stdout=log, stderr=log, stdin=subprocess.DEVNULL, check=False).returncode == 0  # noqa: S603 -- our own
-
-
-def is_ready(address: tuple[str, int]) -> bool:
-    """Whether /ready of a node returns 200."""
-    connection = http.client.HTTPConnection(*address, timeout=2.0)
-    try:
-        connection.request("GET", "/ready")
-        return connection.getresponse().status == 200
-    except (OSError, http.client.HTTPException):
-        return False
-    finally:
-        connection.close()
+# --- start and stop
 
 
 READY_SECONDS_MAX: Final = 120.0
@@ -501,23 +373,9 @@ class LocalCluster:
         """Stop gateways, then file hosts, managers and the database. Returns the names of those that had to be
         killed."""
         killed = []
-        for group in (
-            self._processes_of(GATEWAY),
-            self._processes_of(FILE_HOST),
-            self._processes_of(MANAGER),
-            self.databases.values(),
-        ):
-            living = [process for process in group if process.alive()]
-            for process in living:
-                process.signal(signal.SIGTERM)
-            deadline = time.monotonic() + _STOP_SECONDS_MAX
-            for process in living:
-                while not process.wait(_STEP_SECONDS) and time.monotonic() < deadline and not hurried():
-                    pass
-                if process.alive():
-                    process.signal(signal.SIGKILL)
-                    process.wait(_STOP_SECONDS_MAX)
-                    killed.append(process.name)
+        for kind in STOP_ORDER:
+            processes = self.databases.values() if kind == DATABASE else self._processes_of(kind)
+            killed += stop_processes(processes, _STOP_SECONDS_MAX, hurried)
         return killed
 
     # --- within
@@ -627,7 +485,7 @@ def settings_of_environment(environment: Mapping[str, str]) -> dict[str, dict[st
     buckets = resolve_settings({}, {passed: environment[passed]} if passed in environment else {}).buckets
     of_nodes = {variable_of(name) for name, setting in SETTINGS.items() if set(setting.metadata["roles"]) & {*ROLES}}
     if ignored := sorted(
-        name for name in environment.keys() & (of_nodes - {passed}) if not name.startswith(_INHERITED)
+        name for name in environment.keys() & (of_nodes - {passed}) if not name.startswith(INHERITED_VARIABLES)
     ):
         print_error(f"warning: `zapfs cluster` does not pass these variables to its nodes: {', '.join(ignored)}")
     return {GATEWAY: {"buckets": list(buckets)}} if buckets else {}

@@ -19,10 +19,6 @@ from typing import Any
 
 from app.cli.admin.client import AdminClient, AdminCredentials
 from app.cli.serve.local_cluster import (
-    FILE_HOST,
-    GATEWAY,
-    MANAGER,
-    ZAPFS,
     ClusterPlan,
     ClusterSize,
     LocalCluster,
@@ -31,6 +27,8 @@ from app.cli.serve.local_cluster import (
     device_directories,
     write_plan,
 )
+from app.cli.serve.role_plan import FILE_HOST, GATEWAY, MANAGER
+from app.cli.serve.role_processes import ZAPFS
 from app.core.limits import MEMBER_PORTS
 from tests.bench.machine import descendants
 from tests.bench.sandbox import ADDRESS

@@ -10,7 +10,8 @@ from pathlib import Path
 
 from app.adapters.metadata.mysql import MysqlAddress, parse_mysql_url
 from app.cli.admin.client import AdminClient, AdminCredentials
-from app.cli.serve.local_cluster import ClusterProcess, ClusterSize, LocalCluster, PlanOptions, write_plan
+from app.cli.serve.local_cluster import ClusterSize, LocalCluster, PlanOptions, write_plan
+from app.cli.serve.role_processes import ClusterProcess
 from tests.chaos.accidents.sandbox import mount_tmpfs, program
 from tests.support.server import Server, pids_of_group
 from tests.support.wire.connection import RawClient

@@ -8,7 +8,7 @@ import time
 from collections import Counter
 from html import unescape
 
-from app.cli.serve.local_cluster import GATEWAY
+from app.cli.serve.role_plan import GATEWAY
 from app.core.limits import ATTEMPT_SECONDS_MAX
 from app.core.placement.cluster_map import blob_id_of, profile_number_of
 from tests.chaos.cluster import linear, storage

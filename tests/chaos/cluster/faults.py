@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from app.cli.admin.client import RequestRefused
-from app.cli.serve.local_cluster import FILE_HOST, GATEWAY, MANAGER
+from app.cli.serve.role_plan import FILE_HOST, GATEWAY, MANAGER
 from tests.chaos.cluster.links import BREAK, DELAY, HOLD
 from tests.chaos.cluster.under_test import DATABASE, ClusterUnderTest
 

@@ -13,7 +13,8 @@ import time
 from pathlib import Path
 from typing import Final
 
-from app.cli.serve.local_cluster import GATEWAY, ClusterSize
+from app.cli.serve.local_cluster import ClusterSize
+from app.cli.serve.role_plan import GATEWAY
 from tests.chaos.cluster.run import make_bucket
 from tests.chaos.cluster.under_test import QUICK, ClusterUnderTest
 from tests.support import environment

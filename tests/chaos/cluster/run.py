@@ -4,7 +4,8 @@ import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from app.cli.serve.local_cluster import FILE_HOST, ClusterSize
+from app.cli.serve.local_cluster import ClusterSize
+from app.cli.serve.role_plan import FILE_HOST
 from tests.chaos.cluster import checks
 from tests.chaos.cluster.faults import Faults
 from tests.chaos.cluster.history import Outcome

@@ -14,7 +14,7 @@ from pathlib import Path
 from app.adapters.metadata import mysql
 from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index import Index
-from app.cli.serve.local_cluster import FILE_HOST, GATEWAY
+from app.cli.serve.role_plan import FILE_HOST, GATEWAY
 from app.core.errors import Corrupt, Missing
 from app.core.placement.cluster_map import blob_id_of
 from tests.chaos.cluster.under_test import ClusterUnderTest

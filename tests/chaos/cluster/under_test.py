@@ -15,18 +15,9 @@ from typing import Any
 
 from app.cli.admin.client import RequestRefused
 from app.cli.serve import local_cluster
-from app.cli.serve.local_cluster import (
-    FILE_HOST,
-    GATEWAY,
-    MANAGER,
-    ClusterProcess,
-    ClusterSize,
-    LocalCluster,
-    Member,
-    PlanOptions,
-    claim_directory,
-    write_plan,
-)
+from app.cli.serve.local_cluster import ClusterSize, LocalCluster, PlanOptions, claim_directory, write_plan
+from app.cli.serve.role_plan import FILE_HOST, GATEWAY, MANAGER, Member
+from app.cli.serve.role_processes import ClusterProcess
 from app.operations.node.data_dir import CannotStart
 from tests.chaos.cluster.clocks import Clocks
 from tests.chaos.cluster.links import Links

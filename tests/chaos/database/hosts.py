@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pymysql
 
-from app.cli.serve.local_cluster import ClusterProcess
+from app.cli.serve.role_processes import ClusterProcess
 from tests.chaos.mounted_disks import call
 from tests.support.cluster.galera import signal_session
 from tests.support.waiting import wait_until

@@ -14,7 +14,8 @@ import pymysql
 
 from app.adapters.galera.peers import Peers
 from app.adapters.node_tls import create_identity
-from app.cli.serve.local_cluster import GATEWAY, ClusterSize
+from app.cli.serve.local_cluster import ClusterSize
+from app.cli.serve.role_plan import GATEWAY
 from app.core.database_members import Phase
 from tests.chaos.cluster import checks
 from tests.chaos.cluster.run import make_bucket

@@ -16,7 +16,8 @@ from typing import Any
 
 from app.cli.admin.client import AdminClient, AdminCredentials, RequestRefused
 from app.cli.serve import local_cluster
-from app.cli.serve.local_cluster import ClusterProcess, ClusterSize, LocalCluster, PlanOptions, is_ready, write_plan
+from app.cli.serve.local_cluster import ClusterSize, LocalCluster, PlanOptions, write_plan
+from app.cli.serve.role_processes import ClusterProcess, is_ready
 from app.core.limits import DEVICE_CHECK_SECONDS
 from tests.chaos.accidents.sandbox import call, mount_tmpfs, program
 from tests.chaos.operators.plans import OperatorPlan

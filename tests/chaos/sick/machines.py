@@ -5,7 +5,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from app.adapters.galera.peers import Peers
-from app.cli.serve.local_cluster import FILE_HOST, GATEWAY, HOST, MANAGER, ClusterSize, LocalCluster, Member
+from app.cli.serve.local_cluster import HOST, ClusterSize, LocalCluster
+from app.cli.serve.role_plan import FILE_HOST, GATEWAY, MANAGER, Member
 from tests.chaos.cluster.links import Links
 from tests.chaos.cluster.switchboard import OUTER
 from tests.chaos.cluster.under_test import ClusterUnderTest

@@ -11,7 +11,8 @@ from functools import partial
 from itertools import pairwise, product
 
 from app.cli.admin.client import RequestRefused
-from app.cli.serve.local_cluster import GATEWAY, MANAGER, is_ready
+from app.cli.serve.role_plan import GATEWAY, MANAGER
+from app.cli.serve.role_processes import is_ready
 from app.core.database_members import exclusions
 from app.core.sick_members import Symptom, describe_symptom
 from tests.chaos.cluster import checks

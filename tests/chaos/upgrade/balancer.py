@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import count
 
-from app.cli.serve.local_cluster import is_ready
+from app.cli.serve.role_processes import is_ready
 
 Address = tuple[str, int]
 CHECK_SECONDS = 0.5

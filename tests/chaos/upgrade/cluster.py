@@ -8,19 +8,9 @@ from pathlib import Path
 
 from app.cli.admin.client import RequestRefused
 from app.cli.serve import local_cluster
-from app.cli.serve.local_cluster import (
-    FILE_HOST,
-    GATEWAY,
-    MANAGER,
-    ZAPFS,
-    ClusterSize,
-    LocalCluster,
-    PlanOptions,
-    claim_directory,
-    is_ready,
-    run_migration,
-    write_plan,
-)
+from app.cli.serve.local_cluster import ClusterSize, LocalCluster, PlanOptions, claim_directory, write_plan
+from app.cli.serve.role_plan import FILE_HOST, GATEWAY, MANAGER
+from app.cli.serve.role_processes import ZAPFS, is_ready, run_migration
 from app.runtime.durable_files import write_durably
 from app.runtime.process import die_with_parent
 from tests.chaos.upgrade.balancer import Balancer

@@ -14,7 +14,8 @@ from itertools import zip_longest
 from pathlib import Path
 from typing import Any
 
-from app.cli.serve.local_cluster import FILE_HOST, GATEWAY, MANAGER, ClusterSize
+from app.cli.serve.local_cluster import ClusterSize
+from app.cli.serve.role_plan import FILE_HOST, GATEWAY, MANAGER
 from app.runtime.durable_files import write_durably
 from tests.chaos.upgrade import releases
 from tests.chaos.upgrade.clients import Application, Load, client_of

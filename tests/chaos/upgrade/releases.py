@@ -9,7 +9,7 @@ from io import BytesIO
 from pathlib import Path
 from typing import Any
 
-from app.cli.serve.local_cluster import ZAPFS
+from app.cli.serve.role_processes import ZAPFS
 from app.config.settings import OLD_NAMES
 from tests.support.archive import unpack_archive
 from tests.support.server import ROOT

@@ -6,7 +6,8 @@ from dataclasses import dataclass
 from itertools import permutations
 from pathlib import Path
 
-from app.cli.serve.local_cluster import FILE_HOST, GATEWAY, MANAGER, ClusterSize
+from app.cli.serve.local_cluster import ClusterSize
+from app.cli.serve.role_plan import FILE_HOST, GATEWAY, MANAGER
 from app.core.cluster.state import FORMATS
 from app.core.limits import FORMATS_SETTLE_SECONDS
 from tests.chaos.upgrade.clients import Application, Figures, Load, client_of

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from app.cli.serve.local_cluster import ZAPFS, ClusterProcess, is_ready
+from app.cli.serve.role_processes import ZAPFS, ClusterProcess, is_ready
 from app.runtime.process import die_with_parent
 from tests.chaos.upgrade.balancer import Balancer
 from tests.chaos.upgrade.clients import Application, Load, client_of

@@ -14,14 +14,8 @@ from threading import Event
 import pytest
 
 from app.adapters.cluster.local import StateFileFollower
-from app.cli.serve.local_cluster import (
-    GATEWAY,
-    MANAGER,
-    ClusterSize,
-    LocalCluster,
-    PlanOptions,
-    write_plan,
-)
+from app.cli.serve.local_cluster import ClusterSize, LocalCluster, PlanOptions, write_plan
+from app.cli.serve.role_plan import GATEWAY, MANAGER
 from tests.support.cluster.local_cluster import client
 from tests.support.ports import own_ports
 from tests.support.server import DEVELOPMENT, ROOT, ZAPFS, Server, clean_environment

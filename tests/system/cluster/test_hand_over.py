@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from app.cli.serve.local_cluster import is_ready
+from app.cli.serve.role_processes import is_ready
 from tests.support import sql_server
 from tests.support.backup.backups import zapfs
 from tests.support.ports import free_port

@@ -8,7 +8,8 @@ from html import unescape
 import pytest
 import requests
 
-from app.cli.serve.local_cluster import FILE_HOST, GATEWAY, MANAGER, ClusterSize, LocalCluster, PlanOptions, write_plan
+from app.cli.serve.local_cluster import ClusterSize, LocalCluster, PlanOptions, write_plan
+from app.cli.serve.role_plan import FILE_HOST, GATEWAY, MANAGER
 from tests.support.backup.backup_cluster import poll_pause
 from tests.support.identity.iam_users import web_sign_in
 from tests.support.identity.oidc_issuer import PATH, Issuer

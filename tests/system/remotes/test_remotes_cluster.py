@@ -15,7 +15,8 @@ import pymysql
 import pytest
 
 from app.cli.admin.client import AdminClient, AdminCredentials, RequestRefused
-from app.cli.serve.local_cluster import GATEWAY, ClusterSize, database_port
+from app.cli.serve.local_cluster import ClusterSize, database_port
+from app.cli.serve.role_plan import GATEWAY
 from app.core.snapshot_rules import SCHEDULES_CONFIG, Schedule, schedules_document
 from tests.chaos.cluster.under_test import GRACE_SECONDS, ClusterUnderTest
 from tests.chaos.replication import client_of

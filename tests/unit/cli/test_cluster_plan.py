@@ -8,9 +8,6 @@ import pytest
 
 from app.cli import main
 from app.cli.serve.local_cluster import (
-    FILE_HOST,
-    GATEWAY,
-    MANAGER,
     ClusterPlan,
     ClusterSize,
     PlanOptions,
@@ -18,6 +15,7 @@ from app.cli.serve.local_cluster import (
     settings_of_environment,
     write_plan,
 )
+from app.cli.serve.role_plan import FILE_HOST, GATEWAY, MANAGER
 from app.config import settings as config_settings
 from app.operations.node.data_dir import CannotStart
 from tests.support.ports import own_ports

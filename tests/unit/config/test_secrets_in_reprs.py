@@ -14,7 +14,8 @@ from app.adapters.raft import RaftConfig
 from app.adapters.storage.file_host_client import NodeIdentity
 from app.api.internal.blobs import PeerAuthentication
 from app.cli import command
-from app.cli.serve.local_cluster import ClusterPlan, ClusterSize, Member, PlanOptions
+from app.cli.serve.local_cluster import ClusterPlan, ClusterSize, PlanOptions
+from app.cli.serve.role_plan import Member
 from app.config import settings as config_settings
 from app.core.cluster.commands import SeedKey
 from app.operations.node.credentials import RootCredentials
