@@ -20,6 +20,7 @@ from app.adapters.cluster import state_file
 from app.adapters.cluster.state_file import to_json
 from app.adapters.kms.local import Sealer
 from app.core.cluster import ClusterState
+from app.core.cluster.machines import NO_ROSTER
 from app.core.cluster.origin import NO_ORIGIN
 from app.core.errors import Corrupt
 from app.core.limits import (
@@ -43,6 +44,7 @@ class BackupFormat:
     def encode(self, state: ClusterState, now_ms: int) -> bytes:
         """The backup of a state."""
         contents = replace(state, outcomes={}, managers={}, staged=None, restored="", imported="", origin=NO_ORIGIN)
+        contents = replace(contents, roster=NO_ROSTER, machine_reports={})  # like the managers, they are not restored
         body = zstandard.ZstdCompressor(level=3, write_checksum=True).compress(state_file.StateCodec().encode(contents))
         head = {
             "key": self._sealer.key_ids[0],

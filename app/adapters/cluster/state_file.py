@@ -25,6 +25,7 @@ from typing import Any, Final, NamedTuple, get_args, get_origin, get_type_hints
 from blake3 import blake3
 
 from app.core.cluster import Account, ClusterState, Command, Entity, KmsKey, Limits, Outcome, build_state
+from app.core.cluster.machines import MachineReport, Roster
 from app.core.cluster.origin import NO_ORIGIN, Origin
 from app.core.cluster.remotes import Remote, Tier
 from app.core.cluster.state import ENTITY_FIELDS, FORMATS, Staged, without_indices
@@ -157,6 +158,9 @@ class StateCodec:
             head["imported"] = state.imported
         if state.silences:
             head["silences"] = to_json(state.silences)
+        if state.roster.revision:
+            head["roster"] = to_json(state.roster)
+            head["machine_reports"] = to_json(state.machine_reports)
         if state.staged is not None:
             staged = StateCodec().encode(state.staged.contents).decode("ascii")
             head["staged"] = [state.staged.restore_id, state.staged.pieces, staged]
@@ -219,6 +223,8 @@ class StateCodec:
             limits=limits,
             restored=head.get("restored", ""),
             origin=from_json_reader(Origin)(head.get("origin", {})),
+            roster=from_json_reader(Roster)(head.get("roster", {})),
+            machine_reports=from_json_reader(Mapping[str, MachineReport])(head.get("machine_reports", {})),
             imported=head.get("imported", ""),
             formats=int(head.get("formats", 0)),
             remotes={name: _remote(value) for name, value in head.get("remotes", {}).items()},

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from app.core.cluster.machines import MachineReport, Roster
 from app.core.cluster.origin import NO_ORIGIN, Origin
 from app.core.cluster.remotes import Remote, Tier
 from app.core.cluster.state import (
@@ -218,7 +219,24 @@ class RaiseFormats:
     formats: int
 
 
-ManagerCommand = PutManagerAddress | RemoveManagerAddress | RaiseFormats
+@dataclass(frozen=True, slots=True)
+class PutRoster:
+    """Replace the machines, unless another change has taken this revision."""
+
+    command_id: str
+    roster: Roster
+
+
+@dataclass(frozen=True, slots=True)
+class PutMachineReport:
+    """Record what a machine has applied."""
+
+    command_id: str
+    name: str
+    report: MachineReport
+
+
+ManagerCommand = PutManagerAddress | RemoveManagerAddress | RaiseFormats | PutRoster | PutMachineReport
 
 
 # Restoring a backup into an empty control state: BeginRestore, any number of RestorePiece, EndRestore.

@@ -188,6 +188,8 @@ def _end_restore(state: ClusterState, command: EndRestore) -> ClusterState:
         database_id=contents.database_id,
         placement=contents.placement,
         managers=state.managers,
+        roster=state.roster,
+        machine_reports=state.machine_reports,
         formats=state.formats,
         limits=contents.limits,
         restored=command.restore_id,

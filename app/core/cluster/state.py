@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple, TypeVar
 
+from app.core.cluster.machines import NO_ROSTER, MachineReport, Roster
 from app.core.cluster.origin import NO_ORIGIN, Origin
 from app.core.cluster.people import NOT_EXTERNAL, ExternalIdentity, Person, member_rule
 from app.core.cluster.remotes import Remote, Tier
@@ -476,6 +477,8 @@ EXTERNAL_USERS: Final = 7
 """Level of formats: users of identity providers, and external members of groups."""
 ZONES: Final = 8
 """Level of formats: layouts keep their tolerance of zone failures, and the command SpreadOverZones."""
+MACHINES: Final = 8
+"""Level of formats: the roster of `zapfs node`, and its commands."""
 SERVER_FORMATS: Final = 7
 """The level that a single server records. Later ones concern only clusters, and would prevent a rollback."""
 FORMATS: Final = ZONES
@@ -527,6 +530,8 @@ class ClusterState:
     silences: tuple[Silence, ...] = ()
     imported: str = ""
     origin: Origin = NO_ORIGIN
+    roster: Roster = NO_ROSTER
+    machine_reports: Mapping[str, MachineReport] = field(default_factory=dict)  # by machine name
 
     @property
     def written_formats(self) -> int:

@@ -20,6 +20,7 @@ from app.core.cluster.commands import (
 from app.core.cluster.entity_transitions import ENTITY_TRANSITIONS, change_entity, with_renamed_entity
 from app.core.cluster.key_deletion import KEY_DELETION_TRANSITIONS, destroyed_key_count, existing_kms_key
 from app.core.cluster.layout_transitions import with_upgraded_layout
+from app.core.cluster.machine_transitions import MACHINE_TRANSITIONS
 from app.core.cluster.remotes import SEALED_AS
 from app.core.cluster.restore_transitions import RESTORE_TRANSITIONS
 from app.core.cluster.state import (
@@ -394,6 +395,7 @@ _TRANSITIONS: Final[Mapping[type, Callable[[ClusterState, Any], ClusterState]]] 
     **layout_transitions.LAYOUT_TRANSITIONS,
     **KEY_DELETION_TRANSITIONS,
     **MANAGER_TRANSITIONS,
+    **MACHINE_TRANSITIONS,
     commands.PutSilence: _put_silence,
     commands.RemoveSilence: _remove_silence,
     **remote_transitions.REMOTE_TRANSITIONS,

@@ -1,0 +1,155 @@
+"""The machines that `zapfs node` runs, as the control state records them. Manual: docs/internals/nodes.md.
+
+Names of classes and fields are part of stored formats.
+"""
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+GRPC_PORT: Final = 8050
+RAFT_PORT: Final = 8051
+ADMIN_PORT: Final = 8060
+BLOB_PORT: Final = 8081
+S3_PORT: Final = 8082
+GATEWAY_OPS_PORT: Final = 8085
+FILE_OPS_PORT: Final = 8086
+DATABASE_PORT: Final = 8306  # not 3306, on which Debian starts a MariaDB when its package is installed
+
+NAME_PATTERN: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,38}[a-z0-9])?")
+VOTING_NODES: Final = 3
+MACHINES_MAX: Final = 255  # as many as file hosts
+TOKENS_MAX: Final = 512  # used ones included, which are kept for a day after they expire
+_FORMER_GATEWAYS_MAX: Final = 64
+TOKEN_SECONDS: Final = 3_600
+TOKEN_SECONDS_MAX: Final = 86_400
+
+ANNOUNCED: Final = "announced"
+"""In the list of database members, but not started before all running members have saved that list."""
+VOTING: Final = "voting"
+RESIGNING: Final = "resigning"
+"""Still in that list, but its member is stopped, so that it has no unique writes when it leaves the list."""
+
+
+@dataclass(frozen=True, slots=True)
+class Machine:
+    """One machine. A replacement keeps `name` and `file_host`."""
+
+    name: str
+    address: str  # an IP address
+    zone: str
+    public_key: str  # identifies the installation; hex
+    number: int = 0  # the roster's revision at which it joined
+    is_full: bool = True  # otherwise it only stores data, and has no master key
+    devices: int = 0  # their number when it joined
+    file_host: str = ""  # the node ID
+    vote: str = ""  # ANNOUNCED, VOTING, RESIGNING, or "" without a manager and a database member
+    is_new: bool = True  # its devices have not been added yet
+    is_leaving: bool = False
+
+    @property
+    def manager(self) -> str:
+        """The node ID of its manager. Raft never accepts a name again."""
+        return f"manager-{self.name}-{self.number}"
+
+    @property
+    def gateway(self) -> str:
+        return f"gateway-{self.name}"
+
+    @property
+    def database(self) -> str:
+        """The name of its database member."""
+        return self.at(DATABASE_PORT)
+
+    def at(self, port: int) -> str:
+        """HOST:PORT."""
+        return f"[{self.address}]:{port}" if ":" in self.address else f"{self.address}:{port}"
+
+
+@dataclass(frozen=True, slots=True)
+class JoinToken:
+    """Any node can change the control state, so only the terms in `sealed` decide what a token grants."""
+
+    token_id: str
+    sealed: bytes  # under the master key; empty once it is revoked
+    expires_ms: int
+    used_by: str = ""  # the public key of the only machine that may repeat its join
+
+
+@dataclass(frozen=True, slots=True)
+class Restarts:
+    """Machines restart one at a time. One that is not in `queue` restarts only its gateway in its turn."""
+
+    queue: tuple[str, ...] = ()
+    allow_downtime: bool = False
+    turn: str = ""  # a machine's name
+    turn_number: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Roster:
+    """The machines of a cluster. Revision 0 means that `zapfs node` does not run this cluster."""
+
+    revision: int = 0
+    machines: tuple[Machine, ...] = ()
+    tokens: tuple[JoinToken, ...] = ()
+    former_managers: tuple[str, ...] = ()  # of machines that were replaced or removed, until they have left Raft
+    former_gateways: tuple[str, ...] = ()  # the most recent ones, which must not be reported as down
+    restarts: Restarts = Restarts()
+    is_spread: bool = False  # the objects from before the third file host have been scheduled for conversion
+    former_profiles: tuple[int, ...] = ()  # the numbers of those objects' profiles, until they are retired
+    waiting_for: str = ""  # why the next step cannot be taken
+
+    @property
+    def voters(self) -> list[Machine]:
+        """The machines in the list of database members."""
+        return [machine for machine in self.machines if machine.vote]
+
+    @property
+    def members(self) -> tuple[str, ...]:
+        """The list of database members."""
+        return tuple(machine.database for machine in self.voters)
+
+    def named(self, name: str) -> Machine | None:
+        return next((machine for machine in self.machines if machine.name == name), None)
+
+    def with_key(self, public_key: str) -> Machine | None:
+        return next((machine for machine in self.machines if machine.public_key == public_key), None)
+
+    def with_machines(self, *changed: Machine) -> "Roster":
+        """With machines added, or in place of those of the same names."""
+        by_name = {machine.name: machine for machine in (*self.machines, *changed)}
+        gateways = {machine.gateway for machine in changed}
+        former = tuple(name for name in self.former_gateways if name not in gateways)
+        return replace(self, machines=tuple(by_name.values()), former_gateways=former)
+
+    def without(self, machine: Machine) -> "Roster":
+        """Without a machine, whose manager is then removed and whose restart is cancelled."""
+        restarts = replace(
+            self.restarts,
+            queue=tuple(name for name in self.restarts.queue if name != machine.name),
+            turn="" if self.restarts.turn == machine.name else self.restarts.turn,
+        )
+        return replace(
+            self,
+            machines=tuple(other for other in self.machines if other.name != machine.name),
+            former_managers=(*self.former_managers, machine.manager) if machine.vote else self.former_managers,
+            former_gateways=(*self.former_gateways, machine.gateway)[-_FORMER_GATEWAYS_MAX:],
+            restarts=restarts,
+        )
+
+
+NO_ROSTER: Final = Roster()
+
+
+@dataclass(frozen=True, slots=True)
+class MachineReport:
+    """What a machine has applied. It changes rarely."""
+
+    number: int = 0  # as in Machine
+    release: str = ""
+    members: tuple[str, ...] = ()  # the list of database members that it has saved durably
+    gateway_members: tuple[str, ...] = ()  # the list with which its gateway was started
+    turn_number: int = 0  # of its last finished restart
+    settings: Mapping[str, str] = field(default_factory=dict)  # digests of those that must agree, unless default
