@@ -47,6 +47,24 @@ class ClusterSettings(ListenerSettings):
         "you rotate cluster_secret.",
         secret=True,
     )
+    database_secret: bytes = setting(
+        (CLUSTER, (GATEWAY, DATABASE_MEMBER)),
+        form.optional_key32,
+        b"",
+        "BASE64",
+        "32 random bytes that replace cluster_secret in the certificates of database members, so that file hosts "
+        "cannot join the database. Must be the same on all members and gateways. `zapfs node` generates it.",
+        secret=True,
+        rare=True,
+    )
+    node_dir: Path | None = setting(
+        (CLUSTER, (*CLUSTER_ROLES, DATABASE_MEMBER)),
+        form.path,
+        None,
+        "PATH",
+        "Directory of the `zapfs node` that runs this role. That command sets it.",
+        rare=True,
+    )
     node_tls: str = setting(
         (CLUSTER, (GATEWAY, FILE_HOST)),
         form.node_tls,

@@ -116,6 +116,8 @@ def decide(own: Report, earlier: Reports, latest: Reports, without: Collection[s
     if symptom := exclusions(latest).get(own.name):
         return _wait(f"{_excluded_because(symptom)}. It rejoins when the other members' probes succeed again")
     if synced := [report for report in latest.values() if report.phase is Phase.SYNCED]:
+        if own.data is Data.INTACT and not any(own.name in report.members for report in synced):
+            return _wait("it is not in the database_members of the running members, so it may have been replaced")
         return _decide_join(own, max(synced, key=lambda report: report.lineage.generation))
     needed = [name for name in own.members if name not in without]
     if missing := [name for name in needed if name not in latest]:

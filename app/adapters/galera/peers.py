@@ -20,7 +20,7 @@ from typing import Any, Final
 from app.adapters.galera.configuration import MemberAddress
 from app.adapters.node_tls import TlsIdentity, socket_context
 from app.core.database_members import Data, MemberLineage, Phase, Report
-from app.core.limits import KIB
+from app.core.limits import DATABASE_MEMBERS_MAX, KIB
 from app.core.sick_members import Vote
 
 _SECONDS_MAX: Final = 3.0
@@ -136,9 +136,13 @@ class Peers:
     def __init__(self, members: Sequence[str], identity: TlsIdentity) -> None:
         self._members = members
         self._context = socket_context(identity, server=False)
-        self._threads = ThreadPoolExecutor(max(1, len(members)))
+        self._threads = ThreadPoolExecutor(max(DATABASE_MEMBERS_MAX, len(members)))  # each starts when it is needed
         self._asked: dict[str, Future[Report]] = {}
         self.failures: dict[str, str] = {}
+
+    def set_members(self, members: Sequence[str]) -> None:
+        """Ask these from now on. Not during `collect`."""
+        self._members = members
 
     def collect(self, without: Collection[str] = ()) -> dict[str, Report]:
         """The reports of those that respond in time. Each was created after this call began."""

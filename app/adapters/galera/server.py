@@ -109,6 +109,10 @@ class MemberServer:
         self._process: subprocess.Popen[bytes] | None = None
         self._session = AdministratorSession(local)
 
+    def set_members(self, members: tuple[str, ...]) -> None:
+        """For the next `configure`. A running server accepts new members without it."""
+        self._options = replace(self._options, members=members)
+
     def configure(self, lineage: MemberLineage, donors: Sequence[str] = ()) -> None:
         """Write the server's files. Members of different branches get different cluster names, so that Galera never
         merges them. Raises StoreError, and OSError if the listen address cannot be resolved."""

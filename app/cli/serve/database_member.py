@@ -9,9 +9,11 @@ import os
 import signal
 import socket
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -35,7 +37,9 @@ from app.operations.database.member_supervisor import MemberSupervisor
 from app.operations.database.member_watch import MemberWatch
 from app.operations.node import data_dir
 from app.operations.node.data_dir import CannotStart, InvalidSetting
+from app.operations.node.node_directory import NodeDirectory
 from app.runtime import process, service_manager
+from app.runtime.durable_files import write_durably
 from app.runtime.new_directories import is_litter
 from app.runtime.telemetry.log import Log
 from app.runtime.telemetry.tolerated import send_warnings_to
@@ -74,6 +78,8 @@ def synced_check(settings: Settings) -> Callable[[], bool]:
 
 
 def _identity(settings: Settings) -> TlsIdentity:
+    if settings.database_secret:
+        return create_identity(settings.database_secret, "database")
     return create_identity(settings.cluster_secret, "database", settings.cluster_secret_secondary)
 
 
@@ -99,6 +105,8 @@ def _serve(settings: Settings, identity: TlsIdentity) -> int:
     except StoreError as error:
         raise InvalidSetting(str(error)) from error
     claim_directory(directory)
+    if settings.node_dir:
+        mark_first_start(NodeDirectory(settings.node_dir), directory, len(options.members))
     listener = _listen(options)
     process.adopt_orphans()
     process.raise_open_file_limit()
@@ -122,14 +130,63 @@ def _serve(settings: Settings, identity: TlsIdentity) -> int:
             serve_probes(
                 listen(settings.database_probe_bind, settings.backlog, "probe"), lambda: supervisor.respond(())
             )
-        context = socket_context(identity, server=False)
-        probes = {name: LinkProbe(name, context, time.monotonic) for name in others}
-        watch = MemberWatch(probes, Evictor(local), write_log)
-        serve_reports(listener, identity, lambda without: watch.annotate(supervisor.respond(without)))
-        watch.start(lambda: watch.annotate(supervisor.respond(())), supervisor.stopping)
+        members = _WatchedMembers(settings, supervisor, partial(Evictor, local), identity, write_log)
+        supervisor.members = members.current
+        serve_reports(listener, identity, members.respond)
         service_manager.notify("READY=1")
         supervisor.run()
     return 0
+
+
+class _WatchedMembers:
+    """The list of members and their probes. Under `zapfs node`, the list follows the machine's saved roster."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        supervisor: MemberSupervisor,
+        evictor: Callable[[], Evictor],
+        identity: TlsIdentity,
+        log: Callable[[str, str, str], None],
+    ) -> None:
+        self._name = _own_name(settings)
+        self._members = settings.database_members
+        self._node_dir = settings.node_dir
+        self._supervisor = supervisor
+        self._evictor = evictor
+        self._context = socket_context(identity, server=False)
+        self._log = log
+        self._start_watch()
+
+    def respond(self, without: Sequence[str] = ()) -> Report:
+        return self._watch.annotate(self._supervisor.respond(without))
+
+    def current(self) -> tuple[str, ...]:
+        """Raises OSError and StoreError."""
+        if self._node_dir is None:
+            return self._members
+        members = NodeDirectory(self._node_dir).read_roster().members
+        if members != self._members and self._name in members:  # otherwise the node is about to stop this member
+            self._members = members
+            self._ending.set()
+            self._watch.close()
+            self._start_watch()
+        return self._members
+
+    def _start_watch(self) -> None:
+        probes = {name: LinkProbe(name, self._context, time.monotonic) for name in self._members if name != self._name}
+        self._watch = MemberWatch(probes, self._evictor(), self._log)
+        self._ending = threading.Event()
+        self._watch.start(self.respond, self._ending)
+
+
+def mark_first_start(node: NodeDirectory, directory: MemberDirectory, members: int) -> None:
+    """A machine's first member has never had a write, unlike one that has lost its files. Marked as an interrupted
+    copy, it does not keep a stopped database from starting. Raises OSError."""
+    if not node.member_file.exists():
+        if members > 1 and directory.examine()[0] is Data.EMPTY:
+            directory.begin_copy()
+        write_durably(node.member_file, b"")
 
 
 def claim_directory(directory: MemberDirectory) -> int:

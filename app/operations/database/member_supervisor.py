@@ -77,6 +77,8 @@ class MemberSupervisor:
         self._order: tuple[Sequence[str], float] = (), 0.0
         self._position = GaleraPosition()
         self._failed_starts = 0
+        self.members: Callable[[], tuple[str, ...]] = lambda: report.members
+        """The current list of members. Called in the main thread before each round of reports."""
 
     def respond(self, without: Sequence[str]) -> Report:
         """The member's report. `without`: an operator's order, if not empty."""
@@ -253,6 +255,12 @@ class MemberSupervisor:
         return is_admitted
 
     def _collect(self) -> Reports:
+        members = self.members()
+        if members != self._report.members:
+            self._peers.set_members([name for name in members if name != self._report.name])
+            self._server.set_members(members)
+            self._report = replace(self._report, members=members)
+            self._log("info", "database members changed", ", ".join(members))
         return self._peers.collect() | {self._report.name: self._report}
 
     def _without(self) -> Sequence[str]:

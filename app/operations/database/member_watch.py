@@ -54,13 +54,26 @@ class MemberWatch:
         self._checked_s = 0.0
         self._excluded: Mapping[str, str] = {}
         self._published: tuple[list[PeerRow], float] = [], 0.0
+        self._threads: list[threading.Thread] = []
 
     def start(self, own: Callable[[], Report], stopping: threading.Event) -> None:
         """Start the threads. `own()`: the member's current report."""
         for name in self._probes:
-            threading.Thread(target=self._probe, args=(name, stopping), daemon=True).start()
+            self._threads.append(threading.Thread(target=self._probe, args=(name, stopping), daemon=True))
         if self._probes:
-            threading.Thread(target=self._act, args=(own, stopping), daemon=True).start()
+            self._threads.append(threading.Thread(target=self._act, args=(own, stopping), daemon=True))
+        for thread in self._threads:
+            thread.start()
+
+    def close(self) -> None:
+        """Wait for the threads, after `stopping` was set, and close the connections."""
+        for thread in self._threads:
+            thread.join()
+        for probe in self._probes.values():
+            probe.close()
+        if self._isolated_s is not None:
+            self._evictor.isolate(is_isolated=False)
+        self._evictor.close()
 
     def annotate(self, report: Report) -> Report:
         """Add the member's current vote and the exclusions to its report. May be called from any thread."""

@@ -57,6 +57,8 @@ def database_address(settings: StorageOptions) -> MysqlAddress:
     address = parse_mysql_url(settings.metadata_url)
     if not settings.metadata_verify_members:
         return address
+    if settings.database_secret:
+        return replace(address, authority=_authority(settings.database_secret, b""))
     return replace(address, authority=_authority(settings.cluster_secret, settings.cluster_secret_secondary))
 
 

@@ -1,0 +1,111 @@
+"""The directory of `zapfs node`: the machine's identity and secrets, the roster, and a directory for each role."""
+
+import json
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+from app.adapters.cluster.state_file import from_json_reader, to_json
+from app.core.cluster.machines import MachineReport, Roster
+from app.core.errors import Corrupt
+from app.operations.node.data_dir import DataDir
+from app.runtime.durable_files import write_durably, write_volatile
+
+_Record = TypeVar("_Record")
+_RECEIVED: Final = "roster.json"
+
+
+@dataclass(frozen=True, slots=True)
+class NodeRecord:
+    """What `init` or `join` has established. A storage-only machine has no database secrets."""
+
+    public_key: str
+    devices: tuple[str, ...]
+    cluster_secret: str = field(repr=False)
+    database_password: str = field(default="", repr=False)
+    database_secret: str = field(default="", repr=False)
+    is_founding: bool = False  # `init` has asked for a new cluster, and its manager has not confirmed it yet
+    server: str = ""  # the data directory of a server that has not been taken over completely
+    migrated_by: str = ""  # the release for which the schema is known to be current
+
+
+@dataclass(frozen=True, slots=True)
+class NodeDirectory:
+    """Methods raise OSError, and Corrupt for a file that cannot be parsed."""
+
+    root: Path
+
+    @property
+    def record_file(self) -> Path:
+        """Written last by `init` and `join`: with it, the machine belongs to a cluster."""
+        return self.root / "node.json"
+
+    @property
+    def key_file(self) -> Path:
+        """The private key with which the machine joined. An interrupted join is repeated with the same one."""
+        return self.root / "join.key"
+
+    @property
+    def master_key_file(self) -> Path:
+        return self.root / "master.key"
+
+    @property
+    def tokens_file(self) -> Path:
+        """The tokens that `init` created, until the third machine has joined."""
+        return self.root / "join-tokens"
+
+    @property
+    def member_file(self) -> Path:
+        """Exists once the machine has had a database member."""
+        return self.root / "database-created"
+
+    @property
+    def status_file(self) -> Path:
+        """What the running node waits for; empty once all its roles have been ready."""
+        return self.root / "status"
+
+    def read_record(self) -> NodeRecord:
+        return _read(self.record_file, NodeRecord)
+
+    def write_record(self, record: NodeRecord) -> None:
+        write_durably(self.record_file, _encode(record).encode())
+
+    def read_roster(self) -> Roster:
+        """The database restarts from this copy, without the managers."""
+        return _read(self.root / "roster.json", Roster)
+
+    def write_roster(self, roster: Roster) -> None:
+        write_durably(self.root / "roster.json", _encode(roster).encode())
+
+    def read_report(self) -> MachineReport:
+        return _read(self.root / "report.json", MachineReport)
+
+    def write_report(self, report: MachineReport) -> None:
+        """The roles send it to the managers. Every start writes it again."""
+        write_volatile(self.root / "report.json", _encode(report))
+
+
+def received_roster_file(data_dir: Path) -> Path:
+    """The file in which a role passes the newest roster to its node."""
+    return DataDir(data_dir).run / _RECEIVED
+
+
+def write_received_roster(data_dir: Path, roster: Roster) -> None:
+    write_volatile(received_roster_file(data_dir), _encode(roster))
+
+
+def read_received_roster(data_dir: Path) -> Roster:
+    return _read(received_roster_file(data_dir), Roster)
+
+
+def _encode(record: Any) -> str:
+    return json.dumps(to_json(record), indent=1) + "\n"
+
+
+def _read(path: Path, kind: type[_Record]) -> _Record:
+    content = path.read_bytes()
+    try:
+        record: _Record = from_json_reader(kind)(json.loads(content))  # type: ignore[arg-type]
+    except (LookupError, TypeError, ValueError, AttributeError) as error:
+        raise Corrupt(f"{path} is damaged, or was written by a later release ({type(error).__name__})") from error
+    return record
