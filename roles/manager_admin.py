@@ -44,6 +44,7 @@ from app.services.iam.iam import Accounts, Iam
 from app.services.kms import KmsKeys
 from roles.admin import admin_api, console, key_scans, live, node_health, routing
 from roles.admin.console import ConsoleDeps
+from roles.admin.machines import JoinRoute, ManagedMachines
 from roles.admin.nodes import nodes_of_cluster
 from roles.control import cluster_client
 from roles.control.cluster_client import follow_managers, manager_access
@@ -68,15 +69,17 @@ def build(config: InheritedConfig) -> Application:
     cluster = follow_managers(running, own_grpc_address(settings))
     sealer = build_sealer(running)
     authenticator = admin_api.build_authenticator(running, cluster, sealer)
-    api = _admin_api(running, cluster, sealer)
+    joins = JoinRoute()
+    api = _admin_api(running, cluster, sealer, joins)
     flask = admin_application(authenticator, api, lambda error: running.log.failure("admin request failed", error))
+    joins.add_to(flask)
     routing.add(flask, running, cluster, sealer, MANAGER)
     deps = ConsoleDeps(cluster, sealer, authenticator, api.endpoints, nodes_of_cluster(cluster))
     console.add(flask, running, deps)
     return Application(flask.wsgi_app, running)
 
 
-def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer) -> AdminApi:
+def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer, joins: JoinRoute) -> AdminApi:
     """The endpoints of a manager."""
     settings = running.config.settings
     submitter = credentials.command_submitter(cluster, CLOCK_AND_IDS)
@@ -90,7 +93,7 @@ def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer) -
     running.run_every("health", limits.HEARTBEAT_SECONDS, nodes.refresh).run_now()
     status = ClusterStatus(cluster, nodes, now_ms, rollout.managers, redundancy_file.open_history(running))
     running.run_every("redundancy", limits.HEARTBEAT_SECONDS, lambda: status.observe(is_current=nodes.is_current()))
-    changes, membership = ClusterChanges(submitter, nodes), ManagerMembership(cluster)
+    changes = ClusterChanges(submitter, nodes)
     raft = _RaftStatusPoller(settings)
     running.at_end(raft.core.close)
     running.run_every("managers", limits.HEARTBEAT_SECONDS, raft.poll)
@@ -98,15 +101,14 @@ def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer) -
     health = node_health.registry(running, cluster, partial(_readiness, cluster))
     status.verdict = health.verdict
     components = [
+        ManagedMachines(running, cluster, nodes, rollout.managers).start(status, sealer, leads, joins),
         Component("control state", gauges=partial(cluster_client.control_state_gauges, cluster)),
-        Component("managers", manager_endpoints(membership), raft.gauges),
+        Component("managers", manager_endpoints(ManagerMembership(cluster)), raft.gauges),
         Component(
             DEVICES, cluster_endpoints(status, changes, Rehearsal(submitter, nodes)), status.gauges, status.conditions
         ),
-        Component(
-            "health",
-            [*health_endpoints(health.verdict, Silences(submitter, now_ms)), *stop_check_endpoints(nodes.stop_check)],
-        ),
+        Component("health", health_endpoints(health.verdict, Silences(submitter, now_ms))),
+        Component("stop check", stop_check_endpoints(nodes.stop_check)),
         *backups,
     ]
     return AdminApi(

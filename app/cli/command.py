@@ -20,6 +20,7 @@ from typing import Any, Final
 from app.cli.backup import arguments as backup_arguments
 from app.cli.login import arguments as login_arguments
 from app.cli.minio_start import environment as minio_environment
+from app.cli.node import arguments as node_arguments
 from app.cli.output import EXIT_INTERRUPTED, EXIT_PIPE_CLOSED, OutputFailed, print_error, print_lines
 from app.cli.serve.role_start import serve_role
 from app.config import reference, volume
@@ -102,9 +103,15 @@ def _run_command(given: argparse.Namespace) -> int:
     try:
         if given.command == SERVER:
             return _start_server(given)
+        if given.command == "node":
+            from app.cli.node import command as node
+
+            return node.run(given, _flags(given))
         needs_keys = vars(given).get("from_sqlite") or vars(given).get("delete_minio_files")
         environment = _environment("database" if needs_keys else given.command, given.config)
         settings = resolve_settings(_flags(given), environment, given.config)
+        if given.command not in ROLES:
+            settings = node_arguments.settings_of_role(given, settings, _flags(given))
     except SettingsError as error:
         for mistake in error.mistakes:
             print_error(mistake)
@@ -305,6 +312,7 @@ def _add_all_commands(commands: "argparse._SubParsersAction[_Parser]") -> None:
     commands.add_parser("version", help="print the version")
     for role in ROLES:
         _add_role(commands, role)
+    node_arguments.add_commands(commands, _add_settings)
     add_cluster_arguments(commands.add_parser("cluster", help="run a complete cluster on this machine, for evaluation"))
     migrate = commands.add_parser(
         "migrate", help=("apply schema migrations to the metadata database before you start newer gateways")

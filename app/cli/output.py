@@ -167,6 +167,7 @@ def format_status(response: Row) -> list[str]:
         f"cluster     {response['cluster_id'] or 'not bootstrapped yet'}",
         f"epoch       {response['epoch']}, control state version {response['version']}",
         f"healed      {healed}",
+        *([f"machines    {response['machines']['summary']}"] if "machines" in response else []),
         *_redundancy_of_cluster(response.get("redundancy")),
         *_zones(response.get("zones")),
         *_metadata(response.get("metadata"), 12, problems=False),

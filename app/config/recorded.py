@@ -4,7 +4,7 @@ A recovery file records them."""
 
 from typing import Final
 
-from app.config.settings import Settings, plain_value
+from app.config.settings import SETTINGS, Settings, plain_value
 
 _NAMES: Final = (
     "region",
@@ -29,6 +29,23 @@ _SCHEDULE: Final = (
     "server_backup_keep_weeks",
     "server_backup_bytes_per_s",
 )
+_SHARED_PREFIXES: Final = ("database_backup_", "gc_", "identity_", "ldap_", "lifecycle_", "oidc_")
+_SHARED: Final = (
+    *_NAMES,
+    *_SCHEDULE,
+    *("anonymous_access", "block_public_access", "cors_origins", "encrypt_by_default", "object_ownership"),
+    *("audit_s3", "audit_webhook", "node_out_after_s", "public_s3_url", "sse_c_over_http", "trusted_proxies"),
+)
+
+
+def shared_settings(settings: Settings) -> dict[str, object]:
+    """The settings that must be the same on all managers and gateways, unless they have their defaults."""
+    names = (name for name in SETTINGS if name in _SHARED or name.startswith(_SHARED_PREFIXES))
+    return {
+        name: plain_value(getattr(settings, name))
+        for name in names
+        if getattr(settings, name) != SETTINGS[name].default
+    }
 
 
 def recorded_settings(settings: Settings) -> dict[str, object]:

@@ -385,7 +385,7 @@ groups:
           or zapfs_condition{code=~"backup_hold_ended|recovery_file_outdated|rule_stopped|directory_unchecked"}
           or zapfs_condition{code=~"backup_not_scheduled|backup_outdated|managers_disagree"}
           or zapfs_condition{code=~"move_blocked|conversion_incomplete|duplicate_host|foreign_device|state_rolled_back"}
-          or zapfs_condition{code=~"layout_degraded|mixed_releases|node_tls_mismatch|gateway_down|database_disk_nearly_full"}
+          or zapfs_condition{code=~"layout_degraded|mixed_releases|node_tls_mismatch|settings_differ|gateway_down|database_disk_nearly_full"}
           or zapfs_condition{code="zone_tolerance_low"}
           or zapfs_condition{code=~"disk_full|disk_nearly_full|maintenance_paused|takeover_stalled|scrub_late|files_set_aside"})
         for: 1h

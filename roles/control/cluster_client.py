@@ -13,6 +13,7 @@ from app.config.settings import Settings
 from app.core.errors import Unavailable
 from app.core.health import codes
 from app.core.health.conditions import Condition
+from app.core.limits import HEARTBEAT_SECONDS
 from app.core.placement.cluster_map import NodeHealth
 from app.operations.node.data_dir import DataDir
 from roles.control.manager_agreement import CHECK_SECONDS, WATCH_SECONDS, ManagerAgreement
@@ -81,6 +82,10 @@ def follow_managers(running: WorkerProcess, *first: str, mirror: StateFileMirror
     )
     running.run_every("manager agreement", CHECK_SECONDS, lambda: agreement.recheck(cluster.state().cluster_id))
     state_files.start_verification(running, mirror.repair)
+    if settings.node_dir:
+        from roles.control.machine_link import MachineLink  # other installations do not load it
+
+        running.run_every("machine", HEARTBEAT_SECONDS, MachineLink(settings, cluster).step)
     running.at_end(mirror.close)
     running.at_end(cluster.close)
     return cluster

@@ -14,6 +14,7 @@ from flask import Flask
 from app.adapters.cluster.local import StateFileWriter
 from app.api.admin.app import AdminApi, AdminAuthenticator, admin_application
 from app.api.admin.cluster import cluster_endpoints, manager_endpoints
+from app.api.admin.machines import machine_endpoints
 from app.api.admin.probes import Probes
 from app.api.console.context import ConsoleParts, SessionKey
 from app.api.console.site import Authenticators, add_console
@@ -37,6 +38,8 @@ from app.services.auth.viewers import ViewerSeal
 from app.services.cluster.admin import ClusterStatus
 from app.services.cluster.changes import ClusterChanges, DeviceSelection
 from app.services.cluster.control_plane import ManagerMembership
+from app.services.cluster.machines.status import MachineStatus
+from app.services.cluster.machines.view import MachinesView
 from app.services.cluster.rehearsal import Rehearsal
 from app.services.context import ClockAndIds
 
@@ -151,11 +154,17 @@ class ConsoleCluster:
 
     # --- the console
 
+    def _machines_view(self) -> MachinesView:
+        return MachinesView(self.writer.state(), self.nodes, self.manager_releases())
+
     def _console(self, submitter, sources: ClockAndIds) -> Flask:
         store = SignedIn(self.writer, lambda key, sealed: SECRET)
+        machines = MachineStatus(self._machines_view, self.status.redundancy, now_ms)
+        self.status.machines = machines.summary
         endpoints = [
             *cluster_endpoints(self.status, self.changes, Rehearsal(submitter, self)),
             *manager_endpoints(ManagerMembership(self)),
+            *machine_endpoints(machines, None),
         ]
         gate = AdminAuthenticator(self.writer, store, sources)
         flask = admin_application(gate, AdminApi(Probes(str, lambda: (b"", "")), endpoints), _raise)

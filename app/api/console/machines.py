@@ -135,6 +135,7 @@ def _show_cluster(console: ConsoleContext) -> Response:
     shown, summary, *_, nodes, devices = _cluster_status(console)
     hosts = [node for node in nodes if node["role"] == "file" and node["devices"]]
     zones = _zones(hosts, devices)
+    has_machines = "machines" in summary and console.may("ListMachines")
     return console.page(
         "machines/cluster.html",
         tabs=tabs(console),
@@ -142,6 +143,7 @@ def _show_cluster(console: ConsoleContext) -> Response:
         redundancy=summary["redundancy"],
         summary=summary,
         zones=zones,
+        machines=console.admin("GET", "/v1/cluster/machines") if has_machines else None,
         troubles=_troubles(zones),
         removable=[] if summary["transition"] else [one["number"] for one in devices if _is_removable(one)],
         many=len(devices) > _DISKS_LARGE,

@@ -21,6 +21,7 @@ SUBJECTS: Final[Mapping[str, str]] = {
     "snapshot": "snapshots of buckets and their schedules",
     "limit": "quotas and rate limits of accounts and buckets",
     "cluster": "nodes, devices, storage classes and repair of a cluster",
+    "node": "machines of a cluster that `zapfs node` runs",
     "disk": "disks of a single server",
     "loss": "objects that cannot be read",
     "remote": "connections to other S3 servers",

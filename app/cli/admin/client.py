@@ -25,6 +25,8 @@ from app.cli import output
 from app.cli.admin.commands import find_command
 from app.cli.admin.policy_warnings import policy_warnings
 from app.cli.admin.spec import AdminCommand
+from app.cli.admin.spec import RequestRefused as RequestRefused
+from app.cli.admin.spec import ServerUnavailable as ServerUnavailable
 from app.cli.login.profiles import LoginFailed, has_login
 from app.cli.output import (
     EXIT_INTERRUPTED,
@@ -57,14 +59,6 @@ _SERVICE: Final = "zapfs"  # the service name in signatures: see app/api/admin/a
 _NEEDS_DEVICES: Final = "a single server supports storage profiles only when `devices` is set (--devices DIR)"
 _ENDPOINT_FORMS: Final = "HOST:PORT, http://HOST:PORT or https://HOST:PORT"
 _BUSY_STATUSES: Final = frozenset({429, 502, 503, 504, 507})
-
-
-class RequestRefused(Exception):
-    """The server responded with an error; the text is its code and message."""
-
-
-class ServerUnavailable(RequestRefused):
-    """There was no response, or the server is busy: the same request may succeed later."""
 
 
 class Absent(ServerUnavailable):

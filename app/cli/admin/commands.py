@@ -26,6 +26,7 @@ from app.cli.admin.kms_commands import KMS_COMMANDS, MASTER_KEY_COMMANDS
 from app.cli.admin.live_commands import AUDIT_COMMANDS, HISTORY, REQUESTS_COMMANDS, USAGE, WORK
 from app.cli.admin.migration_commands import MIGRATION_COMMANDS
 from app.cli.admin.migration_run import RUN_MIGRATION
+from app.cli.admin.node_commands import NODE_COMMANDS
 from app.cli.admin.remote_commands import REMOTE_COMMANDS
 from app.cli.admin.replication_commands import REPLICATION_COMMANDS
 from app.cli.admin.search_commands import DU, FIND
@@ -65,6 +66,7 @@ ADMIN_COMMANDS: Final[Mapping[str, Mapping[str, AdminCommand]]] = {
     "job": JOB_COMMANDS,
     "limit": LIMIT_COMMANDS,
     "cluster": {**CLUSTER_COMMANDS, "ok-to-stop": OK_TO_STOP, **MANAGER_COMMANDS},
+    "node": NODE_COMMANDS,
     "disk": DISK_COMMANDS,
     "loss": LOSS_COMMANDS,
     "remote": REMOTE_COMMANDS,

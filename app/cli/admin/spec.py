@@ -17,6 +17,14 @@ SendRequest = Callable[[str, str, RequestBody | None], Any]
 _Content = TypeVar("_Content")
 
 
+class RequestRefused(Exception):
+    """The server responded with an error; the text is its code and message."""
+
+
+class ServerUnavailable(RequestRefused):
+    """There was no response, or the server is busy: the same request may succeed later."""
+
+
 class _PathArguments(dict[str, str]):
     """Arguments for a path. A missing optional argument, which is always the last, is left out."""
 

@@ -33,12 +33,13 @@ class ForkedProcess:
     """A child process, with the methods of subprocess.Popen that the supervisor uses."""
 
     pid: int
-    channel: socket.socket
+    channel: socket.socket | None = None  # until it is started
     returncode: int | None = None
 
     def start(self, arguments: Sequence[str], environment: Mapping[str, str], descriptors: Sequence[int]) -> bool:
         """Run `python -m MODULE ...` in it. `descriptors`: the inherited configuration, its lock and its listener.
         Returns False if the process has already exited."""
+        assert self.channel is not None
         try:
             with self.channel:
                 socket.send_fds(self.channel, [b" "], descriptors)
@@ -63,7 +64,8 @@ class ForkedProcess:
 
     def discard(self) -> None:
         """End a process that was not started, and wait for it."""
-        self.channel.close()
+        if self.channel is not None:
+            self.channel.close()
         self.kill()
         self._wait(0)
 
@@ -96,7 +98,7 @@ def fork(roles: Sequence[str]) -> None:
     for role in roles:
         ours, theirs = socket.socketpair()
         if (pid := os.fork()) == 0:
-            for channel in (ours, *(other.channel for other in _waiting.values())):
+            for channel in (ours, *(other.channel for other in _waiting.values() if other.channel)):
                 channel.close()
             _leave_front_process(role, parent, theirs.fileno())
             _run(role, theirs)

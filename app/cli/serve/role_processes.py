@@ -7,10 +7,12 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Final
 
 import app
+from app.cli.serve.prefork import ForkedProcess
 from app.cli.serve.role_plan import DATABASE, FILE_HOST, GATEWAY, MANAGER, Member
 
 INHERITED_VARIABLES: Final = ("ZAPFS_LDAP_", "ZAPFS_OIDC_", "ZAPFS_IDENTITY_", "ZAPFS_AUDIT_")
@@ -18,17 +20,18 @@ INHERITED_VARIABLES: Final = ("ZAPFS_LDAP_", "ZAPFS_OIDC_", "ZAPFS_IDENTITY_", "
 STOP_ORDER: Final = (GATEWAY, FILE_HOST, MANAGER, DATABASE)
 """Each role needs those after it to finish its work."""
 _STEP_SECONDS: Final = 0.1
+_EXIT_POLL_SECONDS: Final = 0.01
 _ROOT = Path(app.__file__).parent.parent
 
 
 class ClusterProcess:
-    """The front process of a node, or the database server."""
+    """The front process of a node, or the database server. `log`: None to share the output of this process."""
 
-    def __init__(self, name: str, command: Sequence[str], log: Path) -> None:
+    def __init__(self, name: str, command: Sequence[str], log: Path | None) -> None:
         self.name = name
         self.command = list(command)
         self.log = log
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: subprocess.Popen[bytes] | ForkedProcess | None = None
 
     def start(self, at_birth: Callable[[], None] | None = None) -> None:
         """Start it in its own session, so that Ctrl-C does not reach it. `at_birth` runs in the child before the
@@ -38,7 +41,7 @@ class ClusterProcess:
             for name, value in os.environ.items()
             if not name.startswith("ZAPFS_") or name.startswith(INHERITED_VARIABLES)
         }
-        with self.log.open("ab") as log:
+        with self.log.open("ab") if self.log else nullcontext() as log:
             self._process = subprocess.Popen(  # noqa: S603 -- our own interpreter, or a server found on this machine
                 self.command,
                 cwd=_ROOT,
@@ -49,6 +52,10 @@ class ClusterProcess:
                 start_new_session=True,
                 preexec_fn=at_birth,
             )
+
+    def adopt(self, process: ForkedProcess) -> None:
+        """Watch a process that was forked instead of started."""
+        self._process = process
 
     @property
     def pid(self) -> int | None:
@@ -70,15 +77,15 @@ class ClusterProcess:
 
     def wait(self, seconds: float) -> bool:
         """Wait for its end; returns whether it came in time."""
-        try:
-            return self._process is None or self._process.wait(seconds) is not None
-        except subprocess.TimeoutExpired:
-            return False
+        deadline = time.monotonic() + seconds
+        while self.alive() and time.monotonic() < deadline:
+            time.sleep(_EXIT_POLL_SECONDS)
+        return not self.alive()
 
     def last_line(self) -> str:
         """The last line of its log."""
         try:
-            lines = self.log.read_text(errors="replace").strip().splitlines()
+            lines = self.log.read_text(errors="replace").strip().splitlines() if self.log else []
         except OSError:
             return ""
         return lines[-1] if lines else ""

@@ -246,6 +246,13 @@ HOST_DOWN: Final = ConditionKind(
 GATEWAY_UNREADY: Final = ConditionKind(
     "gateway_unready", WARNING, "a gateway cannot serve requests", "check /ready and the log of that gateway"
 )
+SETTINGS_DIFFER: Final = ConditionKind(
+    "settings_differ",
+    WARNING,
+    "a setting that must be the same on all machines is not",
+    "correct node.toml on those machines, then run `zapfs admin node restart --all`",
+    is_private=True,
+)
 GATEWAY_DOWN: Final = ConditionKind(
     "gateway_down",
     WARNING,

@@ -115,6 +115,8 @@ class ClusterStatus:
         """Whether a server's objects from before it had devices may still be only in its data directory."""
         self.verdict: Callable[[], Verdict] = lambda: judge(self.conditions())
         """The verdict that the summary shows. A process replaces it with that of its health registry."""
+        self.machines: Callable[[], JsonObject] = empty_dict
+        """The fields that the summary has in a cluster that `zapfs node` runs."""
         self.disk_paths: Callable[[], DiskPaths] = empty_dict
         self._stored: set[int] = set()  # profiles that had chunks when they could last be counted
         self.history = history or RedundancyHistory(now_ms)
@@ -164,6 +166,7 @@ class ClusterStatus:
             "transition": transition,
             "profiles": self.profiles(),
             "work": work,
+            **self.machines(),
         }
 
     def capacity(self) -> JsonObject:
@@ -350,7 +353,9 @@ class ClusterStatus:
         yield from self._zones_warned[1]
         yield from component_zone_conditions(placement, self._spreads())
         silent = {name: NodeHealth(name, False, 0) for name in self._silent_hosts(health)}
-        yield from node_conditions(placement, {**silent, **health}, managers, now_ms)
+        removed = self._cluster.state().roster.former_gateways
+        present = {name: node for name, node in {**silent, **health}.items() if node.up or name not in removed}
+        yield from node_conditions(placement, present, managers, now_ms)
         if found := result_of(self._cluster.state(), health):
             yield from found.conditions()
         yield from codes.MIXED_RELEASES.each([describe_mixed(node_releases(placement, health, managers))])

@@ -53,7 +53,8 @@ class StopCheck:
             if name.startswith(_ZONE):
                 found |= self._nodes_of_zone(name.removeprefix(_ZONE))
                 continue
-            aliases = {name.strip("[]")}
+            machine = self.state.roster.named(name)
+            aliases = {machine.address if machine else name.strip("[]")}
             for node, each in hosts.items():  # Ansible names a node after its role and host
                 if name in each or (node.partition("-")[1:] == ("-", name) and not name.isdigit()):
                     aliases |= each

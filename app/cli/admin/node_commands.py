@@ -1,0 +1,146 @@
+"""The commands of `zapfs admin node`. Manual: docs/cluster.md"""
+
+import json
+import time
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from app.cli.admin.spec import AdminCommand, Arguments, SendRequest, ServerUnavailable, given_fields
+from app.cli.output import format_table, print_error, print_lines
+from app.core.model import iso_time
+
+MACHINES_PATH: Final = "/v1/cluster/machines"
+_POLL_SECONDS: Final = 2
+_SILENT_SECONDS_MAX: Final = 20 * 60  # a database may need 15 minutes to stop
+Listing = Mapping[str, Any]
+
+
+def format_machines(listing: Listing) -> list[str]:
+    """The table of machines, and the lines that need attention."""
+    rows = [
+        {
+            "machine": machine["name"],
+            "address": machine["address"],
+            "zone": machine["zone"],
+            "state": machine["state"],
+            "release": machine["release"],
+            "devices": ", ".join(_device(device) for device in machine["devices"]),
+            "roles": ", ".join(role["role"] + ("" if role["up"] else " (not ready)") for role in machine["roles"]),
+        }
+        for machine in listing["machines"]
+    ]
+    lines = [*format_table(rows), "", listing["summary"]]
+    if listing.get("waiting_for"):
+        lines.append(f"in progress: {listing['waiting_for']}")
+    if listing.get("restarting"):
+        lines.append(f"to be restarted: {', '.join(listing['restarting'])}")
+    for name, groups in listing.get("differing_settings", {}).items():
+        lines.append(f"the setting {name} differs: {' | '.join(', '.join(group) for group in groups)}")
+    lines += [
+        f"token {token['token_id']} can be used until {iso_time(token['expires_ms'])}"
+        for token in listing.get("tokens", ())
+    ]
+    return lines
+
+
+def _device(device: Mapping[str, Any]) -> str:
+    return str(device["number"]) if device["state"] == "in" else f"{device['number']} ({device['state']})"
+
+
+def _wait(send: SendRequest, is_done: Callable[[Listing], bool]) -> Listing:
+    """Poll through the restart of the node that responds. Raises RequestRefused."""
+    shown = ""
+    responded_s = time.monotonic()
+    try:
+        while True:
+            try:
+                listing: Listing = send("GET", MACHINES_PATH, None)
+            except ServerUnavailable:
+                if time.monotonic() - responded_s > _SILENT_SECONDS_MAX:
+                    raise
+            else:
+                responded_s = time.monotonic()
+                if is_done(listing):
+                    return listing
+                if listing["waiting_for"] not in ("", shown):
+                    shown = listing["waiting_for"]
+                    print_error(shown)
+            time.sleep(_POLL_SECONDS)
+    except KeyboardInterrupt:
+        raise KeyboardInterrupt("stopped waiting; the change continues, see `zapfs admin node list`") from None
+
+
+def _show(given: Arguments, listing: Listing) -> None:
+    print_lines([json.dumps(listing, indent=1)] if given["json"] else format_machines(listing))
+
+
+def _remove(send: SendRequest, given: Arguments) -> int:
+    name = given["machine"]
+
+    def state(listing: Listing) -> str:
+        return next((str(machine["state"]) for machine in listing["machines"] if machine["name"] == name), "")
+
+    for effect in send("POST", f"{MACHINES_PATH}/remove", {"name": name})["effects"]:
+        print_error(f"warning: {effect}")
+    listing = _wait(send, lambda listing: not given["wait"] or state(listing) != "leaving")
+    _show(given, listing)
+    if given["wait"] and state(listing):
+        print_error(f"the removal of {name} was cancelled, because its devices were put back into service")
+        return 1
+    print_error(f"{name} keeps its secrets on its disk. Erase that disk before you give the machine away")
+    return 0
+
+
+def _check_restart(given: Arguments) -> None:
+    if sum(map(bool, (given["machine"], given["all"], given["cancel"]))) != 1:
+        raise ValueError("specify either machines, --all or --cancel")
+
+
+def _restart(send: SendRequest, given: Arguments) -> None:
+    content = {"names": given["machine"], **given_fields("all", "allow_downtime")(given)}
+    listing = send("POST", f"{MACHINES_PATH}/restart", content)
+    _show(given, _wait(send, lambda listing: not listing["restarting"]) if given["wait"] else listing)
+
+
+_WAIT_HELP: Final = "wait until the change is complete; Ctrl-C stops waiting but not the change"
+NODE_COMMANDS: Final[Mapping[str, AdminCommand]] = {
+    "list": AdminCommand(
+        "list the machines with their roles and devices, and name those that must not fail",
+        "GET",
+        MACHINES_PATH,
+        shown=format_machines,
+    ),
+    "remove": AdminCommand(
+        "move the data and the vote of a machine to others, then stop its service",
+        "POST",
+        f"{MACHINES_PATH}/remove",
+        ("machine",),
+        ("wait!",),
+        runs=_remove,
+        helps={"machine": "name of the machine", "wait": _WAIT_HELP},
+    ),
+    "restart": AdminCommand(
+        "restart machines one at a time, to apply new settings or a new release",
+        "POST",
+        f"{MACHINES_PATH}/restart",
+        ("machine*",),
+        ("all!", "cancel!", "allow_downtime!", "wait!"),
+        check=_check_restart,
+        runs=_restart,
+        helps={
+            "machine": "name of a machine",
+            "all": "restart all machines",
+            "cancel": "cancel the remaining restarts",
+            "allow_downtime": "accept an outage that waiting cannot avoid, such as that of the only voting node",
+            "wait": _WAIT_HELP,
+        },
+    ),
+    "revoke-token": AdminCommand(
+        "revoke a join token",
+        "POST",
+        f"{MACHINES_PATH}/revoke-token",
+        ("token_id",),
+        content=given_fields("token_id"),
+        helps={"token_id": "ID of the token, from `zapfs admin node list`"},
+    ),
+}

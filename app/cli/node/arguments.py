@@ -1,0 +1,83 @@
+"""The arguments of `zapfs node`, and how other commands find the roles of a node. Every command imports this."""
+
+import argparse
+import os
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from app.config.settings import CONFIG_VARIABLE, Settings, resolve_settings, variable_of
+
+DEFAULT_DIRECTORY: Final = Path("/var/lib/zapfs/node")
+DEFAULT_CONFIG: Final = Path("/etc/zapfs/node.toml")
+_RECORD: Final = "node.json"
+_SERVER_MARKER: Final = "zapfs.json"
+_MEMBER_VERBS: Final = ("members", "continue-without")
+AddSettings = Callable[[argparse.ArgumentParser, list[str]], None]
+
+
+def add_commands(commands: "argparse._SubParsersAction[Any]", add_settings: AddSettings) -> None:
+    """Add `zapfs node` and its verbs."""
+    node = commands.add_parser("node", help="create or join a cluster, and run all roles of this machine")
+    verbs = node.add_subparsers(dest="verb", required=True, metavar="VERB")
+    init = _add_verb(verbs, "init", "create a cluster on this machine, start its service, and print two join tokens")
+    join = _add_verb(verbs, "join", "add this machine to a cluster with a token, and start its service")
+    run = _add_verb(verbs, "run", "run the roles of a machine that belongs to a cluster; it never creates one")
+    token = _add_verb(verbs, "token", "print a token with which one machine can join; needs the master key")
+    join.add_argument("token", nargs="?", metavar="TOKEN", help="the join token (default: read from standard input)")
+    join.add_argument("--token-file", type=Path, metavar="FILE", help="read the token from this file")
+    init.add_argument(
+        "--tokens-to", type=Path, metavar="DIR", help="write the tokens to the files token-1 and token-2 in DIR"
+    )
+    init.add_argument(
+        "--from-server", type=Path, metavar="DIR", help="take over the stopped server that has this data directory"
+    )
+    for verb in (init, join):
+        verb.add_argument("--name", help="permanent name of this machine (default: its host name)")
+        verb.add_argument("--address", metavar="IP", help="address at which the other machines reach this one")
+        verb.add_argument(
+            "--foreground", action="store_true", help="run the roles in this process instead of a systemd service"
+        )
+        add_settings(verb, ["devices", "zone"])
+    token.add_argument(
+        "--storage-only", action="store_true", help="the machine only stores data, and gets no master key"
+    )
+    token.add_argument("--replace", default="", metavar="MACHINE", help="the machine takes the place of this lost one")
+    token.add_argument("--seconds", type=int, metavar="N", help="how long it is valid (default: 3600; at most 86400)")
+    for verb in (init, join, run, token):
+        verb.add_argument(
+            "--data-dir", metavar="PATH", help=f"directory of the node and its roles (default: {DEFAULT_DIRECTORY})"
+        )
+    for verb in (run, token):
+        add_settings(verb, [])
+
+
+def _add_verb(verbs: "argparse._SubParsersAction[Any]", name: str, text: str) -> argparse.ArgumentParser:
+    description = f"{text[0].upper()}{text[1:]}. Settings are read from {DEFAULT_CONFIG} if it exists."
+    parser: argparse.ArgumentParser = verbs.add_parser(name, help=text, description=description)
+    return parser
+
+
+def role_file(root: Path, *roles: str) -> Path | None:
+    """The generated settings file of the first of these roles that the node has."""
+    return next((path for role in roles if os.access(path := root / f"{role}.toml", os.R_OK)), None)
+
+
+def settings_of_role(given: argparse.Namespace, settings: Settings, flags: Mapping[str, str]) -> Settings:
+    """For a command on a machine that `zapfs node` runs: the settings of the role that the command is about.
+    Otherwise `settings`. Raises SettingsError."""
+    root = settings.data_dir
+    if not os.path.exists(root / _RECORD):
+        is_chosen = given.config or "data_dir" in flags or {CONFIG_VARIABLE, variable_of("data_dir")} & set(os.environ)
+        if is_chosen or os.path.exists(root / _SERVER_MARKER):
+            return settings
+        root = DEFAULT_DIRECTORY
+    if given.command == "admin":
+        file = role_file(root, "manager", "gateway")
+    elif given.command == "database" and given.verb in _MEMBER_VERBS:
+        file = role_file(root, "database")
+    else:
+        file = role_file(root, "gateway", *(["file"] if given.command == "health" else []))
+    if file is None:
+        return settings
+    return resolve_settings({name: value for name, value in flags.items() if name != "data_dir"}, {}, file)

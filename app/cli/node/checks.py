@@ -1,0 +1,148 @@
+"""The checks before `zapfs node init` and `zapfs node join` change anything. Each problem names its fix."""
+
+import ctypes
+import errno
+import fcntl
+import ipaddress
+import os
+import socket
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from app.adapters.galera import programs
+from app.adapters.storage.recovery import MARKER as DEVICE_MARKER
+from app.cli.node.plan import PORTS
+from app.cli.serve.role_plan import DATABASE, FILE_HOST, GATEWAY
+from app.config.settings import SETTINGS, Settings
+from app.core.errors import Unavailable
+from app.core.limits import MEMBER_PORTS
+from app.operations.node.data_dir import CannotStart, DataDir, InvalidSetting, inspect_data_dir, read_owner
+from app.runtime import mounts
+from app.runtime.new_directories import is_litter, why_unsuitable
+
+_SIOCGIFADDR: Final = 0x8915  # netdevice(7)
+_IFREQ_BYTES: Final = 40
+_TIME_ERROR: Final = 5  # adjtimex(2)
+_TIMEX_BYTES: Final = 256
+
+
+def only_address() -> str:
+    """The IPv4 address of this machine, if it has only one besides loopback. Raises InvalidSetting."""
+    found = []
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        for _, name in socket.if_nameindex():
+            with suppress(OSError):  # the interface has no IPv4 address
+                reply = fcntl.ioctl(probe, _SIOCGIFADDR, name.encode().ljust(_IFREQ_BYTES, b"\0"))
+                found.append(ipaddress.IPv4Address(reply[20:24]))
+    candidates = [str(address) for address in found if not address.is_loopback]
+    if len(candidates) != 1:
+        choice = f"; this machine has {', '.join(candidates)}" if candidates else ""
+        raise InvalidSetting(f"specify the address at which the other machines reach this one with --address{choice}")
+    return candidates[0]
+
+
+def machine_problems(settings: Settings, address: str, *, is_full: bool, may_have_data: bool) -> list[str]:
+    """Why this machine cannot run its roles. `may_have_data`: its devices may be those of a predecessor."""
+    return [
+        *(_package_problems() if is_full else ()),
+        *_port_problems(settings, address, is_full=is_full),
+        *_directory_problems([settings.data_dir, *map(Path, settings.devices)]),
+        *(() if may_have_data else _used_devices(settings.devices)),
+    ]
+
+
+def clock_warning() -> str:
+    """Empty unless the kernel reports that nothing synchronizes its clock."""
+    state = ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(_TIMEX_BYTES))  # with no mode, it only reads
+    advice = "Run `timedatectl set-ntp true`, because nodes reject each other once their clocks differ by five minutes"
+    return f"the clock of this machine is not synchronized. {advice}" if state == _TIME_ERROR else ""
+
+
+def server_problems(server: Path, devices: Sequence[str]) -> Iterator[str]:
+    """Why the server of this data directory cannot become the first node."""
+    directory = DataDir(server)
+    if read_owner(server) != "":
+        yield f"{server} is not the data directory of a `zapfs server`"
+        return
+    try:
+        with inspect_data_dir(server) as is_stopped:
+            if not is_stopped:
+                yield "the server is running. Run `systemctl disable --now zapfs-server`"
+    except CannotStart as error:
+        yield str(error)
+    if directory.database_moved.exists() or not directory.database.exists():
+        yield f"{server} has no current SQLite database; convert this server with the role commands (docs/disks.md)"
+    if (directory.device / DEVICE_MARKER).exists():
+        yield (
+            "the server keeps object data in its data directory. Start it with `devices`, wait until `zapfs admin "
+            "status` shows that the data has moved, and restart it once (docs/disks.md)"
+        )
+    elif missing := _unlisted_devices(server, devices):
+        yield f"--devices must list all devices of the server, but lacks its device {', '.join(missing)}"
+
+
+def _unlisted_devices(server: Path, devices: Sequence[str]) -> list[str]:
+    """Raises StoreError, OSError."""
+    from app.adapters.cluster.state_journal import read_recovered_state  # only a takeover needs these
+    from app.adapters.storage.device_files import DeviceFiles
+    from app.adapters.storage.recovery import read_marker
+
+    present = {marker.device_id for path in devices if (marker := read_marker(DeviceFiles(Path(path))))}
+    placement = read_recovered_state(DataDir(server).cluster).placement
+    needed = placement.mapped_devices()
+    return [
+        str(number)
+        for number, device in placement.devices.items()
+        if number in needed and device.device_id not in present
+    ]
+
+
+def _package_problems() -> Iterator[str]:
+    try:
+        programs.require_galera()
+    except Unavailable as error:
+        yield str(error)
+
+
+def _port_problems(settings: Settings, address: str, *, is_full: bool) -> Iterator[str]:
+    """A full machine may become a voting node later, so it needs the ports of all roles."""
+    binds = [(address, port) for kind in (PORTS if is_full else [FILE_HOST]) for port in PORTS[kind].values()]
+    if is_full:
+        binds += [(address, PORTS[DATABASE]["advertise"] + offset) for offset in range(1, MEMBER_PORTS)]
+        if settings.s3_bind != SETTINGS["s3_bind"].default:
+            binds.remove((address, PORTS[GATEWAY]["s3_bind"]))
+            binds.append((settings.s3_bind.host, settings.s3_bind.port))
+    for host, port in binds:
+        try:
+            socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET).close()
+        except OSError as error:
+            if error.errno == errno.EADDRNOTAVAIL:
+                yield f"{host} is not an address of this machine. Pass one from `ip address` as --address"
+                return
+            cause = os.strerror(error.errno or 0)
+            yield f"port {port} cannot be used: {cause}. Stop the program that `ss -ltnp sport = :{port}` shows"
+
+
+def _directory_problems(paths: Sequence[Path]) -> Iterator[str]:
+    for path in paths:
+        try:
+            problem = mounts.missing_mount(path) or why_unsuitable(mounts.nearest_existing(path))
+        except OSError as error:
+            problem = (
+                f"{path} cannot be created or written: {error.strerror}. Run this command as root, or choose another"
+            )
+        if problem:
+            yield problem
+
+
+def _used_devices(devices: Sequence[str]) -> Iterator[str]:
+    for path in map(Path, devices):
+        if os.path.exists(path / DEVICE_MARKER):
+            yield (
+                f"{path} is already a ZapFS device. To take the place of the machine that used it, join with a token "
+                "from `zapfs node token --replace MACHINE`. Otherwise use an empty directory"
+            )
+        elif os.access(path, os.R_OK) and path.is_dir() and not all(map(is_litter, os.listdir(path))):
+            yield f"{path} is not empty. Use a new directory on that disk, such as {path / 'zapfs'}"

@@ -1,0 +1,54 @@
+"""What must succeed before the gateway of a machine starts: a server's takeover, and the schema migration.
+
+The node runs `python -m app.cli.node.preparation DIR` until it succeeds. Each step finds out whether it is done.
+"""
+
+import argparse
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+from app.cli import maintenance
+from app.cli.admin.client import RequestRefused, connect
+from app.cli.admin.state_restore import RESTORE
+from app.cli.backup.database import move_from_sqlite
+from app.cli.output import print_error
+from app.config.settings import Settings, resolve_settings
+from app.core.errors import StoreError
+from app.operations.backup.sql_loading import SqlTarget
+from app.operations.database.gateway_database import saved_state
+from app.operations.node.data_dir import CannotStart, DataDir, inspect_data_dir
+from app.operations.node.node_directory import NodeDirectory
+
+
+def main(root: Path) -> int:
+    """Returns the exit code."""
+    gateway = resolve_settings({}, {}, root / "gateway.toml")
+    try:
+        record = NodeDirectory(root).read_record()
+        if record.server:
+            server = replace(gateway, data_dir=Path(record.server), devices=record.devices)
+            _restore_control_state(resolve_settings({}, {}, root / "manager.toml"), server.data_dir)
+            is_moved = DataDir(server.data_dir).database_moved.exists() and not SqlTarget(server).is_loading()
+            if not is_moved and move_from_sqlite(server):
+                return 1
+    except (CannotStart, RequestRefused, StoreError, OSError, ValueError) as error:
+        print_error(f"the server cannot be taken over yet: {error}")
+        return 1
+    return maintenance.migrate(gateway)
+
+
+def _restore_control_state(manager: Settings, server: Path) -> None:
+    if saved_state(manager).restored:
+        return
+    with inspect_data_dir(server) as is_stopped:
+        if not is_stopped:
+            raise CannotStart(f"{server} is in use; stop the server")
+        client = connect(argparse.Namespace(profile=None, endpoint=None, ca_file=None), manager)
+        client.request_bytes(RESTORE.method, RESTORE.path, RESTORE.reads(server))
+    if not saved_state(manager).restored:
+        raise CannotStart("the manager has not confirmed the server's control state")
+
+
+if __name__ == "__main__":
+    sys.exit(main(Path(sys.argv[1])))

@@ -1,0 +1,274 @@
+"""`zapfs node init`, `join` and `token`."""
+
+import argparse
+import getpass
+import ipaddress
+import re
+import socket
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+
+from app.adapters.cluster.joining import TokenText
+from app.cli.admin.client import AdminClient, RequestRefused, ServerUnavailable, connect
+from app.cli.admin.node_commands import MACHINES_PATH, format_machines
+from app.cli.node import checks, enrolment, service
+from app.cli.node.arguments import role_file
+from app.cli.node.plan import MachinePlan, read_plan
+from app.cli.output import print_error, print_line, print_lines
+from app.cli.serve.role_plan import GATEWAY, MANAGER
+from app.config.settings import Settings, resolve_settings
+from app.core.cluster.joins import JoinSecrets
+from app.core.cluster.machines import NAME_PATTERN, TOKEN_SECONDS, TOKEN_SECONDS_MAX, VOTING_NODES
+from app.core.model import iso_time
+from app.operations.clock import now_ms
+from app.operations.node import credentials
+from app.operations.node.data_dir import CannotStart, DataDir, InvalidSetting
+from app.operations.node.node_directory import NodeDirectory
+from app.runtime.durable_files import write_durably
+from app.runtime.new_directories import is_litter
+from roles.node import tls
+from roles.node.gateway_urls import outward_address
+
+_POLL_SECONDS: Final = 1.0
+_MANAGER_SECONDS_MAX: Final = 60.0
+_READY_SECONDS_MAX: Final = 900.0  # a replacement or the third machine copies the database
+_DATA_SECONDS_MAX: Final = 90.0  # enough for a cluster that is still empty
+_TOKEN_ATTEMPTS: Final = 5  # the roster can change between the manager's read and its command
+_OWN_FILES: Final = re.compile(r"(join\.key|join-tokens|master\.key|roster\.json|node\.json)(\.tmp)?|lock")
+
+
+class _DataMoving(str):
+    """A reason to wait that can last for hours, and that the list of machines shows."""
+
+    __slots__ = ()
+
+
+def enrol(given: argparse.Namespace, settings: Settings) -> None:
+    """Make this machine part of a cluster, unless it is already. Raises CannotStart, OSError, StoreError."""
+    directory = NodeDirectory(settings.data_dir)
+    if directory.record_file.exists():
+        plan = read_plan(settings)
+        print_error(f"this machine is already {plan.machine.name} at {plan.machine.address}; continuing with its start")
+        _require(given, settings, [])
+    elif given.verb == "init":
+        _init(given, settings)
+    else:
+        _join(given, settings)
+    if given.verb == "init" and given.tokens_to and directory.tokens_file.exists():
+        given.tokens_to.mkdir(parents=True, exist_ok=True)
+        for number, token in enumerate(directory.tokens_file.read_text().split(), 1):
+            write_durably(given.tokens_to / f"token-{number}", f"{token}\n".encode())
+
+
+def _init(given: argparse.Namespace, settings: Settings) -> None:
+    name = _name(given)
+    address = _address(given.address) if given.address else checks.only_address()
+    server = given.from_server.absolute() if given.from_server else None
+    problems = checks.machine_problems(settings, address, is_full=True, may_have_data=server is not None)
+    problems += checks.server_problems(server, settings.devices) if server else ()
+    if not settings.devices:
+        problems.append("the first machine needs --devices: a directory on each of its disks, such as /disks/a/zapfs")
+    if NodeDirectory(settings.data_dir).key_file.exists():
+        problems.append(f"a join was interrupted. Repeat it, or delete {settings.data_dir} to create a new cluster")
+    if given.tokens_to and (given.tokens_to / "token-1").exists():
+        problems.append(
+            f"{given.tokens_to} has the tokens of an existing cluster. Replace this machine with `zapfs node join` and "
+            "a token from `zapfs node token --replace MACHINE`, or delete those tokens to create a new cluster"
+        )
+    _require(given, settings, [*problems, *_foreign_files(settings.data_dir)])
+    enrolment.found_cluster(settings, name, address, server)
+
+
+def _join(given: argparse.Namespace, settings: Settings) -> None:
+    token = _read_token(given)
+    name = token.replaces or _name(given)
+    hosts = [urlsplit(url).netloc for url in token.urls]
+    address = _address(given.address or outward_address(hosts) or checks.only_address())
+    problems = checks.machine_problems(settings, address, is_full=token.is_full, may_have_data=bool(token.replaces))
+    if given.name not in (None, name):
+        problems.append(f"the token replaces {name}, whose name the new machine keeps. Omit --name")
+    _require(given, settings, [*problems, *_foreign_files(settings.data_dir)])
+    patience_s = _READY_SECONDS_MAX if given.foreground else _MANAGER_SECONDS_MAX
+    try:
+        enrolment.join_cluster(settings, token, name, address, patience_s)
+    except CannotStart as error:
+        if token.expires_ms < now_ms() and "does not know the token" in str(error):
+            raise CannotStart(f"{error}. It expired at {iso_time(token.expires_ms)}") from error
+        raise
+
+
+def _require(given: argparse.Namespace, settings: Settings, problems: Sequence[str]) -> None:
+    paths = [settings.data_dir, *map(Path, settings.devices), *filter(None, [given.config])]
+    problems = [*problems, *(() if given.foreground else service.service_problems(paths))]
+    for problem in problems:
+        print_error(problem)
+    if problems:
+        raise CannotStart("nothing was changed; fix the above, and repeat the command")
+    if warning := checks.clock_warning():
+        print_error(f"warning: {warning}")
+
+
+def _foreign_files(root: Path) -> list[str]:
+    """Files of roles without the node's record may be all that is left of a cluster."""
+    names = sorted(path.name for path in root.iterdir()) if root.is_dir() else []
+    if found := [name for name in names if not is_litter(name) and not _OWN_FILES.fullmatch(name)]:
+        return [f"{root} is not empty: it contains {found[0]}. Move its contents away, or choose another --data-dir"]
+    return []
+
+
+def _name(given: argparse.Namespace) -> str:
+    name: str = given.name or socket.gethostname().partition(".")[0].lower()
+    if not NAME_PATTERN.fullmatch(name):
+        raise InvalidSetting(
+            f"{name!r} cannot name a machine. Specify 1 to 40 lower-case letters, digits or inner hyphens with --name"
+        )
+    return name
+
+
+def _address(text: str) -> str:
+    with suppress(ValueError):
+        address = ipaddress.ip_address(text.strip("[]"))
+        if not (address.is_unspecified or address.is_multicast or "%" in text):
+            return str(address)
+    raise InvalidSetting(f"--address must be the IP address at which the other machines reach this one, not {text}")
+
+
+def _read_token(given: argparse.Namespace) -> TokenText:
+    if given.token and given.token_file:
+        raise InvalidSetting("specify either TOKEN or --token-file")
+    if given.token_file:
+        deadline = time.monotonic() + (_MANAGER_SECONDS_MAX if given.foreground else 0)
+        while not given.token_file.exists() and time.monotonic() < deadline:  # containers start at the same time
+            time.sleep(_POLL_SECONDS)
+        text = given.token_file.read_text(errors="replace")
+    else:
+        text = given.token or (getpass.getpass("Join token: ") if sys.stdin.isatty() else sys.stdin.read())
+    try:
+        return TokenText.decode(text)
+    except ValueError as error:
+        raise InvalidSetting(str(error)) from None
+
+
+def start_service(given: argparse.Namespace, settings: Settings) -> int:
+    """Start the service, wait for it, and print the next steps. Raises CannotStart, OSError, StoreError."""
+    plan = read_plan(settings)
+    devices = [Path(device) for device in settings.devices or plan.record.devices]
+    writable = [Path(plan.record.server)] if plan.record.server else []
+    service.start_service(settings.data_dir, given.config, devices, writable)
+    deadline = time.monotonic() + _READY_SECONDS_MAX
+    shown = ""
+    data_deadline = float("inf")
+    while waiting := _why_unfinished(settings):
+        if isinstance(waiting, _DataMoving):
+            data_deadline = min(data_deadline, time.monotonic() + _DATA_SECONDS_MAX)
+            if time.monotonic() > data_deadline:
+                break
+        if service.has_failed():
+            raise CannotStart(f"{service.UNIT} has stopped; `journalctl -u {service.UNIT}` shows why")
+        if time.monotonic() > deadline:
+            raise CannotStart(f"not finished yet: {waiting}. The service continues; see `journalctl -u {service.UNIT}`")
+        if waiting != shown:
+            shown = waiting
+            print_error(f"waiting: {waiting}")
+        time.sleep(_POLL_SECONDS)
+    if plan.machine.is_full:
+        print_lines([*format_machines(_admin_client(settings).request("GET", MACHINES_PATH)), ""])
+    announce(given, settings)
+    return 0
+
+
+def _why_unfinished(settings: Settings) -> str:
+    """The machine that completes three, or replaces one, also waits until the cluster has taken it in."""
+    plan = read_plan(settings)
+    if status := plan.directory.status_file.read_text() if plan.directory.status_file.exists() else "starting":
+        return status
+    if not plan.machine.is_full:
+        return ""
+    try:
+        listing = _admin_client(settings).request("GET", MACHINES_PATH)
+    except (ServerUnavailable, CannotStart) as error:
+        return str(error)
+    machines = listing["machines"]
+    others = (machine for machine in machines if machine["name"] != plan.machine.name)
+    is_disturbed = any(machine["state"] in ("down", "joining", "leaving") for machine in others)
+    is_enough = all(
+        sum(map(is_counted, machines)) >= VOTING_NODES
+        for is_counted in (lambda machine: not machine["storage_only"], lambda machine: bool(machine["devices"]))
+    )
+    if is_enough and not is_disturbed and not listing["highly_available"]:
+        return (_DataMoving if listing["services_redundant"] else str)(listing["summary"])
+    is_up = any(machine["name"] == plan.machine.name and machine["state"] == "up" for machine in machines)
+    return "" if is_up else "the managers have not heard from all roles yet"
+
+
+def announce(given: argparse.Namespace, settings: Settings) -> None:
+    """Print the addresses of a ready machine, and on the first one its secrets' files and the tokens."""
+    plan = read_plan(settings)
+    lines = [f"{plan.machine.name} is ready."]
+    if gateway := plan.roles().get(GATEWAY):
+        lines.append(f"  S3       {tls.scheme(settings, tls.S3)}://{gateway.settings['s3_bind']}")
+        lines.append(f"  console  {tls.scheme(settings, tls.OPERATIONS)}://{gateway.settings['ops_bind']}")
+    if given.verb == "init":
+        lines += _first_machine_lines(given, plan)
+    print_lines(lines)
+
+
+def _first_machine_lines(given: argparse.Namespace, plan: MachinePlan) -> list[str]:
+    directory = plan.directory
+    lines = [f"Keep a copy of {directory.master_key_file} elsewhere. Backups cannot be restored without it."]
+    root_file = DataDir(plan.data_dir(MANAGER)).secrets / credentials.SHOWN_FILE
+    if root_file.exists() and not given.from_server:
+        lines.append(f"The root credentials are in {root_file}. Keep a copy, then delete that file.")
+    words = directory.tokens_file.read_text().split() if directory.tokens_file.exists() else []
+    if words and not given.tokens_to and (expires_ms := TokenText.decode(words[0]).expires_ms) > now_ms():
+        lines.append(f"Run one of these on each of two more machines, before {iso_time(expires_ms)}:")
+        lines += [f"  zapfs node join --devices {','.join(plan.record.devices)} {word}" for word in words]
+    return lines
+
+
+def print_token(given: argparse.Namespace, settings: Settings) -> int:
+    """Create a token, record it with the managers, and print it. Raises CannotStart, OSError, StoreError."""
+    seconds = TOKEN_SECONDS if given.seconds is None else given.seconds
+    if not 0 < seconds <= TOKEN_SECONDS_MAX:
+        raise InvalidSetting(f"--seconds must be from 1 to {TOKEN_SECONDS_MAX}")
+    plan = read_plan(settings)
+    if not plan.machine.is_full:
+        raise CannotStart("this machine is storage-only and has no master key; run the command on another machine")
+    gateway = resolve_settings({}, {}, plan.config(GATEWAY))
+    keys = credentials.node_master_keys(gateway)
+    replaced = plan.roster.named(given.replace)
+    secrets = JoinSecrets(enrolment.encode_key(gateway.cluster_secret))
+    if not given.storage_only and (replaced is None or replaced.is_full):
+        database = plan.record.database_password, plan.record.database_secret
+        secrets = JoinSecrets(secrets.cluster_secret, tuple(map(enrolment.encode_key, keys)), *database)
+    urls = enrolment.manager_urls(gateway, plan.roster.without(replaced) if replaced else plan.roster)
+    if not urls:
+        raise CannotStart(f"{given.replace} is the only voting node, so no cluster would remain for its replacement")
+    token = enrolment.create_token(secrets, keys, urls, seconds, given.replace)
+    _record_token(_admin_client(settings), token)
+    print_line(token.text.encode())
+    print_error(f"token {token.text.token_id} works once, until {iso_time(token.text.expires_ms)}. Keep it secret")
+    return 0
+
+
+def _record_token(client: AdminClient, token: enrolment.NewToken) -> None:
+    content = {"token_id": token.stored.token_id, "sealed": token.stored.sealed.hex()}
+    for remaining in reversed(range(_TOKEN_ATTEMPTS)):
+        try:
+            client.request("POST", f"{MACHINES_PATH}/add-token", content)
+        except RequestRefused as error:
+            if not (remaining and str(error).startswith("ConcurrentModification")):
+                raise CannotStart(f"no token was created: {error}") from error
+        else:
+            return
+
+
+def _admin_client(settings: Settings) -> AdminClient:
+    """As `zapfs admin` would connect on this machine."""
+    local = resolve_settings({}, {}, role_file(settings.data_dir, "manager", "gateway"))
+    return connect(argparse.Namespace(profile=None, endpoint=None, ca_file=None), local)

@@ -1,0 +1,1 @@
+"""The machines that `zapfs node` runs: joins, voting nodes, removal, restarts and status."""

@@ -1,0 +1,284 @@
+"""Brings the cluster into line with its roster. Manual: docs/internals/nodes.md.
+
+The managers' leader takes the steps. Each is derived from the control state and the heartbeats alone, and is one
+command or can be repeated, so any leader continues after a crash.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from itertools import combinations
+from typing import Final
+
+from app.core.cluster.commands import PutConversion, RetireProfiles
+from app.core.cluster.machines import ANNOUNCED, RESIGNING, VOTING, VOTING_NODES, Machine, Restarts, Roster
+from app.core.errors import CommandRefused, Conflict
+from app.core.placement.cluster_map import DRAINING, IN, STANDARD, WAITING, Conversion
+from app.core.placement.database_report import UNREACHABLE
+from app.core.placement.group_assignment import host_losses_survived
+from app.services.cluster.changes import ClusterChanges, DeviceChanges, DeviceSelection
+from app.services.cluster.last_copies import risk_of_loss, working_devices
+from app.services.cluster.machines.admission import require_machine, require_roster
+from app.services.cluster.machines.view import MachinesView, put_roster
+from app.services.cluster.stop_check import StopCheck
+from app.services.context import CommandSubmitter
+
+_HOSTS_FOR_REDUNDANCY: Final = 3  # two copies on two hosts would make every write depend on both
+
+
+@dataclass(frozen=True, slots=True)
+class CoordinatorDeps:
+    """What the coordinator uses. `stop_check` waits for new heartbeats. `remove_manager` may be repeated."""
+
+    commands: CommandSubmitter
+    changes: ClusterChanges
+    observe: Callable[[], MachinesView]
+    stop_check: Callable[[], StopCheck]
+    remove_manager: Callable[[str], object]
+
+
+class _Waiting(Exception):
+    """A step that is due cannot be taken yet. The text is for the operator."""
+
+
+class MachineCoordinator:
+    """Methods raise CommandRefused and Unavailable."""
+
+    def __init__(self, deps: CoordinatorDeps) -> None:
+        self._deps = deps
+
+    # --- requests of an operator
+
+    def remove(self, name: str) -> DeviceChanges:
+        """Begin the removal of a machine: drain its devices, or give up those that are down unless data could be
+        lost. It may be repeated."""
+        require_machine(require_roster(self._deps.observe()), name)
+        view = MachinesView.of(self._deps.stop_check())
+        machine = require_machine(view.roster, name)
+        if machine.vote and not _successors(view, machine):
+            raise CommandRefused(
+                "InvalidInput",
+                f"{name} is a voting node, and no other running machine can take over its manager and database. Join "
+                f"one first, or replace {name} with a token from `zapfs node token --replace {name}`",
+            )
+        devices = view.devices_of(machine)
+        selection = DeviceSelection(nodes=(machine.file_host,))
+        changes: DeviceChanges = {"effects": []}
+        if devices and not view.is_node_up(machine.file_host):
+            changes = self._deps.changes.remove(selection)
+        elif any(device.state == IN for device in devices):
+            changes = self._deps.changes.drain(selection)
+        roster = self._deps.commands.cluster.state().roster
+        put_roster(self._deps.commands, roster.with_machines(replace(require_machine(roster, name), is_leaving=True)))
+        return changes
+
+    def restart(self, names: Sequence[str], *, allow_downtime: bool) -> None:
+        """Replace the queue of machines that restart in turn. An empty one cancels the restarts."""
+        view = self._deps.observe()
+        roster = require_roster(view)
+        machines = [require_machine(roster, name) for name in dict.fromkeys(names)]
+        if machines and roster.restarts.queue:
+            text = "restarts are in progress; wait for them, or run `zapfs admin node restart --cancel`"
+            raise CommandRefused("InvalidInput", text)
+        if machines and not allow_downtime and len(roster.voters) < VOTING_NODES and roster.voters[0] in machines:
+            text = f"restarting {roster.voters[0].name}, the only voting node, interrupts the service"
+            raise CommandRefused("InvalidInput", f"{text}; accept that with --allow-downtime")
+        ordered = sorted(machines, key=lambda machine: (not machine.vote, not machine.is_full))  # managers come first
+        queue = tuple(machine.name for machine in ordered)
+        restarts = Restarts(queue, allow_downtime, "", roster.restarts.turn_number)
+        put_roster(self._deps.commands, replace(roster, restarts=restarts))
+
+    # --- the steps
+
+    def step(self) -> None:
+        """Take the steps that are due, up to the first that changes the roster. Only the leader calls this."""
+        view = self._deps.observe()
+        roster = view.roster
+        reasons = []
+        steps = (
+            *(self._remove_managers, self._change_votes, self._add_devices, self._spread, self._retire_profiles),
+            *(_explain_replacements, self._leave, self._restart),
+        )
+        for step in steps if roster.revision else ():
+            try:
+                changed = step(view)
+            except _Waiting as reason:
+                reasons.append(str(reason))
+            except CommandRefused as refusal:
+                reasons.append(refusal.message)
+            else:
+                if changed is not None:
+                    put_roster(self._deps.commands, replace(changed, waiting_for=""))
+                    return
+        if "; ".join(reasons) != roster.waiting_for:
+            put_roster(self._deps.commands, replace(roster, waiting_for="; ".join(reasons)))
+
+    def _remove_managers(self, view: MachinesView) -> Roster | None:
+        if not view.roster.former_managers:
+            return None
+        try:
+            self._deps.remove_manager(view.roster.former_managers[0])
+        except Conflict as error:
+            raise _Waiting(str(error)) from error
+        return replace(view.roster, former_managers=view.roster.former_managers[1:])
+
+    def _change_votes(self, view: MachinesView) -> Roster | None:
+        """Two voters are less available than one, so the second and the third are announced together."""
+        roster = view.roster
+        if announced := [machine for machine in roster.machines if machine.vote == ANNOUNCED]:
+            # After a power failure, a member with the old list would restart without the new members' writes.
+            voters = (*view.voting, *announced)
+            if late := [machine.name for machine in voters if view.report_of(machine).members != roster.members]:
+                raise _Waiting(f"{', '.join(late)} must save the new list of database members")
+            if roster.former_managers:
+                return None
+            return roster.with_machines(*(replace(machine, vote=VOTING) for machine in announced))
+        if len(roster.voters) == 1 and (chosen := _most_spread(roster.voters, _spares(view), VOTING_NODES - 1)):
+            return roster.with_machines(*(replace(machine, vote=ANNOUNCED) for machine in chosen))
+        return None
+
+    def _add_devices(self, view: MachinesView) -> Roster | None:
+        """The first machine's devices are added at once, and the others once three machines have some."""
+        working = working_devices(view.health)
+        ready = []
+        for machine in view.roster.machines:
+            present = [device for device in view.devices_of(machine) if device.number in working]
+            if machine.is_new and not machine.is_leaving and present and len(present) >= machine.devices:
+                ready.append(machine)
+        devices = view.state.placement.devices.values()
+        hosts = {device.node_id for device in devices if device.state in (IN, DRAINING) or device.silent}
+        if not hosts and len(ready) < _HOSTS_FOR_REDUNDANCY:
+            ready = ready[:1]
+        elif len(hosts | {machine.file_host for machine in ready}) < _HOSTS_FOR_REDUNDANCY and len(hosts) < 2:
+            ready = [machine for machine in ready if machine.file_host in hosts]
+        if not ready:
+            return None
+        waiting = [device.number for machine in ready for device in view.devices_of(machine) if device.state == WAITING]
+        if added := tuple(number for number in waiting if number in working):
+            self._deps.changes.add(DeviceSelection(added))
+        if absent := tuple(number for number in waiting if number not in working):  # of a machine that was replaced
+            self._deps.changes.remove(DeviceSelection(absent))
+        return view.roster.with_machines(*(replace(machine, is_new=False) for machine in ready))
+
+    def _spread(self, view: MachinesView) -> Roster | None:
+        """Once three hosts store data, convert the objects that one of them stored alone."""
+        placement = view.state.placement
+        hosts = {device.node_id for device in placement.devices.values() if device.state == IN}
+        standard = placement.profile_for(STANDARD)
+        if view.roster.is_spread or len(hosts) < _HOSTS_FOR_REDUNDANCY or standard is None:
+            return None
+        if placement.previous is not None:
+            return None
+        former = [profile for profile in placement.profiles_in_use() if profile.storage_class == STANDARD]
+        if not host_losses_survived(placement, standard) or not view.keeps_write_quorum():
+            options = {"copies": 3, "compression": standard.compression, "inline_bytes": standard.inline_bytes}
+            self._deps.changes.put_profile(STANDARD, options | {"convert": True})
+        elif len(former) > 1:
+            conversion = Conversion(STANDARD, self._deps.commands.now_ms())
+            self._deps.commands.submit(partial(PutConversion, conversion=conversion))
+        in_force = self._deps.commands.cluster.state().placement.classes.values()
+        numbers = tuple(profile.number for profile in former if profile.number not in in_force)
+        return replace(view.roster, is_spread=True, former_profiles=numbers)
+
+    def _retire_profiles(self, view: MachinesView) -> Roster | None:
+        """The gateways would wait 16 minutes, during which no machine could be replaced or restarted. They reinstate a
+        profile if an upload that was still running turns out to have used it."""
+        numbers = view.converted_profiles()
+        if not (numbers and all(map(view.has_no_chunks, numbers))):
+            return None
+        self._deps.commands.submit(partial(RetireProfiles, numbers=numbers, retired=True))
+        return replace(view.roster, former_profiles=())
+
+    def _leave(self, view: MachinesView) -> Roster | None:
+        machine = next((machine for machine in view.roster.machines if machine.is_leaving), None)
+        if machine is None:
+            return None
+        devices = view.devices_of(machine)
+        if any(device.state == IN for device in devices):  # `cancel-change` or `add-devices` has put them back
+            return view.roster.with_machines(replace(machine, is_leaving=False, vote=machine.vote and VOTING))
+        if devices:
+            if {device.number for device in devices} & view.state.placement.mapped_devices():
+                raise _Waiting(f"the data of {machine.name} is moving to other machines")
+            if any(device.state == DRAINING for device in devices) and not view.is_node_up(machine.file_host):
+                raise _Waiting(f"{machine.name} is down; start it, or repeat `zapfs admin node remove {machine.name}`")
+            self._deps.changes.remove(DeviceSelection(nodes=(machine.file_host,)))
+            return None
+        return _without_voter(view, machine) if machine.vote else view.roster.without(machine)
+
+    def _restart(self, view: MachinesView) -> Roster | None:
+        roster = view.roster
+        restarts = roster.restarts
+        if machine := roster.named(restarts.turn):
+            is_done = view.report_of(machine).turn_number == restarts.turn_number
+            if not is_done and (machine.name in restarts.queue or view.is_up(machine)):
+                raise _Waiting(
+                    f"{machine.name} is restarting{'' if machine.name in restarts.queue else ' its gateway'}"
+                )
+            queue = tuple(name for name in restarts.queue if name != machine.name)
+            return replace(roster, restarts=replace(restarts, queue=queue, turn=""))
+        if restarts.queue:
+            machine = require_machine(roster, restarts.queue[0])
+            if not view.is_up(machine):
+                raise _Waiting(f"{machine.name} is down, so it cannot restart")
+            self._require_stoppable(machine.name, allow_downtime=restarts.allow_downtime)
+        elif outdated := view.outdated_gateways():
+            machine = outdated[0]
+            self._require_stoppable(machine.gateway, allow_downtime=True)
+        else:
+            return None
+        return replace(roster, restarts=replace(restarts, turn=machine.name, turn_number=restarts.turn_number + 1))
+
+    def _require_stoppable(self, name: str, *, allow_downtime: bool) -> None:
+        for obstacle in self._deps.stop_check().obstacles([name]):
+            if not (obstacle.is_inherent and allow_downtime):
+                raise _Waiting(f"{name} cannot restart yet: {obstacle.message}")
+
+
+def _explain_replacements(view: MachinesView) -> Roster | None:
+    """A file host replaces the devices that it lacks by itself, unless that could lose data."""
+    working = working_devices(view.health)
+    for machine in view.roster.machines:
+        devices = view.devices_of(machine)
+        new = [device.number for device in devices if device.state == WAITING and device.number in working]
+        absent = [device for device in devices if device.state == IN and device.number not in working]
+        if new and absent and (risk := risk_of_loss(view.state.placement, view.health, absent)):
+            command = f"replace-devices {machine.file_host} {' '.join(f'--by {number}' for number in new)} --lost"
+            raise _Waiting(
+                f"the former devices of {machine.name} are not given up yet: {risk}. If that persists and they cannot "
+                f"return, run `zapfs admin cluster {command}`"
+            )
+    return None
+
+
+def _without_voter(view: MachinesView, machine: Machine) -> Roster | None:
+    """The next step of passing the vote of a machine to another."""
+    successors = _successors(view, machine)
+    if not (successors and view.has_majority_without(machine)):
+        if machine.vote == RESIGNING:  # a stopped database needs all its members
+            return view.roster.with_machines(replace(machine, vote=VOTING))
+        raise _Waiting(f"{machine.name} can leave once the other voting nodes and a successor are running")
+    if machine.vote == VOTING:
+        return view.roster.with_machines(replace(machine, vote=RESIGNING))
+    if view.member_states(machine) - {UNREACHABLE}:
+        raise _Waiting(f"{machine.name} is stopping its database member")
+    return view.roster.without(machine).with_machines(replace(successors[0], vote=ANNOUNCED))
+
+
+def _successors(view: MachinesView, machine: Machine) -> Sequence[Machine]:
+    """The machine that would take over a vote, if there is one."""
+    remaining = [voter for voter in view.roster.voters if voter.name != machine.name]
+    return _most_spread(remaining, _spares(view), 1) if remaining else ()
+
+
+def _spares(view: MachinesView) -> list[Machine]:
+    full = (machine for machine in view.roster.machines if machine.is_full and not (machine.vote or machine.is_leaving))
+    return [machine for machine in full if view.is_node_up(machine.gateway)]
+
+
+def _most_spread(voters: Sequence[Machine], spares: Sequence[Machine], count: int) -> Sequence[Machine]:
+    """The `count` spares with which the voters span the most zones; none if there are too few."""
+    return max(
+        combinations(spares, count),
+        key=lambda chosen: len({machine.zone for machine in (*voters, *chosen)}),
+        default=(),
+    )

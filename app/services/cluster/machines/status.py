@@ -1,0 +1,182 @@
+"""The state of each machine, and which machines must not fail."""
+
+from collections.abc import Callable, Iterator
+from typing import Any, NamedTuple
+
+from app.core.cluster.machines import RESIGNING, VOTING, VOTING_NODES, Machine
+from app.core.health import codes
+from app.core.health.conditions import Condition
+from app.core.placement.cluster_map import DRAINING, IN
+from app.services.cluster.availability import drives_of
+from app.services.cluster.machines.view import MachinesView
+
+JsonObject = dict[str, Any]
+
+
+class _Risk(NamedTuple):
+    """Why the failure of one of these machines could interrupt the service."""
+
+    machines: list[Machine]
+    reason: str
+
+
+class MachineStatus:
+    """For a manager. `redundancy`: as ClusterStatus.redundancy."""
+
+    def __init__(
+        self, observe: Callable[[], MachinesView], redundancy: Callable[[], JsonObject], now_ms: Callable[[], int]
+    ) -> None:
+        self._observe = observe
+        self._redundancy = redundancy
+        self._now_ms = now_ms
+
+    def summary(self) -> JsonObject:
+        """The field `machines` of the cluster's status; none in a cluster of separate roles."""
+        view = self._observe()
+        return {"machines": self._availability(view)} if view.roster.revision else {}
+
+    def listing(self) -> JsonObject:
+        """Every machine, the tokens that can still be used, and the restarts."""
+        view = self._observe()
+        roster = view.roster
+        if not roster.revision:
+            return {"machines": [], "summary": "this cluster was not created by `zapfs node init`"}
+        tokens = (token for token in roster.tokens if token.sealed and not token.used_by)
+        return {
+            "machines": [_row(view, machine) for machine in sorted(roster.machines, key=lambda machine: machine.name)],
+            **self._availability(view),
+            "restarting": list(roster.restarts.queue),
+            "differing_settings": differing_settings(view),
+            "tokens": [
+                {"token_id": token.token_id, "expires_ms": token.expires_ms}
+                for token in tokens
+                if token.expires_ms > self._now_ms()
+            ],
+        }
+
+    def conditions(self) -> Iterator[Condition]:
+        """Report each setting that must agree and does not."""
+        for name, groups in differing_settings(self._observe()).items():
+            values = "; ".join(", ".join(group) for group in groups)
+            yield codes.SETTINGS_DIFFER(
+                f"the setting {name} has {len(groups)} different values: {values}", subject=name
+            )
+
+    def _availability(self, view: MachinesView) -> JsonObject:
+        of_services = [*_voting_risks(view), *_gateway_risks(view)]
+        risks = [*of_services, *self._data_risks(view)]
+        names = sorted({machine.name for risk in risks for machine in risk.machines})
+        summary = "any one machine may fail"
+        if risks:
+            subject = f"{', '.join(names)} must not fail" if names else "not highly available"
+            summary = f"{subject}: {'; '.join(risk.reason for risk in risks)}"
+        return {
+            "highly_available": not risks,
+            "services_redundant": not of_services,
+            "must_not_fail": names,
+            "summary": summary,
+            "waiting_for": view.roster.waiting_for,
+        }
+
+    def _data_risks(self, view: MachinesView) -> Iterator[_Risk]:
+        storing = [
+            machine
+            for machine in view.roster.machines
+            if any(device.state in (IN, DRAINING) for device in view.devices_of(machine))
+        ]
+        running = [machine for machine in storing if view.is_node_up(machine.file_host)]
+        drives = drives_of(view.state.placement, view.health)
+        redundancy = self._redundancy()
+        is_known = redundancy["may_fail_known"]
+        may_fail = redundancy["data_hosts_may_fail"]
+        if unused := view.converted_profiles():  # their chunks only await garbage collection
+            rows = [row for row in redundancy["profiles"] if row["number"] not in unused]
+            is_known = bool(rows) and all(row["may_fail_known"] for row in rows)
+            may_fail = min((row["hosts_may_fail"] for row in rows), default=0)
+        if len(storing) < VOTING_NODES:
+            yield _Risk(storing, "data is spread once three machines have devices")
+        elif not view.keeps_write_quorum({number for number, drive in drives.items() if drive.takes_data}):
+            yield _Risk(running, "too few devices would remain for uploads")
+        elif not is_known:
+            yield _Risk(running, "the stored data is still being compared")
+        elif not may_fail or (view.roster.former_profiles and not unused) or not view.roster.is_spread:
+            yield _Risk(running, "stored data is still being copied to other machines")
+
+
+def differing_settings(view: MachinesView) -> dict[str, list[list[str]]]:
+    """For each setting that differs between full machines, the machines grouped by its value."""
+    reports = {
+        machine.name: view.report_of(machine).settings
+        for machine in view.roster.machines
+        if machine.is_full and machine.name in view.state.machine_reports
+    }
+    found = {}
+    for setting in sorted({name for settings in reports.values() for name in settings}):
+        groups: dict[str, list[str]] = {}
+        for name, settings in sorted(reports.items()):
+            groups.setdefault(settings.get(setting, ""), []).append(name)
+        if len(groups) > 1:
+            found[setting] = list(groups.values())
+    return found
+
+
+def _voting_risks(view: MachinesView) -> Iterator[_Risk]:
+    voters = view.roster.voters
+    if len(voters) < VOTING_NODES:
+        missing = VOTING_NODES - sum(machine.is_full for machine in view.roster.machines)
+        advice = f"join {missing} more" if missing > 0 else "two other machines take over copies once both are running"
+        yield _Risk(voters, f"only one machine has the database and a manager ({advice})")
+        return
+    managers = [machine for machine in voters if view.is_manager_up(machine)]
+    if 2 * (len(managers) - 1) <= max(len(voters), len(view.state.managers)):
+        yield _Risk(managers, f"{len(managers)} of {len(voters)} managers are running")
+    synced = [machine for machine in voters if view.is_synced(machine)]
+    if len(synced) < len(voters):
+        yield _Risk(synced, f"{len(synced)} of {len(voters)} database members are synced")
+    elif outdated := view.outdated_gateways():
+        known = {member for machine in outdated for member in view.report_of(machine).gateway_members}
+        names = ", ".join(machine.name for machine in outdated)
+        needed = [machine for machine in voters if machine.database in known]
+        yield _Risk(needed, f"the gateways of {names} do not know all database members yet")
+
+
+def _gateway_risks(view: MachinesView) -> Iterator[_Risk]:
+    ready = [machine for machine in view.roster.machines if view.is_gateway_ready(machine)]
+    if len(ready) < 2 and len(view.roster.voters) >= VOTING_NODES:
+        yield _Risk(ready, "only one gateway is ready" if ready else "no gateway is ready")
+
+
+def _row(view: MachinesView, machine: Machine) -> JsonObject:
+    devices = view.devices_of(machine)
+    roles: dict[str, bool] = {}
+    if machine.vote:
+        roles |= {"manager": view.is_manager_up(machine), "database": view.is_synced(machine)}
+    if machine.is_full:
+        roles["gateway"] = view.is_gateway_ready(machine)
+    if devices or (machine.devices and not machine.is_leaving):
+        roles["file host"] = view.is_node_up(machine.file_host)
+    host = view.state.placement.nodes.get(machine.file_host)
+    return {
+        "name": machine.name,
+        "address": machine.address,
+        "zone": host.zone if host else machine.zone,
+        "state": _state(view, machine, roles),
+        "voting": machine.vote in (VOTING, RESIGNING),
+        "storage_only": not machine.is_full,
+        "roles": [{"role": role, "up": is_up} for role, is_up in roles.items()],
+        "file_host": machine.file_host,
+        "devices": [{"number": device.number, "state": device.state} for device in devices],
+        "release": view.report_of(machine).release,
+    }
+
+
+def _state(view: MachinesView, machine: Machine, roles: dict[str, bool]) -> str:
+    if machine.is_leaving:
+        return "leaving"
+    if view.roster.restarts.turn == machine.name:
+        return "restarting"
+    if machine.name not in view.state.machine_reports:
+        return "joining"
+    if not view.is_up(machine):
+        return "down" if view.health else "unknown"
+    return "up" if all(roles.values()) else "degraded"

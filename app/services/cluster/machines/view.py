@@ -1,0 +1,129 @@
+"""One observation of the machines, and the way to change their roster."""
+
+from collections import Counter
+from collections.abc import Container, Mapping
+from dataclasses import dataclass, replace
+from functools import partial
+
+from app.core.cluster import ClusterState
+from app.core.cluster.commands import PutRoster
+from app.core.cluster.machines import VOTING, Machine, MachineReport, Roster
+from app.core.placement.cluster_map import DRAINING, IN, STANDARD, Device, NodeHealth
+from app.core.placement.database_report import DONOR, SYNCED, UNKNOWN
+from app.services.cluster.last_copies import working_devices
+from app.services.cluster.rollout import Releases
+from app.services.cluster.stop_check import StopCheck
+from app.services.context import CommandSubmitter
+
+
+def put_roster(commands: CommandSubmitter, roster: Roster) -> Roster:
+    """Store a changed copy of the current roster, and return it with its new revision. Raises CommandRefused if
+    another change came first, and Unavailable."""
+    stored = replace(roster, revision=roster.revision + 1)
+    commands.submit(partial(PutRoster, roster=stored))
+    return stored
+
+
+@dataclass(frozen=True, slots=True)
+class MachinesView:
+    """The control state with the newest heartbeats. A node without a heartbeat is neither up nor known to be down."""
+
+    state: ClusterState
+    health: Mapping[str, NodeHealth]
+    managers: Releases
+
+    @classmethod
+    def of(cls, check: StopCheck) -> "MachinesView":
+        """A view that has waited for new heartbeats. After an election, a running node has none for a moment."""
+        return cls(check.state, check.health, check.managers)
+
+    @property
+    def roster(self) -> Roster:
+        return self.state.roster
+
+    @property
+    def voting(self) -> list[Machine]:
+        """The machines that should be running a manager and a database member."""
+        return [machine for machine in self.roster.machines if machine.vote == VOTING]
+
+    def report_of(self, machine: Machine) -> MachineReport:
+        return self.state.machine_reports.get(machine.name, MachineReport())
+
+    def devices_of(self, machine: Machine) -> list[Device]:
+        return [device for device in self.state.placement.devices.values() if device.node_id == machine.file_host]
+
+    def is_node_up(self, node_id: str) -> bool:
+        return node_id in self.health and self.health[node_id].up
+
+    def is_manager_up(self, machine: Machine) -> bool:
+        return self.managers.get(machine.manager) is not None
+
+    def is_gateway_ready(self, machine: Machine) -> bool:
+        report = self.health[machine.gateway].report if self.is_node_up(machine.gateway) else None
+        return report is not None and not report.unready
+
+    def is_up(self, machine: Machine) -> bool:
+        """Whether any of its roles is."""
+        return (
+            self.is_node_up(machine.gateway)
+            or self.is_node_up(machine.file_host)
+            or self.is_manager_up(machine)
+            or self.is_synced(machine)
+        )
+
+    def member_states(self, machine: Machine) -> set[str]:
+        """The states of its database member, as seen by the gateways that know it."""
+        reports = (node.report.database_report for node in self.health.values() if node.up and node.report)
+        members = (member for report in reports if report for member in report.members)
+        return {member.state for member in members if member.address == machine.database} - {UNKNOWN}
+
+    def is_synced(self, machine: Machine) -> bool:
+        """Whether its database member receives every write."""
+        states = self.member_states(machine)
+        return bool(machine.vote and states) and states <= {SYNCED, DONOR}
+
+    def has_majority_without(self, machine: Machine) -> bool:
+        """Whether the other voting nodes have the database and the control state."""
+        others = [other for other in self.voting if other.name != machine.name]
+        working = [other for other in others if self.is_synced(other) and self.is_manager_up(other)]
+        return 2 * len(working) > len(self.roster.voters)
+
+    def outdated_gateways(self) -> list[Machine]:
+        """The machines whose running gateway does not know all database members."""
+        running = (machine for machine in self.roster.machines if self.is_node_up(machine.gateway))
+        known = ((machine, self.report_of(machine).gateway_members) for machine in running)
+        return [machine for machine, members in known if members and members != self.roster.members]
+
+    def converted_profiles(self) -> tuple[int, ...]:
+        """The profiles from before the third file host, once a conversion has left no object that refers to them."""
+        placement = self.state.placement
+        is_complete = any(
+            conversion.storage_class == STANDARD
+            and conversion.finished
+            and not (conversion.failed or conversion.problem)
+            for conversion in placement.conversions
+        )
+        former = (number for number in self.roster.former_profiles if number not in placement.classes.values())
+        return tuple(former) if is_complete else ()
+
+    def has_no_chunks(self, profile: int) -> bool:
+        """Whether every host in service has compared its groups, and found no chunk of a profile."""
+        placement = self.state.placement
+        serving = [device for device in placement.devices.values() if device.state in (IN, DRAINING) or device.silent]
+        for host in {device.node_id for device in serving}:
+            report = self.health[host].report if self.is_node_up(host) else None
+            counts = report.ledger.get(str(profile)) if report and report.epoch == placement.current.epoch else None
+            if counts is None or counts.unswept or counts.full or counts.reduced or counts.critical or counts.lost:
+                return False
+        return {device.number for device in serving} <= working_devices(self.health)
+
+    def keeps_write_quorum(self, usable: Container[int] | None = None) -> bool:
+        """Whether objects of STANDARD can be written without any one host. `usable`: the devices that count; by default
+        all that are in service."""
+        placement = self.state.placement
+        standard = placement.profile_for(STANDARD)
+        inside = (device for device in placement.devices.values() if device.state == IN)
+        by_host = Counter(device.node_id for device in inside if usable is None or device.number in usable)
+        if standard is None or len(by_host) <= min(2, standard.quorum):
+            return False
+        return by_host.total() - max(by_host.values()) >= standard.quorum

@@ -1,0 +1,151 @@
+"""Builds a manager's part of `zapfs node`: the machines' endpoints, their coordinator, and the route for joins."""
+
+from collections.abc import Callable
+from dataclasses import replace
+from importlib.metadata import version
+from typing import Final
+
+from flask import Flask, Response, request
+
+from app.adapters.cluster import joining
+from app.adapters.cluster.client import RemoteCluster
+from app.adapters.kms.local import Sealer
+from app.api.admin.machines import join_token_endpoints, machine_endpoints
+from app.core.cluster.joins import TokenTerms
+from app.core.cluster.machines import JoinToken
+from app.core.errors import CommandRefused, Corrupt, Unavailable
+from app.core.limits import HEARTBEAT_SECONDS
+from app.operations.clock import CLOCK_AND_IDS, now_ms
+from app.operations.node import credentials
+from app.services.cluster.admin import ClusterStatus
+from app.services.cluster.changes import ClusterChanges
+from app.services.cluster.machines.admission import RENEWAL_ADVICE, Admission
+from app.services.cluster.machines.coordinator import CoordinatorDeps, MachineCoordinator
+from app.services.cluster.machines.status import MachineStatus
+from app.services.cluster.machines.view import MachinesView
+from app.services.cluster.rollout import Releases
+from roles.control.observed_nodes import ObservedNodes
+from roles.node.components import Component
+from roles.node.process import WorkerProcess
+
+_JOIN_BYTES_MAX: Final = 2 * joining.PROBE_BYTES
+
+
+class JoinDesk:
+    """Opens tokens and join requests for the admission. `log(event, reason)` records a join or a refusal."""
+
+    def __init__(self, admission: Admission, sealer: Sealer, log: Callable[[str, str], object]) -> None:
+        self._admission = admission
+        self._sealer = sealer
+        self._log = log
+
+    def add_token(self, token_id: str, sealed: bytes) -> None:
+        """Raises CommandRefused, Unavailable."""
+        token = JoinToken(token_id, sealed, 0)
+        terms = self._terms(token)
+        self._admission.add_token(replace(token, expires_ms=terms.expires_ms), terms)
+
+    def respond(self, message: bytes) -> bytes:
+        """The response to a request of `zapfs node join`. Raises CommandRefused, Unavailable."""
+        try:
+            token = self._admission.find_token(joining.token_id_of(message))
+            terms = self._terms(token)
+            joiner = joining.decode_request(terms.secret, message)
+        except Corrupt as error:
+            raise CommandRefused("InvalidToken", str(error)) from error
+        subject = f"{terms.replaces or joiner.name} at {joiner.address}, with the token {token.token_id}"
+        try:
+            grant = self._admission.join(token, terms, joiner)
+        except CommandRefused as refusal:
+            if refusal.code == "ConcurrentModification":
+                raise Unavailable(refusal.message) from refusal
+            self._log("machine refused", f"{subject}: {refusal.message}")
+            raise
+        if not joiner.is_dry_run:
+            self._log("machine joined", subject)
+        return joining.encode_grant(terms.secret, joiner, grant, self._sealer.random)
+
+    def _terms(self, token: JoinToken) -> TokenTerms:
+        try:
+            return joining.open_terms(self._sealer, token)
+        except Corrupt as error:
+            text = f"the token was not created with the managers' master key; {RENEWAL_ADVICE}"
+            raise CommandRefused("InvalidToken", text) from error
+
+
+class JoinRoute:
+    """The route for joins. It needs no credentials, because the token authenticates both messages."""
+
+    def __init__(self) -> None:
+        self.desk: JoinDesk | None = None  # only under `zapfs node`
+
+    def add_to(self, flask: Flask) -> None:
+        if (desk := self.desk) is None:
+            return
+
+        @flask.post(joining.JOIN_PATH)
+        def join() -> Response:
+            message = b""
+            while piece := request.stream.read(_JOIN_BYTES_MAX - len(message)):
+                message += piece
+            return Response(desk.respond(message), content_type="application/json")
+
+
+class ManagedMachines:
+    """In a cluster of separate roles, it has only its endpoints. `managers`: their releases, as of the last poll."""
+
+    def __init__(
+        self, running: WorkerProcess, cluster: RemoteCluster, nodes: ObservedNodes, managers: Callable[[], Releases]
+    ) -> None:
+        self._running = running
+        self._cluster = cluster
+        self._nodes = nodes
+        self._managers = managers
+        self._commands = credentials.command_submitter(cluster, CLOCK_AND_IDS)
+
+    def start(self, status: ClusterStatus, sealer: Sealer, leads: Callable[[], bool], joins: JoinRoute) -> Component:
+        """Start the coordinator, and add the machines to the status."""
+        changes = ClusterChanges(self._commands, self._nodes)
+        coordinator = MachineCoordinator(
+            CoordinatorDeps(
+                self._commands, changes, self._observe, self._nodes.stop_check, self._cluster.remove_manager
+            )
+        )
+        machines = MachineStatus(self._last_view, status.redundancy, now_ms)
+        status.machines = machines.summary
+        is_node = self._running.config.settings.node_dir is not None
+        admission = Admission(
+            self._commands, self._observe_now, self._nodes.stop_check, version("zapfs") if is_node else ""
+        )
+        desk = JoinDesk(admission, sealer, self._log)
+        if is_node:
+            joins.desk = desk
+            self._running.run_every("machines", HEARTBEAT_SECONDS, lambda: self._coordinate(coordinator, leads))
+        tokens = join_token_endpoints(desk.add_token, admission.revoke_token)
+        return Component(
+            "machines", [*machine_endpoints(machines, coordinator), *tokens], conditions=machines.conditions
+        )
+
+    def _coordinate(self, coordinator: MachineCoordinator, leads: Callable[[], bool]) -> None:
+        if self._nodes.is_current() and leads():
+            try:
+                coordinator.step()
+            except CommandRefused as refusal:  # the next step reads the new roster
+                if refusal.code != "ConcurrentModification":
+                    raise
+
+    def _log(self, event: str, reason: str) -> None:
+        self._running.log.write("warning", event, reason=reason)
+
+    def _last_view(self) -> MachinesView:
+        health = self._nodes.health()
+        return MachinesView(self._cluster.state(), health, self._managers())
+
+    def _observe(self) -> MachinesView:
+        if not self._nodes.is_current():
+            raise Unavailable("no manager with a leader is reachable")
+        return self._last_view()
+
+    def _observe_now(self) -> MachinesView:
+        self._cluster.read_barrier()
+        return self._observe()

@@ -1,0 +1,36 @@
+"""Connects `zapfs node` to the managers through the process of a role, so that the node needs no connection itself."""
+
+from app.config.settings import Settings
+from app.core.cluster.commands import PutMachineReport, PutRoster
+from app.core.cluster.machines import NO_ROSTER
+from app.core.cluster.state import MACHINES
+from app.operations.clock import new_id
+from app.operations.node.node_directory import NodeDirectory, write_received_roster
+from app.ports.cluster import Cluster
+
+
+class MachineLink:
+    """Passes the roster to the node, and the node's report to the managers."""
+
+    def __init__(self, settings: Settings, cluster: Cluster) -> None:
+        assert settings.node_dir is not None
+        self._settings = settings
+        self._cluster = cluster
+        self._directory = NodeDirectory(settings.node_dir)
+        self._public_key = self._directory.read_record().public_key
+        self._passed = NO_ROSTER
+
+    def step(self) -> None:
+        """A refused command is repeated by the next step. Raises StoreError, OSError."""
+        state = self._cluster.state()
+        is_founded = state.cluster_id and state.kms_keys and state.written_formats >= MACHINES
+        if self._settings.bootstrap and is_founded and not state.roster.revision:
+            self._cluster.submit(PutRoster(new_id().hex(), self._directory.read_roster()))
+            state = self._cluster.state()
+        if state.roster.revision != self._passed.revision:
+            write_received_roster(self._settings.data_dir, state.roster)
+            self._passed = state.roster
+        machine = state.roster.with_key(self._public_key)
+        report = self._directory.read_report()
+        if machine and state.machine_reports.get(machine.name) != report:
+            self._cluster.submit(PutMachineReport(new_id().hex(), machine.name, report))

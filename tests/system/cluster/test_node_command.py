@@ -1,0 +1,105 @@
+"""The commands at the top of docs/cluster.md give a cluster that survives a lost machine and a power failure."""
+
+import os
+import shlex
+import signal
+import subprocess
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from app.cli.serve.role_processes import is_ready
+from tests.support.cluster.node_machines import SECONDS_MAX, node_machines, page_block
+from tests.support.preloaded import install_aws
+from tests.support.server import Server, clean_environment
+from tests.support.waiting import wait_until
+from tests.support.wire.signer import Credentials
+
+STARTS_CLUSTER = True
+BODY = os.urandom(300_000)
+pytestmark = pytest.mark.timeout(3 * SECONDS_MAX)
+
+
+def words_of(block, machine, token=""):
+    return shlex.split(page_block(block).replace("/disks/a/zapfs", str(machine.device)).replace("TOKEN", token))[1:]
+
+
+@contextmanager
+def balancer(directory):
+    (directory / "haproxy.cfg").write_text(page_block("haproxy").replace("10.0.0.", "127.0.0.1"))
+    with subprocess.Popen(["haproxy", "-db", "-f", directory / "haproxy.cfg"]) as process:
+        try:
+            yield
+        finally:
+            process.kill()
+
+
+def run_client_block(directory, first):
+    script = page_block("sh client").replace("/var/lib/zapfs/node", str(first.directory.root))
+    (directory / "bin").mkdir()
+    install_aws(directory / "bin")
+    environment = clean_environment(BALANCER="127.0.0.1", PATH=f"{directory / 'bin'}:{os.environ['PATH']}")
+    return subprocess.run(
+        ["bash", "-ec", script], env=environment, stdout=subprocess.PIPE, text=True, check=True
+    ).stdout
+
+
+def read(client, bucket, key):
+    return client.get_object(Bucket=bucket, Key=key)["Body"].read()
+
+
+def test_three_commands_give_a_highly_available_cluster(tmp_path):
+    with node_machines(tmp_path) as create:
+        a, b, c = create("a", 11), create("b", 12), create("c", 13)
+        a.enrol(*words_of("sh first", a))
+        a.wait_ready()
+        tokens, keys = a.printed_tokens(), a.root_credentials().values()
+        assert "\na must not fail: " in a.output(*words_of("sh status", a))
+        for machine, token in zip((b, c), tokens, strict=True):
+            machine.enrol(*words_of("sh others", machine, token))
+        a.wait_highly_available("a", "b", "c")
+        assert "machines    any one machine may fail" in b.output("admin", "cluster", "status")
+
+        late = create("d", 14)
+        late.enrol("node", "join", tokens[0])
+        assert late.process.wait(SECONDS_MAX) == 1
+        assert "the token was already used by b at 127.0.0.12" in late.log.read_text()
+        assert not late.directory.root.exists()
+
+        with balancer(tmp_path):
+            assert run_client_block(tmp_path, a).rstrip().endswith(" bash")
+
+        a.kill()
+        wait_until(lambda: b.listing().get("must_not_fail") == ["b", "c"], SECONDS_MAX, interval_s=2)
+        wait_until(lambda: is_ready((b.address, 8085)), SECONDS_MAX, describe=b.log_tail)
+        b.s3(*keys).put_object(Bucket="first", Key="without-a", Body=BODY)
+        assert read(c.s3(*keys), "first", "bash") == Path("/usr/bin/bash").read_bytes()
+
+        c.signal_all(signal.SIGSTOP)
+        for machine in (b, c):
+            machine.kill()
+        for machine in (a, b, c):
+            machine.boot()
+        for machine in (a, b, c):
+            machine.wait_ready()
+        assert read(a.s3(*keys), "first", "without-a") == BODY
+
+
+def test_server_becomes_the_first_machine_without_copying_object_data(tmp_path):
+    keys = Credentials("AKIAFIRSTNODEFIRSTNO", "secret-of-the-server-012345678901234")
+    with node_machines(tmp_path) as create:
+        a = create("a", 11)
+        with Server(tmp_path / "server", workers=1, credentials=keys, arguments=["--devices", str(a.device)]) as server:
+            server.client().create_bucket(Bucket="moved")
+            server.client().put_object(Bucket="moved", Key="large", Body=BODY)
+            server.stop()
+        segments = {path: path.stat().st_ino for path in a.device.rglob("*") if path.parent.name == "segments"}
+        a.enrol("node", "init", "--from-server", str(tmp_path / "server"))
+        a.wait_ready()
+        assert read(a.s3(keys.access_key, keys.secret_key), "moved", "large") == BODY
+        assert segments
+        assert segments == {path: path.stat().st_ino for path in segments}
+        assert a.output("node", "token").startswith("zapfs1-")
+        a.process.terminate()
+        assert a.process.wait(SECONDS_MAX) == 0

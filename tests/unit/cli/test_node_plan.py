@@ -1,0 +1,145 @@
+"""What `zapfs node` checks, records and plans, without starting a role."""
+
+import argparse
+import os
+import socket
+from dataclasses import replace
+
+import pytest
+
+from app.adapters.galera import programs
+from app.adapters.galera.directory import MemberDirectory
+from app.cli import main
+from app.cli.node import arguments, checks, enrolment
+from app.cli.node.plan import read_plan
+from app.cli.serve.database_member import mark_first_start
+from app.cli.serve.role_plan import DATABASE, FILE_HOST, GATEWAY, MANAGER
+from app.config.settings import resolve_settings
+from app.core.cluster.machines import ANNOUNCED, VOTING, Machine
+from app.core.database_members import Action, Data, MemberLineage, Phase, Report, decide
+from app.operations.node.node_directory import NodeDirectory
+from app.runtime import mounts
+
+
+@pytest.fixture(autouse=True)
+def _no_settings_in_the_environment(monkeypatch):
+    for name in [name for name in os.environ if name.startswith("ZAPFS_")]:
+        monkeypatch.delenv(name)
+
+
+def settings_in(root, **flags):
+    return resolve_settings({"data_dir": str(root / "node"), "devices": str(root / "disk"), **flags}, {})
+
+
+@pytest.fixture
+def plan(tmp_path):
+    settings = settings_in(tmp_path, region="eu-1", workers="3")
+    enrolment.found_cluster(settings, "a", "10.0.0.1", None)
+    return read_plan(settings)
+
+
+def written(plan):
+    roles = plan.roles()
+    for member in roles.values():
+        member.write()
+    return {kind: resolve_settings({}, {}, member.config) for kind, member in roles.items()}
+
+
+def test_roles_get_valid_settings_with_tls_and_the_file_host_gets_no_other_secret(plan):
+    roles = written(plan)
+    assert (roles[GATEWAY].region, roles[MANAGER].region, roles[FILE_HOST].workers) == ("eu-1", "eu-1", 3)
+    assert roles[GATEWAY].node_tls == roles[FILE_HOST].node_tls == "require"
+    assert roles[GATEWAY].database_secret == roles[DATABASE].database_secret != roles[FILE_HOST].cluster_secret
+    host = roles[FILE_HOST]
+    assert not any((host.iam_master_key_file, host.iam_master_key, host.metadata_url, host.database_secret))
+    assert plan.setting_digests().keys() == {"region"}
+
+
+def test_only_an_unfinished_init_may_create_a_cluster_or_its_database(plan):
+    assert written(plan)[MANAGER].bootstrap
+    roles = written(replace(plan, record=replace(plan.record, is_founding=False, migrated_by="0.5.0")))
+    assert not any((roles[MANAGER].bootstrap, roles[MANAGER].join_manager, roles[DATABASE].initialize))
+
+
+@pytest.mark.parametrize(
+    ("fields", "kinds"),
+    [
+        ({"vote": VOTING}, {DATABASE, MANAGER, FILE_HOST, GATEWAY}),
+        ({"vote": ANNOUNCED}, {FILE_HOST, GATEWAY}),
+        ({"is_full": False}, {FILE_HOST}),
+    ],
+)
+def test_roles_follow_the_vote_and_the_kind(plan, fields, kinds):
+    machine = Machine("b", "fd00::2", "default", "key", 2, file_host="file-b", **fields)
+    record = replace(plan.record, is_founding=False)
+    roles = written(replace(plan, record=record, machine=machine, roster=plan.roster.with_machines(machine)))
+    assert roles.keys() == kinds
+    assert MANAGER not in roles or roles[MANAGER].join_manager == "10.0.0.1:8050"
+
+
+def test_other_commands_use_the_settings_of_their_role(plan):
+    written(plan)
+
+    def data_dir(command, verb=""):
+        given = argparse.Namespace(command=command, verb=verb, config=None)
+        return arguments.settings_of_role(given, plan.settings, {}).data_dir.name
+
+    assert [data_dir("admin"), data_dir("fsck"), data_dir("database", "members")] == ["manager", "gateway", "database"]
+
+
+def test_run_creates_nothing_on_a_machine_without_a_cluster(tmp_path, capsys):
+    assert main(["node", "run", "--data-dir", str(tmp_path / "node")]) == 2
+    assert "belongs to no cluster" in capsys.readouterr().err
+    assert not list(tmp_path.iterdir())
+
+
+def test_removed_machine_does_not_start(plan, capsys):
+    plan.directory.write_roster(plan.roster.without(plan.machine))
+    assert main(["node", "run", "--data-dir", str(plan.directory.root)]) == 2
+    assert "was removed from its cluster" in capsys.readouterr().err
+
+
+def test_init_names_the_fix_for_every_problem_and_changes_nothing(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(programs, "find_provider", lambda: None)
+    (tmp_path / "fstab").write_text(f"/dev/sdz {tmp_path}/disk ext4 defaults\n")
+    monkeypatch.setattr(mounts, "FSTAB", tmp_path / "fstab")
+    (tmp_path / "tokens").mkdir()
+    (tmp_path / "tokens/token-1").touch()
+    before = set(tmp_path.rglob("*"))
+    words = ["node", "init", "--foreground", "--name", "a", "--address", "127.0.0.77"]
+    paths = ["--data-dir", f"{tmp_path}/node", "--devices", f"{tmp_path}/disk/zapfs,{tmp_path}/tokens"]
+    with socket.create_server(("127.0.0.77", 8309)):
+        assert main([*words, *paths, "--tokens-to", f"{tmp_path}/tokens"]) == 1
+    errors = capsys.readouterr().err
+    for fix in ("galera-4", "sport = :8309", f"mount {tmp_path}/disk first", "tokens is not empty", "existing cluster"):
+        assert fix in errors
+    assert set(tmp_path.rglob("*")) == before
+
+
+def test_address_of_another_machine_is_rejected(tmp_path):
+    (problem,) = checks.machine_problems(settings_in(tmp_path), "192.0.2.1", is_full=False, may_have_data=False)
+    assert "not an address of this machine" in problem
+
+
+def test_mistyped_token_and_settings_of_separate_roles_are_rejected(tmp_path, monkeypatch, capsys):
+    words = ["node", "join", "zapfs1-abc", "--data-dir", str(tmp_path / "node")]
+    assert main(words) == 2
+    assert "mistyped or incomplete" in capsys.readouterr().err
+    monkeypatch.setenv("ZAPFS_BOOTSTRAP", "true")
+    assert main(words) == 2
+    assert "determines itself: bootstrap" in capsys.readouterr().err
+
+
+def test_only_the_first_member_of_a_machine_counts_as_having_no_writes(tmp_path):
+    first, later = (MemberDirectory(tmp_path / name, tmp_path / name / "mysql") for name in ("first", "later"))
+    for directory in (first, later):
+        mark_first_start(NodeDirectory(tmp_path), directory, 3)
+    assert (first.examine()[0], later.examine()[0]) == (Data.INCOMPLETE, Data.EMPTY)
+
+
+def test_replaced_member_does_not_rejoin_the_database():
+    lineage = MemberLineage("id", "branch")
+    own = Report("b", ("a", "b", "c"), Phase.WAITING, Data.INTACT, lineage)
+    for members, action in ((("a", "b", "c"), Action.JOIN), (("a", "d", "c"), Action.WAIT)):
+        reports = {"b": own, "a": Report("a", members, Phase.SYNCED, Data.INTACT, lineage)}
+        assert decide(own, reports, reports).action is action

@@ -1,0 +1,244 @@
+"""Growth to high availability, and the replacement, removal and restart of machines."""
+
+import random
+
+import pytest
+
+from app.adapters.cluster.state_file import StateCodec
+from app.core.cluster.commands import PutRoster
+from app.core.cluster.machines import ANNOUNCED, RESIGNING, VOTING, Machine, Roster
+from app.core.errors import CommandRefused
+from app.operations.node.data_dir import CannotStart
+from tests.support.cluster.simulated_machines import SimulatedCluster
+from tests.support.console_cluster import ConsoleCluster
+
+
+@pytest.fixture
+def three():
+    return SimulatedCluster().grow()
+
+
+def voters(cluster):
+    return "".join(sorted(machine.name for machine in cluster.roster.machines if machine.vote == VOTING))
+
+
+def device_states(cluster):
+    return {device.node_id: device.state for device in cluster.placement.devices.values()}
+
+
+def assert_highly_available(cluster):
+    listing = cluster.status.listing()
+    assert (listing["summary"], listing["waiting_for"]) == ("any one machine may fail", "")
+    assert {row["state"] for row in listing["machines"]} == {"up"}
+    assert cluster.state().managers.keys() == {machine.manager for machine in cluster.roster.voters}
+    assert len(cluster.roster.voters) == 3
+    assert set(device_states(cluster).values()) == {"in"}
+
+
+def test_two_machines_keep_one_voter_and_the_status_names_it():
+    cluster = SimulatedCluster().grow("b")
+    assert voters(cluster) == "a"
+    assert device_states(cluster) == {"file-a": "in", "file-b": "waiting"}
+    status = cluster.status.summary()["machines"]
+    assert (status["highly_available"], status["must_not_fail"]) == (False, ["a"])
+    assert status["summary"].startswith(
+        "a must not fail: only one machine has the database and a manager (join 1 more)"
+    )
+
+
+def test_third_machine_makes_the_cluster_highly_available_and_converts_objects(three):
+    assert_highly_available(three)
+    assert (three.standard.width, three.placement.automatic) == (3, True)
+    assert StateCodec().decode(StateCodec().encode(three.state())) == three.state()
+
+
+def test_unconverted_objects_prevent_high_availability_and_the_loss_of_their_devices():
+    cluster = SimulatedCluster()
+    cluster.converts = False
+    assert "still being copied" in cluster.grow().status.listing()["summary"]
+    cluster.stop("a")
+    cluster.join("a", cluster.token(replaces="a"))
+    cluster.run()
+    assert cluster.placement.devices[1].state == "in"
+    assert "the former devices of a are not given up yet" in cluster.status.listing()["waiting_for"]
+
+
+def test_profile_of_a_server_that_tolerates_no_host_failure_is_replaced():
+    cluster = SimulatedCluster(devices=3)
+    cluster.changes.put_profile("STANDARD", {"data": 2, "parity": 1})
+    assert_highly_available(cluster.grow())
+    assert cluster.standard.text == "3 copies"
+
+
+def test_machine_that_joined_but_never_started_gets_no_vote():
+    cluster = SimulatedCluster().grow("b")
+    cluster.join("c")
+    cluster.stop("c")
+    cluster.run()
+    assert len(cluster.roster.voters) == 1
+    assert cluster.status.listing()["must_not_fail"] == ["a"]
+
+
+def test_voters_are_chosen_from_different_zones():
+    cluster = SimulatedCluster()
+    for name, zone in zip("bcd", ("default", "two", "three"), strict=True):
+        cluster.join(name, zone=zone)
+    cluster.run()
+    assert voters(cluster) == "acd"
+
+
+def test_status_names_the_survivors_of_a_failure(three):
+    three.stop("b")
+    listing = three.status.listing()
+    assert listing["must_not_fail"] == ["a", "c"]
+    assert [row["state"] for row in listing["machines"]] == ["up", "down", "up"]
+
+
+def run_with_crashes(cluster, dice, rounds=60):
+    """Machines and the leader take steps in any order, and the leader crashes after random commands."""
+    for _ in range(rounds):
+        cluster.commands_left = dice.choice((None, 1, 2))
+        cluster.step_leader()
+        cluster.commands_left = None
+        cluster.step_machine(dice.choice(list(cluster.machines)))
+        started = [machine for machine in cluster.roster.voters if machine.vote == VOTING]
+        if all(machine.vote != ANNOUNCED for machine in cluster.roster.voters):
+            lists = {cluster.machines[machine.name].roster.members for machine in started}
+            assert len(lists) == 1, "a member may run before the others have saved the list that contains it"
+        assert len(cluster.roster.voters) in (1, 3)
+    cluster.run()
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_growth_replacement_and_removal_finish_despite_crashes(seed):
+    dice = random.Random(seed)
+    cluster = SimulatedCluster()
+    for name in "bc":
+        cluster.join(name)
+    run_with_crashes(cluster, dice)
+    assert_highly_available(cluster)
+    lost = dice.choice("bc")
+    cluster.stop(lost)
+    cluster.join(lost, cluster.token(replaces=lost))
+    run_with_crashes(cluster, dice)
+    assert_highly_available(cluster)
+    cluster.grow("d").coordinator.remove("a")
+    run_with_crashes(cluster, dice)
+    assert_highly_available(cluster)
+    assert voters(cluster) == "bcd"
+
+
+@pytest.mark.parametrize("address", ["10.0.0.1", "10.0.0.9"])
+def test_replacement_takes_the_place_of_the_first_machine(three, address):
+    three.stop("a")
+    three.join("a", three.token(replaces="a"), address=address)
+    three.run()
+    assert_highly_available(three)
+    assert three.placement.nodes["file-a"].address == f"{address}:8081"
+    assert {machine.gateway_members for machine in three.machines.values() if machine.is_up} == {three.roster.members}
+    three.machines["former a"].is_up = True
+    three.step_machine("former a")
+    assert three.machines["former a"].record is None
+
+
+@pytest.mark.parametrize(
+    ("stopped", "fields", "cause"),
+    [
+        ("", {}, "b is still running"),
+        ("bc", {}, "no majority"),
+        ("b", {"devices": 0}, "needs at least as many"),
+        ("b", {"address": "10.0.0.1"}, "is the address of a"),
+    ],
+)
+def test_unsafe_replacement_is_refused(three, stopped, fields, cause):
+    token, before = three.token(replaces="b"), three.roster.machines
+    three.stop(*stopped)
+    with pytest.raises(CannotStart, match=cause):
+        three.join("b", token, **fields)
+    assert three.roster.machines == before
+
+
+def test_voting_node_is_not_removed_without_a_successor(three):
+    with pytest.raises(CommandRefused, match="no other running machine can take over"):
+        three.coordinator.remove("c")
+    assert set(device_states(three).values()) == {"in"}
+
+
+def test_resigning_member_returns_if_the_others_lose_their_majority(three):
+    three.grow("d").coordinator.remove("a")
+    while three.roster.named("a").vote != RESIGNING:
+        three.run(1)
+    three.stop("b")
+    three.run()
+    assert voters(three) == "abc"
+
+
+def test_lost_machine_without_a_vote_is_removed(three):
+    three.grow("d").stop("d")
+    three.coordinator.remove("d")
+    three.run()
+    assert_highly_available(three)
+    assert three.roster.named("d") is None
+
+
+def test_cancelled_drain_cancels_the_removal(three):
+    three.grow("d").coordinator.remove("d")
+    three.changes.cancel()
+    three.run()
+    assert not three.roster.named("d").is_leaving
+
+
+def test_machines_restart_one_at_a_time_and_wait_while_another_is_down(three):
+    three.coordinator.restart("abc", allow_downtime=False)
+    three.stop("c")
+    three.run()
+    assert [machine.restarts for machine in three.machines.values()] == [0, 0, 0]
+    assert three.roster.waiting_for.startswith("a cannot restart yet")
+    three.machines["c"].is_up = True
+    seen = set()
+    for _ in range(12):
+        three.run(1)
+        seen.add(tuple(machine.restarts for machine in three.machines.values()))
+    assert seen == {(0, 0, 0), (1, 0, 0), (1, 1, 0), (1, 1, 1)}
+    assert three.roster.restarts.queue == ()
+
+
+def test_restart_of_the_only_voting_node_needs_consent():
+    cluster = SimulatedCluster()
+    with pytest.raises(CommandRefused, match="--allow-downtime"):
+        cluster.coordinator.restart("a", allow_downtime=False)
+    cluster.coordinator.restart("a", allow_downtime=True)
+    cluster.run()
+    assert cluster.machines["a"].restarts == 1
+
+
+def test_differing_setting_is_reported_with_its_machines(three):
+    three.machines["b"].settings = {"region": "0123"}
+    three.run(1)
+    (condition,) = three.status.conditions()
+    assert (condition.code, condition.message) == (
+        "settings_differ",
+        "the setting region has 2 different values: a, c; b",
+    )
+
+
+def test_console_shows_each_machine_with_its_zone_roles_and_disks(tmp_path):
+    cluster = ConsoleCluster(tmp_path, hosts=1, disks=2)
+    client = cluster.flask.test_client()
+    client.set_cookie("zapfs-console", "signed in")
+    assert 'id="machines"' not in client.get("/console/machines").text
+    machine = Machine("first", "10.0.1.1", "default", "key", 1, file_host="file-1", vote=VOTING)
+    cluster.writer.submit(PutRoster("roster", Roster(1, (machine,))))
+    table = client.get("/console/machines").text.partition('id="machines-summary"')[2].partition("</table>")[0]
+    cluster.writer.close()
+    for text in ("first must not fail", "<td>rack-1</td>", "gateway (not ready), file host", 'hosts/file-1">1, 2<'):
+        assert text in table
+
+
+def test_stop_check_accepts_the_name_of_a_machine(three):
+    assert three.stop_check().resolve(["b"]) == {
+        "file-b",
+        "gateway-b",
+        "10.0.0.2:8306",
+        three.roster.named("b").manager,
+    }
