@@ -42,6 +42,7 @@ _STARVED_CONTRAST: Final = 12  # of the probes' durations, because load also mak
 _STARVED_SECONDS: Final = 8.0  # of delays within the window, so that a burst of work is no symptom
 _OVERLOAD: Final = 12.0  # runnable tasks per processor
 _QUEUED_SECONDS: Final = 0.06  # above the shortest round trip; more than a delayed acknowledgement
+_ROUND_TRIP_SECONDS_PER_LOSS: Final = 1.0  # the kernel's estimate includes the waits for lost acknowledgements
 
 
 class Symptom(StrEnum):
@@ -270,7 +271,8 @@ def _diagnose(link: Link) -> Symptom:
     since = list(dropwhile(lambda pair: not pair[1], zip(link.probes, link.delays, strict=True)))
     bad = [probe for probe, delay_s in since if delay_s][-_RECENT:]  # earlier ones may have another cause
     round_trips = [probe.round_trip_s for probe in bad if probe.round_trip_s]
-    if round_trips and median(round_trips) > 2 * link.distance_s + _QUEUED_SECONDS:
+    queued_s = 2 * link.distance_s + _QUEUED_SECONDS + link.loss * _ROUND_TRIP_SECONDS_PER_LOSS
+    if round_trips and median(round_trips) > queued_s:
         return Symptom.LOW_BANDWIDTH  # first, because large probes also time out in a full queue
     if 4 * sum(probe.reach is Reach.RESPONSE for probe in bad) >= 3 * max(len(bad), 4):
         return Symptom.MTU
@@ -279,6 +281,8 @@ def _diagnose(link: Link) -> Symptom:
         return Symptom.STARVED
     # A link that flaps loses nothing while it is up.
     prompt = [probe for probe, delay_s in since if not delay_s]
+    complete = [probe for probe, _ in since if probe.reach is Reach.TRANSFER]
     is_clean_between = 4 * sum(probe.loss > 0 for probe in prompt) < len(prompt)
+    is_clean_between &= 2 * sum(probe.loss > 0 for probe in complete) <= len(complete)
     has_outages = any(probe.reach is Reach.NOTHING for probe in bad)
     return Symptom.FLAPPING if has_outages and is_clean_between else Symptom.PACKET_LOSS

@@ -157,6 +157,12 @@ def test_the_majority_excludes_sick_members_and_names_the_symptom(symptom, names
     assert {name for _, name in model.evictions} == set(sick)
 
 
+def test_round_trips_that_include_retransmission_timeouts_are_no_sign_of_low_bandwidth():
+    model = Model("abc")
+    model.impair("c", lambda now_s, _: probe(now_s, 0.9, round_trip_s=0.1, retransmitted=True))
+    assert model.run(30) == {"c": Symptom.PACKET_LOSS}
+
+
 def test_large_probes_that_time_out_in_a_full_queue_are_no_mtu_mismatch():
     model = Model("abc")
     model.impair("c", lambda now_s, _: probe(now_s, 1.5, Reach.RESPONSE, round_trip_s=0.3))
