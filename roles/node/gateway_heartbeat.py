@@ -2,7 +2,9 @@
 
 from collections.abc import Callable
 from dataclasses import replace
+from functools import cached_property
 from time import monotonic
+from typing import TYPE_CHECKING
 
 from app.adapters.cluster.client import RemoteCluster
 from app.adapters.cluster.local import StateFileMirror
@@ -25,6 +27,9 @@ from app.services.cluster.conditions import for_heartbeat
 from app.services.cluster.confirmations import has_other_rights
 from roles.node.gateway_urls import OwnUrls
 from roles.node.process import WorkerProcess
+
+if TYPE_CHECKING:
+    from app.adapters.metadata.mysql_replicas import DatabaseObserver
 
 _WITHOUT_DATABASE = (
     codes.DATABASE_UNAVAILABLE,
@@ -88,6 +93,14 @@ class GatewayHeartbeat:
             self._task.run_now()
         self._confirmed = saved
 
+    @cached_property
+    def _observer(self) -> "DatabaseObserver":
+        from app.adapters.metadata.mysql_replicas import DatabaseObserver  # 11 MiB that SQLite does not need
+
+        observer = DatabaseObserver()
+        self._running.at_end(observer.close)
+        return observer
+
     def _observe_database(self) -> None:
         settings, began_s = self._running.config.settings, monotonic()
         if not settings.metadata_url:
@@ -95,10 +108,8 @@ class GatewayHeartbeat:
             self._observed = DatabaseReport(members=(DatabaseMember(settings.node_id, SYNCED, is_writer=True),))
             self._observed_s = began_s
             return
-        from app.adapters.metadata import mysql_replicas  # 11 MiB that a gateway on SQLite does not need
-
         address = stores.database_address(settings)
-        replication, members, replicas, disks = mysql_replicas.observe_database(address)
+        replication, members, replicas, disks = self._observer.observe(address)
         if settings.metadata_replicas and all(member.state in (SYNCED, UNKNOWN) for member in members):
             replicas = settings.metadata_replicas
         self._database, self._replicas = str(address), replicas

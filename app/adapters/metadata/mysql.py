@@ -349,7 +349,7 @@ class MysqlStore(SqlStore):
             limit_idle_transactions(connection)
             return connection
 
-        pool = ConnectionPool(connect_pooled, connections, fails_over=bool(address.others))
+        pool = ConnectionPool(connect_pooled, connections, locator.confirm if address.others else None)
         database = MysqlDatabase(pool)
         if address.others:  # a failover may be in progress, and this waits for it
             database.read(lambda _: None)

@@ -124,7 +124,7 @@ def connect_server(address: MysqlAddress, response_s: int = SQL_RESPONSE_SECONDS
     except (pymysql.MySQLError, OSError) as error:
         raise connect_error(address, error) from error
     try:
-        _prepare_session(connection, address.database)
+        prepare_session(connection, address.database)
     except BaseException as error:
         drop_connection(connection)
         if isinstance(error, pymysql.MySQLError | OSError):
@@ -135,7 +135,10 @@ def connect_server(address: MysqlAddress, response_s: int = SQL_RESPONSE_SECONDS
     return connection
 
 
-def _prepare_session(connection: Connection, database: str) -> None:
+def prepare_session(connection: Connection, database: str) -> None:
+    """Set the session's variables, and check the server's configuration. It may be repeated.
+
+    Raises MySQLError, OSError, UnsupportedServer, ReadOnlyServer."""
     server = _set_session(connection)
     connection.is_vitess = is_vitess(connection, server)
     if connection.is_vitess:

@@ -29,6 +29,7 @@ from app.core.limits import (
     SQL_POOL_SECONDS_MAX,
     SQL_PRIMARY_SECONDS,
     SQL_READ_ONLY_RETRY_SECONDS,
+    SQL_RECONNECT_SECONDS,
     SQL_SWITCHOVER_SECONDS_MAX,
 )
 
@@ -64,20 +65,26 @@ class ConnectionPool:
     """At most `size` connections to the primary. The most recently used one is taken first.
 
     The address may lead to another server after a failover. It is therefore followed again every SQL_PRIMARY_SECONDS,
-    and all connections to a former primary are dropped. With `fails_over`, operations that wait for a former primary
-    are interrupted as soon as there is a new one.
+    and all connections to a former primary are dropped.
+
+    An address that lists several servers has `confirm`, which checks the primary on an open connection instead.
+    Operations that wait for a former primary are then interrupted as soon as there is a new one.
     """
 
-    def __init__(self, connect: Callable[[], Connection], size: int, *, fails_over: bool = False) -> None:
+    def __init__(
+        self, connect: Callable[[], Connection], size: int, confirm: Callable[[Connection], bool] | None = None
+    ) -> None:
         self._connect = connect
-        self._fails_over = fails_over
+        self._confirm = confirm
+        self._fails_over = confirm is not None
         self._in_use: dict[Connection, tuple[ServerIdentity | None, float]] = {}  # to which server, and since when
         self._watcher: gevent.Greenlet[..., None] | None = None
         self._free: list[tuple[Connection, float]] = []
         self._slots = BoundedSemaphore(size)
         self._primary: ServerIdentity | None = None
         self._to_primary: set[Connection] = set()  # free and in use
-        self._checked_at = 0.0  # when a connection was last opened to find the primary
+        self._checked_at = 0.0  # when the primary was last checked
+        self._opened_at = 0.0
         self._reachable = True  # whether that succeeded
         self._responded_at = 0.0  # when a working connection was last returned
         self._read_only: ReadOnlyServer | None = None  # the last refusal, until a primary is found
@@ -99,7 +106,7 @@ class ConnectionPool:
                 f"no database connection became available within {SQL_POOL_SECONDS_MAX:g} s"
             )
         try:
-            if self._free and monotonic() - self._checked_at > SQL_PRIMARY_SECONDS:
+            if self._free and monotonic() - self._checked_at > SQL_PRIMARY_SECONDS and not self._confirm_primary():
                 self._check_primary()
             while self._free:
                 connection, since = self._free.pop()
@@ -160,6 +167,24 @@ class ConnectionPool:
         while self._free:
             self._drop(self._free.pop()[0])
 
+    def _confirm_primary(self) -> bool:
+        """Check the primary on a free connection, which saves a TLS handshake. False if a new one must be opened."""
+        if self._confirm is None or not self._reachable or monotonic() - self._opened_at > SQL_RECONNECT_SECONDS:
+            return False
+        self._checked_at = monotonic()
+        connection, since = self._free.pop()
+        is_confirmed = False
+        try:
+            # An old connection may have been lost without notice, and its timeout would count against the primary.
+            is_recent = monotonic() - since < SQL_IDLE_SECONDS_MAX
+            is_confirmed = is_recent and self._confirm(connection) and connection in self._to_primary
+        finally:
+            if is_confirmed:
+                self._free.append((connection, monotonic()))
+            else:
+                self._drop(connection)
+        return is_confirmed
+
     def _check_primary(self) -> None:
         """Open a connection to see which server the address leads to now. It replaces the oldest free one."""
         self._checked_at = monotonic()
@@ -194,6 +219,7 @@ class ConnectionPool:
             self._primary = identity
         self._to_primary.add(connection)
         self._checked_at, self._reachable, self._read_only = monotonic(), True, None
+        self._opened_at = monotonic()
         return connection
 
     def _identity(self, connection: Connection) -> ServerIdentity:

@@ -4,8 +4,10 @@ A server counts as a replica only on its own word, or on that of its group's pri
 """
 
 from collections.abc import Mapping, Sequence
+from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
+from time import monotonic
 from typing import Any, Final, NamedTuple
 
 import gevent
@@ -14,7 +16,14 @@ from pymysql.constants import ER
 from pymysql.cursors import Cursor
 
 from app.adapters.metadata.mysql_address import MysqlAddress
-from app.adapters.metadata.mysql_connection import ReplicationKind, connect_error, connect_server, drop_connection
+from app.adapters.metadata.mysql_connection import (
+    Connection,
+    ReplicationKind,
+    connect_error,
+    connect_server,
+    drop_connection,
+    prepare_session,
+)
 from app.adapters.metadata.mysql_dump import as_text, query
 from app.adapters.metadata.mysql_errors import ReadOnlyServer, UnsupportedServer, is_connection_lost
 from app.adapters.metadata.mysql_peers import Exclusion, read_peer_view
@@ -26,9 +35,11 @@ from app.core.limits import (
     DATABASE_OBSERVATION_SECONDS_MAX,
     DATABASE_PROBE_SECONDS_MAX,
     NODE_NAME_CHARS_MAX,
+    SQL_RECONNECT_SECONDS,
 )
 from app.core.placement import database_report as states
-from app.core.placement.database_report import DatabaseMember, host_failures_survived
+from app.core.placement.database_report import DatabaseMember
+from app.core.placement.margins import host_failures_survived
 from app.core.sick_members import describe_symptom
 
 _STATUS: Final = (
@@ -83,20 +94,75 @@ class ServerView(NamedTuple):
         return self.status.get("wsrep_cluster_status") == "Primary"
 
 
+class DatabaseObserver:
+    """Keeps a connection to each server for SQL_RECONNECT_SECONDS. For one greenlet at a time."""
+
+    def __init__(self) -> None:
+        self._kept: dict[str, tuple[Connection, float]] = {}  # by listed name, with the time of opening
+
+    def observe(self, address: MysqlAddress) -> Observation:
+        """Ask all servers concurrently. Takes at most DATABASE_PROBE_SECONDS_MAX, and raises no store error."""
+        probes = [gevent.spawn(self._probe, server) for server in address.servers]
+        try:
+            views = [ServerView(_listed_name(server), Unavailable(f"{server}: excluded")) for server in address.servers]
+            waiting = {probe: number for number, probe in enumerate(probes)}
+            with gevent.iwait(probes) as finished:
+                for probe in finished:
+                    views[waiting.pop(probe)] = probe.get()
+                    if {views[number].address for number in waiting.values()} <= _exclusions(views).keys():
+                        break  # a sick member would delay the news of its own exclusion
+            return observation_of(views)
+        finally:
+            gevent.killall(probes)
+
+    def close(self) -> None:
+        while self._kept:
+            _quit(self._kept.popitem()[1][0])
+
+    def _probe(self, server: MysqlAddress) -> ServerView:
+        listed = _listed_name(server)
+        silent = Unavailable(f"{server}: no response within {DATABASE_PROBE_SECONDS_MAX} s")
+        try:
+            with gevent.Timeout(DATABASE_PROBE_SECONDS_MAX, silent):
+                return self._read_again(server) or self._read(listed, connect_server(server), monotonic())
+        except (pymysql.MySQLError, OSError) as error:
+            return ServerView(listed, connect_error(server, error))
+        except Unavailable as error:
+            return ServerView(listed, error)
+
+    def _read_again(self, server: MysqlAddress) -> ServerView | None:
+        """None without a usable connection."""
+        listed = _listed_name(server)
+        if listed not in self._kept:
+            return None
+        connection, opened_s = self._kept.pop(listed)
+        if monotonic() - opened_s > SQL_RECONNECT_SECONDS:
+            _quit(connection)
+            return None
+        try:
+            prepare_session(connection, server.database)
+            return self._read(listed, connection, opened_s)
+        except (pymysql.MySQLError, OSError, UnsupportedServer):  # a new connection finds the cause
+            _quit(connection)
+            return None
+        except BaseException:
+            drop_connection(connection)
+            raise
+
+    def _read(self, listed: str, connection: Connection, opened_s: float) -> ServerView:
+        try:
+            view = _read_view(connection.cursor(), listed, connection.replication)
+        except BaseException:
+            drop_connection(connection)
+            raise
+        self._kept[listed] = connection, opened_s
+        return view
+
+
 def observe_database(address: MysqlAddress) -> Observation:
-    """Ask all servers concurrently. Takes at most DATABASE_PROBE_SECONDS_MAX, and raises no store error."""
-    probes = [gevent.spawn(_probe, server) for server in address.servers]
-    try:
-        views = [ServerView(_listed_name(server), Unavailable(f"{server}: excluded")) for server in address.servers]
-        waiting = {probe: number for number, probe in enumerate(probes)}
-        with gevent.iwait(probes) as finished:
-            for probe in finished:
-                views[waiting.pop(probe)] = probe.get()
-                if {views[number].address for number in waiting.values()} <= _exclusions(views).keys():
-                    break  # a sick member would delay the news of its own exclusion
-        return observation_of(views)
-    finally:
-        gevent.killall(probes)
+    """One observation with new connections. See DatabaseObserver.observe."""
+    with closing(DatabaseObserver()) as observer:
+        return observer.observe(address)
 
 
 def observation_of(views: Sequence[ServerView]) -> Observation:
@@ -202,22 +268,10 @@ def _listed_name(server: MysqlAddress) -> str:
     return server.socket or (f"[{server.host}]" if ":" in server.host else server.host) + f":{server.port}"
 
 
-def _probe(server: MysqlAddress) -> ServerView:
-    listed = _listed_name(server)
-    silent = Unavailable(f"{server}: no response within {DATABASE_PROBE_SECONDS_MAX} s")
-    try:
-        with gevent.Timeout(DATABASE_PROBE_SECONDS_MAX, silent):
-            connection = connect_server(server)
-            try:
-                view = _read_view(connection.cursor(), listed, connection.replication)
-                connection.close()  # the server logs a warning for each connection that ends without QUIT
-                return view
-            finally:
-                drop_connection(connection)
-    except (pymysql.MySQLError, OSError) as error:
-        return ServerView(listed, connect_error(server, error))
-    except Unavailable as error:
-        return ServerView(listed, error)
+def _quit(connection: Connection) -> None:
+    """The server logs a warning for each connection that ends without QUIT."""
+    with suppress(pymysql.MySQLError, OSError):  # it is closed already
+        connection.close()
 
 
 def _read_view(cursor: Cursor, listed: str, replication: ReplicationKind) -> ServerView:

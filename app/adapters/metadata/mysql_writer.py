@@ -10,6 +10,7 @@ Manual: docs/internals/replicated-database.md.
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from time import monotonic
 from typing import Final, NamedTuple
 
@@ -24,6 +25,7 @@ from app.adapters.metadata.mysql_connection import (
     connect_error,
     drop_connection,
     local_address,
+    prepare_session,
 )
 from app.adapters.metadata.mysql_errors import (
     FENCE_COLUMN,
@@ -107,6 +109,22 @@ class WriterLocator:
         if failure is not None:
             raise type(failure)(str(failure))
         return self._connect_known() or self.connect()
+
+    def confirm(self, connection: Connection) -> bool:
+        """Whether a connection still leads to the writer. If not, it must be dropped, and `connect` searches anew."""
+        server = self._writer
+        if server is None:
+            return False
+        is_writer = False
+        with (
+            suppress(pymysql.MySQLError, OSError, Unavailable),  # the search reports the cause
+            gevent.Timeout(SQL_PROBE_SECONDS_MAX, False),
+        ):
+            prepare_session(connection, server.database)
+            is_writer = self._examine(server, connection).is_writer
+        if not is_writer and self._writer == server:
+            self._writer = None
+        return is_writer
 
     def _connect_known(self) -> Connection | None:
         server = self._writer

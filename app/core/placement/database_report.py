@@ -1,7 +1,5 @@
 """What a gateway observes of its database and of the backups, as a part of its heartbeat."""
 
-from collections import Counter
-from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -62,16 +60,3 @@ class DatabaseReport:
     replication: str = ""
     members: tuple[DatabaseMember, ...] = ()
     backup: BackupReport = BackupReport()
-
-
-def host_failures_survived(members: Sequence[DatabaseMember]) -> int:
-    """How many hosts may fail at the same time, so that the synced members on the others still are a majority."""
-    voters = sum(member.votes for member in members)
-    by_host = Counter(member.host for member in members if member.state == SYNCED)
-    remaining, survived = by_host.total(), 0
-    for _, count in by_host.most_common():
-        remaining -= count
-        if 2 * remaining <= voters:
-            break
-        survived += 1
-    return survived

@@ -1,11 +1,12 @@
 """How many failures a blob survives, by the fragments that exist instead of those that its profile calls for."""
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import accumulate
 from typing import Final, NamedTuple
 
 from app.core.placement.cluster_map import IN, Placement, Profile
+from app.core.placement.database_report import SYNCED, DatabaseMember
 
 
 class Margin(NamedTuple):
@@ -22,6 +23,13 @@ NO_MARGIN: Final = Margin(0, 0, 0)
 def failures_survived(shares: Iterable[int], spare: int) -> int:
     """How many failure domains can fail in the worst case. `shares`: what each holds. `spare`: how much may be lost."""
     return sum(lost <= spare for lost in accumulate(sorted(shares, reverse=True)))
+
+
+def host_failures_survived(members: Sequence[DatabaseMember]) -> int:
+    """How many hosts may fail at the same time, so that the synced members on the others still are a majority."""
+    by_host = Counter(member.host for member in members if member.state == SYNCED)
+    majority = sum(member.votes for member in members) // 2 + 1
+    return failures_survived(by_host.values(), by_host.total() - majority)
 
 
 def smallest(margins: Iterable[Margin | None]) -> Margin | None:

@@ -1,6 +1,7 @@
 """Gateways and supervisors on one real Galera cluster. Each test leaves three synced members."""
 
 import signal
+from contextlib import closing
 from dataclasses import replace
 
 import gevent
@@ -9,11 +10,11 @@ import pymysql
 import pytest
 
 from app.adapters.galera.programs import provider_options
-from app.adapters.metadata import mysql, mysql_writer
+from app.adapters.metadata import mysql, mysql_pool, mysql_writer
 from app.adapters.metadata.mysql import MysqlStore, Pipeline, parse_mysql_url
 from app.adapters.metadata.mysql_connection import connect_server
 from app.adapters.metadata.mysql_errors import ReadOnlyServer, UnsupportedServer, is_read_only
-from app.adapters.metadata.mysql_replicas import observe_database
+from app.adapters.metadata.mysql_replicas import DatabaseObserver, observe_database
 from app.config.settings import Settings
 from app.core.database_members import Data, Phase, preferred_donors
 from app.core.errors import Missing, Unavailable
@@ -100,6 +101,43 @@ def test_status_names_a_member_that_rejects_the_gateways_password(galera):
         galera.sql(other, "SET SESSION wsrep_on = OFF", change.format(PASSWORD))
     assert member.state == "unusable"
     assert "Access denied" in member.detail
+
+
+def gateway_connections(galera, number):
+    return {row[0] for row in galera.sql(number, "SELECT id FROM information_schema.processlist WHERE user = 'zapfs'")}
+
+
+def test_observer_keeps_its_connections_and_still_notices_changes(galera):
+    address = parse_mysql_url(galera.url)
+    other = (galera.writer() + 1) % 3
+    earlier = gateway_connections(galera, other)
+    with closing(DatabaseObserver()) as observer:
+        observer.observe(address)
+        (kept,) = gateway_connections(galera, other) - earlier
+        assert observer.observe(address).members[other].state == "synced"
+        assert gateway_connections(galera, other) - earlier == {kept}
+        galera.sql(other, f"KILL CONNECTION {kept}")
+        assert observer.observe(address).members[other].state == "synced"
+        galera.sql(other, "SET GLOBAL innodb_flush_log_at_trx_commit = 2")
+        try:
+            assert observer.observe(address).members[other].state == "unusable"
+        finally:
+            galera.sql(other, "SET GLOBAL innodb_flush_log_at_trx_commit = 1")
+
+
+def test_pool_confirms_the_writer_on_its_connection_and_follows_a_new_one(galera, store, monkeypatch):
+    monkeypatch.setattr(mysql_pool, "SQL_PRIMARY_SECONDS", 0)
+    monkeypatch.setattr(mysql_pool, "SQL_IDLE_SECONDS_MAX", 600)
+    query = "SELECT @@wsrep_node_incoming_address, connection_id()"
+
+    def connection():
+        return store._database.read(lambda db: db.execute(query).fetchone())
+
+    writer, _ = first = connection()
+    assert connection() == first
+    following = (galera.names.index(writer) + 1) % 3
+    galera.sql(following, f"UPDATE writer_fence SET writer = '{galera.names[following]}'")
+    assert connection()[0] == galera.names[following]
 
 
 def test_a_transaction_on_another_member_than_the_writer_is_refused(galera):

@@ -7,7 +7,8 @@ import pytest
 
 from app.core.cluster import ClusterState
 from app.core.placement.cluster_map import NodeHealth, NodeReport
-from app.core.placement.database_report import BackupReport, DatabaseMember, DatabaseReport, host_failures_survived
+from app.core.placement.database_report import BackupReport, DatabaseMember, DatabaseReport
+from app.core.placement.margins import host_failures_survived
 from app.services.cluster.database_gauges import database_gauges
 from app.services.cluster.metadata_status import MetadataStatus, metadata_of_cluster
 
