@@ -36,6 +36,9 @@ from app.core.callbacks import always_zero
 EXIT_DISK = 70
 """The process's exit code after an error of the disk or of Raft itself (EX_SOFTWARE)."""
 _TICKS_PER_ELECTION = 15
+_IDLE_TICKS_MAX = (
+    5  # in one wait: longer than between two heartbeats, and no longer than between two connection attempts
+)
 _STATUS_SECONDS = 0.02
 _LOG = logging.getLogger("zapfs.raft")
 
@@ -189,7 +192,7 @@ class RaftNode:
                 self._woken = False
                 self._patience_s = self._tick_s
                 self._transport.tick()
-                self._core.tick(self._tick_s)
+                self._core.tick(max(self._tick_s, min(self._core.idle_seconds(), _IDLE_TICKS_MAX * self._tick_s)))
                 self._reporter.refresh()
         except Exception:  # noqa: BLE001 - the top of the thread
             # The state in memory may be wrong now. The log on disk is not: a new process starts from it.

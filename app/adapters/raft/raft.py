@@ -152,6 +152,13 @@ class Raft(PySyncObjAdapter):
         self.reads.tick()
         self.membership.tick()
 
+    def idle_seconds(self) -> float:
+        """How long only a message or a request can create work: until the next heartbeat or election. 0 while busy."""
+        if self.waiting() or self.applied != self.log.last or self.leader is None or self.membership.learners:
+            return 0.0
+        due: float = self.heartbeat_at if self.role == LEADER else self.election_at
+        return max(0.0, due - now())
+
     def send_durable_responses(self) -> None:
         """Make the log durable, then send the responses that depend on it. One sync serves all of them."""
         if self._unsent_responses:
