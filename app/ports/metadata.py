@@ -598,6 +598,9 @@ class MetadataStore(SnapshotStore, Protocol):
     def has_tasks(self, prefix: str) -> bool:
         """Whether any queue whose name starts with `prefix` has a task."""
 
+    def prefixes_in_use(self, queues: Sequence[str], notes: Sequence[str]) -> tuple[set[str], set[str]]:
+        """Those of these prefixes that start the name of a queue with a task, and the name of a note. One statement."""
+
     def tasks_done(self, queue: str, task_ids: Sequence[bytes]) -> None: ...
 
     def tasks_finish(self, queue: str, tasks: Sequence[Task]) -> None:

@@ -23,13 +23,14 @@ from app.core.s3.lifecycle import DAY_MS, LifecycleClock
 from app.core.s3.versions import version_ref_text
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.ports.cluster import Cluster
-from app.ports.metadata import MetadataStore
+from app.ports.metadata import EVENT_QUEUE, MetadataStore
 from app.ports.storage import ChunkStore, ReadTracker
 from app.runtime.telemetry import metrics
 from app.runtime.telemetry.metrics import Readings
 from app.services import events
 from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import Authorizer
+from app.services.background import pending_work
 from app.services.background.access_logs import AccessLogWriter, log_stop_reasons
 from app.services.background.clock_guard import ClockGuard
 from app.services.background.garbage_collection import GarbageCollector, GcSettings
@@ -42,6 +43,7 @@ from app.services.background.lifecycle import (
     LifecycleSweeper,
     StorageClassTransitions,
 )
+from app.services.background.pending_work import PendingWork
 from app.services.background.rewriting import ChunkRewriter
 from app.services.deferred.notifications import NotificationAccess
 from app.services.deferred.stopped import CHECK_SECONDS, StoppedRules, StopReasons
@@ -119,12 +121,14 @@ def start(running: WorkerProcess, deps: BackgroundDeps, is_muted: Callable[[], b
     )
     running.run_job("inventory", every_s, inventories.run)
     _start_key_deletion(running, deps)
-    replicating, stopped_routes = replication.start(running, deps, transfers, lease_holder(settings))
-    notifying, stopped_events = _start_notifications(running, deps, is_muted)
+    pending = PendingWork(store, time.monotonic)
+    running.run_job("pending work", pending_work.CHECK_SECONDS, pending.check)
+    replicating, stopped_routes = replication.start(running, deps, transfers, lease_holder(settings), pending)
+    notifying, stopped_events = _start_notifications(running, deps, is_muted, pending)
     checks = {"replication": stopped_routes, "inventory": inventories.stop_reasons, "notification": stopped_events}
-    tiering = tiers.start(running, deps, transfers, transitions, lease_holder(settings))
-    moving = migration.start(running, deps, lease_holder(settings), [*event_targets(settings)])
-    jobs = DurableJobs(running, deps, transfers, snapshot_service(settings, deps), lease_holder(settings))
+    tiering = tiers.start(running, deps, transfers, transitions, lease_holder(settings), pending)
+    moving = migration.start(running, deps, lease_holder(settings), [*event_targets(settings)], pending)
+    jobs = DurableJobs(running, deps, transfers, snapshot_service(settings, deps), lease_holder(settings), pending)
     return [
         Component(
             "lifecycle", lifecycle_endpoints(LifecycleStatus(store, lifecycle)), partial(lifecycle_gauges, lifecycle)
@@ -147,7 +151,7 @@ def _start_rule_checks(running: WorkerProcess, deps: BackgroundDeps, checks: Map
 
 
 def _start_notifications(
-    running: WorkerProcess, deps: BackgroundDeps, is_muted: Callable[[], bool]
+    running: WorkerProcess, deps: BackgroundDeps, is_muted: Callable[[], bool], pending: PendingWork
 ) -> tuple[Component, StopReasons]:
     settings, store = running.config.settings, deps.store
     targets, restrictions = event_targets(settings), Restrictions(settings.notification_target_accounts)
@@ -166,7 +170,12 @@ def _start_notifications(
         lambda reason: running.log.write("warning", "event dropped", reason=reason),
         running.failure_reporter("notifications", "events wait for their target"),
     )
-    running.run_job("notifications", _DELIVERY_SECONDS, lambda: is_muted() or deliveries.run(lease_holder(settings)))
+
+    def deliver() -> None:
+        if not is_muted():
+            deliveries.run(lease_holder(settings))
+
+    running.run_on_signal("notifications", _DELIVERY_SECONDS, deliver, pending.signal([EVENT_QUEUE]))
     return Component("notifications", gauges=partial(notification_gauges, deliveries)), access.stop_reasons
 
 

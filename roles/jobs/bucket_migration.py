@@ -20,6 +20,7 @@ from app.ports.metadata import MetadataStore
 from app.runtime.telemetry.metrics import Labels, Readings
 from app.services.auth.authentication import AccountDirectory
 from app.services.auth.principals import PrincipalTranslator
+from app.services.background.pending_work import PendingWork
 from app.services.bucket_migration.admin import MigrationParts, Migrations
 from app.services.bucket_migration.bucket_setup import AdoptionRules, BucketAdopter
 from app.services.bucket_migration.verify import BucketComparer
@@ -35,7 +36,9 @@ from roles.node.process import WorkerProcess
 _TURN_SECONDS: Final = 2.0
 
 
-def start(running: WorkerProcess, deps: BackgroundDeps, holder: str, arns: Sequence[str]) -> Component:
+def start(
+    running: WorkerProcess, deps: BackgroundDeps, holder: str, arns: Sequence[str], pending: PendingWork
+) -> Component:
     """Start to copy. `holder`: this node's name in leases. `arns`: of notification targets."""
     settings, cluster = running.config.settings, deps.cluster
     copier = build_copier(
@@ -48,7 +51,9 @@ def start(running: WorkerProcess, deps: BackgroundDeps, holder: str, arns: Seque
 
     remotes = migration_sources(running, lambda: deps.remotes)
     job = MigrationJob(deps.store, copier, remotes, CLOCK_AND_IDS, holder, failed)
-    job.request_turn = running.run_job("migrations", _TURN_SECONDS, job.turn).run_now
+    signal = pending.signal(notes=[MIGRATION_NOTES])
+    running.run_on_signal("migrations", _TURN_SECONDS, job.turn, signal)
+    job.request_turn = signal.wake
     if settings.minio_takeover:
         job.request_turn()
     running.at_end(job.stop)

@@ -1,6 +1,6 @@
 """Starts durable jobs. Their code is loaded when the first one is submitted or found in the queue."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
@@ -9,8 +9,9 @@ from app.api.admin.endpoints import Endpoint
 from app.api.admin.jobs import job_endpoints
 from app.operations.clock import now_ms
 from app.runtime.telemetry.metrics import Readings
+from app.services.background.pending_work import PendingWork
 from app.services.jobs.queue import JobQueue, expire_jobs
-from app.services.jobs.records import JobCounts
+from app.services.jobs.records import QUEUE, JobCounts
 from roles.jobs.transfers import BackgroundDeps, Transfers
 from roles.node.process import WorkerProcess
 
@@ -26,13 +27,20 @@ class DurableJobs:
     """The running work, for the admin API and the metrics."""
 
     def __init__(
-        self, running: WorkerProcess, deps: BackgroundDeps, transfers: Transfers, snapshots: "Snapshots", holder: str
+        self,
+        running: WorkerProcess,
+        deps: BackgroundDeps,
+        transfers: Transfers,
+        snapshots: "Snapshots",
+        holder: str,
+        pending: PendingWork,
     ) -> None:
         self._parts = running, deps, transfers, snapshots, holder
         self._queue = JobQueue(deps.store)
         self._counts = JobCounts()
         self._unfinished = 0
-        self._wake: Callable[[], object] = running.run_job("jobs", _SECONDS, self._turn).run_now
+        self._signal = pending.signal([QUEUE])
+        running.run_on_signal("jobs", _SECONDS, self._turn, self._signal)
         running.run_every_until_idle("job expiry", _EXPIRY_SECONDS, lambda: expire_jobs(deps.store, now_ms()))
         self.endpoints: Sequence[Endpoint] = [
             *job_endpoints(lambda: self._services.jobs),
@@ -43,7 +51,7 @@ class DurableJobs:
     def _services(self) -> "JobServices":
         from roles.jobs.job_services import JobHost, build_job_services
 
-        return build_job_services(JobHost(*self._parts), self._wake, self._counts)
+        return build_job_services(JobHost(*self._parts), self._signal.wake, self._counts)
 
     def _turn(self) -> None:
         self._unfinished = len(self._queue.unfinished())

@@ -14,6 +14,7 @@ from app.core.cluster.remotes import Remote
 from app.core.cluster.sessions import CONSOLE, REPLICATOR, ROOT, Party
 from app.core.errors import Unavailable
 from app.core.policy.claims import PERSON_KEY
+from app.core.s3.replication import QUEUE_PREFIX
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node import credentials
 from app.operations.remotes import CLOCKS, remote_clients
@@ -21,11 +22,13 @@ from app.ports.cluster import Cluster
 from app.ports.remotes import Remotes, RemoteStore
 from app.services.auth.authentication import AccountDirectory
 from app.services.auth.origins import origin_of
+from app.services.background.pending_work import PendingWork
 from app.services.context import Caller
 from app.services.deferred.stopped import StopReasons
 from app.services.iam.sts import SessionGrant, SessionIssuer
 from app.services.replication.access import ReplicationAccess
 from app.services.replication.admin import ReplicationStatus
+from app.services.replication.config import RESYNCS
 from app.services.replication.sender import ReplicaSender
 from app.services.replication.worker import ReplicationDeps, Replicator
 from roles.admin.nodes import nodes_of_server
@@ -87,7 +90,7 @@ def remotes_and_own_store(
 
 
 def start(
-    running: WorkerProcess, deps: BackgroundDeps, transfers: Transfers, holder: str
+    running: WorkerProcess, deps: BackgroundDeps, transfers: Transfers, holder: str, pending: PendingWork
 ) -> tuple[Component, StopReasons]:
     """Replicate what buckets queue."""
     access = ReplicationAccess(deps.store, AccountDirectory(deps.cluster), now_ms, deps.own_store)
@@ -103,7 +106,8 @@ def start(
         )
     )
     running.at_end(replicator.close)
-    running.run_job("replication", limits.REPLICATION_TURN_SECONDS, replicator.turn)
+    signal = pending.signal([QUEUE_PREFIX], [RESYNCS])
+    running.run_on_signal("replication", limits.REPLICATION_TURN_SECONDS, replicator.turn, signal)
     running.run_every("replication owners", limits.COUNT_SECONDS, replicator.bind_earlier_rules).run_now()
 
     status = ReplicationStatus(deps.store, CLOCK_AND_IDS, deps.own_store, access)

@@ -8,10 +8,12 @@ import gevent
 
 from app.api.admin.tiers import tier_endpoints
 from app.core.s3.lifecycle import LifecycleClock
+from app.core.s3.tiers import MOVE_QUEUE, OBJECT_QUEUE, RESTORE_QUEUE
 from app.operations.clock import CLOCK_AND_IDS
 from app.operations.node import credentials
 from app.services import events
 from app.services.background.lifecycle import StorageClassTransitions
+from app.services.background.pending_work import PendingWork
 from app.services.tiering.admin import TierAdmin
 from app.services.tiering.remote_objects import TierObjects
 from app.services.tiering.worker import TierSettings as WorkerSettings
@@ -30,6 +32,7 @@ def start(
     transfers: Transfers,
     transitions: StorageClassTransitions,
     holder: str,
+    pending: PendingWork,
 ) -> Component:
     """Start moving, restoring and deleting."""
     objects = TierObjects(transfers.reader, transfers.remotes, CLOCK_AND_IDS.new_id, gevent.sleep)
@@ -44,7 +47,8 @@ def start(
             running.failure_reporter("tiers", "tier task failed"),
         ),
     )
-    running.run_job("tiers", _SECONDS, worker.step)
+    signal = pending.signal([MOVE_QUEUE, RESTORE_QUEUE, OBJECT_QUEUE])
+    signal.run_now = running.run_job("tiers", _SECONDS, lambda: worker.step(has_tasks=signal.is_raised())).run_now
     running.at_end(worker.close)
     running.run_every_until_idle("tiers emptied", _COUNT_SECONDS, worker.empty)
     running.run_every("tier counts", _COUNT_SECONDS, worker.count)

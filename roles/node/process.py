@@ -24,6 +24,7 @@ from app.runtime.telemetry.log import FailureFields, Log
 from app.runtime.telemetry.tolerated import send_warnings_to
 from app.runtime.telemetry.work import TaskRecord
 from app.services.auth.viewers import ViewerSeal
+from app.services.background.pending_work import WorkSignal
 from roles.node import server_address, tls
 from roles.node.inherited_config import InheritedConfig
 
@@ -88,6 +89,10 @@ class WorkerProcess:
         periodic = self.run_every(name, interval_s, step)
         periodic.backoff_s_max = limits.TASK_BACKOFF_SECONDS_MAX
         return periodic
+
+    def run_on_signal(self, name: str, interval_s: float, step: Callable[[], object], signal: WorkSignal) -> None:
+        """As `run_job`, but the step is left out while the job has no work."""
+        signal.run_now = self.run_job(name, interval_s, lambda: signal.is_raised() and step()).run_now
 
     def run_every_until_idle(self, name: str, interval_s: float, step: Callable[[], bool]) -> PeriodicTask:
         """As `run_job`, but a step that returns True has more to do and runs again at once."""

@@ -118,6 +118,8 @@ def test_buckets_and_tasks_are_found_by_kind_and_prefix(filled: MetadataStore) -
     (found,) = filled.buckets_configured("inventory", "", 9)
     assert filled.buckets_configured("inventory", found.name, 9) == filled.buckets_configured("lifecycle", "", 9) == []
     assert [filled.has_tasks(prefix) for prefix in ("oth", "f", "z")] == [True, False, False]
+    filled.note_put("zone/a", b"")
+    assert filled.prefixes_in_use(["oth", "f", "z"], ["oth", "zone/", "zz"]) == ({"oth"}, {"zone/"})
 
 
 def test_count_stops_at_given_bound(filled: MetadataStore) -> None:

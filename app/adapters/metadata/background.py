@@ -218,6 +218,18 @@ def has_tasks(db: SqlSession, prefix: str) -> bool:
     return any(queue.startswith(prefix) for (queue,) in rows)
 
 
+def prefixes_in_use(db: SqlSession, queues: Sequence[str], notes: Sequence[str]) -> tuple[set[str], set[str]]:
+    """See MetadataStore.prefixes_in_use. Each prefix costs one index lookup."""
+    columns = ["(SELECT min(queue) FROM task WHERE queue >= ?)"] * len(queues)
+    columns += ["(SELECT min(name) FROM note WHERE name >= ?)"] * len(notes)
+    first_names = db.execute(f"SELECT {', '.join(columns) or 'NULL'}", (*queues, *notes)).fetchone()
+
+    def in_use(prefixes: Sequence[str], names: Sequence[str | None]) -> set[str]:
+        return {prefix for prefix, name in zip(prefixes, names, strict=False) if name and name.startswith(prefix)}
+
+    return in_use(queues, first_names), in_use(notes, first_names[len(queues) :])
+
+
 def tasks_done(db: SqlSession, queue: str, task_ids: Sequence[bytes]) -> None:
     """Remove tasks from a queue. Ids that it does not have are ignored."""
     db.executemany("DELETE FROM task WHERE queue = ? AND task_id = ?", [(queue, task_id) for task_id in task_ids])

@@ -517,6 +517,9 @@ class SqlStore:
     def has_tasks(self, prefix: str) -> bool:
         return self._database.read(background.has_tasks, prefix)
 
+    def prefixes_in_use(self, queues: Sequence[str], notes: Sequence[str]) -> tuple[set[str], set[str]]:
+        return self._database.read(background.prefixes_in_use, queues, notes)
+
     def tasks_done(self, queue: str, task_ids: Sequence[bytes]) -> None:
         self._database.change(background.tasks_done, queue, task_ids)
 

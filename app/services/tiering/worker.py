@@ -137,12 +137,12 @@ class TierWorker:
         self._lease = Lease(store, LEASE, settings.holder, sources.now_ms, LEASE_MS)
         self.counts = TierCounts()
 
-    def step(self) -> None:
+    def step(self, *, has_tasks: bool = True) -> None:
         """Start the work of every tier that has due tasks, and renew the lease. The work continues after the return.
-        A tier that was removed a moment ago may still have a new version."""
+        A tier that was removed a moment ago may still have a new version. `has_tasks`: whether any may be queued."""
         self._classes |= self._stores.profiles.tiers().keys()
         self._lanes = {name: lane for name, lane in self._lanes.items() if not lane.ready()}
-        due = [name for name in sorted(self._classes - self._lanes.keys()) if self._due(name, 1)]
+        due = [name for name in sorted(self._classes - self._lanes.keys()) if has_tasks and self._due(name, 1)]
         if not (due or self._lanes):
             self._leave_to_others()
         elif self._lease.hold():
