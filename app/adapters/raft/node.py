@@ -36,9 +36,7 @@ from app.core.callbacks import always_zero
 EXIT_DISK = 70
 """The process's exit code after an error of the disk or of Raft itself (EX_SOFTWARE)."""
 _TICKS_PER_ELECTION = 15
-_IDLE_TICKS_MAX = (
-    5  # in one wait: longer than between two heartbeats, and no longer than between two connection attempts
-)
+_IDLE_TICKS_MAX = 8  # in one wait: more than pass between two heartbeats
 _STATUS_SECONDS = 0.02
 _LOG = logging.getLogger("zapfs.raft")
 

@@ -35,7 +35,7 @@ def configuration(election_s: float) -> Any:
         autoTick=False,
         raftMinTimeout=election_s,
         raftMaxTimeout=2 * election_s,
-        appendEntriesPeriod=election_s / 5,
+        appendEntriesPeriod=election_s / 4,
         leaderFallbackTimeout=1.5 * election_s,
         connectionTimeout=10 * election_s,
         connectionRetryTime=election_s / 3,
