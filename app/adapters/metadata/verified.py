@@ -13,6 +13,8 @@ from itertools import count
 from typing import Any, Concatenate, Final, ParamSpec, TypeVar
 from weakref import WeakSet
 
+from gevent.event import Event
+
 from app.adapters.metadata import background, device_queues, holds, quarantine, references, release, totals
 from app.adapters.metadata.database import FOR_UPDATE, Database, SeveralChanges, SqlSession
 from app.core import limits
@@ -91,6 +93,8 @@ class VerifiedDatabase:
         self._restriction: Callable[[], None] = do_nothing
         self._checks = 0
         self._valid_until = 0.0
+        self._verifying: Event | None = None
+        self._verifying_until = 0.0
         self._connections: WeakSet[Any] = WeakSet()
 
     # --- Database
@@ -236,8 +240,23 @@ class VerifiedDatabase:
             return work(db)
 
         if self._monotonic() >= self._valid_until:
-            self.verify()
+            self._verify_once()
         return run(on_checked_connection)
+
+    def _verify_once(self) -> None:
+        """Callers that arrive together share a check. One that is slow or fails is of no use to the others."""
+        if self._verifying is not None:
+            self._verifying.wait(max(0.0, self._verifying_until - self._monotonic()))
+            if self._monotonic() >= self._valid_until:
+                self.verify()
+            return
+        self._verifying = ended = Event()
+        self._verifying_until = self._monotonic() + limits.POSITION_CHECK_SECONDS
+        try:
+            self.verify()
+        finally:
+            self._verifying = None
+            ended.set()
 
     def _change(
         self, run: Callable[[Callable[[SqlSession], T]], T], operation: object, work: Callable[[SqlSession], T]
