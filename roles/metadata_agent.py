@@ -118,7 +118,7 @@ def build(config: InheritedConfig) -> Application:
     api = AdminApi(node_health.publish(running, health, components), endpoints)
     heartbeat.savings = lambda: meter.last
     heartbeat.used_space = lambda: space_meter.last.summary if space_meter.last else None
-    heartbeat.watch(health.verdict)
+    heartbeat.watch(partial(health.verdict, limits.HEALTH_REUSE_SECONDS))
     return _application(running, cluster, authenticator, sealer, api, store)
 
 

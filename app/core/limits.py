@@ -413,6 +413,7 @@ LONG_PAGE_ENTRIES: Final = 100  # longer listings yield to other requests (half 
 SWITCH_SECONDS: Final = 0.001  # the interpreter's switch interval between native threads
 READY_CACHE_SECONDS: Final = 1.0  # /ready needs no authentication, so its response is cached
 PROBE_SECONDS_MAX: Final = 2.0
+HEALTH_REUSE_SECONDS: Final = 10.0  # the age up to which heartbeats reuse a costly check that passed
 HEALTH_GRACE_SECONDS: Final = 0.05  # for an overdue health check, whose process may only have been stalled
 METRICS_FLUSH_SECONDS: Final = 0.5
 READ_TRACKER_SECONDS: Final = 1.0  # between two publications of a process's oldest read

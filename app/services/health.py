@@ -29,6 +29,10 @@ class _Check:
         self._run: Any = None
         self._started_s = 0.0
 
+    def has_passed_within(self, seconds: float) -> bool:
+        """Whether the last run began so recently, and found no condition."""
+        return self._run is not None and self._run.value == [] and self._monotonic() - self._started_s < seconds
+
     def start(self) -> Callable[[float], list[Condition] | str]:
         """Start or join a run. The returned function waits until the run is at most so many seconds old, and returns
         the conditions or the reason why there is no result."""
@@ -67,14 +71,20 @@ class HealthRegistry:
         self._silences = silences
         self._readiness = _Check(readiness, monotonic, report)
         self._checks: list[tuple[str, _Check]] = []
+        self._costly: set[_Check] = set()
 
-    def add(self, name: str, publish: Publisher) -> None:
+    def add(self, name: str, publish: Publisher, *, is_costly: bool = False) -> None:
         """Register a component. `name` is the subject of the condition that reports a failure of its check."""
-        self._checks.append((name, _Check(publish, self._monotonic, self._report)))
+        check = _Check(publish, self._monotonic, self._report)
+        self._checks.append((name, check))
+        if is_costly:
+            self._costly.add(check)
 
-    def verdict(self) -> Verdict:
-        """Run all checks concurrently, for about twice PROBE_SECONDS_MAX at most."""
-        results = [(name, check.start()) for name, check in self._checks]
+    def verdict(self, reuse_s: float = 0.0) -> Verdict:
+        """Run all checks concurrently, for about twice PROBE_SECONDS_MAX at most. A costly check is not repeated if it
+        has passed within `reuse_s`."""
+        passed = {check for check in self._costly if check.has_passed_within(reuse_s)}
+        results = [(name, check.start()) for name, check in self._checks if check not in passed]
         own = self._readiness.start()(2 * limits.PROBE_SECONDS_MAX)
         found = [codes.NOT_RESPONDING(f"the database or the S3 workers {own}")] if isinstance(own, str) else [*own]
         # A probe must get the reason before its own timeout, although the other checks wait for the same database.

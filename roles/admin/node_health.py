@@ -28,5 +28,5 @@ def publish(running: WorkerProcess, health: HealthRegistry, components: Sequence
     """Register the conditions and metrics of all components."""
     for component in components:
         if component.conditions is not None:
-            health.add(component.name, component.conditions)
+            health.add(component.name, component.conditions, is_costly=component.is_costly)
     return Probes(health.verdict, node_metrics.exposition(running, health.verdict, *(one.gauges for one in components)))

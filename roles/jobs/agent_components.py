@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from functools import partial
+from time import monotonic
 
 from app.adapters.kms.local import Sealer
 from app.api.admin.cluster_database import cluster_database_endpoints
@@ -44,6 +45,17 @@ def start(
     ]
 
 
+def _start_totals(running: WorkerProcess, totals: TotalsBuilder) -> None:
+    due_s = 0.0
+
+    def step() -> None:
+        nonlocal due_s
+        if monotonic() >= due_s and totals.run():
+            due_s = monotonic() + limits.COUNT_SECONDS
+
+    running.run_job("totals", _TOTALS_SECONDS, step).run_now()
+
+
 def start_collection(
     running: WorkerProcess,
     deps: BackgroundDeps,
@@ -66,9 +78,10 @@ def start_collection(
     running.run_job("low space", _SPACE_SECONDS, watch_space)
     running.run_every("counts", limits.COUNT_SECONDS, gc.counting.run).run_now()
     lease = Lease(deps.store, "totals", background.lease_holder(running.config.settings), now_ms, ttl_ms=60_000)
-    running.run_job("totals", _TOTALS_SECONDS, TotalsBuilder(deps.store, lease).run).run_now()
+    _start_totals(running, TotalsBuilder(deps.store, lease))
     endpoints = [
         *garbage_collection_endpoints(gc, collect, meter),
         *(cluster_database_endpoints(binding, deps.store) if binding else ()),
     ]
-    return Component("garbage collection", endpoints, partial(background.garbage_collection_gauges, gc), gc.conditions)
+    gauges = partial(background.garbage_collection_gauges, gc)
+    return Component("garbage collection", endpoints, gauges, gc.conditions, is_costly=True)

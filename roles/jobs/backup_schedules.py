@@ -53,4 +53,5 @@ def start_backups(
             *safeguards.conditions(),
             *drills.conditions(),
         ],
+        is_costly=True,
     )

@@ -62,7 +62,8 @@ def start(
     parts = MigrationParts(deps.store, cluster.state, remotes, adopter, comparer, CLOCK_AND_IDS, holder)
     migrations = Migrations(parts)
     endpoints = [*migration_endpoints(migrations), *remote_bucket_endpoints(deps.remotes)]
-    return Component("migrations", endpoints, partial(_gauges, migrations), partial(_conditions, deps.store))
+    conditions = partial(_conditions, deps.store)
+    return Component("migrations", endpoints, partial(_gauges, migrations), conditions, is_costly=True)
 
 
 def build_adopter(

@@ -12,12 +12,15 @@ if TYPE_CHECKING:
 
 
 class Component(NamedTuple):
-    """One part of a process. `gauges` and `conditions` may wait for a store, and raise StoreError."""
+    """One part of a process. `gauges` and `conditions` may wait for a store, and raise StoreError.
+
+    `is_costly`: the conditions query the database, and none of them affects readiness."""
 
     name: str
     endpoints: Sequence["Endpoint"] = ()
     gauges: Callable[[], Readings] = empty_dict
     conditions: Callable[[], Iterable[Condition]] | None = None
+    is_costly: bool = False
 
 
 def endpoints_of(components: Iterable[Component]) -> list["Endpoint"]:

@@ -28,8 +28,9 @@ class TotalsBuilder:
         self._lease = lease
         self._sleep = sleep
 
-    def run(self) -> None:
-        """Continue the count. It begins again when the last gateway of an earlier release is gone."""
+    def run(self) -> bool:
+        """Continue the count. It begins again when the last gateway of an earlier release is gone. Returns whether the
+        totals were complete and final already."""
         store = self._store
         has_older, is_provisional = _has_older_gateway(store), has_note(store, _PROVISIONAL_NOTE)
         if has_older and not is_provisional:
@@ -38,11 +39,12 @@ class TotalsBuilder:
             store.totals_reset()
             store.note_put(_PROVISIONAL_NOTE, None)
         if store.chunk_totals().is_complete:
-            return
+            return not (has_older or is_provisional)
         for _ in range(_STEPS_MAX):
             if not self._lease.hold() or not store.totals_count_step(_STEP_ROWS):
-                return
+                break
             self._sleep(_STEP_SECONDS)
+        return False
 
 
 def _has_older_gateway(store: MetadataStore) -> bool:

@@ -189,3 +189,22 @@ def test_silence_covers_its_subject_until_it_expires(tmp_path):
         with pytest.raises(CommandRefused):
             silences.add(code, "", "noise", 0)
     writer.close()
+
+
+def test_heartbeats_reuse_only_a_costly_check_that_passed_recently():
+    clock = Mock(return_value=0.0)
+    costly, cheap = Mock(return_value=[]), Mock(return_value=[])
+    health = HealthRegistry(list, clock, pytest.fail)
+    health.add("gc", costly, is_costly=True)
+    health.add(DEVICES, cheap)
+    health.verdict(reuse_s=10)
+    costly.return_value = [codes.GC_PAUSED()]
+    clock.return_value = 9.0
+    assert not health.verdict(reuse_s=10).conditions
+    assert (costly.call_count, cheap.call_count) == (1, 2)
+    clock.return_value = 10.0
+    assert health.verdict(reuse_s=10).conditions
+    costly.return_value = []
+    assert not health.verdict(reuse_s=10).conditions
+    costly.return_value = [codes.GC_PAUSED()]
+    assert health.verdict().conditions
