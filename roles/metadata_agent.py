@@ -102,7 +102,7 @@ def build(config: InheritedConfig) -> Application:
         ReplacedStates(running, cluster).component,
         *_start_census(running, deps, cluster, heartbeat),
         conversion.start_relinking(running, store, opened.chunks),
-        Component("database disks", conditions=heartbeat.space.conditions),
+        Component("database disks", conditions=heartbeat.database_conditions),
         agent_components.start_collection(running, deps, gc, database, space_meter),
         space.component(space_meter),
         backup_schedules.start_backups(running, backups, source, deps),

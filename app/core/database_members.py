@@ -69,6 +69,8 @@ class Report:
       sick member can split the cluster.
     - `vote`: on the other members; None from release 0.4.0 and older, which support no probes.
     - `excluded`: the symptom of each member that this one keeps out of the cluster.
+    - `returning`: the seconds until it readmits each of those whose probes are good again.
+    - `bad_links`: the symptom of its link to each member that is not excluded, if that link has a fault.
     """
 
     name: str
@@ -84,6 +86,8 @@ class Report:
     is_operational: bool = False
     vote: Vote | None = None
     excluded: Mapping[str, str] = field(default_factory=dict)
+    returning: Mapping[str, int] = field(default_factory=dict)
+    bad_links: Mapping[str, str] = field(default_factory=dict)
 
 
 Reports = Mapping[str, Report]

@@ -26,6 +26,7 @@ VOTE_CHANGE_SECONDS: Final = 4.0
 HOLD_SECONDS: Final = 10.0  # of good probes before the first return; doubles with each exclusion
 HOLD_SECONDS_MAX: Final = 640.0
 _FORGIVEN_SECONDS: Final = 3600.0  # without an exclusion, after which the hold starts again at HOLD_SECONDS
+_RECOVERED_SECONDS: Final = 3.0  # of good probes, before an operator is told so
 _WINDOW_SECONDS: Final = 30.0
 _LATE_SECONDS: Final = 0.2  # just below TCP's shortest retransmission timeout
 _ROUND_TRIPS: Final = 10  # that a probe may take in addition, so that distance is no symptom
@@ -200,6 +201,23 @@ def review(
             link, absent_s=absent_s, unwell_s=unwell_s, symptom=symptom, accused_s=accused_s, trusted_s=trusted_s
         )
     return reviewed, Vote({name: link.symptom for name, link in reviewed.items() if link.symptom}, tuple(trusted))
+
+
+def network_symptom(link: Link) -> str:
+    """The current fault of a link, whether or not a member can be blamed for it; "" without one."""
+    symptom = _diagnose(link) if link.is_erratic and link.is_poor and link.recent_bad > 1 else ""
+    return "" if symptom == Symptom.STARVED else symptom  # that may be this machine's own load
+
+
+def seconds_until_return(link: Link, now_s: float) -> int | None:
+    """The rest of the hold of an accused peer. None while its probes are not good."""
+    good_s = now_s - link.unwell_s
+    return math.ceil(link.hold_s - good_s) if link.symptom and _RECOVERED_SECONDS <= good_s < link.hold_s else None
+
+
+def describe_link(peer: str, symptom: str) -> str:
+    """For operators."""
+    return f"bad link to {peer} ({symptom})"
 
 
 def note_exclusion(link: Link, now_s: float, *, is_new: bool) -> Link:

@@ -140,11 +140,11 @@ groups:
       - alert: ZapfsDatabaseMemberDown
         expr: >-
           max by (job) (zapfs_database_members{state!~"synced|unknown"}) > 0
-          or max by (job) (zapfs_condition{code=~"database_member_down|machine_excluded"})
+          or max by (job) (zapfs_condition{code=~"database_member_down|machine_excluded|database_link_bad"})
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "A database member of {{ $labels.job }} is not synced"
+          summary: "A database member of {{ $labels.job }} is not synced, or is badly connected"
           description: >-
             The failure of another member may stop all S3 requests. `zapfs admin cluster status` shows the members.
           runbook_url: docs/monitoring.md#objects-are-at-risk

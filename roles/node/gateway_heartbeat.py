@@ -1,6 +1,6 @@
 """The heartbeat of a gateway: where it serves, whether it can, and how safe its database is."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import cached_property
 from time import monotonic
@@ -13,10 +13,12 @@ from app.core import limits
 from app.core.backup.database_backups import BackupRecord
 from app.core.health import codes
 from app.core.health.census_report import CensusReport
+from app.core.health.conditions import Condition
 from app.core.health.verdict import Verdict, joined, judge, kind_of
 from app.core.placement.cluster_map import NodeReport
 from app.core.placement.database_report import SYNCED, UNKNOWN, BackupReport, DatabaseMember, DatabaseReport
 from app.core.placement.savings import Savings
+from app.core.sick_members import describe_link
 from app.core.space.report import SpaceSummary
 from app.operations.clock import now_ms
 from app.operations.database.excluded_machines import ExcludedMachines
@@ -52,6 +54,7 @@ class GatewayHeartbeat:
         self._replicas = 0
         self._observed = DatabaseReport()
         self._observed_s = float("-inf")
+        self._bad_links: Mapping[str, Mapping[str, str]] = {}
         self._backup = _configured_backup(running.config.settings)
         self.space = MemberSpace(DataDir(running.config.settings.data_dir), monotonic)
         self._excluded = ExcludedMachines(DataDir(running.config.settings.data_dir).excluded_machines, monotonic)
@@ -86,6 +89,13 @@ class GatewayHeartbeat:
 
         self._running.run_job("database backup status", limits.DATABASE_OBSERVE_SECONDS, read).run_now()
 
+    def database_conditions(self) -> Iterator[Condition]:
+        """Of the members' disks and of the links between them."""
+        yield from self.space.conditions()
+        for member, links in self._bad_links.items():
+            faults = " and a ".join(describe_link(peer, symptom) for peer, symptom in sorted(links.items()))
+            yield codes.DATABASE_LINK_BAD(f"database member {member} has a {faults}", subject=member)
+
     def _confirm_change(self) -> None:
         """The command that changed the rights waits for this heartbeat."""
         saved = self._mirror.saved()
@@ -109,7 +119,7 @@ class GatewayHeartbeat:
             self._observed_s = began_s
             return
         address = stores.database_address(settings)
-        replication, members, replicas, disks = self._observer.observe(address)
+        replication, members, replicas, disks, self._bad_links = self._observer.observe(address)
         if settings.metadata_replicas and all(member.state in (SYNCED, UNKNOWN) for member in members):
             replicas = settings.metadata_replicas
         self._database, self._replicas = str(address), replicas

@@ -162,8 +162,8 @@ def accounts_script(options: MemberOptions, local: LocalAccess) -> str:
         "(id INT PRIMARY KEY, bytes_free BIGINT, bytes_total BIGINT, measured_s BIGINT) ENGINE = MEMORY",
         f"CREATE OR REPLACE SQL SECURITY INVOKER VIEW {MEMBER_ZONE_VIEW} "
         f"AS SELECT '{escape_string(options.zone)}' AS name",
-        f"CREATE TABLE IF NOT EXISTS {PEER_TABLE} (name VARBINARY(300) PRIMARY KEY, is_poor BOOL, "
-        "symptom VARBINARY(64), machine VARBINARY(64), measured_s BIGINT) ENGINE = MEMORY",
+        f"CREATE OR REPLACE TABLE {PEER_TABLE} (name VARBINARY(300) PRIMARY KEY, is_poor BOOL, "
+        "symptom VARBINARY(64), machine VARBINARY(64), link_symptom VARBINARY(64), measured_s BIGINT) ENGINE = MEMORY",
     ]
     for user, (password, privileges) in users.items():
         statements.append(f"CREATE OR REPLACE USER {user}@'%' IDENTIFIED BY '{escape_string(password)}'")

@@ -38,6 +38,7 @@ class PeerRow(NamedTuple):
     is_poor: bool  # the link to it
     symptom: str  # "" unless it is excluded
     machine: str  # its IP address while it is excluded, unless another member has that address too
+    link_symptom: str  # "" unless the link to it has a fault, and it is not excluded
 
 
 class Evictor:
@@ -80,7 +81,7 @@ class Evictor:
         """Show the state of the other members to the gateways."""
         rows = ", ".join(
             f"('{escape_string(peer.name)}', {peer.is_poor}, '{escape_string(peer.symptom)}', "
-            f"'{escape_string(peer.machine)}', UNIX_TIMESTAMP())"
+            f"'{escape_string(peer.machine)}', '{escape_string(peer.link_symptom)}', UNIX_TIMESTAMP())"
             for peer in peers
         )
         self._query(f"REPLACE INTO {PEER_TABLE} VALUES {rows}")  # noqa: S608 -- escaped

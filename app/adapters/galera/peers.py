@@ -55,6 +55,8 @@ def parse_report(line: bytes, name: str) -> Report:
         is_operational=bool(found.get("is_operational")),
         vote=None if vote is None else Vote(dict(vote["accused"]), tuple(vote["trusted"])),
         excluded=dict(found.get("excluded", {})),
+        returning=dict(found.get("returning", {})),
+        bad_links=dict(found.get("bad_links", {})),
     )
 
 

@@ -65,13 +65,15 @@ _GROUP_STATES: Final = {"ONLINE": states.SYNCED, "RECOVERING": states.JOINING, "
 class Observation(NamedTuple):
     """The observed replication state of the database.
 
-    `replication`, `members`: as in DatabaseReport. `replicas`: hosts that may fail at the same time.
+    `replication`, `members`: as in DatabaseReport. `replicas`: hosts that may fail at the same time. `bad_links`: of
+    each member, as in PeerView.
     """
 
     replication: str
     members: tuple[DatabaseMember, ...]
     replicas: int
     disks: Mapping[str, DatabaseSpace | None] = {}
+    bad_links: Mapping[str, Mapping[str, str]] = {}
 
 
 class ServerView(NamedTuple):
@@ -87,6 +89,7 @@ class ServerView(NamedTuple):
     disks: Mapping[str, DatabaseSpace | None] = {}
     zone: str = ""
     exclusions: tuple[Exclusion, ...] = ()
+    bad_links: Mapping[str, str] = {}
 
     @property
     def is_in_galera_majority(self) -> bool:
@@ -175,7 +178,9 @@ def observation_of(views: Sequence[ServerView]) -> Observation:
         replication, members = "", [_unreplicated(view, is_first=view is views[0]) for view in views]
     replicas = host_failures_survived(members) if replication else int(_is_semi_synchronous(views[0].status))
     disks = {address: disk for view in views for address, disk in view.disks.items()}
-    return Observation(replication, tuple(map(_bounded, members[:DATABASE_MEMBERS_MAX])), replicas, disks)
+    excluded = _exclusions(views)
+    bad_links = {view.address: view.bad_links for view in views if view.bad_links and view.address not in excluded}
+    return Observation(replication, tuple(map(_bounded, members[:DATABASE_MEMBERS_MAX])), replicas, disks, bad_links)
 
 
 def _galera_members(views: Sequence[ServerView]) -> list[DatabaseMember]:
@@ -288,8 +293,18 @@ def _read_view(cursor: Cursor, listed: str, replication: ReplicationKind) -> Ser
         name = own["wsrep_node_incoming_address"]
         zone = "".join(as_text(row[0]) for row in _optional(cursor, _ZONE))
         disks = _read_disk(cursor, name)
-        exclusions = read_peer_view(cursor).exclusions
-        return ServerView(name, None, own["hostname"], status, writer, disks=disks, zone=zone, exclusions=exclusions)
+        _, exclusions, bad_links = read_peer_view(cursor)
+        return ServerView(
+            name,
+            None,
+            own["hostname"],
+            status,
+            writer,
+            disks=disks,
+            zone=zone,
+            exclusions=exclusions,
+            bad_links=bad_links,
+        )
     status = {name: value for name, value in status.items() if not name.startswith("wsrep_")}
     group = _read_group(cursor) if replication is ReplicationKind.GROUP else ()
     return ServerView(listed, None, own.get("hostname", ""), status, group=group)

@@ -32,7 +32,7 @@ from app.config.settings import Settings
 from app.core.cluster.database import ACCEPT_COMMAND
 from app.core.database_members import Data, Phase, Report, Reports, exclusions
 from app.core.errors import StoreError
-from app.core.sick_members import describe_symptom
+from app.core.sick_members import describe_link, describe_symptom
 from app.operations.database.member_supervisor import MemberSupervisor
 from app.operations.database.member_watch import MemberWatch
 from app.operations.node import data_dir
@@ -237,7 +237,8 @@ def _show_members(given: argparse.Namespace, settings: Settings, identity: TlsId
     peers, deadline = Peers(names, identity), time.monotonic() + given.wait
     while True:
         reports = peers.collect()
-        is_healthy = _count_synced(reports) == len(names)
+        has_bad_link = not given.local and any(report.bad_links for report in reports.values())
+        is_healthy = _count_synced(reports) == len(names) and not has_bad_link
         if is_healthy or time.monotonic() >= deadline:
             break
         time.sleep(_POLL_SECONDS)
@@ -267,14 +268,23 @@ def _print_members(names: Sequence[str], reports: Reports, peers: Peers) -> None
     excluded = exclusions(reports)
     for name in names:
         if name in excluded:
-            rows.append((name, "excluded", "-", describe_symptom(excluded[name])))
+            rows.append((name, "excluded", "-", _exclusion_detail(name, reports)))
         elif report := reports.get(name):
-            rows.append((name, report.phase, str(report.position) if report.position >= 0 else "-", report.detail))
+            links = (describe_link(peer, symptom) for peer, symptom in sorted(report.bad_links.items()))
+            detail = "; ".join(filter(None, (report.detail, *links)))
+            rows.append((name, report.phase, str(report.position) if report.position >= 0 else "-", detail))
         else:
             rows.append((name, "unreachable", "-", peers.failures[name]))
     width = max(len(row[0]) for row in rows)
     for name, state, position, detail in rows:
         print_line(f"{name:{width}}  {state:13}  {position:>10}  {detail}".rstrip())
+
+
+def _exclusion_detail(name: str, reports: Reports) -> str:
+    symptom = exclusions(reports)[name]
+    if holds := [report.returning[name] for report in reports.values() if name in report.returning]:
+        return f"its probes are good again, and it may return in {min(holds)} s; the symptom was {symptom}"
+    return describe_symptom(symptom)
 
 
 def _continue_without(given: argparse.Namespace, settings: Settings, identity: TlsIdentity) -> int:

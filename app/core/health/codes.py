@@ -287,7 +287,15 @@ MACHINE_EXCLUDED: Final = ConditionKind(
     "machine_excluded",
     WARNING,
     "a machine is excluded because it would slow down the others",
-    "repair its network or its load, and do not stop another machine. It returns automatically",
+    "repair its network or its load, and do not stop another machine. It returns automatically; "
+    "`zapfs database members` shows when",
+    is_private=True,
+)
+DATABASE_LINK_BAD: Final = ConditionKind(
+    "database_link_bad",
+    WARNING,
+    "a bad network link between database members delays all requests",
+    "repair the network between these machines",
     is_private=True,
 )
 DATABASE_BACKUP_FAILED: Final = ConditionKind(

@@ -85,7 +85,14 @@ class MemberWatch:
             joiners = {name for name, at_s in self._joining_s.items() if now_s - at_s < _AFTER_JOIN_SECONDS}
             donors = self._links.keys() - joiners if joiners else set()
             self._links, vote = sick_members.review(self._links, self._in_cluster, now_s, donors, load)
-        return replace(report, vote=vote, excluded=self._excluded)
+        excluded = self._excluded
+        holds = {name: sick_members.seconds_until_return(self._links[name], now_s) for name in excluded}
+        returning = {name: seconds for name, seconds in holds.items() if seconds is not None}
+        return replace(report, vote=vote, excluded=excluded, returning=returning, bad_links=self._bad_links())
+
+    def _bad_links(self) -> dict[str, str]:
+        symptoms = {name: sick_members.network_symptom(self._links[name]) for name in self._probes}
+        return {name: symptom for name, symptom in symptoms.items() if symptom and name not in self._excluded}
 
     def _probe(self, name: str, stopping: threading.Event) -> None:
         count = 0
@@ -196,9 +203,12 @@ class MemberWatch:
         shared = {probe.address for name, probe in self._probes.items() if name not in excluded}
         shared |= {probe.local_address for probe in self._probes.values()}
         rows = []
+        bad_links = self._bad_links()
         for name, probe in self._probes.items():
             machine = probe.address if name in excluded and probe.address not in shared else ""
-            rows.append(PeerRow(name, self._links[name].is_poor, excluded.get(name, ""), machine))
+            rows.append(
+                PeerRow(name, self._links[name].is_poor, excluded.get(name, ""), machine, bad_links.get(name, ""))
+            )
         if rows != self._published[0] or time.monotonic() - self._published[1] >= _PUBLISH_SECONDS:
             self._evictor.publish(rows)
             self._published = rows, time.monotonic()

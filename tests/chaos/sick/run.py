@@ -75,6 +75,10 @@ class PacedClient(Client):
         time.sleep(max(0.0, began + _CYCLE_SECONDS - time.monotonic()))
 
 
+def _is_named(symptom: Symptom, line: str) -> bool:
+    return describe_symptom(symptom) in line or line.endswith(f"the symptom was {symptom}")
+
+
 def _content(target: str) -> bytes:
     return random.Random(target).randbytes(40_000)
 
@@ -191,7 +195,7 @@ class Run:
         done = machines.cluster.zapfs("database", "members", "--config", machines.database_config(healthy))
         (line,) = (line for line in done.stdout.splitlines() if line.startswith(name))
         assert done.returncode == 1, done.stdout + done.stderr
-        (symptom,) = (symptom for symptom in Symptom if "excluded" in line and describe_symptom(symptom) in line)
+        (symptom,) = (symptom for symptom in Symptom if "excluded" in line and _is_named(symptom, line))
         wanted = ("machine_excluded", f"database member {name} is excluded: ", f'excluded{{member="{name}",symptom="')
         status = partial(self._status_and_metrics, healthy)
         wait_until(lambda: all(map(status().__contains__, wanted)), SECONDS_MAX, describe=status, interval_s=1)

@@ -157,6 +157,42 @@ def test_the_majority_excludes_sick_members_and_names_the_symptom(symptom, names
     assert {name for _, name in model.evictions} == set(sick)
 
 
+@pytest.mark.parametrize("symptom", FAULTS)
+def test_a_network_fault_of_all_machines_is_named_until_it_ends(symptom):
+    model = Model("abc")
+    model.impair("abc", FAULTS[symptom])
+    assert model.run(32) == {}
+    assert sick_members.network_symptom(model.members["a"].links["b"]) == (
+        "" if symptom is Symptom.STARVED else symptom
+    )
+    model.faults.clear()
+    model.run(10)
+    assert sick_members.network_symptom(model.members["a"].links["b"]) == ""
+
+
+def test_a_stopped_machine_is_no_bad_link():
+    model = Model("abc")
+    model.impair("c", dead)
+    model.in_cluster.remove("c")
+    model.run(20)
+    assert sick_members.network_symptom(model.members["a"].links["c"]) == ""
+
+
+def test_the_time_until_a_return_is_known_only_after_the_repair():
+    model = Model("abc")
+
+    def remaining():
+        return sick_members.seconds_until_return(model.members["a"].links["c"], model.now_s)
+
+    model.impair("c", mtu)
+    model.run(30)
+    assert remaining() is None
+    model.faults.clear()
+    model.seconds_until(remaining)
+    announced = remaining()
+    assert model.seconds_until(lambda: not model.excluded) == pytest.approx(announced, abs=2)
+
+
 def test_round_trips_that_include_retransmission_timeouts_are_no_sign_of_low_bandwidth():
     model = Model("abc")
     model.impair("c", lambda now_s, _: probe(now_s, 0.9, round_trip_s=0.1, retransmitted=True))
