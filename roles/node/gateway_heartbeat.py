@@ -107,7 +107,7 @@ class GatewayHeartbeat:
     def _observer(self) -> "DatabaseObserver":
         from app.adapters.metadata.mysql_replicas import DatabaseObserver  # 11 MiB that SQLite does not need
 
-        observer = DatabaseObserver()
+        observer = DatabaseObserver(monotonic)
         self._running.at_end(observer.close)
         return observer
 

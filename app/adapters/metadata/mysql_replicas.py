@@ -3,11 +3,10 @@
 A server counts as a replica only on its own word, or on that of its group's primary. Nothing is written.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
-from time import monotonic
 from typing import Any, Final, NamedTuple
 
 import gevent
@@ -100,7 +99,8 @@ class ServerView(NamedTuple):
 class DatabaseObserver:
     """Keeps a connection to each server for SQL_RECONNECT_SECONDS. For one greenlet at a time."""
 
-    def __init__(self) -> None:
+    def __init__(self, monotonic: Callable[[], float]) -> None:
+        self._monotonic = monotonic
         self._kept: dict[str, tuple[Connection, float]] = {}  # by listed name, with the time of opening
 
     def observe(self, address: MysqlAddress) -> Observation:
@@ -127,7 +127,7 @@ class DatabaseObserver:
         silent = Unavailable(f"{server}: no response within {DATABASE_PROBE_SECONDS_MAX} s")
         try:
             with gevent.Timeout(DATABASE_PROBE_SECONDS_MAX, silent):
-                return self._read_again(server) or self._read(listed, connect_server(server), monotonic())
+                return self._read_again(server) or self._read(listed, connect_server(server), self._monotonic())
         except (pymysql.MySQLError, OSError) as error:
             return ServerView(listed, connect_error(server, error))
         except Unavailable as error:
@@ -139,7 +139,7 @@ class DatabaseObserver:
         if listed not in self._kept:
             return None
         connection, opened_s = self._kept.pop(listed)
-        if monotonic() - opened_s > SQL_RECONNECT_SECONDS:
+        if self._monotonic() - opened_s > SQL_RECONNECT_SECONDS:
             _quit(connection)
             return None
         try:
@@ -164,7 +164,7 @@ class DatabaseObserver:
 
 def observe_database(address: MysqlAddress) -> Observation:
     """One observation with new connections. See DatabaseObserver.observe."""
-    with closing(DatabaseObserver()) as observer:
+    with closing(DatabaseObserver(lambda: 0.0)) as observer:
         return observer.observe(address)
 
 

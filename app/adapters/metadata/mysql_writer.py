@@ -111,7 +111,7 @@ class WriterLocator:
         return self._connect_known() or self.connect()
 
     def confirm(self, connection: Connection) -> bool:
-        """Whether a connection still leads to the writer. If not, it must be dropped, and `connect` searches anew."""
+        """Whether a connection still leads to the writer. If not, it must be dropped, and `connect` searches again."""
         server = self._writer
         if server is None:
             return False

@@ -3,6 +3,7 @@
 import signal
 from contextlib import closing
 from dataclasses import replace
+from time import monotonic
 
 import gevent
 import gevent.event
@@ -111,7 +112,7 @@ def test_observer_keeps_its_connections_and_still_notices_changes(galera):
     address = parse_mysql_url(galera.url)
     other = (galera.writer() + 1) % 3
     earlier = gateway_connections(galera, other)
-    with closing(DatabaseObserver()) as observer:
+    with closing(DatabaseObserver(monotonic)) as observer:
         observer.observe(address)
         (kept,) = gateway_connections(galera, other) - earlier
         assert observer.observe(address).members[other].state == "synced"
