@@ -616,9 +616,16 @@ def default_profile(placement: Placement) -> Profile | None:
     nodes = len({device.node_id for device in members})
     if nodes >= 6 and _zones_allow(placement, erasure_coded_profile(0, STANDARD, 4, 2)):
         return erasure_coded_profile(0, STANDARD, 4, 2)
-    if nodes >= 3:
+    if nodes >= 3 or _awaits_third_node(placement):
         return replicated_profile(0, STANDARD, 3)
     return replicated_profile(0, STANDARD, min(2, len(members))) if members else None
+
+
+def _awaits_third_node(placement: Placement) -> bool:
+    """Whether a cluster with zones has fewer than three nodes only because some are unreachable. Objects that were
+    written with fewer copies meanwhile would tolerate fewer zone failures for good."""
+    nodes = {device.node_id for device in placement.devices.values() if device.state == IN or device.silent}
+    return bool(placement.zoning) and len(nodes) >= 3 and len({placement.nodes[name].zone for name in nodes}) > 1
 
 
 def _zones_allow(placement: Placement, coded: Profile) -> bool:

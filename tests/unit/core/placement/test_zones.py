@@ -65,6 +65,22 @@ def test_host_holds_several_fragments_only_if_a_zone_may_then_fail(zones, tolera
     assert most_fragments_per_node(placement, list(placement.devices.values()), 6) == 1 + tolerated
 
 
+@pytest.mark.parametrize(
+    ("zones", "is_silent", "meanwhile"),
+    [("abc", True, "3 copies"), ("abc", False, "2 copies"), ("aaa", True, "2 copies")],
+)
+def test_objects_written_while_a_zone_is_unreachable_keep_three_copies(zones, is_silent, meanwhile):
+    cluster = ZonedState().add(zones, 1)
+    numbers = tuple(cluster.numbers_of(min(cluster.placement.nodes)))
+    cluster.apply(SetDeviceState, numbers, OUT, is_silent)
+    cluster.settle()
+    written = cluster.standard
+    assert written.text == meanwhile
+    cluster.apply(SetDeviceState, numbers, IN)
+    cluster.settle()
+    assert tolerated_by_map(cluster.placement, written) == min(written.width, len(set(zones))) - 1
+
+
 def uneven_cluster(draw: random.Random, formats: int = ZONES) -> ZonedState:
     cluster = ZonedState(formats)
     if profile := draw.choice(PROFILES):
