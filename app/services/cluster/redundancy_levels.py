@@ -58,9 +58,9 @@ def redundancy_of(counts: RedundancyCounts, layout: Margin, facts: DeviceFacts, 
     `settled`: nothing is compared or moved.
     """
     down = facts.down
-    margin = Margin(
-        max(0, layout.hosts - len({one.node_id for one in down})), max(0, layout.disks - len(down)), layout.zones
-    )
+    # Whatever survives the loss of a zone also survives the loss of one of its hosts or disks.
+    hosts = max(layout.zones, layout.hosts - len({one.node_id for one in down}))
+    margin = Margin(hosts, max(layout.zones, layout.disks - len(down)), layout.zones)
     level = level_of(asdict(counts), len(down), margin.hosts if facts.by_hosts else margin.disks, settled=settled)
     if counts.unreadable:
         level = LOST

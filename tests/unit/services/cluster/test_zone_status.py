@@ -260,3 +260,11 @@ def test_drain_reports_that_fewer_zones_may_fail():
     effects = observed.changes.drain(DeviceSelection(nodes=("c7",)))["effects"]
     assert effects == ["new objects of STANDARD survive the loss of no zone instead of 1"]
     assert "STANDARD (4+2) does not survive the loss of a zone" in observed.messages()
+
+
+def test_redundancy_is_not_critical_while_another_zone_may_fail():
+    observed = Observed(ZonedState().add("aabc", 1))
+    observed.down = {name for name, node in observed.cluster.placement.nodes.items() if node.zone == "a"}
+    assert observed.may_fail()["data_reads"] == 1
+    assert observed.messages(codes.REDUNDANCY_REDUCED)
+    assert not observed.messages(codes.REDUNDANCY_CRITICAL)
