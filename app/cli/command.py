@@ -111,7 +111,7 @@ def _run_command(given: argparse.Namespace) -> int:
         environment = _environment("database" if needs_keys else given.command, given.config)
         settings = resolve_settings(_flags(given), environment, given.config)
         if given.command not in ROLES:
-            settings = node_arguments.settings_of_role(given, settings, _flags(given))
+            settings = node_arguments.settings_of_role(given, settings, _flags(given), environment)
     except SettingsError as error:
         for mistake in error.mistakes:
             print_error(mistake)

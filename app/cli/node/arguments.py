@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from app.config.settings import CONFIG_VARIABLE, Settings, resolve_settings, variable_of
+from app.core.typed_text import parse_toml
 
 DEFAULT_DIRECTORY: Final = Path("/var/lib/zapfs/node")
 DEFAULT_CONFIG: Final = Path("/etc/zapfs/node.toml")
@@ -63,7 +64,9 @@ def role_file(root: Path, *roles: str) -> Path | None:
     return next((path for role in roles if os.access(path := root / f"{role}.toml", os.R_OK)), None)
 
 
-def settings_of_role(given: argparse.Namespace, settings: Settings, flags: Mapping[str, str]) -> Settings:
+def settings_of_role(
+    given: argparse.Namespace, settings: Settings, flags: Mapping[str, str], environment: Mapping[str, str]
+) -> Settings:
     """For a command on a machine that `zapfs node` runs: the settings of the role that the command is about.
     Otherwise `settings`. Raises SettingsError."""
     root = settings.data_dir
@@ -80,4 +83,6 @@ def settings_of_role(given: argparse.Namespace, settings: Settings, flags: Mappi
         file = role_file(root, "gateway", *(["file"] if given.command == "health" else []))
     if file is None:
         return settings
-    return resolve_settings({name: value for name, value in flags.items() if name != "data_dir"}, {}, file)
+    planned = {variable_of(name) for name in parse_toml(file.read_bytes())}
+    others = {name: value for name, value in environment.items() if name not in planned}
+    return resolve_settings({name: value for name, value in flags.items() if name != "data_dir"}, others, file)

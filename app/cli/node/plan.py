@@ -26,8 +26,8 @@ PORTS: Final[Mapping[str, Mapping[str, int]]] = {
 }
 _OVERRIDABLE: Final = ("cluster_secret", "devices", "s3_bind", "zone")
 _FORBIDDEN: Final = (
-    *("advertise", "bootstrap", "database_bind", "database_members", "database_migration_password", "dev"),
-    *("join_manager", "managers", "metadata_url", "node_dir", "node_id"),
+    *("admin_bind", "advertise", "bootstrap", "database_bind", "database_members", "database_migration_password"),
+    *("dev", "join_manager", "managers", "metadata_url", "node_dir", "node_id", "ops_bind"),
 )
 
 

@@ -10,7 +10,7 @@ import pytest
 from app.adapters.galera import programs
 from app.adapters.galera.directory import MemberDirectory
 from app.cli import main
-from app.cli.node import arguments, checks, enrolment
+from app.cli.node import arguments, checks, enrolment, setup
 from app.cli.node.plan import read_plan
 from app.cli.serve.database_member import mark_first_start
 from app.cli.serve.role_plan import DATABASE, FILE_HOST, GATEWAY, MANAGER
@@ -82,7 +82,10 @@ def test_other_commands_use_the_settings_of_their_role(plan):
 
     def data_dir(command, verb=""):
         given = argparse.Namespace(command=command, verb=verb, config=None)
-        return arguments.settings_of_role(given, plan.settings, {}).data_dir.name
+        environment = {"ZAPFS_DATA_DIR": str(plan.directory.root), "ZAPFS_BACKUP_ACCESS_KEY": "kept"}
+        settings = arguments.settings_of_role(given, plan.settings, {}, environment)
+        assert settings.backup_access_key == "kept"
+        return settings.data_dir.name
 
     assert [data_dir("admin"), data_dir("fsck"), data_dir("database", "members")] == ["manager", "gateway", "database"]
 
@@ -143,3 +146,11 @@ def test_replaced_member_does_not_rejoin_the_database():
     for members, action in ((("a", "b", "c"), Action.JOIN), (("a", "d", "c"), Action.WAIT)):
         reports = {"b": own, "a": Report("a", members, Phase.SYNCED, Data.INTACT, lineage)}
         assert decide(own, reports, reports).action is action
+
+
+def test_repeated_init_writes_the_same_tokens_and_keeps_the_cluster(plan, tmp_path):
+    given = argparse.Namespace(verb="init", foreground=True, config=None, tokens_to=tmp_path / "tokens")
+    setup.enrol(given, plan.settings)
+    tokens = [(given.tokens_to / f"token-{number}").read_text().strip() for number in (1, 2)]
+    assert tokens == plan.directory.tokens_file.read_text().split()
+    assert read_plan(plan.settings) == plan
