@@ -54,7 +54,7 @@ class TokenText:
             raise ValueError(f"this is not a join token, which begins with {_PREFIX}. `zapfs node token` creates one")
         try:
             values = json.loads(zlib.decompress(base64.urlsafe_b64decode(word.removeprefix(_PREFIX) + "==")))
-            token: TokenText = from_json_reader(cls)(dict(zip(cls.__dataclass_fields__, values, strict=True)))
+            token: TokenText = from_json_reader(TokenText)(dict(zip(cls.__dataclass_fields__, values, strict=True)))
         except (zlib.error, *_MALFORMED):
             raise ValueError("the token is mistyped or incomplete; copy all of it again") from None
         return token

@@ -236,7 +236,7 @@ class NodeSupervisor:
                 restarted.due_s = now_s + pause_s
                 restarted.problem = f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
                 print_error(f"{child.process.name} {restarted.problem}; it starts again in {pause_s:.0f} s")
-        process.reap_orphans({child.process.pid for child in self._children.values() if child.process})
+        process.reap_orphans({child.process.pid or 0 for child in self._children.values() if child.process})
 
     def _check_hanging(self) -> None:
         """The database member and a preparation wait for other programs, so their silence means nothing."""
