@@ -86,6 +86,8 @@ def for_heartbeat(verdict: Verdict, node_id: str) -> tuple[Condition, ...]:
     found = []
     for condition in verdict.conditions:
         kind = kind_of(condition)
+        if kind is codes.CHECK_FAILED and not verdict.ready:
+            continue  # managers report the cause, as `gateway_unready`
         if not kind.blocks and kind not in _KNOWN_TO_MANAGERS and (condition.subject or kind not in _OF_CENSUS):
             is_local = kind in (codes.CHECK_FAILED, codes.CLOCK_JUMPED)
             is_local |= kind in (codes.DATABASE_DISK_FULL, codes.DATABASE_DISK_NEARLY_FULL) and not condition.subject

@@ -88,6 +88,12 @@ def test_texts_of_an_older_gateway_become_conditions(cluster):
     assert cluster.status.summary()["warnings"] == ["gateway-1 cannot serve: no database", "late"]
 
 
+def test_unready_gateway_does_not_report_the_checks_that_fail_as_a_result():
+    failed = codes.CHECK_FAILED("the check of garbage collection failed", subject="garbage collection")
+    assert [each.code for each in for_heartbeat(judge([failed]), "gateway-1")] == ["check_failed"]
+    assert for_heartbeat(judge([failed, codes.DATABASE_UNAVAILABLE()]), "gateway-1") == ()
+
+
 def test_cluster_without_heartbeats_is_unknown_but_has_no_problem(cluster):
     cluster.nodes.clear()
     verdict = cluster.status.verdict()
