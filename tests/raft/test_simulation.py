@@ -14,7 +14,7 @@ from tests.tidy.source import ROOT
 SEEDS_THAT_NOTICE = {
     "sync_nothing": 3,
     "cut_always": 3,
-    "commit_unverified": 4,
+    "commit_unverified": 0,
     "read_at_once": 15,
     "apply_twice": 1,
     "believe_rot": 17,

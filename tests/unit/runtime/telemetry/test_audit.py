@@ -171,7 +171,7 @@ def found(page):
 
 def test_the_newest_lines_are_found_first_page_by_page_also_while_the_file_is_rotated(tmp_path):
     path = tmp_path / "audit.log"
-    assert search_audit_file(path, AuditFilter(), 5) == ([], "", 0)
+    assert search_audit_file(path, AuditFilter(), 5) == ([], "", 0, [])
     log(path, range(10))
     page = search_audit_file(path, AuditFilter(), 4)
     assert (found(page), page.searched_ms) == ([9, 8, 7, 6], NOW_MS + 6_000)
