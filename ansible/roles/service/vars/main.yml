@@ -8,6 +8,7 @@ service_secret_settings:
   - cluster_secret_secondary
   - database_migration_password
   - database_password
+  - database_secret
   - iam_master_key
   - iam_master_keys_decrypt_only
   - iam_master_keys_more
