@@ -28,7 +28,7 @@ RECORDED: Final = _names(
     "new_name new_path new_username node_id nodes operation path paths policy prefix prefixes raft_address rates "
     "reason region remote remote_class remove_tags replaced service service_key snapshot status storage_class subject "
     "tags target_bucket thumbprints time to trust url username version version_id by devices from_nodes job root_user "
-    "add_external external issuer joined ldap_user left provider remove_external names token_id "
+    "add_external external issuer joined ldap_user left provider remove_external names "
     # IAM and STS
     "FallbackRoleArns "
     "AccessKeyId AssumeRolePolicyDocument ClientID ClientIDList DurationSeconds GroupName LDAPUsername "
@@ -48,7 +48,7 @@ WITHHELD: Final = _names(
     "secret_key newSecretKey LDAPPassword WebIdentityToken token TokenCode SerialNumber ExternalId "
     "ContextProvider IdentityCenterInstanceArn MaxSigninSessionDuration ResetMaxSigninSessionDuration "  # unused
     "authorities "  # certificates, with which a private key is easily pasted
-    "sealed "  # the secrets that a join token grants
+    "sealed token_id "  # of a join token
     "state"  # a declaration can contain keys; each of its changes has a record of its own
 )
 _URLS: Final = _names("url destination issuer")
