@@ -193,6 +193,8 @@ def review(
             is_starved = is_stuck or (load < _OVERLOAD and _is_far_slower(link, links))
             if symptom == Symptom.STARVED and (name in donors or not is_starved):
                 symptom = ""
+            if load >= _OVERLOAD and not is_stuck and not _loses_packets(link.probes[-_RECENT:]):
+                symptom = ""  # overload also delays large probes and acknowledgements, but loses no packets
         accused_s = now_s if symptom else link.accused_s
         if is_well and now_s - accused_s >= VOTE_CHANGE_SECONDS:
             trusted.append(name)
@@ -285,6 +287,11 @@ def _is_far_slower(link: Link, links: Mapping[str, Link]) -> bool:
     return 2 * (faster + 1) > len(links) + 1
 
 
+def _loses_packets(probes: Collection[LinkSample]) -> bool:
+    """Without that, late probes are more likely to have waited for a processor."""
+    return sum(probe.loss for probe in probes) > _LOSS_OF_HEALTHY * len(probes)
+
+
 def _diagnose(link: Link) -> Symptom:
     since = list(dropwhile(lambda pair: not pair[1], zip(link.probes, link.delays, strict=True)))
     bad = [probe for probe, delay_s in since if delay_s][-_RECENT:]  # earlier ones may have another cause
@@ -292,7 +299,7 @@ def _diagnose(link: Link) -> Symptom:
     queued_s = 2 * link.distance_s + _QUEUED_SECONDS + link.loss * _ROUND_TRIP_SECONDS_PER_LOSS
     if round_trips and median(round_trips) > queued_s:
         return Symptom.LOW_BANDWIDTH  # first, because large probes also time out in a full queue
-    if 4 * sum(probe.reach is Reach.RESPONSE for probe in bad) >= 3 * max(len(bad), 4):
+    if 4 * sum(probe.reach is Reach.RESPONSE for probe in bad) >= 3 * max(len(bad), 4) and _loses_packets(bad):
         return Symptom.MTU
     is_lossless = 4 * sum(probe.loss > 0 or probe.reach is Reach.NOTHING for probe in bad) <= len(bad)
     if is_lossless and link.loss <= _LOSS_OF_HEALTHY:

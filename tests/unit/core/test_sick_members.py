@@ -324,10 +324,18 @@ def test_a_member_does_not_accuse_one_that_it_has_just_trusted():
 def test_a_donor_and_the_peer_of_an_overloaded_member_are_accused_only_of_network_faults(seconds, reach, accused):
     links = {"b": sick_members.record(Link(), probe(0, 0.01)), "c": Link()}
     for number in range(10):
-        links["c"] = sick_members.record(links["c"], probe(2 * number, seconds, reach))
+        links["c"] = sick_members.record(links["c"], probe(2 * number, seconds, reach, retransmitted=accused))
     assert sick_members.review(links, "bc", 20)[1].accused
     assert bool(sick_members.review(links, "bc", 20, donors="c")[1].accused) == accused
     assert bool(sick_members.review(links, "bc", 20, load=30)[1].accused) == accused
+
+
+def test_large_probes_that_time_out_without_loss_are_no_mtu_mismatch():
+    links = {"b": sick_members.record(Link(), probe(0, 0.01)), "c": Link()}
+    for number in range(10):
+        links["c"] = sick_members.record(links["c"], probe(2 * number, 1.5, Reach.RESPONSE))
+    assert sick_members.review(links, "bc", 20)[1].accused == {"c": Symptom.STARVED}
+    assert not sick_members.review(links, "bc", 20, load=30)[1].accused
 
 
 def test_accusers_that_do_not_trust_each_other_evict_no_member():
