@@ -26,6 +26,7 @@ from app.adapters.storage import (
     system_calls,
 )
 from app.adapters.storage.device import IsolatedDevice
+from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index import Index
 from app.adapters.storage.index_layers import IndexLayers
 from app.adapters.storage.only_device import OnlyDevice
@@ -72,7 +73,8 @@ def counted(monkeypatch):
     return count
 
 
-def test_start_and_idle_maintenance_cost_the_same_at_ten_times_the_size(tmp_path, counted):
+def test_start_and_idle_maintenance_cost_the_same_at_ten_times_the_size(tmp_path, counted, monkeypatch):
+    monkeypatch.setattr(DeviceFiles, "is_space_low", lambda _: False)  # otherwise a full test disk causes a merge
     calls = [counted(os, name) for name in ("pread", "open", "stat")]
     walks, costs = counted(index_check, "walk_index"), []
     for count in (40, 400):
