@@ -78,4 +78,4 @@ def test_a_refusal_in_the_console_leads_to_its_reason(page: Page, server: Server
 def test_pasted_text_without_request_shows_error(signed_in: Client, text: str):
     response = signed_in.get("/console/access", params={"paste": text})
     assert response.status_code == 200
-    assert re.search(r'role="alert">(This is not a request ID|There is no trace)', response.text)
+    assert re.search(r'role="alert">(This is not a request ID|The request was not found)', response.text)
