@@ -12,7 +12,7 @@ from app.cli.output import ProgressDisplay, format_size
 from app.core.backup.progress import Progress
 
 CLUSTER_REFUSALS: Final = {
-    "backup": "this node runs an older release, which does not serve backups; upgrade it",
+    "backup": "in a cluster, pass the --config or --endpoint of a gateway, or of a manager of release 0.5.0 or later",
     "checkpoint": "checkpoints are for `zapfs server` only. To back up a cluster, use `zapfs backup create`",
 }
 _TERMINAL_SECONDS: Final = 0.2  # between two updates of the progress bar

@@ -163,4 +163,4 @@ def test_commands_are_refused_on_a_node_of_a_cluster(tmp_path):
     node.data_dir.mkdir()
     (node.data_dir / "zapfs.json").write_text(json.dumps({"format": "zapfs", "version": 2, "owner": "gateway-1"}))
     assert "To back up a cluster" in zapfs(node, "checkpoint", "restore", code=1).stderr
-    assert "a gateway's --config" in zapfs(node, "backup", "create", tmp_path / "backup", code=1).stderr
+    assert "--config or --endpoint of a gateway" in zapfs(node, "backup", "create", tmp_path / "backup", code=1).stderr
