@@ -124,7 +124,7 @@ def _audit(responses: Responses) -> Json:
     searched_since = _searched_since(pages.values())
     return {
         "kept": "changes" if any(page["kept"] == "changes" for page in pages.values()) else "file",
-        "lines": [{**line, "node": line.get("node") or node} for node, line in shown],
+        "lines": [{**line, "node": line.get("node") or node} for node, line in _without_shared(shown)],
         "places": [],
         "older": ",".join(markers),
         "searched_since": max(searched_since, shown[-1][1]["time"]) if is_cut and shown else searched_since,
@@ -136,12 +136,24 @@ def _newest_lines(pages: Mapping[str, Json], limit: int) -> list[tuple[str, Json
     reached = max((page["searched_since"] for page in pages.values() if page["older"]), default="")
     logs = ([(node, line) for line in page["lines"]] for node, page in pages.items())
     shown: list[tuple[str, Json]] = []
+    texts: set[str] = set()
+    ended: set[str] = set()
     is_full = False
     for node, line in heapq.merge(*logs, key=lambda pair: str(pair[1]["time"]), reverse=True):
-        is_full = is_full or len(shown) >= limit or line["time"] < reached
-        if not is_full or "places" not in pages[node]:  # 0.4.0 cannot continue in the middle of its page
+        is_full = is_full or len(texts) >= limit or line["time"] < reached
+        is_repeated = node not in ended and repr(line) in texts
+        if not is_full or is_repeated or "places" not in pages[node]:  # 0.4.0 cannot continue in the middle of its page
             shown.append((node, line))
+            texts.add(repr(line))
+        else:
+            ended.add(node)
     return shown
+
+
+def _without_shared(shown: list[tuple[str, Json]]) -> list[tuple[str, Json]]:
+    """The roles of one machine may have the same `audit_file`, and then return the same lines."""
+    first_nodes: dict[str, str] = {}
+    return [(node, line) for node, line in shown if first_nodes.setdefault(repr(line), node) == node]
 
 
 def merge_openapi(own: Json, other: Json) -> Json:

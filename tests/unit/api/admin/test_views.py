@@ -47,6 +47,19 @@ def test_audit_pages_have_every_line_once(tmp_path, limit, older_node):
 
 
 @pytest.mark.parametrize("limit", [1, 3, 100])
+def test_lines_of_an_audit_file_that_nodes_share_are_listed_once(tmp_path, limit):
+    lines = [{"time": iso_time(1000 * (number // 2 + 1)), "action": number} for number in range(10)]
+    (tmp_path / "audit").write_text("".join(json.dumps(line, separators=(",", ":")) + "\n" for line in lines))
+
+    def page_of(node, query):
+        source = AuditSource(node, "file", lambda *search: search_audit_file(tmp_path / "audit", *search))
+        return audit_endpoint(source).handler(SimpleNamespace(query=query)).model_dump()
+
+    pages = all_pages("/v1/audit", "lines", limit, page_of)
+    assert [line["action"] for page in pages for line in page] == list(range(9, -1, -1))
+
+
+@pytest.mark.parametrize("limit", [1, 3, 100])
 def test_request_pages_have_every_request_once_in_order(limit):
     owners = dict(enumerate(random.Random(limit).choices(NODES, (8, 3, 1), k=40), 1))
 
