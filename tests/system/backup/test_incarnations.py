@@ -151,6 +151,10 @@ def test_an_older_backup_keeps_newer_keys_and_profiles_and_needs_consent(origina
     original.put("without-managers", ENCRYPTED)
     original.start_node("manager-1")
 
+    def offering_nodes():
+        return json.loads(original.administer("restore", "--from-nodes", "--dry-run", "--json"))["nodes"]
+
+    wait_until(lambda: len(offering_nodes()) == 2)  # each node makes its offer when it has reconnected
     for source in ("--from-nodes", original.plan.root / "file-1"):
         preview = json.loads(original.administer("restore", source, "--dry-run", "--json"))
         assert (preview["nodes"], preview["users"], preview["harm"]) == (["file-1", "gateway-1"], 0, [])
