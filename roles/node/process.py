@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
 from ssl import SSLContext
-from typing import Any, Final, Unpack
+from typing import TYPE_CHECKING, Any, Final, Unpack
 
 import gevent
 
@@ -24,9 +24,11 @@ from app.runtime.telemetry.log import FailureFields, Log
 from app.runtime.telemetry.tolerated import send_warnings_to
 from app.runtime.telemetry.work import TaskRecord
 from app.services.auth.viewers import ViewerSeal
-from app.services.background.pending_work import WorkSignal
 from roles.node import server_address, tls
 from roles.node.inherited_config import InheritedConfig
+
+if TYPE_CHECKING:
+    from app.services.background.pending_work import WorkSignal
 
 _HAS_MORE: Final = object()  # returned by the step of a task that has more to do
 
@@ -90,7 +92,7 @@ class WorkerProcess:
         periodic.backoff_s_max = limits.TASK_BACKOFF_SECONDS_MAX
         return periodic
 
-    def run_on_signal(self, name: str, interval_s: float, step: Callable[[], object], signal: WorkSignal) -> None:
+    def run_on_signal(self, name: str, interval_s: float, step: Callable[[], object], signal: "WorkSignal") -> None:
         """As `run_job`, but the step is left out while the job has no work."""
         signal.run_now = self.run_job(name, interval_s, lambda: signal.is_raised() and step()).run_now
 
