@@ -1,5 +1,6 @@
 # One image for all ZapFS roles. From the repository root: docker build -f deploy/docker/Dockerfile -t zapfs .
 # The image for database members also contains MariaDB: add --target database, and use -t zapfs-database.
+# The image for `zapfs node` contains MariaDB too: add --target node, and use -t zapfs-node.
 # The image that replaces MinIO's images: add --target minio, and use -t zapfs-minio.
 # Any Debian-based image works as the base, with or without Python:
 # --build-arg BASE=docker.io/library/python:3.14-slim-bookworm
@@ -100,6 +101,17 @@ EXPOSE 3306
 HEALTHCHECK --interval=30s --timeout=15s --start-period=168h CMD ["zapfs", "database", "members", "--local"]
 ENTRYPOINT ["python3", "/opt/zapfs/start_database.py"]
 CMD ["/var/lib/mysql"]
+
+# All roles of a machine, for `zapfs node --foreground` (nodes.yaml). It has the programs of the stage above.
+FROM database AS node
+USER root
+RUN install --directory --owner=zapfs --group=root --mode=0770 /tokens
+ENV ZAPFS_DATA_DIR=/data/node
+USER 10001:10001
+EXPOSE 8060
+HEALTHCHECK --interval=30s --timeout=10s --start-period=168h CMD ["zapfs", "health"]
+ENTRYPOINT ["zapfs"]
+CMD ["node", "run"]
 
 # The last stage is the default target.
 FROM zapfs

@@ -3,12 +3,15 @@
 import os
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 from tests.rollout import debian
 from tests.rollout.hosts import Run
 from tests.support import waiting
+from tests.support.fetched import fetch_from_conda_forge
 from tests.support.server import ROOT
 
 DOCKER = ROOT / "deploy" / "docker"
@@ -66,6 +69,7 @@ class Engine:
             "CONTAINERS_CONF": str(self.folder / "containers.conf"),
             "ZAPFS_IMAGE": "localhost/zapfs",
             "ZAPFS_DATABASE_IMAGE": "localhost/zapfs-database",
+            "ZAPFS_NODE_IMAGE": "localhost/zapfs-node",
             "MARIADB_IMAGE": "localhost/programs",
             "HAPROXY_IMAGE": "localhost/programs",
             "AWS_ENDPOINT_URL": "http://127.0.0.1:8082",
@@ -115,6 +119,19 @@ class Engine:
         for target, name in images.items():
             names = (f"--target={target}", "-t", f"localhost/{name}")
             self.call(*build, *base, "-f", DOCKER / "Dockerfile", *names, ROOT, inside=False)
+
+    @contextmanager
+    def docker_compose(self, file: Path) -> Iterator[Callable[..., str]]:
+        """Docker's own Compose for a file, with podman serving Docker's API."""
+        program = next(fetch_from_conda_forge("docker-compose ==5.5.1").rglob("docker-compose"))
+        socket = self.folder / "api.sock"
+        serve = [*self._run.inside, "podman", "system", "service", "--time=0", f"unix://{socket}"]
+        with subprocess.Popen(serve, env=self._environment) as service:
+            try:
+                until(socket.exists, "podman does not serve its API")
+                yield partial(self.call, "env", f"DOCKER_HOST=unix://{socket}", program, "-f", file)
+            finally:
+                service.terminate()
 
     def remove(self) -> None:
         self.podman("rm", "--all", "--force", "--time=0", "--volumes", check=False)

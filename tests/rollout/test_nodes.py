@@ -1,0 +1,131 @@
+"""The first section of docs/cluster.md, run as it stands on three fresh hosts, and the Compose file with three nodes.
+
+The tests of the hosts build on each other in their order.
+"""
+
+import json
+import re
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.rollout.engine import DOCKER, Engine, until
+from tests.rollout.hosts import Host, Run
+from tests.support.cluster.node_machines import page_block
+from tests.support.server import ROOT
+
+AWS = str(Path(sys.executable).with_name("aws"))
+CREDENTIALS = "/var/lib/zapfs/node/manager/secrets/root-credentials"
+pytestmark = pytest.mark.timeout(3600)
+
+
+def install(run: Run, host: Host) -> None:
+    """As docs/one-machine.md does. The hosts have the Debian packages already, and cannot reach a registry."""
+    script = re.search(r"^```sh server\n(.*?)^```$", (ROOT / "docs/one-machine.md").read_text(), re.M | re.S)[1]
+    run.call("scp", *run.ssh_options, "-r", ROOT / "build/wheelhouse", f"root@{host.address}:")
+    host.ssh(f"set -e\n{script}\n{page_block('sh packages')}")
+    host.ssh("printf 'workers = 1\\ndatabase_memory = \"64MiB\"\\nraft_election_ms = 1000\\n' > /etc/zapfs/node.toml")
+
+
+def summary(host: Host) -> str:
+    return host.ssh("zapfs admin node list", check=False)
+
+
+def aws(run: Run, hosts: list[Host], host: Host, *words: str) -> str:
+    keys = (hosts[0].root / CREDENTIALS.lstrip("/")).read_text().split()
+    return run.call(
+        "env", *keys, "AWS_DEFAULT_REGION=us-east-1", AWS, f"--endpoint-url=http://{host.address}:8082", *words
+    )
+
+
+def wait_serving(run: Run, host: Host) -> None:
+    until(lambda: "ready" in run.call("curl", "-sf", f"http://{host.address}:8085/ready", check=False), host.name)
+
+
+@pytest.fixture(scope="module")
+def hosts(run: Run) -> list[Host]:
+    subprocess.run(["make", "wheelhouse"], cwd=ROOT, check=True)
+    booted = run.boot(3)
+    for host in booted:
+        install(run, host)
+    return booted
+
+
+def test_three_commands_give_a_cluster_that_serves_aws_cli(run: Run, hosts: list[Host]) -> None:
+    printed = hosts[0].ssh(page_block("sh first"))
+    assert "h1 must not fail" in printed
+    for host, command in zip(hosts[1:], re.findall(r"zapfs node join .*", printed), strict=True):
+        assert shlex.split(command)[:-1] == shlex.split(page_block("sh others"))[:-1]
+        printed = host.ssh(command)
+    assert "any one machine may fail" in printed
+    aws(run, hosts, hosts[0], "s3", "mb", "s3://first")
+    aws(run, hosts, hosts[1], "s3", "cp", "/usr/bin/bash", "s3://first/")
+    assert "unreadable objects: 0" in hosts[2].ssh("zapfs fsck")
+    assert hosts[2].ssh("zapfs database members --wait 60").count("synced") == 3
+    assert "zapfs1-" not in hosts[0].ssh("journalctl --no-pager")
+
+
+def test_cluster_survives_the_loss_of_the_first_machine(run: Run, hosts: list[Host]) -> None:
+    hosts[0].kill()
+    until(lambda: "h2, h3 must not fail" in summary(hosts[1]), "the loss is not reported")
+    wait_serving(run, hosts[1])
+    aws(run, hosts, hosts[1], "s3", "cp", "s3://first/bash", "s3://first/second")
+    hosts[0].start()
+    run.wait(hosts[:1])
+    until(lambda: "any one machine may fail" in summary(hosts[0]), "h1 has not caught up")
+
+
+def test_cluster_is_back_after_a_power_failure_of_all_machines(run: Run, hosts: list[Host], tmp_path: Path) -> None:
+    run.kill(hosts)
+    for host in hosts:
+        host.start()
+    run.wait(hosts)
+    until(lambda: "any one machine may fail" in summary(hosts[2]), "the cluster is not back")
+    aws(run, hosts, hosts[2], "s3", "cp", "s3://first/second", str(tmp_path / "copy"))
+    assert (tmp_path / "copy").read_bytes() == Path("/usr/bin/bash").read_bytes()
+
+
+def test_restart_changes_to_the_linked_release_and_new_settings(hosts: list[Host]) -> None:
+    for host in hosts:
+        host.ssh(
+            "set -e; cd /opt/zapfs; old=$(readlink -f .venv); cp -a $old releases/next; "
+            'sed -i "1s|$old|/opt/zapfs/releases/next|" releases/next/bin/zapfs; ln -sfT releases/next .venv'
+        )
+    hosts[0].ssh("echo 'cors_origins = [\"https://example.com\"]' >> /etc/zapfs/node.toml")
+    assert "the setting cors_origins differs: h1 | h2, h3" in hosts[0].ssh("zapfs admin node restart --all --wait")
+    for host in hosts:
+        assert "/releases/next/" in host.ssh("cat /proc/$(systemctl show -P MainPID zapfs-node)/cmdline")
+        assert host.ssh("systemctl show -P NRestarts zapfs-node").strip() == "0"
+    for host in hosts:
+        host.stop()
+
+
+def test_compose_file_survives_the_loss_of_a_node_and_of_all(run: Run) -> None:
+    engine = Engine(run)
+    try:
+        engine.build(node="zapfs-node")
+        with engine.docker_compose(DOCKER / "nodes.yaml") as compose:
+
+            def listing(node: str) -> dict:
+                text = compose("exec", "-T", node, "zapfs", "admin", "node", "list", "--json", check=False)
+                return json.loads(text) if text.startswith("{") else {}
+
+            compose("up", "-d")
+            until(lambda: listing("node-1").get("highly_available"), "the nodes are not highly available", 900)
+            keys = compose("exec", "-T", "node-1", "cat", CREDENTIALS.replace("/var/lib/zapfs", "/data"))
+            engine.sign_as(*(line.partition("=")[2] for line in keys.split()))
+            engine.aws("mb", "s3://first")
+            assert "ready" in compose("exec", "-T", "node-2", "zapfs", "health")
+            compose("kill", "node-1")
+            until(lambda: listing("node-2").get("must_not_fail") == ["node-2", "node-3"], "the loss is not reported")
+            engine.aws("cp", "/usr/bin/bash", "s3://first/")
+            compose("kill", "node-2", "node-3")
+            compose("up", "-d")
+            until(lambda: listing("node-3").get("highly_available"), "the nodes are not back", 900)
+            engine.aws("cp", "s3://first/bash", engine.folder / "copy")
+            assert (engine.folder / "copy").read_bytes() == Path("/usr/bin/bash").read_bytes()
+    finally:
+        engine.remove()
