@@ -1,7 +1,6 @@
 """Links between members pass bytes, and stop passing them on command, one way or both."""
 
 import os
-import select
 import socket
 import subprocess
 import sys
@@ -12,6 +11,7 @@ import pytest
 
 from tests.chaos.cluster.links import BREAK, DELAY, HOLD, Links
 from tests.chaos.cluster.switchboard import OUTER
+from tests.support.waiting import readable
 
 QUIET_SECONDS = 0.3
 
@@ -59,7 +59,7 @@ def opened(links: Links) -> socket.socket:
 
 def is_quiet(one: socket.socket) -> bool:
     """Whether nothing arrives for QUIET_SECONDS."""
-    return not select.select([one], [], [], QUIET_SECONDS)[0]
+    return not readable([one], QUIET_SECONDS)
 
 
 def echoed(one: socket.socket, data: bytes) -> bytes:

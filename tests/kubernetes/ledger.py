@@ -34,7 +34,7 @@ def write(s3: Any, ledger: Path) -> Counter[str]:
     if not ledger.exists():
         s3.create_bucket(Bucket=BUCKET)
     with ledger.open("a", buffering=1) as file:
-        while not select.select([sys.stdin], [], [], _PAUSE_SECONDS)[0]:
+        while not select.select([sys.stdin], [], [], _PAUSE_SECONDS)[0]:  # noqa: TID251 -- descriptor 0
             key = os.urandom(8).hex()
             content = os.urandom(random.choice(_SIZES))
             try:

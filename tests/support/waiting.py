@@ -1,8 +1,9 @@
 """Waits for a condition instead of sleeping for a fixed time."""
 
+import selectors
 import time
-from collections.abc import Callable
-from typing import TypeVar
+from collections.abc import Callable, Iterable
+from typing import Any, TypeVar
 
 import gevent
 
@@ -42,3 +43,11 @@ def until(condition: Callable[[], object], seconds: float = SECONDS_MAX) -> None
     with gevent.Timeout(seconds):
         while not condition():
             gevent.sleep(0)
+
+
+def readable(sources: Iterable[Any], seconds: float | None = None) -> list[Any]:
+    """Wait until some of these sockets have data or are closed, and return those."""
+    with selectors.PollSelector() as selector:
+        for source in sources:
+            selector.register(source, selectors.EVENT_READ)
+        return [key.fileobj for key, _ in selector.select(seconds)]

@@ -148,7 +148,9 @@ class NodeSupervisor:
         self._stops += 1
 
     def _pause(self) -> None:
-        select.select([self._wake_r], [], [], _STEP_SECONDS)
+        wake = select.poll()
+        wake.register(self._wake_r, select.POLLIN)
+        wake.poll(_STEP_SECONDS * 1000)
         with suppress(BlockingIOError):
             os.read(self._wake_r, 4096)
 

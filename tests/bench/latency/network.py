@@ -63,7 +63,8 @@ class Network:
         waiting: list[tuple[float, int, bytes]] = []
         order = itertools.count()
         while True:
-            if select.select([tun], [], [], max(0.0, waiting[0][0] - time.monotonic()) if waiting else None)[0]:
+            seconds = max(0.0, waiting[0][0] - time.monotonic()) if waiting else None
+            if select.select([tun], [], [], seconds)[0]:  # noqa: TID251 -- poll rounds up to milliseconds
                 packet = os.read(tun, 65_536)
                 if packet[0] >> 4 == 4:
                     heapq.heappush(waiting, (self.admit(packet, time.monotonic()), next(order), packet))

@@ -2,7 +2,6 @@
 
 import json
 import os
-import select
 import socket
 import socketserver
 import sqlite3
@@ -17,7 +16,7 @@ from tests.support.admin_api import ask
 from tests.support.backup.backups import BUCKET, MIB, flip_bit, metric, server_at, zapfs, zapfs_json
 from tests.support.minio.minio_server import ROOT_KEYS, MinioServer
 from tests.support.server import DEVELOPMENT
-from tests.support.waiting import wait_until
+from tests.support.waiting import readable, wait_until
 
 pytestmark = pytest.mark.timeout(600)
 ONLY_NEWEST = ("--server-backup-keep", "1", "--server-backup-keep-days", "0", "--server-backup-keep-weeks", "0")
@@ -32,7 +31,7 @@ class Relay(socketserver.ThreadingTCPServer):
 
     def finish_request(self, request, client_address):
         with suppress(OSError), socket.create_connection(("127.0.0.1", self.target_port)) as target:
-            while data := (source := select.select([request, target], [], [])[0][0]).recv(MIB):
+            while data := (source := readable([request, target])[0]).recv(MIB):
                 if source is target and self.cuts and self.marker in data:
                     self.cuts -= 1
                     request.sendall(data[:-1])

@@ -6,7 +6,6 @@ pgBackRest and barman are shown what they read of a stopped PostgreSQL, and none
 import contextlib
 import hashlib
 import os
-import select
 import socket
 import socketserver
 import sqlite3
@@ -30,6 +29,7 @@ from tests.support.certificates import certificate
 from tests.support.ports import free_port
 from tests.support.server import Server
 from tests.support.shell import Shell, tree_digests
+from tests.support.waiting import readable
 
 MIB = 1024 * 1024
 
@@ -105,7 +105,7 @@ def tls_port(server: Server, tmp_path: Path) -> Iterator[int]:
         other = {client: inner, inner: client}
         with contextlib.suppress(OSError):
             while True:
-                for source in [client] if client.pending() else select.select(list(other), [], [])[0]:
+                for source in [client] if client.pending() else readable(other):
                     if not (data := source.recv(65_536)):
                         return
                     other[source].sendall(data)

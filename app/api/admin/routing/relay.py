@@ -167,16 +167,20 @@ def _send(
 ) -> http.client.HTTPResponse:
     """Raises NodeFailed, and the errors of `body`. Stops sending when the node responds early, as it does to refuse."""
     is_chunked = "content-length" not in headers
+    is_new = connection.sock is None  # a node that is stopping closes its connections
     with _as_node_failure(may_have_run=False):
-        if connection.sock is None:  # a node that is stopping closes its connections
+        if is_new:
             connection.connect()
         connection.putrequest(method, target, skip_host="host" in headers, skip_accept_encoding=True)
         for name, value in {**headers, **({"transfer-encoding": "chunked"} if is_chunked else {})}.items():
             connection.putheader(name, value)
     with _as_node_failure(may_have_run=True):
         connection.endheaders()
+    early_response = select.poll()
+    if not (is_new and isinstance(connection, http.client.HTTPSConnection)):  # its session tickets are no response
+        early_response.register(connection.sock, select.POLLIN)
     for piece in _chunks(body) if is_chunked else body:
-        if select.select([connection.sock], [], [], 0)[0]:
+        if early_response.poll(0):
             break
         with _as_node_failure(may_have_run=True), suppress(ConnectionError):  # a refusal may still be readable
             connection.sock.sendall(piece)

@@ -1,5 +1,6 @@
 """Forwarding between managers and gateways, with small applications on real sockets."""
 
+import fcntl
 import http.client
 import json
 import os
@@ -27,8 +28,11 @@ from app.api.wsgi import TrustedProxies
 from app.core import limits
 from app.core.errors import Corrupt
 from app.ports.nodes import GATEWAY, MANAGER, AdminNode, NodeAddress
+from app.runtime.local_http import connect_locally
+from app.runtime.process import raise_open_file_limit
 from app.services.auth.viewers import HEADER, Viewer
 from roles.control.sealing import relay_cipher, viewer_seal
+from tests.support.certificates import certificate
 
 KEY = bytes(32)
 SEALER = Sealer(KEY, os.urandom)
@@ -47,7 +51,7 @@ class Cluster:
         self.release = threading.Event()
         self.closers: list = [self.release.set]
 
-    def start(self, name: str, kind: str, key: bytes = KEY, *, is_older: bool = False) -> None:
+    def start(self, name: str, kind: str, key: bytes = KEY, *, is_older: bool = False, pem: str = "") -> None:
         flask = self.applications[name] = self._application(name, kind)
         sealer = Sealer(key, os.urandom)
         cipher = relay_cipher(sealer)
@@ -63,10 +67,11 @@ class Cluster:
             proxies.resolve(environ)
             return flask(environ, start_response)
 
-        server = make_server("127.0.0.1", 0, application, threaded=True)
+        server = make_server("127.0.0.1", 0, application, threaded=True, ssl_context=(pem, pem) if pem else None)
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         self.closers += [server.shutdown, server.server_close]
-        self.nodes.append(AdminNode(name, kind, NodeAddress(f"http://127.0.0.1:{server.port}"), is_older=is_older))
+        url = f"{'https' if pem else 'http'}://127.0.0.1:{server.port}"
+        self.nodes.append(AdminNode(name, kind, NodeAddress(url), is_older=is_older))
 
     def add_failed(self, name: str, *, is_frozen: bool) -> None:
         """A frozen gateway accepts connections, and a dead one refuses them."""
@@ -82,6 +87,10 @@ class Cluster:
         return self.applications[name].test_client().open(path, method=method, buffered=True, **options)
 
     def _connect(self, node: AdminNode, seconds: float) -> http.client.HTTPConnection:
+        """Its descriptor is above the limit of select(), as in a busy process."""
+        url = urlsplit(node.address.url)
+        if url.scheme == "https":
+            return connect_locally((url.hostname, url.port), seconds, encrypted=True)
         wire = self.wire
 
         class Tapped(socket.socket):
@@ -92,10 +101,11 @@ class Cluster:
         class Connection(http.client.HTTPConnection):
             def connect(self):
                 super().connect()
-                self.sock = Tapped(fileno=self.sock.detach())
+                with self.sock as low:
+                    self.sock = Tapped(fileno=fcntl.fcntl(low, fcntl.F_DUPFD_CLOEXEC, 1024))
                 self.sock.settimeout(self.timeout)
 
-        return Connection(urlsplit(node.address.url).netloc, timeout=seconds)
+        return Connection(url.netloc, timeout=seconds)
 
     def _application(self, name: str, kind: str) -> Flask:
         flask = Flask(name)
@@ -132,6 +142,7 @@ def _map_concurrently(function, nodes):
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
+    raise_open_file_limit()
     cluster = Cluster()
     cluster.start("m1", MANAGER)
     yield cluster
@@ -187,6 +198,14 @@ def test_gateway_serves_console_pages_of_a_manager(cluster):
 def test_large_bodies_arrive_whole_in_both_directions(cluster, is_older):
     cluster.start("g1", GATEWAY, is_older=is_older)
     body = os.urandom(5 * limits.RELAY_FRAME_BYTES + 1)
+    assert sha256(cluster.ask("m1", "POST", "/v1/of-gateway?mirror", data=body).data).digest() == sha256(body).digest()
+
+
+def test_body_is_sent_whole_over_a_new_tls_connection(cluster, tmp_path, monkeypatch):
+    certificate(tmp_path / "g1.pem")
+    cluster.start("g1", GATEWAY, pem=str(tmp_path / "g1.pem"))
+    monkeypatch.setattr(limits, "RELAY_SILENT_SECONDS_MAX", 20)
+    body = os.urandom(20 * limits.RELAY_FRAME_BYTES)
     assert sha256(cluster.ask("m1", "POST", "/v1/of-gateway?mirror", data=body).data).digest() == sha256(body).digest()
 
 
