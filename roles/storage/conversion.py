@@ -15,6 +15,7 @@ from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore
 from app.runtime.tasks import Throttle
 from app.services.background.conversion import ConversionDeps, ProfileConverter, ProfileRetirer
+from app.services.background.first_profiles import FirstProfileRetirer
 from app.services.background.rewriting import CompleteChunkRewriter
 from app.services.census.relinking import ChunkRelinker
 from app.services.context import CommandSubmitter
@@ -46,6 +47,7 @@ def start(
     )
     lease = Lease(store, "conversion", settings.node_id or "manager", now_ms, _LEASE_MS)
     retirer = ProfileRetirer(deps)
+    first_retirer = FirstProfileRetirer(deps, lease)
 
     def rate() -> int:
         return (
@@ -53,7 +55,7 @@ def start(
         )
 
     def retire() -> bool:
-        is_scanning = state().written_formats >= LAYOUT_CHANGES and retirer.step()
+        is_scanning = state().written_formats >= LAYOUT_CHANGES and (first_retirer.step() or retirer.step())
         if is_scanning:
             gevent.sleep(limits.SWEEP_ROWS / limits.SWEEP_ROWS_PER_SECOND)
         return is_scanning

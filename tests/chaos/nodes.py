@@ -132,8 +132,6 @@ def run(root: Path, victim: str) -> None:
     say(f"killing: {victim}; the logs are in {root}")
     with node_machines(root) as create:
         a, b, c = create("a", 11), create("b", 12), create("c", 13)
-        for machine in (a, b, c):  # old copies would delay the replacement
-            machine.config.write_text(machine.config.read_text() + "gc_grace_s = 20\ngc_interval_s = 10\n")
         a.enrol("node", "init")
         a.wait_ready()
         tokens, keys = a.printed_tokens(), list(a.root_credentials().values())
@@ -144,7 +142,6 @@ def run(root: Path, victim: str) -> None:
         b.wait_ready()
         join_with_kills(c, tokens[1], a, victim)
         b.wait_highly_available("a", "b", "c")
-        wait_until(lambda: not b.directory.read_roster().former_profiles, 3 * SECONDS_MAX, interval_s=1)
         say("highly available")
         a.kill()
         wait_until(lambda: b.listing().get("must_not_fail") == ["b", "c"], SECONDS_MAX, interval_s=3)

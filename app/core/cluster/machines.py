@@ -98,7 +98,7 @@ class Roster:
     former_gateways: tuple[str, ...] = ()  # the most recent ones, which must not be reported as down
     restarts: Restarts = Restarts()
     is_spread: bool = False  # the objects from before the third file host have been scheduled for conversion
-    former_profiles: tuple[int, ...] = ()  # the numbers of those objects' profiles, until they are retired
+    former_profiles: tuple[int, ...] = ()  # the numbers of those objects' profiles
     waiting_for: str = ""  # why the next step cannot be taken
 
     @property

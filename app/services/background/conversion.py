@@ -267,8 +267,9 @@ class ProfileRetirer:
         view, now_s = self._deps.view(), self._deps.monotonic()
         placement = view.placement
         former = placement.profiles.keys() - placement.classes.values()
-        counts = {number: _chunks_on_devices(view, number) for number in former}
-        self._set_retired({number for number in placement.retired if counts.get(number)}, retired=False)
+        counts = {number: chunks_on_devices(view, number) for number in former}
+        first = self._deps.commands.cluster.state().roster.former_profiles  # FirstProfileRetirer reinstates these
+        self._set_retired({number for number in placement.retired if counts.get(number)} - set(first), retired=False)
         empty = {number for number, count in counts.items() if count == 0} - set(placement.retired)
         self._due_s = {number: self._due_s.get(number, now_s + EMPTY_SECONDS) for number in empty}
         self._scanned &= empty
@@ -288,7 +289,7 @@ class ProfileRetirer:
             self._deps.commands.submit(partial(RetireProfiles, numbers=tuple(sorted(numbers)), retired=retired))
 
 
-def _chunks_on_devices(view: ClusterView, profile: int) -> int | None:
+def chunks_on_devices(view: ClusterView, profile: int) -> int | None:
     """None instead of 0 unless all devices work and all groups have been compared."""
     placement = view.placement
     nodes = [view.health.get(name) for name in {placement.devices[number].node_id for number in view.serving}]

@@ -18,6 +18,7 @@ from app.core.cluster.commands import (
     PutRoster,
     RegisterNode,
     RemoveManagerAddress,
+    RetireProfiles,
 )
 from app.core.cluster.joins import JoinGrant, JoinRequest, JoinSecrets
 from app.core.cluster.machines import BLOB_PORT, GRPC_PORT, RESIGNING, S3_PORT, VOTING, Machine, MachineReport, Roster
@@ -201,6 +202,8 @@ class SimulatedCluster(ZonedState):
         self.settle()
         for conversion in self.placement.conversions:
             self.apply(PutConversion, replace(conversion, finished=self.converts))
+        if self.converts and (former := set(self.roster.former_profiles) - set(self.placement.retired)):
+            self.apply(RetireProfiles, tuple(former), True)
 
     def _run_file_host(self, machine: SimulatedMachine, record: Machine) -> None:
         sizes = dict.fromkeys(machine.device_ids, _SIZE)

@@ -10,7 +10,7 @@ from functools import partial
 from itertools import combinations
 from typing import Final
 
-from app.core.cluster.commands import PutConversion, RetireProfiles
+from app.core.cluster.commands import PutConversion
 from app.core.cluster.machines import ANNOUNCED, RESIGNING, VOTING, VOTING_NODES, Machine, Restarts, Roster
 from app.core.errors import CommandRefused, Conflict
 from app.core.placement.cluster_map import DRAINING, IN, STANDARD, WAITING, Conversion
@@ -96,7 +96,7 @@ class MachineCoordinator:
         roster = view.roster
         reasons = []
         steps = (
-            *(self._remove_managers, self._change_votes, self._add_devices, self._spread, self._retire_profiles),
+            *(self._remove_managers, self._change_votes, self._add_devices, self._spread, _forget_reused_profiles),
             *(_explain_replacements, self._leave, self._restart),
         )
         for step in steps if roster.revision else ():
@@ -180,15 +180,6 @@ class MachineCoordinator:
         numbers = tuple(profile.number for profile in former if profile.number not in in_force)
         return replace(view.roster, is_spread=True, former_profiles=numbers)
 
-    def _retire_profiles(self, view: MachinesView) -> Roster | None:
-        """The gateways would wait 16 minutes, during which no machine could be replaced or restarted. They reinstate a
-        profile if an upload that was still running turns out to have used it."""
-        numbers = view.converted_profiles()
-        if not (numbers and all(map(view.has_no_chunks, numbers))):
-            return None
-        self._deps.commands.submit(partial(RetireProfiles, numbers=numbers, retired=True))
-        return replace(view.roster, former_profiles=())
-
     def _leave(self, view: MachinesView) -> Roster | None:
         machine = next((machine for machine in view.roster.machines if machine.is_leaving), None)
         if machine is None:
@@ -232,6 +223,13 @@ class MachineCoordinator:
         for obstacle in self._deps.stop_check().obstacles([name]):
             if not (obstacle.is_inherent and allow_downtime):
                 raise _Waiting(f"{name} cannot restart yet: {obstacle.message}")
+
+
+def _forget_reused_profiles(view: MachinesView) -> Roster | None:
+    """The objects of a profile that an operator has chosen again must not be converted without a request."""
+    in_force = view.state.placement.classes.values()
+    former = tuple(number for number in view.roster.former_profiles if number not in in_force)
+    return None if former == view.roster.former_profiles else replace(view.roster, former_profiles=former)
 
 
 def _explain_replacements(view: MachinesView) -> Roster | None:

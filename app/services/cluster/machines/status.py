@@ -87,19 +87,14 @@ class MachineStatus:
         running = [machine for machine in storing if view.is_node_up(machine.file_host)]
         drives = drives_of(view.state.placement, view.health)
         redundancy = self._redundancy()
-        is_known = redundancy["may_fail_known"]
-        may_fail = redundancy["data_hosts_may_fail"]
-        if unused := view.converted_profiles():  # their chunks only await garbage collection
-            rows = [row for row in redundancy["profiles"] if row["number"] not in unused]
-            is_known = bool(rows) and all(row["may_fail_known"] for row in rows)
-            may_fail = min((row["hosts_may_fail"] for row in rows), default=0)
+        unconverted = set(view.roster.former_profiles) - set(view.state.placement.retired)
         if len(storing) < VOTING_NODES:
             yield _Risk(storing, "data is spread once three machines have devices")
         elif not view.keeps_write_quorum({number for number, drive in drives.items() if drive.takes_data}):
             yield _Risk(running, "too few devices would remain for uploads")
-        elif not is_known:
+        elif not redundancy["may_fail_known"]:
             yield _Risk(running, "the stored data is still being compared")
-        elif not may_fail or (view.roster.former_profiles and not unused) or not view.roster.is_spread:
+        elif not redundancy["data_hosts_may_fail"] or unconverted or not view.roster.is_spread:
             yield _Risk(running, "stored data is still being copied to other machines")
 
 

@@ -8,9 +8,8 @@ from functools import partial
 from app.core.cluster import ClusterState
 from app.core.cluster.commands import PutRoster
 from app.core.cluster.machines import VOTING, Machine, MachineReport, Roster
-from app.core.placement.cluster_map import DRAINING, IN, STANDARD, Device, NodeHealth
+from app.core.placement.cluster_map import IN, STANDARD, Device, NodeHealth
 from app.core.placement.database_report import DONOR, SYNCED, UNKNOWN
-from app.services.cluster.last_copies import working_devices
 from app.services.cluster.rollout import Releases
 from app.services.cluster.stop_check import StopCheck
 from app.services.context import CommandSubmitter
@@ -93,29 +92,6 @@ class MachinesView:
         running = (machine for machine in self.roster.machines if self.is_node_up(machine.gateway))
         known = ((machine, self.report_of(machine).gateway_members) for machine in running)
         return [machine for machine, members in known if members and members != self.roster.members]
-
-    def converted_profiles(self) -> tuple[int, ...]:
-        """The profiles from before the third file host, once a conversion has left no object that refers to them."""
-        placement = self.state.placement
-        is_complete = any(
-            conversion.storage_class == STANDARD
-            and conversion.finished
-            and not (conversion.failed or conversion.problem)
-            for conversion in placement.conversions
-        )
-        former = (number for number in self.roster.former_profiles if number not in placement.classes.values())
-        return tuple(former) if is_complete else ()
-
-    def has_no_chunks(self, profile: int) -> bool:
-        """Whether every host in service has compared its groups, and found no chunk of a profile."""
-        placement = self.state.placement
-        serving = [device for device in placement.devices.values() if device.state in (IN, DRAINING) or device.silent]
-        for host in {device.node_id for device in serving}:
-            report = self.health[host].report if self.is_node_up(host) else None
-            counts = report.ledger.get(str(profile)) if report and report.epoch == placement.current.epoch else None
-            if counts is None or counts.unswept or counts.full or counts.reduced or counts.critical or counts.lost:
-                return False
-        return {device.number for device in serving} <= working_devices(self.health)
 
     def keeps_write_quorum(self, usable: Container[int] | None = None) -> bool:
         """Whether objects of STANDARD can be written without any one host. `usable`: the devices that count; by default

@@ -10,6 +10,7 @@ import pytest
 
 from app.core.cluster import ClusterState, apply
 from app.core.cluster.commands import PutConversion, PutProfile
+from app.core.cluster.machines import Roster
 from app.core.errors import Full, Unavailable
 from app.core.garbage_collection import Pause
 from app.core.model import FoundBlob
@@ -25,6 +26,7 @@ from app.operations.node.credentials import command_submitter
 from app.ports.storage import ChunkStoreStats
 from app.runtime.tasks import Throttle
 from app.services.background.conversion import EMPTY_SECONDS, ConversionDeps, ProfileConverter, ProfileRetirer
+from app.services.background.first_profiles import FirstProfileRetirer
 from app.services.background.pauses import add_pause
 from app.services.background.quarantine import Quarantine
 from app.services.background.rewriting import CompleteChunkRewriter
@@ -45,6 +47,7 @@ class Converting(Cluster):
     def __init__(self, root, env):
         super().__init__(root, env)
         self.down, self.counts = set(), RedundancyCounts()
+        self.roster = Roster()
         for key, body in BODIES.items():
             self.put(key, body)
         commands = command_submitter(self, self.zapfs.sources)
@@ -55,7 +58,7 @@ class Converting(Cluster):
         commands.submit(partial(PutConversion, conversion=Conversion("STANDARD", 1)))
 
     def state(self):
-        return ClusterState(placement=self.env.placement)
+        return ClusterState(placement=self.env.placement, roster=self.roster)
 
     def submit(self, command):
         state, outcome = apply(self.state(), command)
@@ -97,6 +100,14 @@ class Converting(Cluster):
         for _ in range(6):
             retirer.step()
         return self.env.placement.retired
+
+    def retired_after_growth(self):
+        self.roster = Roster(former_profiles=(1,))
+        lease = Lease(self.zapfs.store, "conversion", "test", self.zapfs.sources.now_ms, 60_000)
+        retirer = FirstProfileRetirer(self.deps, lease)
+        while retirer.step():
+            pass
+        return self.retired()
 
     def profiles_of_objects(self):
         return [number for key in BODIES for number in self.kept(key)]
@@ -145,6 +156,26 @@ def test_conversion_waits_for_hosts_and_for_space(rig):
     for device in rig.env.devices.values():
         device.refuses_puts = None
     assert rig.run() == Conversion("STANDARD", 1, True, 3, 3 * LENGTH)
+
+
+def test_first_profile_is_retired_before_its_chunks_are_collected(rig):
+    rig.counts = RedundancyCounts(full=3)
+    assert rig.retired_after_growth() == ()
+    rig.run()
+    assert rig.retired_after_growth() == (1,)
+
+
+def test_upload_that_ends_after_the_conversion_reinstates_the_first_profile_and_is_converted(rig):
+    rig.counts = RedundancyCounts(full=3)
+    rig.run()
+    assert rig.retired_after_growth() == (1,)
+    placement = rig.env.placement
+    rig.env.placement = replace(placement, classes={**placement.classes, "STANDARD": 1})  # as when the upload began
+    rig.put(b"late", payload_of(9, LENGTH))
+    rig.env.placement = placement
+    assert (rig.kept(b"late"), rig.retired_after_growth()) == ({1}, ())
+    rig.run()
+    assert (rig.kept(b"late"), rig.retired_after_growth()) == ({4}, (1,))
 
 
 def test_profile_is_retired_only_while_all_devices_are_known_to_have_none_of_it(rig):

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from app.adapters.cluster.state_file import StateCodec
-from app.core.cluster.commands import PutRoster
+from app.core.cluster.commands import PutProfile, PutRoster
 from app.core.cluster.machines import ANNOUNCED, RESIGNING, VOTING, Machine, Roster
 from app.core.errors import CommandRefused
 from app.operations.node.data_dir import CannotStart
@@ -61,6 +61,13 @@ def test_unconverted_objects_prevent_high_availability_and_the_loss_of_their_dev
     cluster.run()
     assert cluster.placement.devices[1].state == "in"
     assert "the former devices of a are not given up yet" in cluster.status.listing()["waiting_for"]
+
+
+def test_first_profile_is_left_to_the_operator_once_it_is_chosen_again(three):
+    (number,) = three.roster.former_profiles
+    three.apply(PutProfile, three.placement.profiles[number])
+    three.step_leader()
+    assert (three.standard.number, three.roster.former_profiles) == (number, ())
 
 
 def test_profile_of_a_server_that_tolerates_no_host_failure_is_replaced():
