@@ -12,7 +12,7 @@ import pytest
 from app.cli.serve.role_processes import is_ready
 from tests.support.cluster.node_machines import SECONDS_MAX, node_machines, page_block
 from tests.support.preloaded import install_aws
-from tests.support.server import Server, clean_environment
+from tests.support.server import ROOT, Server, clean_environment
 from tests.support.waiting import wait_until
 from tests.support.wire.signer import Credentials
 
@@ -47,6 +47,12 @@ def run_client_block(directory, first):
 
 def read(client, bucket, key):
     return client.get_object(Bucket=bucket, Key=key)["Body"].read()
+
+
+def test_readme_has_the_commands_of_the_manual():
+    lines = [line.partition("#")[0].strip() for line in (ROOT / "README.md").read_text().splitlines()]
+    expected = [page_block(block).strip() for block in ("sh first", "sh others", "sh others")]
+    assert [line for line in lines if line.startswith("zapfs node ")] == expected
 
 
 def test_three_commands_give_a_highly_available_cluster(tmp_path):
