@@ -210,6 +210,18 @@ def test_machines_restart_one_at_a_time_and_wait_while_another_is_down(three):
     assert three.roster.restarts.queue == ()
 
 
+def test_restart_ends_only_when_the_database_member_is_synced(three):
+    three.coordinator.restart(["b"], allow_downtime=False)
+    three.step_leader()
+    three.step_machine("b")
+    three.stop("b")
+    three.step_leader()
+    assert three.status.listing()["waiting_for"] == "the database member of b is catching up"
+    three.machines["b"].is_up = True
+    three.run()
+    assert three.status.listing()["restarting"] == []
+
+
 def test_restart_of_the_only_voting_node_needs_consent():
     cluster = SimulatedCluster()
     with pytest.raises(CommandRefused, match="--allow-downtime"):
