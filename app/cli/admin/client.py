@@ -191,6 +191,8 @@ class AdminClient:
             reason = f"{code}: {self._endpoint} does not provide {request}"
             if "single server" in document["message"]:
                 reason = f"{code}: {document['message']}"
+            elif "/v1/cluster/machines" in request:
+                reason += "; only a cluster that was created by `zapfs node init` has machines"
             elif "/v1/cluster" in request or request.endswith("/profile"):
                 reason += f"; {_NEEDS_DEVICES}"
         raise (ServerUnavailable if error.code in _BUSY_STATUSES else RequestRefused)(reason) from error

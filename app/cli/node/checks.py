@@ -80,11 +80,14 @@ def server_problems(server: Path, devices: Sequence[str]) -> Iterator[str]:
             "status` shows that the data has moved, and restart it once (docs/disks.md)"
         )
     elif missing := _unlisted_devices(server, devices):
-        yield f"--devices must list all devices of the server, but lacks its device {', '.join(missing)}"
+        yield (
+            f"--devices must list all devices of the server, but lacks {missing} of them. Copy the list from the "
+            "server's setting `devices`, and check that all disks are mounted"
+        )
 
 
-def _unlisted_devices(server: Path, devices: Sequence[str]) -> list[str]:
-    """Raises StoreError, OSError."""
+def _unlisted_devices(server: Path, devices: Sequence[str]) -> int:
+    """Their number. Raises StoreError, OSError."""
     from app.adapters.cluster.state_journal import read_recovered_state  # only a takeover needs these
     from app.adapters.storage.device_files import DeviceFiles
     from app.adapters.storage.recovery import read_marker
@@ -92,11 +95,7 @@ def _unlisted_devices(server: Path, devices: Sequence[str]) -> list[str]:
     present = {marker.device_id for path in devices if (marker := read_marker(DeviceFiles(Path(path))))}
     placement = read_recovered_state(DataDir(server).cluster).placement
     needed = placement.mapped_devices()
-    return [
-        str(number)
-        for number, device in placement.devices.items()
-        if number in needed and device.device_id not in present
-    ]
+    return sum(number in needed and device.device_id not in present for number, device in placement.devices.items())
 
 
 def _package_problems() -> Iterator[str]:
@@ -141,8 +140,9 @@ def _used_devices(devices: Sequence[str]) -> Iterator[str]:
     for path in map(Path, devices):
         if os.path.exists(path / DEVICE_MARKER):
             yield (
-                f"{path} is already a ZapFS device. To take the place of the machine that used it, join with a token "
-                "from `zapfs node token --replace MACHINE`. Otherwise use an empty directory"
+                f"{path} is already a ZapFS device. If a server used it, run `zapfs node init --from-server DIR`. If a "
+                "machine of a cluster did, join with a token from `zapfs node token --replace MACHINE`. Otherwise use "
+                "an empty directory"
             )
         elif os.access(path, os.R_OK) and path.is_dir() and not all(map(is_litter, os.listdir(path))):
             yield f"{path} is not empty. Use a new directory on that disk, such as {path / 'zapfs'}"

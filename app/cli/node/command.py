@@ -22,6 +22,8 @@ def run(given: argparse.Namespace, flags: Mapping[str, str]) -> int:
     settings = _settings(given, flags)
     try:
         check_settings(settings)
+        if sum(bool(word.strip()) for word in flags.get("devices", "").split(",")) > len(settings.devices):
+            raise InvalidSetting("--devices names a directory twice; list one directory on each disk")
         return _run_verb(given, settings)
     except (CannotStart, StoreError, OSError) as error:
         is_denied = isinstance(error, PermissionError) and os.geteuid() != 0

@@ -25,6 +25,7 @@ from app.config.settings import Settings, resolve_settings
 from app.core.cluster.joins import JoinSecrets
 from app.core.cluster.machines import NAME_PATTERN, TOKEN_SECONDS, TOKEN_SECONDS_MAX, VOTING_NODES
 from app.core.model import iso_time
+from app.core.typed_text import decode_text
 from app.operations.clock import now_ms
 from app.operations.node import credentials
 from app.operations.node.data_dir import CannotStart, DataDir, InvalidSetting
@@ -145,9 +146,13 @@ def _read_token(given: argparse.Namespace) -> TokenText:
         deadline = time.monotonic() + (_MANAGER_SECONDS_MAX if given.foreground else 0)
         while not given.token_file.exists() and time.monotonic() < deadline:  # containers start at the same time
             time.sleep(_POLL_SECONDS)
-        text = given.token_file.read_text(errors="replace")
+        content = given.token_file.read_bytes()
     else:
-        text = given.token or (getpass.getpass("Join token: ") if sys.stdin.isatty() else sys.stdin.read())
+        content = given.token or (getpass.getpass("Join token: ") if sys.stdin.isatty() else sys.stdin.buffer.read())
+    try:
+        text = decode_text(content)
+    except ValueError as error:
+        raise InvalidSetting(f"the token {error}") from None
     try:
         return TokenText.decode(text)
     except ValueError as error:

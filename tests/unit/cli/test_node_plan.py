@@ -133,6 +133,19 @@ def test_mistyped_token_and_settings_of_separate_roles_are_rejected(tmp_path, mo
     assert "determines itself: bootstrap" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_token_file_may_have_a_byte_order_mark(plan, tmp_path, encoding):
+    word = plan.directory.tokens_file.read_text().split()[0]
+    (tmp_path / "token").write_bytes(f" {word}\r\n".encode(encoding))
+    given = argparse.Namespace(token=None, token_file=tmp_path / "token", foreground=False)
+    assert setup._read_token(given).encode() == word
+
+
+def test_device_that_is_named_twice_is_rejected(tmp_path, capsys):
+    assert main(["node", "init", "--data-dir", str(tmp_path / "node"), "--devices", f"{tmp_path},{tmp_path}/"]) == 2
+    assert "names a directory twice" in capsys.readouterr().err
+
+
 def test_only_the_first_member_of_a_machine_counts_as_having_no_writes(tmp_path):
     first, later = (MemberDirectory(tmp_path / name, tmp_path / name / "mysql") for name in ("first", "later"))
     for directory in (first, later):

@@ -55,6 +55,9 @@ class MachineCoordinator:
         require_machine(require_roster(self._deps.observe()), name)
         view = MachinesView.of(self._deps.stop_check())
         machine = require_machine(view.roster, name)
+        if view.roster.voters == [machine]:
+            text = f"{name} is the only voting node. It can leave once three other machines have joined"
+            raise CommandRefused("InvalidInput", text)
         if machine.vote and not _successors(view, machine):
             raise CommandRefused(
                 "InvalidInput",

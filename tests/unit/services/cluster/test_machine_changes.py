@@ -171,6 +171,12 @@ def test_voting_node_is_not_removed_without_a_successor(three):
     assert set(device_states(three).values()) == {"in"}
 
 
+def test_only_voting_node_is_not_removed():
+    cluster = SimulatedCluster().grow("b")
+    with pytest.raises(CommandRefused, match="once three other machines have joined"):
+        cluster.coordinator.remove("a")
+
+
 def test_resigning_member_returns_if_the_others_lose_their_majority(three):
     three.grow("d").coordinator.remove("a")
     while three.roster.named("a").vote != RESIGNING:
