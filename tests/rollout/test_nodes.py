@@ -8,6 +8,7 @@ import re
 import shlex
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -118,7 +119,9 @@ def test_compose_file_survives_the_loss_of_a_node_and_of_all(run: Run) -> None:
             keys = compose("exec", "-T", "node-1", "cat", CREDENTIALS.replace("/var/lib/zapfs", "/data"))
             engine.sign_as(*(line.partition("=")[2] for line in keys.split()))
             engine.aws("mb", "s3://first")
-            assert "ready" in compose("exec", "-T", "node-2", "zapfs", "health")
+            # A gateway can still be restarting with the new list of database members.
+            health = partial(compose, "exec", "-T", "node-2", "zapfs", "health", check=False)
+            until(lambda: health().startswith("ready"), "node-2 is not healthy")
             compose("kill", "node-1")
             until(lambda: listing("node-2").get("must_not_fail") == ["node-2", "node-3"], "the loss is not reported")
             engine.aws("cp", "/usr/bin/bash", "s3://first/")
