@@ -5,6 +5,8 @@ which devices are out.
 """
 
 from collections.abc import Callable
+from contextlib import suppress
+from time import monotonic
 
 import gevent
 
@@ -14,7 +16,7 @@ from app.api.internal.blobs import BlobApplication, BlobHandlers, BlobRequestRec
 from app.core import limits, memory_budgets
 from app.core.blob_protocol import FIRST_INCARNATION
 from app.core.cluster.state import INCARNATIONS, ClusterState
-from app.core.errors import Missing
+from app.core.errors import Missing, StoreError
 from app.core.placement.cluster_map import OUT, Placement
 from app.operations.clock import now_ms
 from app.operations.node.data_dir import DataDir
@@ -40,7 +42,7 @@ def build(config: InheritedConfig) -> Application:
     # A worker that accepted connections before its devices are open would fail requests that the others could serve.
     gevent.wait([device.checked for device in opened.values()], limits.BLOB_STALL_SECONDS_MAX)
     running.lacks_disks = lambda: all(device.health().status != DEVICE_UP for device in opened.values())
-    running.run_every("cluster", limits.CLUSTER_POLL_SECONDS, state.step)
+    running.run_every("cluster", limits.CLUSTER_POLL_SECONDS, state.step).is_idle = state.is_known
     aside = SpillDirectory(DataDir(settings.data_dir).run)
     running.at_end(aside.close)
     buffers = BufferPool(memory_budgets.worker_buffers(processors.usable_memory()), spill_directory=aside)
@@ -64,12 +66,18 @@ def build(config: InheritedConfig) -> Application:
 
 
 class _ClusterStateWaiter:
-    """Waits for the control state, calls `begin` once it has a cluster id, and follows it from then on."""
+    """Waits for the control state, calls `begin` once it has a cluster id, and follows it from then on.
+
+    Requests read the state again once it is CLUSTER_POLL_SECONDS old, so an idle worker need not poll it."""
 
     def __init__(self, running: WorkerProcess, begin: Callable[[str], object]) -> None:
         self._running = running
         self._begin = begin
         self._follower: StateFileFollower | None = None
+        self._refreshed_s = float("-inf")
+
+    def is_known(self) -> bool:
+        return self._follower is not None
 
     def step(self) -> None:
         """Read the control state if there is a newer one. Raises StoreError."""
@@ -92,7 +100,7 @@ class _ClusterStateWaiter:
 
         No device is out before there is a layout. A gateway may know of a new device before this process does, so the
         control state is read again before one is refused. Raises StoreError."""
-        follower = self._follower
+        follower = self._recent_follower()
         if follower is None or not _is_out(follower.state().placement, device_id):
             return False
         follower.refresh()
@@ -100,12 +108,20 @@ class _ClusterStateWaiter:
 
     def may_change(self, incarnation: str) -> bool:
         """See PeerAuthentication. As in `is_out`, the state is read again before a refusal. Raises StoreError."""
-        follower = self._follower
+        follower = self._recent_follower()
         if follower is None:
             return False
         if not is_own_incarnation(follower.state(), incarnation):
             follower.refresh()
         return is_own_incarnation(follower.state(), incarnation)
+
+    def _recent_follower(self) -> StateFileFollower | None:
+        began_s = monotonic()
+        if self._follower is not None and began_s - self._refreshed_s >= limits.CLUSTER_POLL_SECONDS:
+            with suppress(StoreError):  # the periodic refresh reports it
+                self._follower.refresh()
+            self._refreshed_s = began_s
+        return self._follower
 
     def unready(self) -> str:
         """Why this host cannot serve yet, "" when it can."""

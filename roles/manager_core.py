@@ -11,7 +11,7 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from time import monotonic
+from time import monotonic, sleep
 from typing import Final, NoReturn
 
 from app.adapters import node_tls
@@ -176,9 +176,14 @@ def main(config: InheritedConfig) -> int:
 
 
 def _flush_log(log: Log) -> None:
-    pause = threading.Event()
-    while not pause.wait(LOG_FLUSH_SECONDS):
+    queued = threading.Event()
+    log.on_queued = queued.set
+    while True:
+        if log.is_empty():
+            queued.wait()
+        queued.clear()
         log.flush()
+        sleep(LOG_FLUSH_SECONDS)
 
 
 if __name__ == "__main__":

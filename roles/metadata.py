@@ -4,6 +4,7 @@ It reads the control state that the agent process writes to disk, so it serves w
 """
 
 from time import monotonic
+from typing import Final
 
 from app.core import limits
 from app.operations.database import gateway_database
@@ -13,11 +14,13 @@ from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
 from roles.storage import cluster_stores
 
+_POLL_SECONDS: Final = 1.0  # every request reads a new control state first, and the worker has no disks to open
+
 
 def build(config: InheritedConfig) -> Application:
     """The S3 application of this process. Raises StoreError when a store cannot be opened."""
     running = WorkerProcess(config, limits.OFFLOAD_THREADS)
-    cluster = s3.follow_control_state(running)
+    cluster = s3.follow_control_state(running, _POLL_SECONDS)
     store, database = gateway_database.open_verified(config.settings, cluster.state)
     running.at_end(store.close)
     guard = StateGuard(database, cluster.state, cluster.wait_for_version, monotonic)

@@ -88,12 +88,12 @@ class S3Deps(NamedTuple):
     admit: Callable[[], None] = do_nothing  # raises S3Error while the control state of a gateway is outdated
 
 
-def follow_control_state(running: WorkerProcess) -> CommandSocketClient:
+def follow_control_state(running: WorkerProcess, poll_s: float = limits.CLUSTER_POLL_SECONDS) -> CommandSocketClient:
     """Read the control state that another process of this node writes to disk; changes are submitted to that process.
     Raises StoreError."""
     directory = DataDir(running.config.settings.data_dir).cluster
     cluster = CommandSocketClient(directory, StateFileFollower(directory, running.offload.call))
-    running.run_every("cluster", limits.CLUSTER_POLL_SECONDS, cluster.refresh)
+    running.run_every("cluster", poll_s, cluster.refresh)
     return cluster
 
 
@@ -260,7 +260,7 @@ class RequestObserver:
         self._traces: TraceWriter | None = None
         if settings.request_traces:
             self._traces = TraceWriter(DataDir(settings.data_dir).traces, settings.node_id)
-            running.run_every("traces", limits.LOG_FLUSH_SECONDS, self._traces.flush)
+            running.run_flush("traces", limits.LOG_FLUSH_SECONDS, self._traces.flush, self._traces)
             running.at_end(self._traces.flush)
 
     def observe(self, record: RequestRecord) -> None:

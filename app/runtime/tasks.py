@@ -19,23 +19,36 @@ from gevent.hub import Waiter
 from gevent.pool import Pool
 
 from app.core import limits
+from app.core.callbacks import always_false
 from app.core.limits import LONG_PAGE_ENTRIES
 
 JITTER = 0.1
 """Share of the interval by which a run comes early or late, so that processes started together drift apart."""
 _MOMENT_S: Final = 0.25
 """Between two moments at which the periodic tasks of a process run: to wake up costs more than most of them."""
-
-
+_REST_S: Final = 5.0  # between two calls of a task that is idle
 _GOLDEN_RATIO: Final = 0.618034  # its multiples, less their whole parts, are far apart
 
 
+def seconds_to_moment(interval_s: float, jitter_s: float = 0.0, slack_s: float = _MOMENT_S / 2) -> float:
+    """Until the moment at which a timer with this interval should expire next. Each process has moments of its own.
+
+    Intervals of whole seconds share one moment per second, and half seconds two. `interval_s + jitter_s` is rounded to
+    these moments, and counted from the last one, or from one that is at most `slack_s` ahead."""
+    step_s = next((step_s for step_s in (4 * _MOMENT_S, 2 * _MOMENT_S) if interval_s % step_s == 0), _MOMENT_S)
+    steps = round((interval_s + jitter_s) / step_s)
+    now_s = monotonic() - getpid() * _GOLDEN_RATIO % 1
+    return ((now_s + slack_s) // step_s + steps) * step_s - now_s
+
+
 class PeriodicTask:
-    """Calls `function` in a greenlet of its own, `interval_s` seconds (give or take JITTER and half of _MOMENT_S) after
-    the last call ended.
+    """Calls `function` in a greenlet of its own, about `interval_s` seconds after the last call ended; see
+    `seconds_to_moment`.
 
     `on_error(name, error)` is called with each exception that `function` raises. After each
     consecutive failure the interval doubles, up to `backoff_s_max`. `uniform` returns numbers in [0, 1).
+
+    While `is_idle()`, the interval is _REST_S. Whatever ends that state calls `resume`.
     """
 
     def __init__(
@@ -55,8 +68,12 @@ class PeriodicTask:
         self._on_error = on_error
         self._uniform = uniform
         self.backoff_s_max = 0.0
+        self.is_idle: Callable[[], bool] = always_false
         self._failures = 0
         self._wake = Event()
+        self._resumed = Event()
+        self._is_resting = False
+        self._loop = gevent.get_hub().loop
         self._stopping = False
         self._greenlet: gevent.Greenlet | None = None
 
@@ -70,6 +87,14 @@ class PeriodicTask:
     def run_now(self) -> None:
         """Make the next call now; when one is in progress, right after it."""
         self._wake.set()
+        self._resumed.set()
+
+    def resume(self) -> None:
+        """Make the next call within one interval. May be called from any thread, and is cheap enough for every
+        request."""
+        if self._is_resting:
+            self._is_resting = False
+            self._loop.run_callback_threadsafe(self._resumed.set)
 
     def stop(self, timeout_s: float = 5.0) -> None:
         """Stop after the call in progress, which is killed after `timeout_s` seconds. Idempotent."""
@@ -77,22 +102,30 @@ class PeriodicTask:
         if greenlet is None:
             return
         self._stopping = True
-        self._wake.set()
+        self.run_now()
         greenlet.join(timeout_s)
         greenlet.kill()
 
     def _pause_s(self) -> float:
-        """Until the moment nearest to the end of the interval. Each process has moments of its own."""
         interval_s = max(self._interval_s, min(self._interval_s * (1 << min(self._failures, 20)), self.backoff_s_max))
-        pause_s = interval_s * (1 + JITTER * (2 * self._uniform() - 1))
-        if self._interval_s < _MOMENT_S:
-            return pause_s
-        now_s, offset_s = monotonic(), getpid() * _GOLDEN_RATIO % 1 * _MOMENT_S
-        return round((now_s + pause_s - offset_s) / _MOMENT_S) * _MOMENT_S + offset_s - now_s
+        jitter_s = interval_s * JITTER * (2 * self._uniform() - 1)
+        return interval_s + jitter_s if self._interval_s < _MOMENT_S else seconds_to_moment(interval_s, jitter_s)
+
+    def _wait(self) -> None:
+        self._is_resting = True  # before the check, so that another thread cannot add work unnoticed
+        if not self.is_idle() or self._wake.is_set():
+            self._is_resting = False
+            self._wake.wait(self._pause_s())
+            return
+        self._resumed.clear()
+        is_resumed = self._resumed.wait(seconds_to_moment(_REST_S))
+        self._is_resting = False
+        if is_resumed:  # not at once, or a busy process would make one call for each request
+            self._wake.wait(seconds_to_moment(max(self._interval_s, _MOMENT_S), slack_s=0.0))
 
     def _run(self) -> None:
         while not self._stopping:
-            self._wake.wait(self._pause_s())
+            self._wait()
             self._wake.clear()
             if self._stopping:
                 return

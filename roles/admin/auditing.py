@@ -72,7 +72,7 @@ class AuditLog:
 
     def _begin(self, running: WorkerProcess, queue: AuditQueue, task: str) -> None:
         self._queues.append(queue)
-        running.run_every(task, AUDIT_FLUSH_SECONDS, _BackoffQueue(queue).flush)
+        running.run_flush(task, AUDIT_FLUSH_SECONDS, _BackoffQueue(queue).flush, queue)
         running.at_end(queue.flush_or_drop)
 
     def _keep_changes(self, running: WorkerProcess, queue: AuditQueue) -> None:
@@ -85,7 +85,7 @@ class AuditLog:
         with suppress(OSError):  # `flush` reports that the file cannot be written
             DataDir(running.config.settings.data_dir).history.mkdir(mode=0o700, exist_ok=True)
         self._changes = queue
-        running.run_every("changes", AUDIT_FLUSH_SECONDS, flush)
+        running.run_flush("changes", AUDIT_FLUSH_SECONDS, flush, queue)
         running.at_end(flush)
 
     def record_admin_call(self, call: "AdminCallRecord") -> None:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
 from ssl import SSLContext
-from typing import TYPE_CHECKING, Any, Final, Unpack
+from typing import TYPE_CHECKING, Any, Final, Protocol, Unpack
 
 import gevent
 
@@ -33,6 +33,14 @@ if TYPE_CHECKING:
 _HAS_MORE: Final = object()  # returned by the step of a task that has more to do
 
 
+class FlushedQueue(Protocol):
+    """A queue in memory, which calls `on_queued` after each addition."""
+
+    on_queued: Callable[[], object]
+
+    def is_empty(self) -> bool: ...
+
+
 class WorkerProcess:
     """One worker process, from its fork to its end."""
 
@@ -54,8 +62,8 @@ class WorkerProcess:
         hub.NOT_ERROR = (*hub.NOT_ERROR, StoreError, S3Error)
         if not metrics.reserve_files(Path(os.environ["PROMETHEUS_MULTIPROC_DIR"])):
             self.log.write("warning", "metrics incomplete", reason="the disk is full; free some space, then restart")
-        self.run_every("log", limits.LOG_FLUSH_SECONDS, self.log.flush)
-        self.run_every("metrics", limits.METRICS_FLUSH_SECONDS, metrics.flush)
+        self.run_flush("log", limits.LOG_FLUSH_SECONDS, self.log.flush, self.log)
+        self.run_flush("metrics", limits.METRICS_FLUSH_SECONDS, metrics.flush, metrics.counted_requests)
         if config.settings.tls_certificates:
             self._watch_certificates()
         self.log.write("info", "worker started", role=config.role, pid=os.getpid())
@@ -84,6 +92,12 @@ class WorkerProcess:
         periodic.start()
         self._periodic.append(periodic)
         return periodic
+
+    def run_flush(self, name: str, interval_s: float, flush: Callable[[], object], queue: FlushedQueue) -> None:
+        """As `run_every`, but the task rests while the queue is empty."""
+        periodic = self.run_every(name, interval_s, flush)
+        periodic.is_idle = queue.is_empty
+        queue.on_queued = periodic.resume
 
     def run_job(self, name: str, interval_s: float, step: Callable[[], object]) -> PeriodicTask:
         """As `run_every`, but the task backs off while it fails. Not for heartbeats and health checks, which must

@@ -43,6 +43,7 @@ from app.runtime.http1.request import (
 )
 from app.runtime.http1.response import ERROR_CODES, BadRequest, ResponseWriter, date_line, render_error
 from app.runtime.http1.tls import TlsConnection
+from app.runtime.tasks import seconds_to_moment
 
 # Workers accept on one shared socket. A worker with many connections waits before it accepts another, so that a worker
 # with fewer is faster and connections spread evenly.
@@ -437,7 +438,7 @@ class LeanWorker(GeventWorker):  # type: ignore[misc]  # gunicorn has no types
         listeners = [self._listen(state, prepared, listener) for listener in self.sockets]
         while self.alive:
             self.notify()
-            self._stopping.wait(NOTIFY_SECONDS)
+            self._stopping.wait(seconds_to_moment(NOTIFY_SECONDS))
         state.alive = False
         for listener in listeners:
             listener.close()

@@ -85,6 +85,9 @@ class ActivityCounts:
             self._sums[place] += value
         self._changed = True
 
+    def is_written(self) -> bool:
+        return not self._changed
+
     def write(self) -> None:
         """Write the sums, if they changed. They are written again next time when the disk is full."""
         directory = os.environ.get("PROMETHEUS_MULTIPROC_DIR")

@@ -16,6 +16,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from app.core.callbacks import do_nothing
 from app.core.errors import Unavailable
 from app.core.limits import (
     AUDIT_DISORDER_MS,
@@ -50,6 +51,7 @@ class AuditQueue:
         self._make_dropped_line = make_dropped_line
         self._lines: deque[bytes] = deque()
         self._dropped = 0
+        self.on_queued: Callable[[], object] = do_nothing
         metrics.expect_audit_sink(name)
 
     def put(self, line: bytes) -> None:
@@ -59,6 +61,10 @@ class AuditQueue:
         else:
             self._dropped += 1
             metrics.count_audit_dropped(self._name)
+        self.on_queued()
+
+    def is_empty(self) -> bool:
+        return not self._lines and not self._dropped
 
     def flush(self) -> None:
         """Deliver all lines in the queue. Raises Unavailable; lines not delivered stay in the queue."""

@@ -16,6 +16,7 @@ from typing import Any, Final, Protocol, TypedDict, Unpack
 
 from gevent import monkey
 
+from app.core.callbacks import do_nothing
 from app.core.errors import describe_error
 from app.core.limits import LOG_BUFFER_LINES_MAX, LOG_LINE_BYTES_MAX
 
@@ -102,9 +103,9 @@ class CompletedRequest(Protocol):
 
 
 class Log:
-    """Buffers lines for a file descriptor. Call `flush` every LOG_FLUSH_SECONDS.
+    """Buffers lines for a file descriptor. Call `flush` every LOG_FLUSH_SECONDS, unless it `is_empty`.
 
-    `now_ms` returns milliseconds since the epoch, UTC.
+    `now_ms` returns milliseconds since the epoch, UTC. `on_queued` is called after each line, in the writing thread.
     """
 
     def __init__(self, level: str, now_ms: Callable[[], int], fd: int = _STDERR) -> None:
@@ -113,6 +114,7 @@ class Log:
         self._fd = fd
         self._lines: deque[bytes] = deque()
         self._dropped = 0
+        self.on_queued: Callable[[], object] = do_nothing
         # This one is never waited for. The patched one of gevent takes as long as ten requests' lines.
         self._poll: select.poll = monkey.get_original("select", "poll")()
         self._poll.register(fd, select.POLLOUT)
@@ -141,6 +143,7 @@ class Log:
             reason = f"the fields of this record cannot be written: {type(error).__name__}"
             line = _record_line(self._now_ms(), level, event if type(event) is str else "", {"reason": reason})
         self._lines.append(line)
+        self.on_queued()
 
     def request(self, level: str, record: CompletedRequest) -> None:
         """Queue the record of a completed request. Its fields are fixed, so it costs a third of `write`."""
@@ -160,11 +163,15 @@ class Log:
             self.write(level, "request", request_id=record.request_id, operation=record.operation, status=record.status)
         else:
             self._lines.append(line.encode("ascii"))
+            self.on_queued()
 
     def failure(self, event: str, error: BaseException, **fields: Unpack[FailureFields]) -> None:
         """Queue an error record with the end of the traceback. Exceptions must not have secrets in their text."""
         text = _format_traceback(error)
         self.write("error", event, reason=describe_error(error), traceback=text, trace=text, **fields)
+
+    def is_empty(self) -> bool:
+        return not self._lines and not self._dropped
 
     def flush(self) -> None:
         """Write as many lines as the descriptor takes without blocking."""

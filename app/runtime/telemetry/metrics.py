@@ -18,6 +18,7 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.multiprocess import MultiProcessCollector, mark_process_dead
 from prometheus_client.registry import Collector
 
+from app.core.callbacks import do_nothing
 from app.core.limits import METRICS_FILE_BYTES
 from app.runtime import disk_space
 from app.runtime.telemetry.activity import LATENCY_BOUNDS_S, ActivityCounts
@@ -106,6 +107,19 @@ _series: dict[tuple[str, int], _Series] = {}
 _stage_sums: dict[str, float] = {}
 
 
+class CountedRequests:
+    """The requests that wait for `flush`. `on_queued` is called after each."""
+
+    def __init__(self) -> None:
+        self.on_queued: Callable[[], object] = do_nothing
+
+    def is_empty(self) -> bool:
+        return _activity.is_written() and not any(series.requests for series in _series.values())
+
+
+counted_requests: Final = CountedRequests()
+
+
 def count_request(
     operation: str, status: int, bytes_in: int, bytes_out: int, seconds: float, stages: Mapping[str, float]
 ) -> None:
@@ -124,6 +138,7 @@ def count_request(
     series.buckets[bisect_left(LATENCY_BOUNDS_S, seconds)] += 1
     for stage, spent in stages.items():
         _stage_sums[stage] = _stage_sums.get(stage, 0.0) + spent
+    counted_requests.on_queued()
 
 
 def flush() -> None:

@@ -9,13 +9,14 @@ import json
 import os
 import re
 from collections import deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from functools import lru_cache
 from math import inf
 from pathlib import Path
 from typing import Any, Final, NamedTuple, Protocol
 
+from app.core.callbacks import do_nothing
 from app.core.errors import Unavailable
 from app.core.limits import (
     TRACE_FILE_BYTES,
@@ -106,12 +107,17 @@ class TraceWriter:
         self._lines: deque[str] = deque(maxlen=TRACE_UNWRITTEN_MAX)
         self._last: Decision | None = None  # most requests have the same decision as the one before
         self._last_json = _decision_json(None)
+        self.on_queued: Callable[[], object] = do_nothing
 
     def add(self, record: TracedRequest, now_ms: int) -> None:
         """Queue the trace of a completed request. Takes a few microseconds at most, and no system call."""
         self._answered.append((record, now_ms))
         if len(self._answered) >= TRACES_RENDERED_TOGETHER:
             self._render()
+        self.on_queued()
+
+    def is_empty(self) -> bool:
+        return not self._answered and not self._lines
 
     def _render(self) -> None:
         for record, now_ms in self._answered:

@@ -7,7 +7,8 @@ from typing import Any
 from app.adapters.cluster.local import StateFileWriter
 from app.config.settings import resolve_settings
 from app.core.cluster.commands import FoundCluster, PutProfile, RegisterNode, SetDeviceState
-from app.core.placement.cluster_map import IN, STANDARD, replicated_profile
+from app.core.limits import CLUSTER_POLL_SECONDS
+from app.core.placement.cluster_map import IN, OUT, STANDARD, replicated_profile
 from app.operations.node.data_dir import DataDir
 from roles.file import _ClusterStateWaiter
 
@@ -20,7 +21,7 @@ def register(writer: StateFileWriter, number: int, *devices: str) -> None:
     assert not writer.submit(command).error
 
 
-def test_a_device_of_which_the_node_has_just_heard_is_not_refused(tmp_path: Path) -> None:
+def start_worker(tmp_path: Path) -> tuple[StateFileWriter, _ClusterStateWaiter]:
     directory = DataDir(tmp_path).cluster
     directory.mkdir(parents=True)
     writer = StateFileWriter(directory, create=True)
@@ -37,6 +38,24 @@ def test_a_device_of_which_the_node_has_just_heard_is_not_refused(tmp_path: Path
     state.step()
     assert begun == ["c" * 32]
     assert writer.state().placement.current.epoch
+    return writer, state
+
+
+def test_a_request_reads_a_state_that_the_idle_worker_has_not_polled(tmp_path: Path, monkeypatch) -> None:
+    writer, state = start_worker(tmp_path)
+    monkeypatch.setattr("roles.file.monotonic", lambda: 0.0)
+    assert state.is_known()
+    assert not state.is_out(FIRST)
+    register(writer, 2, SECOND)
+    assert not writer.submit(SetDeviceState("b" * 32, (2,), IN)).error
+    assert not writer.submit(SetDeviceState("a" * 32, (1,), OUT)).error
+    monkeypatch.setattr("roles.file.monotonic", lambda: CLUSTER_POLL_SECONDS)
+    assert state.is_out(FIRST)
+    writer.close()
+
+
+def test_a_device_of_which_the_node_has_just_heard_is_not_refused(tmp_path: Path) -> None:
+    writer, state = start_worker(tmp_path)
     assert not state.is_out(FIRST)
     assert state.is_out(SECOND)
     register(writer, 2, SECOND)

@@ -1,5 +1,6 @@
 """Background tasks: their rhythm, their failures and their end."""
 
+from itertools import pairwise
 from types import SimpleNamespace
 
 import gevent
@@ -121,11 +122,68 @@ def test_the_tasks_of_a_process_run_at_the_same_moments(monkeypatch, process_id)
             for now_s in (7.0, 7.11, 1e6 + 0.2):
                 monkeypatch.setattr(tasks, "monotonic", lambda: now_s)  # noqa: B023
                 pause_s = task._pause_s()
-                assert abs(pause_s - interval_s) <= interval_s * tasks.JITTER + tasks._MOMENT_S / 2 + 1e-6
+                assert 0 < pause_s <= interval_s * (1 + tasks.JITTER) + tasks._MOMENT_S / 2 + 1e-6
                 moments.append(now_s + pause_s)
     for moment_s in moments:
         periods = (moment_s - moments[0]) / tasks._MOMENT_S
         assert periods == pytest.approx(round(periods), abs=1e-6)
+
+
+@pytest.mark.parametrize("interval_s", [0.25, 0.5, 1.0, 2.0, 5.0])
+@pytest.mark.parametrize("start_s", [7.0, 7.3, 7.55, 7.8])
+def test_a_task_keeps_its_interval_and_shares_the_moments_of_whole_seconds(monkeypatch, interval_s, start_s):
+    now_s = start_s
+    monkeypatch.setattr(tasks, "monotonic", lambda: now_s)
+    second_s = now_s + tasks.seconds_to_moment(1.0)
+    task = PeriodicTask("sweep", interval_s, lambda: None, ignore, uniform=lambda: 0.9)
+    runs = []
+    for _ in range(4):
+        now_s += task._pause_s()
+        runs.append(round(now_s - second_s, 6))
+        now_s += 0.01
+    assert [later - earlier for earlier, later in pairwise(runs)] == [interval_s] * 3
+    assert runs[0] % min(interval_s, 1.0) == 0
+
+
+@pytest.fixture
+def flushing(monkeypatch):
+    """A resting task that empties a queue, with moments 10 ms apart."""
+    monkeypatch.setattr(tasks, "_MOMENT_S", 0.01)
+    monkeypatch.setattr(tasks, "_REST_S", 600.0)
+    queue, batches = [], []
+
+    def flush():
+        batches.append(queue[:])
+        queue.clear()
+
+    task = PeriodicTask("flush", 0.01, flush, ignore)
+    task.is_idle = lambda: not queue
+    task.start()
+    yield SimpleNamespace(task=task, queue=queue, batches=batches)
+    task.stop()
+
+
+def test_an_idle_task_rests_until_another_thread_resumes_it(flushing):
+    def add(line):
+        flushing.queue.append(line)
+        flushing.task.resume()
+
+    threads = tasks.ThreadPool(1)
+    for line in range(3):
+        until(lambda: flushing.task._is_resting)
+        threads.call(add, line)
+        until(lambda: not flushing.queue)
+    threads.close()
+    assert flushing.batches == [[0], [1], [2]]
+
+
+def test_a_resting_task_can_be_run_and_stopped_at_once(flushing):
+    until(lambda: flushing.task._is_resting)
+    flushing.task.run_now()
+    until(lambda: flushing.batches)
+    with gevent.Timeout(30):
+        flushing.task.stop(600)
+    assert flushing.batches == [[]]
 
 
 def test_a_job_backs_off_while_it_fails_and_returns_to_its_interval(monkeypatch):
