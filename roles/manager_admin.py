@@ -29,7 +29,7 @@ from app.core.health.verdict import DEVICES
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node import credentials
 from app.operations.remotes import remote_clients
-from app.ports.cluster import QuorumStatus, Survivors
+from app.ports.cluster import Survivors
 from app.ports.nodes import MANAGER
 from app.services.auth.principals import PrincipalTranslator
 from app.services.backup.isolation import ISOLATED
@@ -94,9 +94,8 @@ def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer, j
     status = ClusterStatus(cluster, nodes, now_ms, rollout.managers, redundancy_file.open_history(running))
     running.run_every("redundancy", limits.HEARTBEAT_SECONDS, lambda: status.observe(is_current=nodes.is_current()))
     changes = ClusterChanges(submitter, nodes)
-    raft = _RaftStatusPoller(settings)
+    raft = _RaftMetrics(settings)
     running.at_end(raft.core.close)
-    running.run_every("managers", limits.HEARTBEAT_SECONDS, raft.poll)
     catch_up = ManagerCatchUp(raft.core.managers, partial(_acknowledged_version, cluster))
     health = node_health.registry(running, cluster, partial(_readiness, cluster))
     status.verdict = health.verdict
@@ -152,26 +151,19 @@ def _start_backups(
     ]
 
 
-class _RaftStatusPoller:
-    """Polls the status of the managers from the core on this machine."""
+class _RaftMetrics:
+    """The status of the managers, as the core on this machine sees it."""
 
     def __init__(self, settings: Settings) -> None:
-        """Poll through `core`, a client that connects only to the local core, even if it is not the leader."""
+        """Create `core`, a client that connects only to the local core, even if it is not the leader."""
         self.core = RemoteCluster(manager_access(settings, [own_grpc_address(settings)]), monotonic)
         self._node_id = settings.node_id
-        self._status: QuorumStatus | None = None
-
-    def poll(self) -> None:
-        """Fetch the status; None if the core does not respond."""
-        try:
-            self._status = self.core.managers()
-        except Unavailable:
-            self._status = None
 
     def gauges(self) -> dict[str, tuple[str, float]]:
         """Name -> (help, value). While the core does not respond, only that there is no leader."""
-        status = self._status
-        if status is None:
+        try:
+            status = self.core.managers(limits.PROBE_SECONDS_MAX)
+        except Unavailable:
             return {"zapfs_raft_has_leader": (_HAS_LEADER, 0.0)}
         return {
             "zapfs_raft_has_leader": (_HAS_LEADER, float(bool(status.leader))),

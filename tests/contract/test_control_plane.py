@@ -1,7 +1,10 @@
 """The gRPC control plane from both ends: followers miss nothing; whoever must not speak hears one clear line why."""
 
+import asyncio
 import itertools
 import threading
+from contextlib import aclosing
+from unittest.mock import Mock
 
 import grpc
 import pytest
@@ -162,6 +165,23 @@ def test_stalled_follower_is_unconfirmed_until_next_message(manager):
     following._take_event(pb.WatchEvent(pulse=pb.Pulse(version=0, led=True)))
     assert following.is_current
     managers.close()
+
+
+@pytest.mark.parametrize(("leader", "version", "checks"), [("manager-1", 0, 5), ("", 0, 3), ("manager-1", 7, 3)])
+def test_only_repeated_confirmations_are_left_out(manager, monkeypatch, leader, version, checks):
+    """Three pulses need five checks, but three if the manager has no leader or is behind the node."""
+    monkeypatch.setattr("app.api.internal.control.CONTROL_PULSE_SECONDS", 0.01)
+    manager.log.leader = leader
+    pulse = Mock(wraps=manager.service._pulse)
+    monkeypatch.setattr(manager.service, "_pulse", pulse)
+    header = control.header_message("", "n")
+
+    async def read_pulses():
+        async with aclosing(manager.service._watch(pb.WatchRequest(header=header, version=version), None)) as events:
+            return [(await anext(events)).pulse.led for _ in range(3)]
+
+    assert asyncio.run_coroutine_threadsafe(read_pulses(), manager._loop).result(30) == [bool(leader)] * 3
+    assert pulse.call_count == checks
 
 
 def test_manager_without_leader_is_abandoned_for_one_with_leader(manager):

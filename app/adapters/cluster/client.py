@@ -16,6 +16,7 @@ from typing import Any, Final
 
 import grpc
 from gevent import monkey
+from grpc import _common as grpc_common
 from grpc.experimental import gevent as grpc_gevent
 
 from app.adapters import node_tls
@@ -31,6 +32,7 @@ from app.core.limits import (
     CONTROL_KEEPALIVE_SECONDS,
     CONTROL_MESSAGE_BYTES_MAX,
     CONTROL_PROTOCOL,
+    CONTROL_PULSE_SECONDS,
     CONTROL_RETRY_SECONDS_MAX,
     CONTROL_RETRY_SECONDS_MIN,
     CONTROL_SILENT_SECONDS_MAX,
@@ -78,6 +80,9 @@ def prepare_grpc() -> None:
     global _prepared  # gRPC is initialized once per process
     if not _prepared and monkey.is_module_patched("socket"):
         grpc_gevent.init_gevent()
+        # The reader of a stream is notified of each message. It also wakes up after this time, by default ten times a
+        # second, only so that Python can run signal handlers, which gevent's loop does anyway.
+        grpc_common.MAXIMUM_WAIT_TIMEOUT = CONTROL_SILENT_SECONDS_MAX
     _prepared = True
 
 
@@ -356,6 +361,8 @@ class StateFollower:
                     reason = f"{address}: timed out waiting for updates, trying the next manager"
                 if self._led:
                     reported.clear()
+                    # The manager may have left a pulse out, which must not make a reconnection look like an outage.
+                    self._confirmed_s = min(self._monotonic(), self._confirmed_s + CONTROL_PULSE_SECONDS)
                 self._led = False
                 if self._managers.wait(0):
                     return
@@ -538,7 +545,7 @@ class RemoteCluster:
         return self._follower.wait_for(0, seconds)
 
     def is_current(self) -> bool:
-        """Whether a manager that hears the leader confirms this state as the newest, about every second."""
+        """Whether a manager that hears the leader confirms this state as the newest, every two seconds."""
         return self._follower.is_current
 
     def unconfirmed_s(self) -> float:
@@ -577,9 +584,9 @@ class RemoteCluster:
 
     # --- the managers
 
-    def managers(self) -> QuorumStatus:
+    def managers(self, seconds: float = CONTROL_CALL_SECONDS_MAX) -> QuorumStatus:
         """The managers as seen by the first that responds, which may be cut off from the leader. Raises Unavailable."""
-        return _quorum_status(self._managers.call(control.STATUS, pb.StatusRequest()))
+        return _quorum_status(self._managers.call(control.STATUS, pb.StatusRequest(), seconds))
 
     def manager_releases(self) -> Mapping[str, NodeRelease | None]:
         """See ManagerRegistry."""

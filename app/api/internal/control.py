@@ -140,6 +140,7 @@ class ControlService:
     async def _watch(self, request: pb.WatchRequest, context: GrpcContext) -> AsyncIterator[pb.WatchEvent]:
         await self._check_header(request.header, context)
         version = request.version
+        sent: pb.Pulse | None = None  # None after one was left out
         while True:
             changed = self._changed  # taken before the state is read, so that no later change is missed
             deltas = self._deps.book.entries_since(version)
@@ -152,8 +153,12 @@ class ControlService:
                 yield pb.WatchEvent(header=self._header(), delta=pb.Delta(version=new_version, command=command))
                 version = new_version
             if not deltas:
-                yield pb.WatchEvent(header=self._header(), pulse=self._pulse())
-                await _wait_at_most(CONTROL_PULSE_SECONDS, changed.wait())
+                # A change is sent at once. A repeated confirmation only has to come within HEARTBEAT_SECONDS_MAX.
+                pulse = self._pulse()
+                sent = None if pulse == sent and pulse.led and pulse.version >= version else pulse
+                if sent is not None:
+                    yield pb.WatchEvent(header=self._header(), pulse=pulse)
+                await _wait_at_most(self._seconds_to_pulse(), changed.wait())
 
     async def _offer(self, request: pb.OfferRequest, _: GrpcContext) -> pb.OfferReply:
         sender = request.header
@@ -184,6 +189,10 @@ class ControlService:
     def _pulse(self) -> pb.Pulse:
         status = self._deps.authority.status()
         return pb.Pulse(version=status.version, led=bool(status.leader))
+
+    def _seconds_to_pulse(self) -> float:
+        """All streams send their pulses at the same time, so that the process wakes up only once."""
+        return CONTROL_PULSE_SECONDS - self._loop.time() % CONTROL_PULSE_SECONDS
 
     def _wake(self) -> None:
         if self._deps.book.state().restored:
