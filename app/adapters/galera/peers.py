@@ -14,7 +14,7 @@ import threading
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import asdict, fields
 from typing import Any, Final
 
 from app.adapters.galera.configuration import MemberAddress
@@ -33,7 +33,8 @@ ECHO_BYTES_MAX: Final = 64 * KIB
 
 def report_as_json(report: Report) -> dict[str, Any]:
     """A report as JSON values."""
-    return asdict(report) | {"lineage": report.lineage._asdict()}
+    values = {field.name: getattr(report, field.name) for field in fields(report)}  # asdict would copy every value
+    return values | {"lineage": report.lineage._asdict(), "vote": report.vote and asdict(report.vote)}
 
 
 def parse_report(line: bytes, name: str) -> Report:
@@ -60,8 +61,8 @@ def parse_report(line: bytes, name: str) -> Report:
     )
 
 
-def encode_request(**fields: object) -> bytes:
-    return json.dumps(fields).encode() + b"\n"
+def encode_request(**request: object) -> bytes:
+    return json.dumps(request).encode() + b"\n"
 
 
 def connect_supervisor(address: MemberAddress, seconds: float, *, small_packets: bool) -> socket.socket:

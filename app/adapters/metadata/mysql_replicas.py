@@ -21,7 +21,7 @@ from app.adapters.metadata.mysql_connection import (
     connect_error,
     connect_server,
     drop_connection,
-    prepare_session,
+    recheck_session,
 )
 from app.adapters.metadata.mysql_dump import as_text, query
 from app.adapters.metadata.mysql_errors import ReadOnlyServer, UnsupportedServer, is_connection_lost
@@ -143,7 +143,7 @@ class DatabaseObserver:
             _quit(connection)
             return None
         try:
-            prepare_session(connection, server.database)
+            recheck_session(connection, server.database)
             return self._read(listed, connection, opened_s)
         except (pymysql.MySQLError, OSError, UnsupportedServer):  # a new connection finds the cause
             _quit(connection)
@@ -285,19 +285,17 @@ def _read_view(cursor: Cursor, listed: str, replication: ReplicationKind) -> Ser
     elif replication is ReplicationKind.GROUP:
         cursor.execute("SET SESSION group_replication_consistency = 'EVENTUAL'")
     status = {as_text(name).lower(): as_text(value) for name, value in query(cursor, _STATUS)}
-    variables = "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('hostname', 'wsrep_node_incoming_address')"
-    own = {as_text(name): as_text(value) for name, value in query(cursor, variables)}
     if replication is ReplicationKind.GALERA:
         fence = _optional(cursor, "SELECT writer FROM writer_fence ORDER BY slot LIMIT 1")
         writer = as_text(fence[0][0]) if fence else ""
-        name = own["wsrep_node_incoming_address"]
+        hostname, name = map(as_text, query(cursor, "SELECT @@hostname, @@wsrep_node_incoming_address")[0])
         zone = "".join(as_text(row[0]) for row in _optional(cursor, _ZONE))
         disks = _read_disk(cursor, name)
         _, exclusions, bad_links = read_peer_view(cursor)
         return ServerView(
             name,
             None,
-            own["hostname"],
+            hostname,
             status,
             writer,
             disks=disks,
@@ -307,7 +305,8 @@ def _read_view(cursor: Cursor, listed: str, replication: ReplicationKind) -> Ser
         )
     status = {name: value for name, value in status.items() if not name.startswith("wsrep_")}
     group = _read_group(cursor) if replication is ReplicationKind.GROUP else ()
-    return ServerView(listed, None, own.get("hostname", ""), status, group=group)
+    hostnames = query(cursor, "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('hostname')")
+    return ServerView(listed, None, "".join(as_text(value) for _, value in hostnames), status, group=group)
 
 
 def _read_disk(cursor: Cursor, name: str) -> MemberDisks:

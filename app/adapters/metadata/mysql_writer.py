@@ -25,7 +25,7 @@ from app.adapters.metadata.mysql_connection import (
     connect_error,
     drop_connection,
     local_address,
-    prepare_session,
+    recheck_session,
 )
 from app.adapters.metadata.mysql_errors import (
     FENCE_COLUMN,
@@ -120,7 +120,7 @@ class WriterLocator:
             suppress(pymysql.MySQLError, OSError, Unavailable),  # the search reports the cause
             gevent.Timeout(SQL_PROBE_SECONDS_MAX, False),
         ):
-            prepare_session(connection, server.database)
+            recheck_session(connection, server.database)
             is_writer = self._examine(server, connection).is_writer
         if not is_writer and self._writer == server:
             self._writer = None

@@ -132,6 +132,7 @@ def _serve(settings: Settings, identity: TlsIdentity) -> int:
             )
         members = _WatchedMembers(settings, supervisor, partial(Evictor, local), identity, write_log)
         supervisor.members = members.current
+        supervisor.probed = members.recent_reports
         serve_reports(listener, identity, members.respond)
         service_manager.notify("READY=1")
         supervisor.run()
@@ -160,6 +161,9 @@ class _WatchedMembers:
 
     def respond(self, without: Sequence[str] = ()) -> Report:
         return self._watch.annotate(self._supervisor.respond(without))
+
+    def recent_reports(self) -> dict[str, Report]:
+        return self._watch.recent_reports()
 
     def current(self) -> tuple[str, ...]:
         """Raises OSError and StoreError."""

@@ -17,6 +17,7 @@ from app.adapters.galera.directory import MemberDirectory
 from app.adapters.galera.disk_probe import DiskProbe
 from app.adapters.galera.peers import Peers
 from app.adapters.galera.server import NO_HISTORY, GaleraPosition, MemberServer
+from app.core.callbacks import empty_dict
 from app.core.database_members import (
     DISK_HANG_SECONDS,
     Action,
@@ -79,6 +80,8 @@ class MemberSupervisor:
         self._failed_starts = 0
         self.members: Callable[[], tuple[str, ...]] = lambda: report.members
         """The current list of members. Called in the main thread before each round of reports."""
+        self.probed: Callable[[], Reports] = empty_dict
+        """The reports that link probes have just received."""
 
     def respond(self, without: Sequence[str]) -> Report:
         """The member's report. `without`: an operator's order, if not empty."""
@@ -212,7 +215,10 @@ class MemberSupervisor:
                 self._publish(Phase.DETACHED, f"the disk of {self._directory.data} does not complete writes", "error")
             else:
                 is_admitted = self._observe(lineage, is_admitted=is_admitted)
-            if self._report.phase is not Phase.SYNCED or lineage.is_alone or time.monotonic() >= collect_at:
+            is_settled = self._report.phase is Phase.SYNCED and not lineage.is_alone
+            if is_settled and (probed := self._probed_if_all_synced()):
+                latest = probed
+            elif not is_settled or time.monotonic() >= collect_at:
                 latest, collect_at = self._collect(), time.monotonic() + _SYNCED_COLLECT_SECONDS
             if is_admitted and must_leave(self._report, disk.blocked_seconds(), latest):
                 self._publish(Phase.CHECKING, "stopping: its disk hangs. It rejoins when the disk responds", "error")
@@ -253,6 +259,12 @@ class MemberSupervisor:
             detail = "it is not part of a majority" if status else "mariadbd does not respond"
             self._publish(Phase.DETACHED, detail, "warning", is_operational=is_admitted and status is not None)
         return is_admitted
+
+    def _probed_if_all_synced(self) -> Reports | None:
+        """The reports of all members without new connections; None unless all are synced and their list is the same."""
+        reports = {**self.probed(), self._report.name: self._report}
+        is_complete = reports.keys() == set(self._report.members) and self.members() == self._report.members
+        return reports if is_complete and all(report.phase is Phase.SYNCED for report in reports.values()) else None
 
     def _collect(self) -> Reports:
         members = self.members()

@@ -23,6 +23,7 @@ from app.runtime.telemetry.tolerated import warn_on_error
 _SMALL_ECHO_BYTES: Final = 10 * KIB  # more than a jumbo frame
 _LARGE_EVERY: Final = 5  # probes of a good link; traffic between zones can cost money
 _PUBLISH_SECONDS: Final = 3.0  # if nothing has changed
+_RECENT_SECONDS: Final = 1.5 * PROBE_INTERVAL_SECONDS
 _ISOLATION_SECONDS_MAX: Final = 20.0
 _AFTER_JOIN_SECONDS: Final = 15.0  # until the probes of a donor no longer show its work
 _HOLDING_VOTE_SECONDS: Final = 15.0  # a late report must not readmit a sick member
@@ -89,6 +90,12 @@ class MemberWatch:
         holds = {name: sick_members.seconds_until_return(self._links[name], now_s) for name in excluded}
         returning = {name: seconds for name, seconds in holds.items() if seconds is not None}
         return replace(report, vote=vote, excluded=excluded, returning=returning, bad_links=self._bad_links())
+
+    def recent_reports(self) -> dict[str, Report]:
+        """The reports of the members that responded to their last probes."""
+        oldest_s = time.monotonic() - _RECENT_SECONDS
+        with self._lock:
+            return {name: heard.report for name, heard in self._heard.items() if heard.asked_s >= oldest_s}
 
     def _bad_links(self) -> dict[str, str]:
         symptoms = {name: sick_members.network_symptom(self._links[name]) for name in self._probes}

@@ -4,6 +4,7 @@ import signal
 from contextlib import closing
 from dataclasses import replace
 from time import monotonic
+from unittest.mock import patch
 
 import gevent
 import gevent.event
@@ -11,7 +12,7 @@ import pymysql
 import pytest
 
 from app.adapters.galera.programs import provider_options
-from app.adapters.metadata import mysql, mysql_pool, mysql_writer
+from app.adapters.metadata import mysql, mysql_connection, mysql_pool, mysql_writer
 from app.adapters.metadata.mysql import MysqlStore, Pipeline, parse_mysql_url
 from app.adapters.metadata.mysql_connection import connect_server
 from app.adapters.metadata.mysql_errors import ReadOnlyServer, UnsupportedServer, is_read_only
@@ -119,6 +120,10 @@ def test_observer_keeps_its_connections_and_still_notices_changes(galera):
         assert gateway_connections(galera, other) - earlier == {kept}
         galera.sql(other, f"KILL CONNECTION {kept}")
         assert observer.observe(address).members[other].state == "synced"
+        observer.observe(address)
+        with patch.object(mysql_connection, "prepare_session") as prepare:
+            assert observer.observe(address).members[other].state == "synced"
+        assert not prepare.called
         galera.sql(other, "SET GLOBAL innodb_flush_log_at_trx_commit = 2")
         try:
             assert observer.observe(address).members[other].state == "unusable"
