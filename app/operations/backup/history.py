@@ -148,6 +148,9 @@ class BackupHistory:
     def conditions(self) -> Iterator[Condition]:
         """Report if no backup would survive the loss of a disk, or if backups have stopped."""
         with suppress(StoreError):  # readiness reports a database that cannot be read
+            if not self._store.prefixes_in_use((), (HISTORY_NOTE, OWNER_NOTE))[1]:  # one query instead of nine
+                yield codes.NO_BACKUP("")
+                return
             if self.of(self._settings.server_backup_to).get("gone"):
                 yield codes.SERVER_BACKUP_FAILED(
                     "the backups at server_backup_to are missing, or a restored copy has taken that destination over"

@@ -17,6 +17,7 @@ UNREADABLE: Final = "census/unreadable"
 ACKNOWLEDGED: Final = "census/acknowledged"
 _CHUNKS: Final = "census/chunks"
 _CONTENTS: Final = "census/contents"
+REPORTED_QUEUES: Final = (UNREADABLE, ACKNOWLEDGED, _CONTENTS)
 _IDENTIFIED: Final = EVERY_ROW
 _KEY_BYTES_MAX: Final = 200  # of the key in a task id, which has at most 255 bytes
 

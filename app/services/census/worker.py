@@ -10,6 +10,7 @@ from typing import Final
 
 from app.core import limits
 from app.core.cluster import ClusterState
+from app.core.device_queues import TOTAL_NOTE
 from app.core.health.census_report import CensusReport
 from app.core.model import BlobId, ReferencedBlob
 from app.core.placement.cluster_map import profile_number_of
@@ -18,7 +19,7 @@ from app.services.background.pauses import last_deletion_pause_ms
 from app.services.census.chunk_probe import DAMAGED
 from app.services.census.passes import CHUNKS, IDLE, NOTE, PassState
 from app.services.census.recorder import LossRecorder
-from app.services.census.register import ACKNOWLEDGED, UNREADABLE
+from app.services.census.register import ACKNOWLEDGED, REPORTED_QUEUES, UNREADABLE
 from app.services.census.suspects import Suspect
 from app.services.cluster.census_exchange import DeviceEvidence
 from app.services.lookups import read_note
@@ -105,16 +106,17 @@ class Census:
         register, current = self._recorder.register, self._pass
         running = f"{current.reason}; {current.progress()}" if current.reason else ""
         is_open = current.expects_loss or current.is_sampling
+        losses, deletions = self._store.prefixes_in_use(REPORTED_QUEUES, (TOTAL_NOTE,))  # usually the only query
         self._report = CensusReport(
-            register.count(UNREADABLE),
-            register.count(ACKNOWLEDGED),
-            register.is_identifying(),
+            register.count(UNREADABLE) if losses else 0,
+            register.count(ACKNOWLEDGED) if losses else 0,
+            bool(losses) and register.is_identifying(),
             _UNREACHABLE if self._blocked else (running if is_open else "") or self._overdue(),
             current.basis,
             current.swept_lost,
             current.ended_ms,
             running,
-            tuple(sorted(queue_totals(self._store))),
+            tuple(sorted(queue_totals(self._store))) if deletions else (),
         )
         self._reported_s = self._deps.monotonic()
 

@@ -133,6 +133,13 @@ def store(request, tmp_path):
         yield made
 
 
+def test_a_report_without_losses_needs_no_counts(store, monkeypatch):
+    store.restart(is_responsible=False)
+    for query in ("tasks_count", "tasks_due", "notes_scan"):
+        monkeypatch.setattr(store.store, query, Mock(side_effect=AssertionError(query)))
+    assert store.run() == "healthy"
+
+
 def test_objects_on_removed_devices_are_listed_until_the_devices_return(store):
     store.set_devices(OUT, 1, 2)
     assert store.verdict() == "unknown"
