@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from gevent.event import AsyncResult, Event
 from gevent.lock import BoundedSemaphore
@@ -174,10 +174,14 @@ class SegmentDevice:
         """See SegmentStore."""
         return self._store.stats(bytes_free)
 
-    def watch_index(self, clock: Callable[[], float]) -> None:
-        """Raises MustReopen, and releases the directory then; see IndexWatch.poll."""
+    def index_problem(self) -> MustReopen | None:
+        """See IndexWatch.find_problem."""
+        return self._store.watch.find_problem()
+
+    def watch_index(self, problem: MustReopen | None, clock: Callable[[], float]) -> None:
+        """Raises MustReopen, and releases the directory then; see IndexWatch.handle."""
         try:
-            self._store.watch.poll(clock)
+            self._store.watch.handle(problem, clock)
         except MustReopen:
             self._store.abandon()
             raise
@@ -185,6 +189,13 @@ class SegmentDevice:
     def close(self) -> None:
         """Seal the open segment and release the directory."""
         self._store.close()
+
+
+class _Inspection(NamedTuple):
+    marker: DeviceMarker | None = None
+    identity: tuple[int, int] | None = None  # of the directory, if the device is open
+    bytes_free: int = 0
+    index_problem: MustReopen | None = None  # only if the open device is still there
 
 
 class IsolatedDevice:
@@ -454,16 +465,14 @@ class IsolatedDevice:
 
     def _check_and_open(self) -> None:
         """Raises OSError, StoreError."""
-        marker, identity, self._bytes_free = self._offload.call(
-            _inspect, self._device, self._owner[0], self._opened is not None
-        )
+        marker, identity, self._bytes_free, problem = self._offload.call(self._inspect, self._device, self._opened)
         self.found_id = "" if marker is None else marker.device_id
         if marker is None or marker.device_id != self.device_id:
             present = f"device {marker.device_id}" if marker else "no device"
             raise Unavailable(f"{self._device.root} has {present}, expected device {self.device_id}; check the mount")
         if self._opened is not None:
             if identity == self._identity:
-                self._watch_index(self._opened)
+                self._watch_index(self._opened, problem)
                 return
             self._opened = None  # mounted again since: the old store is dropped without a clean close
         self._offload.call(os.utime, self._device.root)  # opening a store on a disk that hangs would halt the process
@@ -474,9 +483,19 @@ class IsolatedDevice:
         self.times_opened += 1
         self._identity = self._offload.call(_directory_identity, self._device)
 
-    def _watch_index(self, opened: SegmentDevice) -> None:
+    def _inspect(self, device: DeviceFiles, opened: SegmentDevice | None) -> _Inspection:
+        """All that a check reads, in one call of a native thread. Raises Conflict, Unavailable."""
+        marker = recovery.check_marker(device, self._owner[0])
+        if marker is None:
+            return _Inspection()
+        found = _Inspection(marker, None if opened is None else _directory_identity(device), device.free_bytes())
+        if opened is not None and marker.device_id == self.device_id and found.identity == self._identity:
+            return found._replace(index_problem=opened.index_problem())
+        return found
+
+    def _watch_index(self, opened: SegmentDevice, problem: MustReopen | None) -> None:
         try:
-            opened.watch_index(self.clock)
+            opened.watch_index(problem, self.clock)
         except MustReopen:
             self._opened = None
             self._health = DeviceHealth(DEVICE_DOWN, self._health.errors + 1)
@@ -539,16 +558,6 @@ def _result_or_error(work: Callable[[], Any]) -> tuple[Any, BaseException | None
         return work(), None
     except Exception as error:  # noqa: BLE001 -- raised again in the greenlet that waits
         return None, error
-
-
-def _inspect(
-    device: DeviceFiles, cluster_id: str, was_opened: bool
-) -> tuple[DeviceMarker | None, tuple[int, int] | None, int]:
-    """The marker, which directory it is if it `was_opened`, and the free bytes. Raises Conflict, Unavailable."""
-    marker = recovery.check_marker(device, cluster_id)
-    if marker is None:
-        return None, None, 0
-    return marker, _directory_identity(device) if was_opened else None, device.free_bytes()
 
 
 def _directory_identity(device: DeviceFiles) -> tuple[int, int]:

@@ -64,10 +64,17 @@ class IndexWatch:
     def poll(self, clock: Callable[[], float]) -> None:
         """To be called every second. Starts a check in the background when the index is suspect. `clock`: monotonic
         seconds. Raises MustReopen, DiskError."""
+        self.handle(self._offload.call(self.find_problem), clock)
+
+    def find_problem(self) -> MustReopen | None:
+        """The first half of `poll`, for a native thread. Raises DiskError."""
         try:
-            problem = self._offload.call(self._problem)
+            return self._problem()
         except OSError as error:
             raise system_calls.store_error(error, f"checking {self._device.root}") from error
+
+    def handle(self, problem: MustReopen | None, clock: Callable[[], float]) -> None:
+        """The second half of `poll`."""
         if problem is not None:
             raise problem
         if self._index.is_suspect and not self._checking and clock() >= self._rested_s:
