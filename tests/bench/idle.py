@@ -1,4 +1,4 @@
-"""CPU time and memory of an idle cluster of three machines, compared with an earlier commit in the same run.
+"""CPU time, SQL statements and memory of an idle cluster of three machines, compared with an earlier commit.
 
     python -m tests.bench.idle [--commit da679f99] [--seconds 60]
 
@@ -17,6 +17,9 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from typing import NamedTuple
+
+import pymysql
 
 from deploy.needs import PATH
 from tests.bench.client import MIB
@@ -31,7 +34,8 @@ RATIO_MAX = 0.6
 _SHAPE = ("--managers=3", "--gateways=3", "--hosts=3", "--databases=3", "--workers=2", "--any-ports")
 _START_SECONDS_MAX = 300
 _SETTLE_SECONDS = 60  # the first comparison of all groups is not idle work
-_KIND = re.compile(rb"/(manager|gateway|host|database)-\d")
+_KIND = re.compile(rb"/(manager|gateway|file|database)-\d")
+_TOTAL = "total, % of a core"
 
 Processes = dict[str, list[int]]
 
@@ -57,13 +61,53 @@ def idle_cluster(program: Sequence[str], root: Path) -> Iterator[int]:
         launcher.wait()
 
 
+class Counters(NamedTuple):
+    """Of one cluster, since its start."""
+
+    cpu_s: dict[str, float]  # by kind of node, and "total"
+    statements: int
+    at_s: float
+
+
 def processes_by_kind(launcher: int) -> Processes:
+    """Workers change their command lines, so the kind is that of the launcher's child from which they descend."""
     found: Processes = defaultdict(list)
-    for pid in descendants([launcher])[1:]:
-        kind = _KIND.search(Path(f"/proc/{pid}/cmdline").read_bytes())
-        assert kind, f"process {pid} belongs to no node"
-        found[kind[1].decode()].append(pid)
+    seen = {launcher}
+    for pid in descendants([launcher]):
+        if pid not in seen:
+            kind = _KIND.search(Path(f"/proc/{pid}/cmdline").read_bytes())
+            assert kind, f"process {pid} belongs to no node"
+            of_node = descendants([pid])
+            found[kind[1].decode()] += of_node
+            seen.update(of_node)
     return {**dict(sorted(found.items())), "total": [pid for pids in found.values() for pid in pids]}
+
+
+def count_statements(root: Path) -> int:
+    """The statements that clients have sent to all database members."""
+    total = 0
+    for number in (1, 2, 3):
+        options = root / f"database-{number}" / "client.cnf"
+        with pymysql.connect(read_default_file=str(options), ssl_disabled=True) as connection:
+            cursor = connection.cursor()
+            cursor.execute("SHOW GLOBAL STATUS LIKE 'Questions'")
+            total += int(cursor.fetchall()[0][1])
+    return total
+
+
+def read_counters(root: Path, processes: Processes) -> Counters:
+    statements = count_statements(root)
+    return Counters({kind: cpu_seconds(pids) for kind, pids in processes.items()}, statements, time.monotonic())
+
+
+def figures(before: Counters, after: Counters, processes: Processes) -> dict[str, float]:
+    """One column of the table."""
+    seconds = after.at_s - before.at_s
+    return {
+        **{f"{kind}, % of a core": (after.cpu_s[kind] - before.cpu_s[kind]) / seconds * 100 for kind in processes},
+        "SQL statements per second": (after.statements - before.statements) / seconds,
+        **{f"{kind}, MiB of PSS per machine": proportional_bytes(pids) / 3 / MIB for kind, pids in processes.items()},
+    }
 
 
 def main() -> int:
@@ -72,27 +116,22 @@ def main() -> int:
     parser.add_argument("--commit", default="da679f99")
     parser.add_argument("--seconds", type=float, default=60)
     options = parser.parse_args()
-    with temporary_directory() as root, ExitStack() as stack:
-        programs = unpack(options.commit, root / "program"), ("env", f"PYTHONPATH={ROOT}", *ZAPFS)
-        launchers = [
-            stack.enter_context(idle_cluster(program, root / f"side{n}")) for n, program in enumerate(programs)
-        ]
+    with temporary_directory() as directory, ExitStack() as stack:
+        programs = {
+            directory / "earlier": unpack(options.commit, directory / "program"),
+            directory / "now": ("env", f"PYTHONPATH={ROOT}", *ZAPFS),
+        }
+        launchers = {root: stack.enter_context(idle_cluster(program, root)) for root, program in programs.items()}
         time.sleep(_SETTLE_SECONDS)
-        sides = [processes_by_kind(launcher) for launcher in launchers]
-        before = [{kind: cpu_seconds(pids) for kind, pids in side.items()} for side in sides]
+        sides = {root: processes_by_kind(launcher) for root, launcher in launchers.items()}
+        before = {root: read_counters(root, processes) for root, processes in sides.items()}
         time.sleep(options.seconds)
-        then, now = (
-            {kind: (cpu_seconds(pids) - start[kind]) / options.seconds for kind, pids in side.items()}
-            for side, start in zip(sides, before, strict=True)
-        )
-        memory = [proportional_bytes(side["total"]) / 3 / MIB for side in sides]
-    print(
-        f"{processor()}, load {load_average()}\n\n| % of a core | {options.commit} | now | ratio |\n|---|---|---|---|"
-    )
-    for kind in then:
-        print(f"| {kind} | {then[kind] * 100:.1f} | {now[kind] * 100:.1f} | {now[kind] / then[kind]:.2f} |")
-    print(f"| PSS per machine, MiB | {memory[0]:.0f} | {memory[1]:.0f} | {memory[1] / memory[0]:.2f} |")
-    return int(now["total"] > RATIO_MAX * then["total"])
+        then, now = (figures(before[root], read_counters(root, side), side) for root, side in sides.items())
+        load = load_average()
+    print(f"{processor()}, load {load}\n\n| | {options.commit} | now | ratio |\n|---|---|---|---|")
+    for name in then:
+        print(f"| {name} | {then[name]:.1f} | {now[name]:.1f} | {now[name] / then[name]:.2f} |")
+    return int(now[_TOTAL] > RATIO_MAX * then[_TOTAL])
 
 
 if __name__ == "__main__":
