@@ -7,6 +7,7 @@ the same time. The `zapfs cluster` process itself is not counted. Exits with 1 i
 """
 
 import argparse
+import compileall
 import json
 import os
 import re
@@ -121,6 +122,8 @@ def main() -> int:
             directory / "earlier": unpack(options.commit, directory / "program"),
             directory / "now": ("env", f"PYTHONPATH={ROOT}", *ZAPFS),
         }
+        for tree in (directory / "program", ROOT):  # a process that has compiled its modules keeps megabytes more
+            assert all(compileall.compile_dir(tree / package, quiet=1) for package in ("app", "roles"))
         launchers = {root: stack.enter_context(idle_cluster(program, root)) for root, program in programs.items()}
         time.sleep(_SETTLE_SECONDS)
         sides = {root: processes_by_kind(launcher) for root, launcher in launchers.items()}
