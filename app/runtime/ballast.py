@@ -16,6 +16,8 @@ from app.runtime import disk_space
 from app.runtime.telemetry.tolerated import warn_on_error
 
 _CHECK_SECONDS: Final = 0.25
+_CHECK_SECONDS_MAX: Final = 2.0
+_FILL_BYTES_PER_S: Final = 10**10  # faster than a disk can be written, so that it cannot fill up between two checks
 _CLOSE_SECONDS: Final = 2.0  # the disk may hang
 
 
@@ -47,10 +49,11 @@ def _adjust_until(done: threading.Event, for_start: int, for_now: int, size: int
     while size and not done.is_set():
         has_start = has_start or _fill(for_start, size, 2 * size)
         has_now = has_now or _fill(for_now, size, 2 * size)
-        if has_now and disk_space.free_bytes(for_now) < size // 4:
+        free_bytes = disk_space.free_bytes(for_now)
+        if has_now and free_bytes < size // 4:
             os.ftruncate(for_now, 0)
             has_now = False
-        done.wait(_CHECK_SECONDS)
+        done.wait(min(max((free_bytes - size) / _FILL_BYTES_PER_S, _CHECK_SECONDS), _CHECK_SECONDS_MAX))
 
 
 def _fill(fd: int, size: int, free_min: int) -> bool:
