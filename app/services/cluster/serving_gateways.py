@@ -12,6 +12,11 @@ from app.ports.cluster_database import ClusterDatabase
 SETTLE_SECONDS: Final = HEARTBEAT_SECONDS_MAX + 2 * HEARTBEAT_SECONDS
 """After this time, heartbeats show that a gateway has stopped or has lost its database."""
 _QUIET_SECONDS: Final = 2 * HEARTBEAT_SECONDS  # a new leader has heard all gateways by then
+_UNVERIFIED: Final = "checking that the other gateways use the same metadata database"
+_COPY: Final = (
+    "the metadata database shows no activity of the other gateways, so it may be a copy. Correct metadata_url, or stop "
+    f"them and run `{ACCEPT_COMMAND}`"
+)
 
 
 class OtherGateways(NamedTuple):
@@ -88,10 +93,7 @@ class SharedDatabaseCheck:
         if others.has_same_address or not (others.serving or self._is_copy):
             self.end()
         elif others.serving:
-            self._database.suspend(
-                f"the metadata database shows no activity of the other gateways, so it may be a copy. Correct "
-                f"metadata_url, or stop them and run `{ACCEPT_COMMAND}`"
-            )
+            self._database.suspend(_COPY if self._is_copy else _UNVERIFIED)
             leases = self._database.activity()
             self._is_copy |= others.is_settled
             if any(self._leases.setdefault(name, leases.get(name)) != leases.get(name) for name in others.serving):

@@ -277,6 +277,17 @@ def test_acceptance_waits_for_the_managers_and_outlasts_stale_heartbeats(copies:
     gateway.write()
 
 
+def test_database_is_called_a_copy_only_after_the_other_gateways_had_time_to_write(copies: Copies) -> None:
+    spare = copies.start("old.db")
+    copies.managers.serving = ["live"]
+    spare.run(2)
+    with pytest.raises(WrongDatabase, match="checking that the other gateways"):
+        spare.write()
+    spare.run(60)
+    with pytest.raises(WrongDatabase, match="may be a copy"):
+        spare.write()
+
+
 def test_a_gateway_may_reach_the_shared_database_at_another_address(copies: Copies) -> None:
     managers, gateway = copies.managers, copies.start("new.db")
     managers.serving, managers.meanwhile = ["live"], lambda: copies.current.check_readiness(managers.now_s)
