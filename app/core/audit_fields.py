@@ -28,7 +28,7 @@ RECORDED: Final = _names(
     "new_name new_path new_username node_id nodes operation path paths policy prefix prefixes raft_address rates "
     "reason region remote remote_class remove_tags replaced service service_key snapshot status storage_class subject "
     "tags target_bucket thumbprints time to trust url username version version_id by devices from_nodes job root_user "
-    "add_external external issuer joined ldap_user left provider remove_external names "
+    "add_external external issuer joined ldap_user left provider remove_external names address "
     # IAM and STS
     "FallbackRoleArns "
     "AccessKeyId AssumeRolePolicyDocument ClientID ClientIDList DurationSeconds GroupName LDAPUsername "

@@ -10,7 +10,7 @@ from app.adapters.events.webhook import WebhookClient
 from app.api.s3.request import RequestRecord
 from app.core.audit_fields import audited_parameters, audited_result
 from app.core.cluster.people import Person
-from app.core.errors import Unavailable
+from app.core.errors import CommandRefused, Unavailable
 from app.core.limits import AUDIT_FLUSH_SECONDS, AUDIT_RECORD_LINES_MAX, AUDIT_RETRY_SECONDS, CHANGES_RECORD_LINES_MAX
 from app.core.policy.claims import LDAP_PROVIDER
 from app.core.typed_text import parse_secret
@@ -134,6 +134,14 @@ class AuditLog:
         change_id = CLOCK_AND_IDS.new_id().hex()
         entry = AuditEntry("admin", now_ms(), change_id, "admin:UpdateExternalUser", user_arn, "", "", "", "", 200, "")
         self._put(entry, ANONYMOUS_CALLER, trace)
+
+    def record_join(self, parameters: Mapping[str, object], remote: str, refusal: CommandRefused | None) -> None:
+        """Record the use of a join token. The token authenticates the request, so it has no caller."""
+        trace = RequestTrace()
+        trace.parameters = parameters
+        status, code = (refusal.status, refusal.code) if refusal else (200, "")
+        request = now_ms(), CLOCK_AND_IDS.new_id().hex(), "admin:JoinMachine", "arn:aws:zapfs:::cluster/machines"
+        self._put(AuditEntry("admin", *request, "", "", "", remote, status, code), ANONYMOUS_CALLER, trace)
 
     def record_request(self, record: RequestRecord) -> None:
         """Record a finished request of the S3 port: IAM and STS requests and the console's changes always, other S3

@@ -1,6 +1,6 @@
 """Builds a manager's part of `zapfs node`: the machines' endpoints, their coordinator, and the route for joins."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from importlib.metadata import version
 from typing import Final
@@ -24,20 +24,24 @@ from app.services.cluster.machines.coordinator import CoordinatorDeps, MachineCo
 from app.services.cluster.machines.status import MachineStatus
 from app.services.cluster.machines.view import MachinesView
 from app.services.cluster.rollout import Releases
+from roles.admin.auditing import audit_log
 from roles.control.observed_nodes import ObservedNodes
 from roles.node.components import Component
 from roles.node.process import WorkerProcess
 
 _JOIN_BYTES_MAX: Final = 2 * joining.PROBE_BYTES
 
+RecordJoin = Callable[[Mapping[str, str], CommandRefused | None], object]
+"""Records a join or its refusal, with the machine's name and address and the token's ID."""
+
 
 class JoinDesk:
-    """Opens tokens and join requests for the admission. `log(event, reason)` records a join or a refusal."""
+    """Opens tokens and join requests for the admission."""
 
-    def __init__(self, admission: Admission, sealer: Sealer, log: Callable[[str, str], object]) -> None:
+    def __init__(self, admission: Admission, sealer: Sealer, record: RecordJoin) -> None:
         self._admission = admission
         self._sealer = sealer
-        self._log = log
+        self._record = record
 
     def add_token(self, token_id: str, sealed: bytes) -> None:
         """Raises CommandRefused, Unavailable."""
@@ -53,16 +57,16 @@ class JoinDesk:
             joiner = joining.decode_request(terms.secret, message)
         except Corrupt as error:
             raise CommandRefused("InvalidToken", str(error)) from error
-        subject = f"{terms.replaces or joiner.name} at {joiner.address}, with the token {token.token_id}"
+        parameters = {"name": terms.replaces or joiner.name, "address": joiner.address, "token_id": token.token_id}
         try:
             grant = self._admission.join(token, terms, joiner)
         except CommandRefused as refusal:
             if refusal.code == "ConcurrentModification":
                 raise Unavailable(refusal.message) from refusal
-            self._log("machine refused", f"{subject}: {refusal.message}")
+            self._record(parameters, refusal)
             raise
         if not joiner.is_dry_run:
-            self._log("machine joined", subject)
+            self._record(parameters, None)
         return joining.encode_grant(terms.secret, joiner, grant, self._sealer.random)
 
     def _terms(self, token: JoinToken) -> TokenTerms:
@@ -117,7 +121,7 @@ class ManagedMachines:
         admission = Admission(
             self._commands, self._observe_now, self._nodes.stop_check, version("zapfs") if is_node else ""
         )
-        desk = JoinDesk(admission, sealer, self._log)
+        desk = JoinDesk(admission, sealer, self._record_join)
         if is_node:
             joins.desk = desk
             self._running.run_every("machines", HEARTBEAT_SECONDS, lambda: self._coordinate(coordinator, leads))
@@ -134,8 +138,13 @@ class ManagedMachines:
                 if refusal.code != "ConcurrentModification":
                     raise
 
-    def _log(self, event: str, reason: str) -> None:
-        self._running.log.write("warning", event, reason=reason)
+    def _record_join(self, parameters: Mapping[str, str], refusal: CommandRefused | None) -> None:
+        subject = "{name} at {address}, with the token {token_id}".format_map(parameters)
+        if refusal:
+            self._running.log.write("warning", "machine refused", reason=f"{subject}: {refusal.message}")
+        else:
+            self._running.log.write("warning", "machine joined", reason=subject)
+        audit_log(self._running, self._cluster).record_join(parameters, request.remote_addr or "", refusal)
 
     def _last_view(self) -> MachinesView:
         health = self._nodes.health()
