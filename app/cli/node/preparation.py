@@ -17,6 +17,7 @@ from app.config.settings import Settings, resolve_settings
 from app.core.errors import StoreError
 from app.operations.backup.sql_loading import SqlTarget
 from app.operations.database.gateway_database import saved_state
+from app.operations.node.credentials import SHOWN_FILE
 from app.operations.node.data_dir import CannotStart, DataDir, inspect_data_dir
 from app.operations.node.node_directory import NodeDirectory
 
@@ -29,6 +30,8 @@ def main(root: Path) -> int:
         if record.server:
             server = replace(gateway, data_dir=Path(record.server), devices=record.devices)
             _restore_control_state(resolve_settings({}, {}, root / "manager.toml"), server.data_dir)
+            # The manager generated these root credentials, and the server's accounts have replaced them.
+            (DataDir(root / "manager").secrets / SHOWN_FILE).unlink(missing_ok=True)
             is_moved = DataDir(server.data_dir).database_moved.exists() and not SqlTarget(server).is_loading()
             if not is_moved and move_from_sqlite(server):
                 return 1

@@ -227,7 +227,7 @@ def _first_machine_lines(given: argparse.Namespace, plan: MachinePlan) -> list[s
     directory = plan.directory
     lines = [f"Keep a copy of {directory.master_key_file} elsewhere. Backups cannot be restored without it."]
     root_file = DataDir(plan.data_dir(MANAGER)).secrets / credentials.SHOWN_FILE
-    if root_file.exists() and not given.from_server:
+    if root_file.exists():
         lines.append(f"The root credentials are in {root_file}. Keep a copy, then delete that file.")
     words = directory.tokens_file.read_text().split() if directory.tokens_file.exists() else []
     if words and not given.tokens_to and (expires_ms := TokenText.decode(words[0]).expires_ms) > now_ms():
