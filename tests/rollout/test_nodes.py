@@ -46,6 +46,11 @@ def wait_serving(run: Run, host: Host) -> None:
     until(lambda: "ready" in run.call("curl", "-sf", f"http://{host.address}:8085/ready", check=False), host.name)
 
 
+def is_serving(engine: Engine) -> bool:
+    """The managers report a loss before the database has a new writer and the balancer has noticed."""
+    return "upload: " in engine.call(AWS, "s3", "cp", "/usr/bin/bash", "s3://first/probe", check=False)
+
+
 @pytest.fixture(scope="module")
 def hosts(run: Run) -> list[Host]:
     subprocess.run(["make", "wheelhouse"], cwd=ROOT, check=True)
@@ -124,10 +129,12 @@ def test_compose_file_survives_the_loss_of_a_node_and_of_all(run: Run) -> None:
             until(lambda: health().startswith("ready"), "node-2 is not healthy")
             compose("kill", "node-1")
             until(lambda: listing("node-2").get("must_not_fail") == ["node-2", "node-3"], "the loss is not reported")
+            until(partial(is_serving, engine), "the other nodes have not taken over")
             engine.aws("cp", "/usr/bin/bash", "s3://first/")
             compose("kill", "node-2", "node-3")
             compose("up", "-d")
             until(lambda: listing("node-3").get("highly_available"), "the nodes are not back", 900)
+            until(partial(is_serving, engine), "the balancer has no node")
             engine.aws("cp", "s3://first/bash", engine.folder / "copy")
             assert (engine.folder / "copy").read_bytes() == Path("/usr/bin/bash").read_bytes()
     finally:
