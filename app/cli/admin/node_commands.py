@@ -29,7 +29,7 @@ def format_machines(listing: Listing) -> list[str]:
         }
         for machine in listing["machines"]
     ]
-    lines = [*format_table(rows), "", listing["summary"]]
+    lines = [*format_table(rows), "", listing["summary"], *_problems(listing)]
     if listing.get("waiting_for"):
         lines.append(f"in progress: {listing['waiting_for']}")
     if listing.get("restarting"):
@@ -41,6 +41,10 @@ def format_machines(listing: Listing) -> list[str]:
         for token in listing.get("tokens", ())
     ]
     return lines
+
+
+def _problems(listing: Listing) -> list[str]:
+    return [f"{machine['name']}: {machine['problem']}" for machine in listing["machines"] if machine["problem"]]
 
 
 def _device(device: Mapping[str, Any]) -> str:
@@ -62,8 +66,8 @@ def _wait(send: SendRequest, is_done: Callable[[Listing], bool]) -> Listing:
                 responded_s = time.monotonic()
                 if is_done(listing):
                     return listing
-                if listing["waiting_for"] not in ("", shown):
-                    shown = listing["waiting_for"]
+                if (text := "; ".join(filter(None, [listing["waiting_for"], *_problems(listing)]))) not in ("", shown):
+                    shown = text
                     print_error(shown)
             time.sleep(_POLL_SECONDS)
     except KeyboardInterrupt:
@@ -92,13 +96,16 @@ def _remove(send: SendRequest, given: Arguments) -> int:
 
 
 def _check_restart(given: Arguments) -> None:
-    if sum(map(bool, (given["machine"], given["all"], given["cancel"]))) != 1:
-        raise ValueError("specify either machines, --all or --cancel")
+    choices = sum(map(bool, (given["machine"], given["all"], given["cancel"])))
+    if choices > 1 or not (choices or given["wait"]):
+        raise ValueError("specify either machines, --all or --cancel; --wait alone waits for earlier restarts")
 
 
 def _restart(send: SendRequest, given: Arguments) -> None:
-    content = {"names": given["machine"], **given_fields("all", "allow_downtime")(given)}
-    listing = send("POST", f"{MACHINES_PATH}/restart", content)
+    listing: Listing = {}
+    if given["machine"] or given["all"] or given["cancel"]:
+        content = {"names": given["machine"], **given_fields("all", "allow_downtime")(given)}
+        listing = send("POST", f"{MACHINES_PATH}/restart", content)
     _show(given, _wait(send, lambda listing: not listing["restarting"]) if given["wait"] else listing)
 
 

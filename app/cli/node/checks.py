@@ -48,7 +48,7 @@ def machine_problems(settings: Settings, address: str, *, is_full: bool, may_hav
     return [
         *(_package_problems() if is_full else ()),
         *_port_problems(settings, address, is_full=is_full),
-        *_directory_problems([settings.data_dir, *map(Path, settings.devices)]),
+        *directory_problems([settings.data_dir, *map(Path, settings.devices)]),
         *(() if may_have_data else _used_devices(settings.devices)),
     ]
 
@@ -124,7 +124,8 @@ def _port_problems(settings: Settings, address: str, *, is_full: bool) -> Iterat
             yield f"port {port} cannot be used: {cause}. Stop the program that `ss -ltnp sport = :{port}` shows"
 
 
-def _directory_problems(paths: Sequence[Path]) -> Iterator[str]:
+def directory_problems(paths: Sequence[Path]) -> Iterator[str]:
+    """Why these directories are unsuitable for data."""
     for path in paths:
         try:
             problem = mounts.missing_mount(path) or why_unsuitable(mounts.nearest_existing(path))

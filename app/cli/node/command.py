@@ -52,6 +52,10 @@ def _run_verb(given: argparse.Namespace, settings: Settings) -> int:
         if not given.foreground:
             return setup.start_service(given, settings)
         announce = partial(setup.announce, given, settings)
+    elif given.check:
+        from app.cli.node import start_check
+
+        return start_check.run(settings)
     from app.cli.node.supervision import run_node
 
-    return run_node(settings, announce)
+    return run_node(settings, given.config, announce)

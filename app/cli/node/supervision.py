@@ -21,6 +21,7 @@ from typing import Final
 from setproctitle import setproctitle
 
 from app.cli.node.plan import ROLE_NAMES, MachinePlan, read_plan
+from app.cli.node.restart import Restart, execute_again
 from app.cli.output import print_error, print_line
 from app.cli.serve import prefork
 from app.cli.serve.prefork import ForkedProcess
@@ -75,7 +76,7 @@ class _Child:
     problem: str = "is starting"
 
 
-def run_node(settings: Settings, announce: Callable[[], object]) -> int:
+def run_node(settings: Settings, config: Path | None, announce: Callable[[], object]) -> int:
     """Run until a signal, and return the exit code. `announce` is called when all roles are ready for the first time.
     In the processes of the roles, this returns their exit codes. Raises CannotStart, OSError, StoreError."""
     plan = read_plan(settings)
@@ -84,7 +85,7 @@ def run_node(settings: Settings, announce: Callable[[], object]) -> int:
     process.silence_grpc()
     prefork.share(_SHARED_MODULES)
     try:
-        return NodeSupervisor(plan, lock, announce).run()
+        return NodeSupervisor(plan, config, lock, announce).run()
     except _Forked as forked:
         member = forked.member
     return _run_role(member)
@@ -104,12 +105,13 @@ def _run_role(member: Member) -> int:
 
 
 class NodeSupervisor:
-    """Supervises the roles of `plan`. `lock`: the descriptor of the node directory's lock."""
+    """Supervises the roles of `plan`. `config`: as in --config. `lock`: the descriptor of the node directory's lock."""
 
-    def __init__(self, plan: MachinePlan, lock: int, announce: Callable[[], object]) -> None:
+    def __init__(self, plan: MachinePlan, config: Path | None, lock: int, announce: Callable[[], object]) -> None:
         self._plan = plan
         self._roles = plan.roles()
         self._lock = lock
+        self._restart = Restart(plan.directory.root, config)
         self._announce: Callable[[], object] | None = announce
         self._release = version("zapfs")
         self._children = {kind: _Child() for kind in (*ROLE_NAMES, _TASK)}
@@ -141,7 +143,7 @@ class NodeSupervisor:
             raise
         self._stop_all()
         if not self._stops:
-            _execute_again()
+            execute_again()
         return 0
 
     def _stop_asked(self, *_: object) -> None:
@@ -210,7 +212,10 @@ class NodeSupervisor:
         return restarts.turn == self._plan.machine.name and restarts.turn_number != self._turn_begun
 
     def _is_restart_due(self) -> bool:
-        return self._has_new_turn() and self._plan.machine.name in self._plan.roster.restarts.queue
+        if self._has_new_turn() and self._plan.machine.name in self._plan.roster.restarts.queue:
+            return self._restart.is_possible()
+        self._restart.forget()
+        return False
 
     # --- the children
 
@@ -339,6 +344,7 @@ class NodeSupervisor:
             self._gateway_members,
             self._turn_done,
             self._report.settings if self._report else plan.setting_digests(),
+            self._problem(),
         )
         if report != self._report:
             plan.directory.write_report(report)
@@ -347,6 +353,12 @@ class NodeSupervisor:
         if not waiting and self._announce is not None:
             self._announce()
             self._announce = None
+
+    def _problem(self) -> str:
+        """Every change of this text is a Raft command, so it has no counts or times."""
+        children = ((member.node_id, self._children[kind]) for kind, member in self._roles.items())
+        exited = ", ".join(name for name, child in children if child.failures and not child.is_ready)
+        return self._restart.obstacle or (exited and f"{exited} has exited; run `journalctl -u zapfs-node` there")
 
     def _why_unready(self, kind: str, member: Member) -> str:
         """A role is probed only until it has been ready once. The gateways observe the database."""
@@ -374,10 +386,3 @@ class NodeSupervisor:
 
 def _is_due(child: _Child) -> bool:
     return child.process is None and time.monotonic() >= child.due_s
-
-
-def _execute_again() -> None:
-    """Become the release that is installed now, with the settings as they are now."""
-    program = [sys.argv[0]] if not sys.argv[0].endswith(".py") else [sys.executable, "-m", "app.cli"]
-    print_line("restarting, as `zapfs admin node restart` has requested")
-    os.execv(program[0], [*program, *sys.argv[1:]])  # noqa: S606 -- this program

@@ -47,6 +47,7 @@ class Machine:
     vote: str = ""  # ANNOUNCED, VOTING, RESIGNING, or "" without a manager and a database member
     is_new: bool = True  # its devices have not been added yet
     is_leaving: bool = False
+    former_devices: tuple[int, ...] = ()  # the numbers of those of the machine that it replaced, until they are removed
 
     @property
     def manager(self) -> str:
@@ -153,3 +154,4 @@ class MachineReport:
     gateway_members: tuple[str, ...] = ()  # the list with which its gateway was started
     turn_number: int = 0  # of its last finished restart
     settings: Mapping[str, str] = field(default_factory=dict)  # digests of those that must agree, unless default
+    problem: str = ""  # why a role is not running, or a requested restart does not begin

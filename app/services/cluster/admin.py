@@ -380,9 +380,11 @@ class ClusterStatus:
 
     def layout_conditions(self) -> list[Condition]:
         """Report reduced redundancy of new objects. Cheap while the placement does not change."""
-        placement = self._cluster.state().placement
+        state = self._cluster.state()
+        placement = state.placement
         if self._warned[0] is not placement:
-            self._warned = placement, codes.LAYOUT_DEGRADED.each(_layout_shortfalls(placement))
+            replaced = {number for machine in state.roster.machines for number in machine.former_devices}
+            self._warned = placement, codes.LAYOUT_DEGRADED.each(_layout_shortfalls(placement, replaced))
         return self._warned[1]
 
     def gauges(self) -> dict[str, tuple[str, float | Mapping[Labels, float]]]:
@@ -535,7 +537,8 @@ def n_hosts(count: int) -> str:
     return f"{count or 'no'} host{'' if count <= 1 else 's'}"
 
 
-def _layout_shortfalls(placement: Placement) -> Iterator[str]:
+def _layout_shortfalls(placement: Placement, replaced: set[int]) -> Iterator[str]:
+    """`replaced`: the devices of machines that have been replaced, and so cannot return."""
     inside = [device for device in placement.devices.values() if device.state == IN]
     devices_of = Counter(device.node_id for device in inside)
     hosts, remaining = len(devices_of), len(inside) - max(devices_of.values(), default=0)
@@ -560,7 +563,8 @@ def _layout_shortfalls(placement: Placement) -> Iterator[str]:
         if widest.width > standard.width:
             now, before = standard.text, widest.text
             yield f"new objects of STANDARD are stored as {now} instead of {before}, with {n_hosts(hosts)} in service"
-    silent = len({device.node_id for device in placement.devices.values() if device.silent})
+    awaited = (device for device in placement.devices.values() if device.silent and device.number not in replaced)
+    silent = len({device.node_id for device in awaited})
     if silent:
         yield (
             f"{n_hosts(silent)} unreachable for too long: the affected devices are marked out until heartbeats resume"

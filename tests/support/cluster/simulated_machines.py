@@ -57,6 +57,7 @@ class SimulatedMachine:
     turn_number: int = 0
     restarts: int = 0
     settings: dict | None = None
+    problem: str = ""
 
     @property
     def record(self) -> Machine | None:
@@ -80,7 +81,8 @@ class SimulatedCluster(ZonedState):
         deps = CoordinatorDeps(commands, self.changes, self.view, self.stop_check, self._remove_manager)
         self.coordinator = MachineCoordinator(deps)
         self.admission = Admission(commands, self.view, self.stop_check, RELEASE)
-        self.desk = JoinDesk(self.admission, self.sealer, lambda *_: None)
+        self.joins: list[tuple] = []
+        self.desk = JoinDesk(self.admission, self.sealer, lambda *record: self.joins.append(record))
         self.cluster_status = ClusterStatus(self, self, self.now_ms, self.managers)
         self.status = MachineStatus(self.view, self.cluster_status.redundancy, self.now_ms)
         first = Machine("a", "10.0.0.1", "default", "key", 1, True, devices, "file-a", VOTING)
@@ -197,7 +199,9 @@ class SimulatedCluster(ZonedState):
         if machine.device_ids and not record.is_leaving:
             self._run_file_host(machine, record)
         members = self.roster.members, machine.gateway_members
-        report = MachineReport(record.number, RELEASE, *members, machine.turn_number, machine.settings or {})
+        report = MachineReport(
+            record.number, RELEASE, *members, machine.turn_number, machine.settings or {}, machine.problem
+        )
         self.apply(PutMachineReport, record.name, report)
         self.settle()
         for conversion in self.placement.conversions:

@@ -73,6 +73,15 @@ def test_three_commands_give_a_highly_available_cluster(tmp_path):
         assert "the token was already used by b at 127.0.0.12" in late.log.read_text()
         assert not late.directory.root.exists()
 
+        audited = a.output("admin", "audit", "search", "--action", "admin:JoinMachine")
+        assert audited.count("admin:JoinMachine") == 2, audited
+
+        b.config.write_text(f"{b.config.read_text()}regio = 1\n")
+        b.output("admin", "node", "restart", "b")
+        wait_until(lambda: "b: cannot restart until" in a.output("admin", "node", "list"), SECONDS_MAX, interval_s=2)
+        b.output("admin", "node", "restart", "--cancel", "--wait")
+        b.config.write_text(b.config.read_text().removesuffix("regio = 1\n"))
+
         with balancer(tmp_path):
             assert run_client_block(tmp_path, a).rstrip().endswith(" bash")
 
@@ -104,6 +113,7 @@ def test_server_becomes_the_first_machine_without_copying_object_data(tmp_path):
         a.enrol("node", "init", "--from-server", str(tmp_path / "server"))
         a.wait_ready()
         assert read(a.s3(keys.access_key, keys.secret_key), "moved", "large") == BODY
+        assert not (a.directory.root / "manager/secrets/root-credentials").exists()
         assert segments
         assert segments == {path: path.stat().st_ino for path in segments}
         assert a.output("node", "token").startswith("zapfs1-")

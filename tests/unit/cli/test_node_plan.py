@@ -3,6 +3,7 @@
 import argparse
 import os
 import socket
+import sys
 from dataclasses import replace
 
 import pytest
@@ -12,6 +13,7 @@ from app.adapters.galera.directory import MemberDirectory
 from app.cli import main
 from app.cli.node import arguments, checks, enrolment, setup
 from app.cli.node.plan import read_plan
+from app.cli.node.restart import Restart
 from app.cli.serve.database_member import mark_first_start
 from app.cli.serve.role_plan import DATABASE, FILE_HOST, GATEWAY, MANAGER
 from app.config.settings import resolve_settings
@@ -144,6 +146,23 @@ def test_token_file_may_have_a_byte_order_mark(plan, tmp_path, encoding):
 def test_device_that_is_named_twice_is_rejected(tmp_path, capsys):
     assert main(["node", "init", "--data-dir", str(tmp_path / "node"), "--devices", f"{tmp_path},{tmp_path}/"]) == 2
     assert "names a directory twice" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ('region = "eu-1"', ""),
+        ('regio = "eu-1"', "regio"),
+        ('tls_certificates = ["/absent.pem"]', "/absent.pem"),
+        ('devices = ["/proc/disk"]', "/proc/disk"),
+    ],
+)
+def test_restart_waits_while_a_role_could_not_start(plan, tmp_path, monkeypatch, text, cause):
+    monkeypatch.setattr(sys, "argv", ["__main__.py"])
+    (tmp_path / "node.toml").write_text(text)
+    restart = Restart(plan.directory.root, tmp_path / "node.toml")
+    assert restart.is_possible() == (not cause)
+    assert cause in restart.obstacle
 
 
 def test_only_the_first_member_of_a_machine_counts_as_having_no_writes(tmp_path):

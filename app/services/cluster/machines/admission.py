@@ -180,6 +180,7 @@ def _with_replacement(view: MachinesView, terms: TokenTerms, request: JoinReques
         vote=ANNOUNCED if old.vote else "",
         is_new=old.is_new or not view.devices_of(old),
         is_leaving=False,
+        former_devices=tuple(device.number for device in view.devices_of(old)),
     )
     return roster.with_machines(machine)
 

@@ -13,7 +13,7 @@ from typing import Final
 from app.core.cluster.commands import PutConversion
 from app.core.cluster.machines import ANNOUNCED, RESIGNING, VOTING, VOTING_NODES, Machine, Restarts, Roster
 from app.core.errors import CommandRefused, Conflict
-from app.core.placement.cluster_map import DRAINING, IN, STANDARD, WAITING, Conversion
+from app.core.placement.cluster_map import DRAINING, IN, OUT, STANDARD, WAITING, Conversion
 from app.core.placement.database_report import UNREACHABLE
 from app.core.placement.group_assignment import host_losses_survived
 from app.services.cluster.changes import ClusterChanges, DeviceChanges, DeviceSelection
@@ -81,7 +81,7 @@ class MachineCoordinator:
         roster = require_roster(view)
         machines = [require_machine(roster, name) for name in dict.fromkeys(names)]
         if machines and roster.restarts.queue:
-            text = "restarts are in progress; wait for them, or run `zapfs admin node restart --cancel`"
+            text = "restarts are in progress; run `zapfs admin node restart` with --wait alone, or with --cancel"
             raise CommandRefused("InvalidInput", text)
         if machines and not allow_downtime and len(roster.voters) < VOTING_NODES and roster.voters[0] in machines:
             text = f"restarting {roster.voters[0].name}, the only voting node, interrupts the service"
@@ -100,7 +100,7 @@ class MachineCoordinator:
         reasons = []
         steps = (
             *(self._remove_managers, self._change_votes, self._add_devices, self._spread, _forget_reused_profiles),
-            *(_explain_replacements, self._leave, self._restart),
+            *(_explain_replacements, self._remove_former_devices, self._leave, self._restart),
         )
         for step in steps if roster.revision else ():
             try:
@@ -183,6 +183,27 @@ class MachineCoordinator:
         numbers = tuple(profile.number for profile in former if profile.number not in in_force)
         return replace(view.roster, is_spread=True, former_profiles=numbers)
 
+    def _remove_former_devices(self, view: MachinesView) -> Roster | None:
+        """A file host keeps absent devices, which may only be unmounted. Those of a replaced machine do not return, so
+        they are removed once their data is rebuilt, with the guards of `remove-devices`."""
+        working = working_devices(view.health)
+        for machine in (machine for machine in view.roster.machines if machine.former_devices):
+            devices = view.devices_of(machine)
+            former = [device for device in devices if device.number in machine.former_devices]
+            absent = tuple(device.number for device in former if device.number not in working)
+            if not former:
+                return view.roster.with_machines(replace(machine, former_devices=()))
+            if sum(device.number in working for device in devices) < machine.devices:
+                continue
+            if absent != machine.former_devices:  # the others were moved into the new machine
+                return view.roster.with_machines(replace(machine, former_devices=absent))
+            if view.state.placement.previous is None and all(device.state == OUT for device in former):
+                try:
+                    self._deps.changes.remove(DeviceSelection(absent))
+                except CommandRefused as refusal:
+                    raise _Waiting(f"the former devices of {machine.name} are kept: {refusal.message}") from refusal
+        return None
+
     def _leave(self, view: MachinesView) -> Roster | None:
         machine = next((machine for machine in view.roster.machines if machine.is_leaving), None)
         if machine is None:
@@ -204,7 +225,9 @@ class MachineCoordinator:
         restarts = roster.restarts
         if machine := roster.named(restarts.turn):
             is_done = view.report_of(machine).turn_number == restarts.turn_number
-            if not is_done and (machine.name in restarts.queue or view.is_up(machine)):
+            if not is_done and machine.name in restarts.queue and not view.is_up(machine):
+                raise _Waiting(f"{machine.name} is restarting; if it stays down, run `journalctl -u zapfs-node` there")
+            if not is_done and view.is_up(machine):
                 raise _Waiting(
                     f"{machine.name} is restarting{'' if machine.name in restarts.queue else ' its gateway'}"
                 )

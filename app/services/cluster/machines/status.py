@@ -123,7 +123,9 @@ def _voting_risks(view: MachinesView) -> Iterator[_Risk]:
         yield _Risk(voters, f"only one machine has the database and a manager ({advice})")
         return
     managers = [machine for machine in voters if view.is_manager_up(machine)]
-    if 2 * (len(managers) - 1) <= max(len(voters), len(view.state.managers)):
+    if not managers:  # this one has only just started
+        yield _Risk([], "the state of the managers is not known yet")
+    elif 2 * (len(managers) - 1) <= max(len(voters), len(view.state.managers)):
         yield _Risk(managers, f"{len(managers)} of {len(voters)} managers are running")
     synced = [machine for machine in voters if view.is_synced(machine)]
     if len(synced) < len(voters):
@@ -162,6 +164,7 @@ def _row(view: MachinesView, machine: Machine) -> JsonObject:
         "file_host": machine.file_host,
         "devices": [{"number": device.number, "state": device.state} for device in devices],
         "release": view.report_of(machine).release,
+        "problem": view.report_of(machine).problem if view.is_up(machine) else "",
     }
 
 

@@ -5,6 +5,7 @@ import random
 import pytest
 
 from app.adapters.cluster.state_file import StateCodec
+from app.cli.admin.node_commands import format_machines
 from app.core.cluster.commands import PutProfile, PutRoster
 from app.core.cluster.machines import ANNOUNCED, RESIGNING, VOTING, Machine, Roster
 from app.core.errors import CommandRefused
@@ -146,6 +147,41 @@ def test_replacement_takes_the_place_of_the_first_machine(three, address):
     three.machines["former a"].is_up = True
     three.step_machine("former a")
     assert three.machines["former a"].record is None
+
+
+def test_devices_of_a_replaced_machine_with_several_fragments_are_removed_once_rebuilt():
+    cluster = SimulatedCluster(devices=2)
+    for name in "bc":
+        cluster.join(name, devices=2)
+    cluster.run()
+    cluster.changes.put_profile("STANDARD", {"data": 2, "parity": 2})
+    cluster.run()
+    cluster.stop("b")
+    cluster.join("b", cluster.token(replaces="b"), devices=2)
+    former = set(cluster.roster.named("b").former_devices)
+    cluster.step_machine("b")
+    assert {number for number, device in cluster.placement.devices.items() if device.silent} == former != set()
+    assert not any("unreachable for too long" in condition.message for condition in cluster.cluster_status.conditions())
+    cluster.run()
+    assert not former & cluster.placement.devices.keys()
+    assert_highly_available(cluster)
+
+
+def test_disks_that_were_moved_into_the_replacement_stay_in_service(three):
+    three.stop("b")
+    three.join("b", three.token(replaces="b"))
+    three.machines["b"].device_ids = three.machines["former b"].device_ids
+    before = three.placement.devices
+    three.run()
+    assert (three.placement.devices, three.roster.named("b").former_devices) == (before, ())
+
+
+def test_problem_of_a_machine_is_listed_while_it_is_up(three):
+    three.machines["b"].problem = "file-b has exited"
+    three.run(1)
+    assert "b: file-b has exited" in format_machines(three.status.listing())
+    three.stop("b")
+    assert "b: file-b has exited" not in format_machines(three.status.listing())
 
 
 @pytest.mark.parametrize(

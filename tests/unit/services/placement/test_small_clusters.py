@@ -99,7 +99,7 @@ def test_writes_with_a_host_down_need_the_documented_devices_and_survive_a_furth
     hosts, redundancy, *_, devices = row
     for host in range(int(hosts)):
         with cluster_of(int(hosts), int(devices), redundancy) as cluster:
-            assert not list(_layout_shortfalls(cluster.placement))
+            assert not list(_layout_shortfalls(cluster.placement, set()))
             with down(cluster, f"n{host}"):
                 write(cluster)
             for number in cluster.devices if host == 0 else ():
@@ -107,7 +107,7 @@ def test_writes_with_a_host_down_need_the_documented_devices_and_survive_a_furth
                 assert is_readable(cluster, f"n{host}")
     if int(devices) > 1:
         with cluster_of(int(hosts), int(devices) - 1, redundancy) as cluster, down(cluster, "n0"):
-            assert any("cannot accept writes while" in line for line in _layout_shortfalls(cluster.placement))
+            assert any("cannot accept writes while" in line for line in _layout_shortfalls(cluster.placement, set()))
             with pytest.raises(DataUnavailable, match="required devices"):
                 write(cluster)
 
