@@ -46,11 +46,12 @@ monkey.patch_all()
 import sys, threading, time
 from tests.support.cluster.grpc_manager import follower
 
+waits, wait = [], threading.Condition.wait
+threading.Condition.wait = lambda *arguments, **options: waits.append(1) or wait(*arguments, **options)
 client = follower(sys.argv[1])
 client.start()
 assert client.wait_known(60)
-waits, wait = [], threading.Condition.wait
-threading.Condition.wait = lambda *arguments, **options: waits.append(1) or wait(*arguments, **options)
+waits.clear()
 time.sleep(1)
 print(len(waits))
 client.close()
