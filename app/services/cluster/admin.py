@@ -538,7 +538,7 @@ def n_hosts(count: int) -> str:
 
 
 def _layout_shortfalls(placement: Placement, replaced: set[int]) -> Iterator[str]:
-    """`replaced`: the devices of machines that have been replaced, and so cannot return."""
+    """Report what the layout lacks. `replaced`: the devices of replaced machines, which cannot return."""
     inside = [device for device in placement.devices.values() if device.state == IN]
     devices_of = Counter(device.node_id for device in inside)
     hosts, remaining = len(devices_of), len(inside) - max(devices_of.values(), default=0)
