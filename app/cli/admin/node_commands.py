@@ -84,14 +84,19 @@ def _remove(send: SendRequest, given: Arguments) -> int:
     def state(listing: Listing) -> str:
         return next((str(machine["state"]) for machine in listing["machines"] if machine["name"] == name), "")
 
+    def is_complete(listing: Listing) -> bool:
+        """A machine that takes over a vote is degraded until its manager and database member have caught up."""
+        states = {machine["state"] for machine in listing["machines"]}
+        return state(listing) != "leaving" and not states & {"degraded", "restarting"}
+
     for effect in send("POST", f"{MACHINES_PATH}/remove", {"name": name})["effects"]:
         print_error(f"warning: {effect}")
-    listing = _wait(send, lambda listing: not given["wait"] or state(listing) != "leaving")
+    listing = _wait(send, lambda listing: not given["wait"] or is_complete(listing))
     _show(given, listing)
     if given["wait"] and state(listing):
         print_error(f"the removal of {name} was cancelled, because its devices were put back into service")
         return 1
-    print_error(f"{name} keeps its secrets on its disk. Erase that disk before you give the machine away")
+    print_error(f"{name} keeps its secrets. Once it has left the list, erase its disks before you give it away")
     return 0
 
 

@@ -5,6 +5,7 @@ import random
 import pytest
 
 from app.adapters.cluster.state_file import StateCodec
+from app.cli.admin import node_commands
 from app.cli.admin.node_commands import format_machines
 from app.core.cluster.commands import PutProfile, PutRoster
 from app.core.cluster.machines import ANNOUNCED, RESIGNING, VOTING, Machine, Roster
@@ -228,6 +229,18 @@ def test_lost_machine_without_a_vote_is_removed(three):
     three.run()
     assert_highly_available(three)
     assert three.roster.named("d") is None
+
+
+def test_waiting_for_a_removal_includes_the_successor_of_its_vote(three, monkeypatch):
+    three.grow("d").stop("c")
+    monkeypatch.setattr(node_commands.time, "sleep", lambda _: three.run(1))
+
+    def send(method, _path, content):
+        return three.status.listing() if method == "GET" else three.coordinator.remove(content["name"])
+
+    assert node_commands.NODE_COMMANDS["remove"].runs(send, {"machine": "c", "wait": True, "json": False}) == 0
+    assert voters(three) == "abd"
+    assert three.view().is_synced(three.roster.named("d"))
 
 
 def test_cancelled_drain_cancels_the_removal(three):
