@@ -2,8 +2,9 @@
 
     python -m tests.bench.idle [--commit da679f99] [--seconds 60]
 
-Each cluster has three managers, gateways, file hosts and Galera members, and one bucket with one object. Both run at
-the same time. The `zapfs cluster` process itself is not counted. Exits with 1 if the CPU ratio exceeds RATIO_MAX.
+Each cluster has three managers, gateways, file hosts and Galera members, and one bucket with one object. All run at the
+same time: `zapfs cluster` of both commits, whose own process is not counted, and three machines of `zapfs node`, which
+need root and their usual ports on 127.0.0.11 to 13. Exits with 1 if a CPU ratio exceeds RATIO_MAX.
 """
 
 import argparse
@@ -26,6 +27,7 @@ from deploy.needs import PATH
 from tests.bench.client import MIB
 from tests.bench.machine import cpu_seconds, descendants, load_average, processor, proportional_bytes
 from tests.chaos.upgrade.releases import unpack
+from tests.support.cluster.node_machines import NodeMachine, node_machines
 from tests.support.server import ROOT, ZAPFS, temporary_directory
 from tests.support.waiting import wait_until
 from tests.support.wire.connection import RawClient
@@ -62,6 +64,28 @@ def idle_cluster(program: Sequence[str], root: Path) -> Iterator[int]:
         launcher.wait()
 
 
+@contextmanager
+def idle_nodes(root: Path) -> Iterator[list[NodeMachine]]:
+    """With the settings of `zapfs cluster`."""
+    root.mkdir()
+    with node_machines(root) as create:
+        machines = [create(name, number) for number, name in enumerate("abc", 11)]
+        for machine in machines:
+            machine.config.write_text('workers = 2\ndatabase_memory = "64MiB"\n')
+        first, *others = machines
+        first.enrol("node", "init")
+        first.wait_ready()
+        for machine, token in zip(others, first.printed_tokens(), strict=True):
+            machine.enrol("node", "join", token)
+        first.wait_highly_available(*"abc")
+        for machine in machines:
+            machine.wait_ready()
+        client = first.s3(*first.root_credentials().values())
+        client.create_bucket(Bucket="idle")
+        client.put_object(Bucket="idle", Key="object", Body=os.urandom(MIB))
+        yield machines
+
+
 class Counters(NamedTuple):
     """Of one cluster, since its start."""
 
@@ -87,8 +111,7 @@ def processes_by_kind(launcher: int) -> Processes:
 def count_statements(root: Path) -> int:
     """The statements that clients have sent to all database members."""
     total = 0
-    for number in (1, 2, 3):
-        options = root / f"database-{number}" / "client.cnf"
+    for options in (*root.glob("database-*/client.cnf"), *root.glob("*/node/database/client.cnf")):
         with pymysql.connect(read_default_file=str(options), ssl_disabled=True) as connection:
             cursor = connection.cursor()
             cursor.execute("SHOW GLOBAL STATUS LIKE 'Questions'")
@@ -124,17 +147,20 @@ def main() -> int:
         }
         for tree in (directory / "program", ROOT):  # a process that has compiled its modules keeps megabytes more
             assert all(compileall.compile_dir(tree / package, quiet=1) for package in ("app", "roles"))
+        machines = stack.enter_context(idle_nodes(directory / "nodes"))
         launchers = {root: stack.enter_context(idle_cluster(program, root)) for root, program in programs.items()}
         time.sleep(_SETTLE_SECONDS)
         sides = {root: processes_by_kind(launcher) for root, launcher in launchers.items()}
+        sides[directory / "nodes"] = {"total": [pid for machine in machines for pid in machine.pids()]}
         before = {root: read_counters(root, processes) for root, processes in sides.items()}
         time.sleep(options.seconds)
-        then, now = (figures(before[root], read_counters(root, side), side) for root, side in sides.items())
+        then, *later = (figures(before[root], read_counters(root, side), side) for root, side in sides.items())
         load = load_average()
-    print(f"{processor()}, load {load}\n\n| | {options.commit} | now | ratio |\n|---|---|---|---|")
-    for name in then:
-        print(f"| {name} | {then[name]:.1f} | {now[name]:.1f} | {now[name] / then[name]:.2f} |")
-    return int(now[_TOTAL] > RATIO_MAX * then[_TOTAL])
+    print(f"{processor()}, load {load}\n\n| | {options.commit} | now | `zapfs node` |\n|---|---|---|---|")
+    for name, earlier in then.items():
+        cells = (f"{side[name]:.1f} ({side[name] / earlier:.2f})" if name in side else "" for side in later)
+        print(f"| {name} | {earlier:.1f} | {' | '.join(cells)} |")
+    return int(any(side[_TOTAL] > RATIO_MAX * then[_TOTAL] for side in later))
 
 
 if __name__ == "__main__":
