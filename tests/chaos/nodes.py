@@ -121,6 +121,7 @@ def daily_changes(create: Callable[[str, int], NodeMachine], first: NodeMachine,
     assert others[0].process.wait(SECONDS_MAX) == 2
     remaining = [first, *others[1:], fourth, storage]
     first.wait_highly_available(*(machine.name for machine in remaining))
+    wait_until(lambda: " 0 down" in first.output("admin", "cluster", "status"), SECONDS_MAX, interval_s=3)
     say(f"removed {others[0].name}")
     first.output("admin", "node", "restart", "--all", "--wait")
     assert all(machine.log.read_text(errors="replace").count("\nrestarting, as") == 1 for machine in remaining)

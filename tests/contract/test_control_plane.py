@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import threading
 from contextlib import aclosing
+from dataclasses import replace
 from unittest.mock import Mock
 
 import grpc
@@ -16,6 +17,7 @@ from app.adapters.cluster.local import StateFileFollower, StateFileMirror
 from app.core import limits
 from app.core.cluster import CreateAccount, DeleteAccount
 from app.core.cluster.commands import FoundCluster, PutManagerAddress, RaiseFormats
+from app.core.cluster.machines import Roster
 from app.core.cluster.state import FORMATS
 from app.core.errors import Conflict, Unavailable
 from app.core.placement.cluster_map import DeviceReport, NodeReport
@@ -427,3 +429,14 @@ def test_a_manager_is_unreachable_if_another_one_responds_at_its_address(manager
         client.submit(PutManagerAddress(name, name, manager.address))
     releases = client.manager_releases()
     assert [name for name in releases if releases[name] is not None] == ["manager-1"]
+
+
+def test_node_of_a_removed_machine_is_not_reported_as_down(manager, client, monkeypatch):
+    for name in ("file-a", "file-b"):
+        manager.heartbeats.record(NodeReport(name, "file", 1))
+    down = [replace(node, up=False) for node in manager.heartbeats.health()]
+    monkeypatch.setattr(manager.heartbeats, "health", lambda: down)
+    state = replace(manager.book.state(), roster=Roster(1, former_nodes=("file-b",)))
+    monkeypatch.setattr(manager.book, "state", lambda: state)
+    client.send_heartbeat(NodeReport("node-1", "file", 1))
+    assert list(client.health()) == ["file-a"]

@@ -111,7 +111,9 @@ class ControlService:
                 deps.heartbeats.record(report_value(request.report), control.release_value(request.header))
             except StoreError as error:
                 await self._abort_with(context, error)
-        reply = self._health.reply(deps.heartbeats.health(), request.known)
+        removed = deps.book.state().roster.former_nodes
+        present = [node for node in deps.heartbeats.health() if node.up or node.node_id not in removed]
+        reply = self._health.reply(present, request.known)
         reply.header.CopyFrom(self._header())
         return reply
 

@@ -85,9 +85,9 @@ def _remove(send: SendRequest, given: Arguments) -> int:
         return next((str(machine["state"]) for machine in listing["machines"] if machine["name"] == name), "")
 
     def is_complete(listing: Listing) -> bool:
-        """A machine that takes over a vote is degraded until its manager and database member have caught up."""
-        states = {machine["state"] for machine in listing["machines"]}
-        return state(listing) != "leaving" and not states & {"degraded", "restarting"}
+        """The manager and the database member of a machine that takes over a vote must catch up first."""
+        running = (machine for machine in listing["machines"] if machine["state"] != "down")
+        return state(listing) != "leaving" and all(role["up"] for machine in running for role in machine["roles"])
 
     for effect in send("POST", f"{MACHINES_PATH}/remove", {"name": name})["effects"]:
         print_error(f"warning: {effect}")

@@ -135,6 +135,8 @@ def _register_node(state: ClusterState, command: RegisterNode) -> ClusterState:
 def _check_node(state: ClusterState, command: RegisterNode) -> None:
     if not state.cluster_id:
         raise _invalid("the cluster is not bootstrapped yet")
+    if command.node_id in state.roster.former_nodes:
+        raise _invalid(f"the machine of {command.node_id} was removed from the cluster")
     for what, value in (("node id", command.node_id), ("address", command.address), ("zone", command.zone)):
         if not _NAME.fullmatch(value):
             raise _invalid(f"the {what} must be 1..{NODE_NAME_CHARS_MAX} printable characters without spaces")

@@ -21,7 +21,7 @@ NAME_PATTERN: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,38}[a-z0-9])?")
 VOTING_NODES: Final = 3
 MACHINES_MAX: Final = 255  # as many as file hosts
 TOKENS_MAX: Final = 512  # used ones included, which are kept for a day after they expire
-_FORMER_GATEWAYS_MAX: Final = 64
+_FORMER_NODES_MAX: Final = 128
 TOKEN_SECONDS: Final = 3_600
 TOKEN_SECONDS_MAX: Final = 86_400
 
@@ -96,7 +96,7 @@ class Roster:
     machines: tuple[Machine, ...] = ()
     tokens: tuple[JoinToken, ...] = ()
     former_managers: tuple[str, ...] = ()  # of machines that were replaced or removed, until they have left Raft
-    former_gateways: tuple[str, ...] = ()  # the most recent ones, which must not be reported as down
+    former_nodes: tuple[str, ...] = ()  # their most recent gateways and file hosts, which are not reported as down
     restarts: Restarts = Restarts()
     is_spread: bool = False  # the objects from before the third file host have been scheduled for conversion
     former_profiles: tuple[int, ...] = ()  # the numbers of those objects' profiles
@@ -121,9 +121,9 @@ class Roster:
     def with_machines(self, *changed: Machine) -> "Roster":
         """With machines added, or in place of those of the same names."""
         by_name = {machine.name: machine for machine in (*self.machines, *changed)}
-        gateways = {machine.gateway for machine in changed}
-        former = tuple(name for name in self.former_gateways if name not in gateways)
-        return replace(self, machines=tuple(by_name.values()), former_gateways=former)
+        nodes = {name for machine in changed for name in (machine.gateway, machine.file_host)}
+        former = tuple(name for name in self.former_nodes if name not in nodes)
+        return replace(self, machines=tuple(by_name.values()), former_nodes=former)
 
     def without(self, machine: Machine) -> "Roster":
         """Without a machine, whose manager is then removed and whose restart is cancelled."""
@@ -136,7 +136,7 @@ class Roster:
             self,
             machines=tuple(other for other in self.machines if other.name != machine.name),
             former_managers=(*self.former_managers, machine.manager) if machine.vote else self.former_managers,
-            former_gateways=(*self.former_gateways, machine.gateway)[-_FORMER_GATEWAYS_MAX:],
+            former_nodes=(*self.former_nodes, machine.gateway, machine.file_host)[-_FORMER_NODES_MAX:],
             restarts=restarts,
         )
 

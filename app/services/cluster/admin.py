@@ -353,9 +353,7 @@ class ClusterStatus:
         yield from self._zones_warned[1]
         yield from component_zone_conditions(placement, self._spreads())
         silent = {name: NodeHealth(name, False, 0) for name in self._silent_hosts(health)}
-        removed = self._cluster.state().roster.former_gateways
-        present = {name: node for name, node in {**silent, **health}.items() if node.up or name not in removed}
-        yield from node_conditions(placement, present, managers, now_ms)
+        yield from node_conditions(placement, {**silent, **health}, managers, now_ms)
         if found := result_of(self._cluster.state(), health):
             yield from found.conditions()
         yield from codes.MIXED_RELEASES.each([describe_mixed(node_releases(placement, health, managers))])

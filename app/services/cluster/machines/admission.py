@@ -153,7 +153,9 @@ def _with_new(roster: Roster, terms: TokenTerms, request: JoinRequest) -> Roster
 
 def _with_replacement(view: MachinesView, terms: TokenTerms, request: JoinRequest) -> Roster:
     """The new file host has the old one's name, so the guards of `replace_devices` decide about its devices."""
-    old = require_machine(view.roster, terms.replaces)
+    old = view.roster.named(terms.replaces)
+    if old is None:
+        raise _invalid(f"the token replaces {terms.replaces}, which has since been removed; {RENEWAL_ADVICE}")
     _check_kind(old, terms)
     if view.is_up(old):
         raise _invalid(f"{old.name} is still running at {old.address}. Stop it, wait 20 seconds, and try again")

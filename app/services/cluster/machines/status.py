@@ -95,7 +95,9 @@ class MachineStatus:
         elif not redundancy["may_fail_known"]:
             yield _Risk(running, "the stored data is still being compared")
         elif not redundancy["data_hosts_may_fail"] or unconverted or not view.roster.is_spread:
-            yield _Risk(running, "stored data is still being copied to other machines")
+            failed = ", ".join(str(number) for machine in running for number in view.failed_devices(machine))
+            cause = f" (devices that are down: {failed})" if failed else ""
+            yield _Risk(running, f"stored data is still being copied to other machines{cause}")
 
 
 def differing_settings(view: MachinesView) -> dict[str, list[list[str]]]:
@@ -145,6 +147,7 @@ def _gateway_risks(view: MachinesView) -> Iterator[_Risk]:
 
 def _row(view: MachinesView, machine: Machine) -> JsonObject:
     devices = view.devices_of(machine)
+    failed = view.failed_devices(machine)
     roles: dict[str, bool] = {}
     if machine.vote:
         roles |= {"manager": view.is_manager_up(machine), "database": view.is_synced(machine)}
@@ -157,18 +160,21 @@ def _row(view: MachinesView, machine: Machine) -> JsonObject:
         "name": machine.name,
         "address": machine.address,
         "zone": host.zone if host else machine.zone,
-        "state": _state(view, machine, roles),
+        "state": _state(view, machine, is_healthy=all(roles.values()) and not failed),
         "voting": machine.vote in (VOTING, RESIGNING),
         "storage_only": not machine.is_full,
         "roles": [{"role": role, "up": is_up} for role, is_up in roles.items()],
         "file_host": machine.file_host,
-        "devices": [{"number": device.number, "state": device.state} for device in devices],
+        "devices": [
+            {"number": device.number, "state": "down" if device.number in failed else device.state}
+            for device in devices
+        ],
         "release": view.report_of(machine).release,
         "problem": view.report_of(machine).problem if view.is_up(machine) else "",
     }
 
 
-def _state(view: MachinesView, machine: Machine, roles: dict[str, bool]) -> str:
+def _state(view: MachinesView, machine: Machine, *, is_healthy: bool) -> str:
     if machine.is_leaving:
         return "leaving"
     if view.roster.restarts.turn == machine.name:
@@ -177,4 +183,4 @@ def _state(view: MachinesView, machine: Machine, roles: dict[str, bool]) -> str:
         return "joining"
     if not view.is_up(machine):
         return "down" if view.health else "unknown"
-    return "up" if all(roles.values()) else "degraded"
+    return "up" if is_healthy else "degraded"

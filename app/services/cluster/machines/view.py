@@ -8,8 +8,9 @@ from functools import partial
 from app.core.cluster import ClusterState
 from app.core.cluster.commands import PutRoster
 from app.core.cluster.machines import VOTING, Machine, MachineReport, Roster
-from app.core.placement.cluster_map import IN, STANDARD, Device, NodeHealth
+from app.core.placement.cluster_map import DRAINING, IN, STANDARD, Device, NodeHealth
 from app.core.placement.database_report import DONOR, SYNCED, UNKNOWN
+from app.services.cluster.last_copies import working_devices
 from app.services.cluster.rollout import Releases
 from app.services.cluster.stop_check import StopCheck
 from app.services.context import CommandSubmitter
@@ -50,6 +51,14 @@ class MachinesView:
 
     def devices_of(self, machine: Machine) -> list[Device]:
         return [device for device in self.state.placement.devices.values() if device.node_id == machine.file_host]
+
+    def failed_devices(self, machine: Machine) -> list[int]:
+        """The numbers of its devices that are in service, and that its running file host reports as down."""
+        if not self.is_node_up(machine.file_host):
+            return []
+        working = working_devices({machine.file_host: self.health[machine.file_host]})
+        serving = (device.number for device in self.devices_of(machine) if device.state in (IN, DRAINING))
+        return [number for number in serving if number not in working]
 
     def is_node_up(self, node_id: str) -> bool:
         return node_id in self.health and self.health[node_id].up

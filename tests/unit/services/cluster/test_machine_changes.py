@@ -1,13 +1,14 @@
 """Growth to high availability, and the replacement, removal and restart of machines."""
 
 import random
+import re
 
 import pytest
 
 from app.adapters.cluster.state_file import StateCodec
 from app.cli.admin import node_commands
 from app.cli.admin.node_commands import format_machines
-from app.core.cluster.commands import PutProfile, PutRoster
+from app.core.cluster.commands import PutProfile, PutRoster, RegisterNode
 from app.core.cluster.machines import ANNOUNCED, RESIGNING, VOTING, Machine, Roster
 from app.core.errors import CommandRefused
 from app.operations.node.data_dir import CannotStart
@@ -229,6 +230,25 @@ def test_lost_machine_without_a_vote_is_removed(three):
     three.run()
     assert_highly_available(three)
     assert three.roster.named("d") is None
+
+
+def test_removed_machine_cannot_register_its_devices_or_be_replaced(three):
+    token = three.grow("d").token(replaces="d")
+    three.stop("d")
+    three.coordinator.remove("d")
+    three.run()
+    devices = dict.fromkeys(three.machines["d"].device_ids, 1 << 40)
+    outcome = three.submit(RegisterNode("returning", "file-d", "10.0.0.4:8081", "default", devices, 1))
+    assert "was removed from the cluster" in outcome.message
+    with pytest.raises(CannotStart, match="has since been removed"):
+        three.join("d", token)
+    assert_highly_available(three.grow("d"))
+
+
+def test_listing_shows_a_device_that_is_down(three):
+    three.machines["b"].device_ids = []
+    three.heartbeats()
+    assert re.search(r"^b .* degraded .* 2 \(down\)", "\n".join(format_machines(three.status.listing())), re.MULTILINE)
 
 
 def test_waiting_for_a_removal_includes_the_successor_of_its_vote(three, monkeypatch):
