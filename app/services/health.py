@@ -9,7 +9,7 @@ from app.core import limits
 from app.core.callbacks import empty_tuple
 from app.core.errors import StoreError
 from app.core.health import codes
-from app.core.health.conditions import Condition
+from app.core.health.conditions import INFO, Condition
 from app.core.health.silences import Silence, unsilenced
 from app.core.health.verdict import Verdict, judge
 
@@ -29,9 +29,10 @@ class _Check:
         self._run: Any = None
         self._started_s = 0.0
 
-    def has_passed_within(self, seconds: float) -> bool:
-        """Whether the last run began so recently, and found no condition."""
-        return self._run is not None and self._run.value == [] and self._monotonic() - self._started_s < seconds
+    def recent_notices(self, seconds: float) -> list[Condition] | None:
+        """The result of the last run, if that began so recently and found nothing above the severity `info`."""
+        found = self._run.value if self._run is not None and self._monotonic() - self._started_s < seconds else None
+        return found if isinstance(found, list) and all(condition.severity == INFO for condition in found) else None
 
     def start(self) -> Callable[[float], list[Condition] | str]:
         """Start or join a run. The returned function waits until the run is at most so many seconds old, and returns
@@ -83,12 +84,14 @@ class HealthRegistry:
     def verdict(self, reuse_s: float = 0.0) -> Verdict:
         """Run all checks concurrently, for about twice PROBE_SECONDS_MAX at most. A costly check is not repeated if it
         has passed within `reuse_s`."""
-        passed = {check for check in self._costly if check.has_passed_within(reuse_s)}
+        recent = {check: check.recent_notices(reuse_s) for _, check in self._checks if check in self._costly}
+        passed = {check: notices for check, notices in recent.items() if notices is not None}
         results = [(name, check.start()) for name, check in self._checks if check not in passed]
         own = self._readiness.start()(2 * limits.PROBE_SECONDS_MAX)
         found = [codes.NOT_RESPONDING(f"the database or the S3 workers {own}")] if isinstance(own, str) else [*own]
         # A probe must get the reason before its own timeout, although the other checks wait for the same database.
         seconds = limits.PROBE_SECONDS_MAX if judge(found).ready else limits.PROBE_SECONDS_MAX / 4
+        found += [notice for notices in passed.values() for notice in notices]
         for name, result in results:
             more = result(seconds)
             found += (

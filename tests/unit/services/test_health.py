@@ -197,6 +197,15 @@ def test_silence_covers_its_subject_until_it_expires(tmp_path):
     writer.close()
 
 
+def test_heartbeats_repeat_the_notices_of_a_costly_check_without_running_it():
+    costly = Mock(return_value=[codes.NO_BACKUP("")])
+    health = HealthRegistry(list, float, pytest.fail)
+    health.add("backups", costly, is_costly=True)
+    first = health.verdict(reuse_s=10)
+    assert (health.verdict(reuse_s=10), costly.call_count) == (first, 1)
+    assert [condition.code for condition in first.conditions] == ["no_backup"]
+
+
 def test_heartbeats_reuse_only_a_costly_check_that_passed_recently():
     clock = Mock(return_value=0.0)
     costly, cheap = Mock(return_value=[]), Mock(return_value=[])
