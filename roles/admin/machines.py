@@ -57,7 +57,7 @@ class JoinDesk:
             joiner = joining.decode_request(terms.secret, message)
         except Corrupt as error:
             raise CommandRefused("InvalidToken", str(error)) from error
-        parameters = {"name": terms.replaces or joiner.name, "address": joiner.address, "token_id": token.token_id}
+        parameters = {"name": terms.replaces or joiner.name, "address": joiner.address, "id": token.token_id}
         try:
             grant = self._admission.join(token, terms, joiner)
         except CommandRefused as refusal:
@@ -139,7 +139,7 @@ class ManagedMachines:
                     raise
 
     def _record_join(self, parameters: Mapping[str, str], refusal: CommandRefused | None) -> None:
-        subject = "{name} at {address}, with the token {token_id}".format_map(parameters)
+        subject = "{name} at {address}, with the token {id}".format_map(parameters)
         if refusal:
             self._running.log.write("warning", "machine refused", reason=f"{subject}: {refusal.message}")
         else:

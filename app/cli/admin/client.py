@@ -287,7 +287,8 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
                 given.send_to_manager = connect(
                     argparse.Namespace(**vars(given) | {"endpoint": manager}), settings
                 ).request
-            return command.runs(client.request, vars(given)) or 0
+            reconnect = {"reconnect": lambda: _reconnect(client, given, settings).request}
+            return command.runs(client.request, vars(given) | reconnect) or 0
         response = _send_with_fallback(client, command, given)
         waits = command.settled is not None and given.wait and not vars(given).get("dry_run")
         return _wait(client, command, given, response) if waits else 0
@@ -485,6 +486,14 @@ def connect(given: argparse.Namespace, settings: Settings) -> AdminClient:
     identity = identity or _root_credentials(settings, local)
     clients = [AdminClient(url, identity, settings.region, trust) for url in urls]
     return clients[0] if len(clients) == 1 else FailoverClient(" or ".join(urls), clients)
+
+
+def _reconnect(client: AdminClient, given: argparse.Namespace, settings: Settings) -> AdminClient:
+    """A client for the address that the local node has now; `client` while a restart is still writing its files."""
+    try:
+        return connect(given, settings)
+    except (CannotStart, StoreError, OSError):
+        return client
 
 
 def with_scheme(endpoint: str) -> str:

@@ -51,7 +51,7 @@ def _device(device: Mapping[str, Any]) -> str:
     return str(device["number"]) if device["state"] == "in" else f"{device['number']} ({device['state']})"
 
 
-def _wait(send: SendRequest, is_done: Callable[[Listing], bool]) -> Listing:
+def _wait(send: SendRequest, given: Arguments, is_done: Callable[[Listing], bool]) -> Listing:
     """Poll through the restart of the node that responds. Raises RequestRefused."""
     shown = ""
     responded_s = time.monotonic()
@@ -59,16 +59,19 @@ def _wait(send: SendRequest, is_done: Callable[[Listing], bool]) -> Listing:
         while True:
             try:
                 listing: Listing = send("GET", MACHINES_PATH, None)
-            except ServerUnavailable:
+            except ServerUnavailable as error:
                 if time.monotonic() - responded_s > _SILENT_SECONDS_MAX:
                     raise
+                text = f"waiting for a response: {error}"
+                send = given["reconnect"]()  # the restart may have turned TLS on or off
             else:
                 responded_s = time.monotonic()
                 if is_done(listing):
                     return listing
-                if (text := "; ".join(filter(None, [listing["waiting_for"], *_problems(listing)]))) not in ("", shown):
-                    shown = text
-                    print_error(shown)
+                text = "; ".join(filter(None, [listing["waiting_for"], *_problems(listing)]))
+            if text not in ("", shown):
+                shown = text
+                print_error(shown)
             time.sleep(_POLL_SECONDS)
     except KeyboardInterrupt:
         raise KeyboardInterrupt("stopped waiting; the change continues, see `zapfs admin node list`") from None
@@ -91,7 +94,7 @@ def _remove(send: SendRequest, given: Arguments) -> int:
 
     for effect in send("POST", f"{MACHINES_PATH}/remove", {"name": name})["effects"]:
         print_error(f"warning: {effect}")
-    listing = _wait(send, lambda listing: not given["wait"] or is_complete(listing))
+    listing = _wait(send, given, lambda listing: not given["wait"] or is_complete(listing))
     _show(given, listing)
     if given["wait"] and state(listing):
         print_error(f"the removal of {name} was cancelled, because its devices were put back into service")
@@ -111,7 +114,7 @@ def _restart(send: SendRequest, given: Arguments) -> None:
     if given["machine"] or given["all"] or given["cancel"]:
         content = {"names": given["machine"], **given_fields("all", "allow_downtime")(given)}
         listing = send("POST", f"{MACHINES_PATH}/restart", content)
-    _show(given, _wait(send, lambda listing: not listing["restarting"]) if given["wait"] else listing)
+    _show(given, _wait(send, given, lambda listing: not listing["restarting"]) if given["wait"] else listing)
 
 
 _WAIT_HELP: Final = "wait until the change is complete; Ctrl-C stops waiting but not the change"

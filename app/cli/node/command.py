@@ -13,13 +13,16 @@ from app.config.settings import CONFIG_VARIABLE, Settings, resolve_settings
 from app.core.callbacks import do_nothing
 from app.core.errors import Corrupt, StoreError
 from app.operations.node.data_dir import CannotStart, InvalidSetting
-from app.runtime import service_manager
+from app.runtime import process, service_manager
 
 
 def run(given: argparse.Namespace, flags: Mapping[str, str]) -> int:
     """Returns the exit code: 2 if repeating the command cannot help, 1 after another failure. Raises SettingsError."""
     os.umask(0o077)
     settings = _settings(given, flags)
+    if given.verb == "run" and given.check:  # with the rights of the service
+        process.act_as_owner(settings.data_dir)
+        settings = _settings(given, flags)
     try:
         check_settings(settings)
         if sum(bool(word.strip()) for word in flags.get("devices", "").split(",")) > len(settings.devices):

@@ -227,6 +227,8 @@ class MachineCoordinator:
             is_done = view.report_of(machine).turn_number == restarts.turn_number
             if not is_done and machine.name in restarts.queue and not view.is_up(machine):
                 raise _Waiting(f"{machine.name} is restarting; if it stays down, run `journalctl -u zapfs-node` there")
+            if not is_done and view.is_up(machine) and view.report_of(machine).problem:
+                raise _Waiting(f"the restarts wait for {machine.name}")
             if not is_done and view.is_up(machine):
                 raise _Waiting(
                     f"{machine.name} is restarting{'' if machine.name in restarts.queue else ' its gateway'}"

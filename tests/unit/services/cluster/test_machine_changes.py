@@ -2,12 +2,14 @@
 
 import random
 import re
+from unittest.mock import Mock
 
 import pytest
 
 from app.adapters.cluster.state_file import StateCodec
 from app.cli.admin import node_commands
 from app.cli.admin.node_commands import format_machines
+from app.cli.admin.spec import ServerUnavailable
 from app.core.cluster.commands import PutProfile, PutRoster, RegisterNode
 from app.core.cluster.machines import ANNOUNCED, RESIGNING, VOTING, Machine, Roster
 from app.core.errors import CommandRefused
@@ -295,6 +297,18 @@ def test_restart_ends_only_when_the_database_member_is_synced(three):
     three.machines["b"].is_up = True
     three.run()
     assert three.status.listing()["restarting"] == []
+
+
+def test_waiting_for_a_restart_connects_again_when_its_node_does_not_respond(three, monkeypatch, capsys):
+    monkeypatch.setattr(node_commands.time, "sleep", lambda _: three.run(1))
+    three.coordinator.restart(["b"], allow_downtime=False)
+    former = Mock(side_effect=[ServerUnavailable("it uses TLS")])
+    given = {"machine": [], "all": False, "cancel": False, "wait": True, "json": False}
+    node_commands.NODE_COMMANDS["restart"].runs(
+        former, given | {"reconnect": lambda: lambda *_: three.status.listing()}
+    )
+    assert three.machines["b"].restarts == 1
+    assert "waiting for a response: it uses TLS" in capsys.readouterr().err
 
 
 def test_restart_of_the_only_voting_node_needs_consent():
