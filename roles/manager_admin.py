@@ -22,6 +22,7 @@ from app.api.admin.user_search import user_search_endpoints
 from app.config.settings import Settings
 from app.config.values import Bind
 from app.core import limits
+from app.core.cluster.state import FORMATS
 from app.core.errors import Unavailable
 from app.core.health import codes
 from app.core.health.conditions import Condition
@@ -88,7 +89,10 @@ def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer, j
     accounts, iam = Accounts(submitter, sealer.seal), Iam(submitter, PrincipalTranslator(cluster, cluster.read_barrier))
     kms_keys = KmsKeys(submitter, sealer.seal_material, settings.region, build_key_services(running, cluster.state))
     rollout = Rollout(cluster, cluster, cluster, submitter, monotonic)
-    running.run_every("rollout", limits.HEARTBEAT_SECONDS, lambda: rollout.step(leads()))
+    was_leader = partial(cluster.was_leader, settings.node_id)  # as of the rollout's last step
+    running.run_every(
+        "rollout", limits.HEARTBEAT_SECONDS, lambda: rollout.step(cluster.state().formats < FORMATS and leads())
+    )
     nodes = ObservedNodes(cluster)
     running.run_every("health", limits.HEARTBEAT_SECONDS, nodes.refresh).run_now()
     status = ClusterStatus(cluster, nodes, now_ms, rollout.managers, redundancy_file.open_history(running))
@@ -100,7 +104,7 @@ def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer, j
     health = node_health.registry(running, cluster, partial(_readiness, cluster))
     status.verdict = health.verdict
     components = [
-        ManagedMachines(running, cluster, nodes, rollout.managers).start(status, sealer, leads, joins),
+        ManagedMachines(running, cluster, nodes, rollout.managers).start(status, sealer, was_leader, joins),
         Component("control state", gauges=partial(cluster_client.control_state_gauges, cluster)),
         Component("managers", manager_endpoints(ManagerMembership(cluster)), raft.gauges),
         Component(

@@ -301,6 +301,7 @@ def test_nodes_and_managers_report_their_releases(manager, client):
     client.submit(PutManagerAddress("m", "manager-1", manager.address))
     client.submit(PutManagerAddress("n", "manager-2", "127.0.0.1:1"))
     assert client.manager_releases() == {"manager-1": control.own_release(), "manager-2": None}
+    assert [client.was_leader(name) for name in ("manager-1", "manager-2")] == [True, False]
 
 
 def test_a_manager_of_another_protocol_or_cluster_is_not_believed():

@@ -495,6 +495,7 @@ class RemoteCluster:
     """app.ports.cluster.Cluster over the managers, with heartbeats and changes of managers. Thread-safe."""
 
     def __init__(self, access: ManagerAccess, monotonic: Callable[[], float]) -> None:
+        self._leading: dict[str, bool] = {}
         self._channels = Channels(node_tls.create_identity(access.secret, access.node_id, access.secondary_secret))
         identity = ClientIdentity(access.node_id, access.cluster_id)
         self._managers = ManagerClient(access.addresses, identity, self._channels, monotonic)
@@ -594,7 +595,12 @@ class RemoteCluster:
 
     def _release_of(self, node_id: str, address: str) -> NodeRelease | None:
         reply = self._status_of(node_id, address, CONTROL_TRY_SECONDS_MAX)
+        self._leading[node_id] = reply is not None and _quorum_status(reply).leader == node_id
         return None if reply is None else control.release_value(reply.header)
+
+    def was_leader(self, node_id: str) -> bool:
+        """Whether a manager called itself the leader in the last `manager_releases`. It sends no request."""
+        return self._leading.get(node_id, False)
 
     def _status_of(self, node_id: str, address: str, seconds: float) -> pb.StatusReply | None:
         """None also if another manager responds at the address."""
