@@ -598,8 +598,12 @@ class MetadataStore(SnapshotStore, Protocol):
     def has_tasks(self, prefix: str) -> bool:
         """Whether any queue whose name starts with `prefix` has a task."""
 
-    def prefixes_in_use(self, queues: Sequence[str], notes: Sequence[str]) -> tuple[set[str], set[str]]:
-        """Those of these prefixes that start the name of a queue with a task, and the name of a note. One statement."""
+    def prefixes_in_use(
+        self, queues: Sequence[str], notes: Sequence[str], *, is_hint: bool = False
+    ) -> tuple[set[str], set[str]]:
+        """Those of these prefixes that start the name of a queue with a task, and the name of a note. One statement.
+
+        `is_hint`: the result only wakes jobs, so the database need not be verified as the cluster's."""
 
     def tasks_done(self, queue: str, task_ids: Sequence[bytes]) -> None: ...
 

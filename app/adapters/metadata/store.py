@@ -88,6 +88,7 @@ class SqlStore:
 
     def __init__(self, database: Database, namespace: BucketResolver) -> None:
         self._database = database
+        self._unverified = database
         self._namespace = namespace
         self.is_disk_full: Callable[[], bool] = always_false
 
@@ -517,8 +518,10 @@ class SqlStore:
     def has_tasks(self, prefix: str) -> bool:
         return self._database.read(background.has_tasks, prefix)
 
-    def prefixes_in_use(self, queues: Sequence[str], notes: Sequence[str]) -> tuple[set[str], set[str]]:
-        return self._database.read(background.prefixes_in_use, queues, notes)
+    def prefixes_in_use(
+        self, queues: Sequence[str], notes: Sequence[str], *, is_hint: bool = False
+    ) -> tuple[set[str], set[str]]:
+        return (self._unverified if is_hint else self._database).read(background.prefixes_in_use, queues, notes)
 
     def tasks_done(self, queue: str, task_ids: Sequence[bytes]) -> None:
         self._database.change(background.tasks_done, queue, task_ids)

@@ -64,6 +64,7 @@ class PendingWork:
         queues, notes = self._store.prefixes_in_use(
             [prefix for signal in signals for prefix in signal.queues],
             [prefix for signal in signals for prefix in signal.notes],
+            is_hint=True,
         )
         for signal in signals:
             signal.record(

@@ -18,7 +18,7 @@ class World:
         self.resync.run_now = lambda: self.woken.append("resync")
         self.run_for(10)
 
-    def prefixes_in_use(self, queues, notes):
+    def prefixes_in_use(self, queues, notes, is_hint):
         if not self.is_reachable:
             raise Unavailable("no response")
         return self.queues.intersection(queues), self.notes.intersection(notes)

@@ -288,6 +288,14 @@ def test_database_is_called_a_copy_only_after_the_other_gateways_had_time_to_wri
         spare.write()
 
 
+def test_only_a_hint_is_read_from_a_wrong_database(copies: Copies) -> None:
+    wrong = copies.start("empty.db")
+    wrong.step()
+    assert wrong.store.prefixes_in_use(["events"], [], is_hint=True) == (set(), set())
+    with pytest.raises(WrongDatabase):
+        wrong.store.prefixes_in_use(["events"], [])
+
+
 def test_a_gateway_may_reach_the_shared_database_at_another_address(copies: Copies) -> None:
     managers, gateway = copies.managers, copies.start("new.db")
     managers.serving, managers.meanwhile = ["live"], lambda: copies.current.check_readiness(managers.now_s)
