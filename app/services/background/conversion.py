@@ -15,7 +15,7 @@ from app.core.cluster.commands import PutConversion, RetireProfiles
 from app.core.errors import Full, StoreError, Unavailable
 from app.core.model import BlobId, Bucket, BucketId, Upload, Version
 from app.core.placement.capacity import Capacity
-from app.core.placement.cluster_map import IN, REBALANCE, Conversion, Placement, profile_number_of
+from app.core.placement.cluster_map import IN, REBALANCE, STANDARD, Conversion, Placement, profile_number_of
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStoreStats
 from app.runtime.tasks import Throttle
@@ -268,7 +268,8 @@ class ProfileRetirer:
         placement = view.placement
         former = placement.profiles.keys() - placement.classes.values()
         counts = {number: chunks_on_devices(view, number) for number in former}
-        first = self._deps.commands.cluster.state().roster.former_profiles  # FirstProfileRetirer reinstates these
+        # After a complete conversion, FirstProfileRetirer reinstates these.
+        first = self._deps.commands.cluster.state().roster.former_profiles if complete_conversion(placement) else ()
         self._set_retired({number for number in placement.retired if counts.get(number)} - set(first), retired=False)
         empty = {number for number, count in counts.items() if count == 0} - set(placement.retired)
         self._due_s = {number: self._due_s.get(number, now_s + EMPTY_SECONDS) for number in empty}
@@ -287,6 +288,14 @@ class ProfileRetirer:
     def _set_retired(self, numbers: set[int], *, retired: bool) -> None:
         if numbers:
             self._deps.commands.submit(partial(RetireProfiles, numbers=tuple(sorted(numbers)), retired=retired))
+
+
+def complete_conversion(placement: Placement) -> Conversion | None:
+    """The last conversion of STANDARD, unless it is running, was cancelled or has skipped objects."""
+    for conversion in placement.conversions:
+        if conversion.storage_class == STANDARD and conversion.finished:
+            return None if conversion.failed or conversion.problem else conversion
+    return None
 
 
 def chunks_on_devices(view: ClusterView, profile: int) -> int | None:

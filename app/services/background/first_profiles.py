@@ -10,8 +10,8 @@ from typing import Final
 
 from app.core import limits
 from app.core.cluster.commands import PutConversion, RetireProfiles
-from app.core.placement.cluster_map import STANDARD, Conversion, Placement, profile_number_of
-from app.services.background.conversion import ConversionDeps, chunks_on_devices
+from app.core.placement.cluster_map import STANDARD, Conversion, profile_number_of
+from app.services.background.conversion import ConversionDeps, chunks_on_devices, complete_conversion
 from app.services.leases import Lease
 
 _FIRST_PAUSE_SECONDS: Final = 10.0
@@ -33,7 +33,7 @@ class FirstProfileRetirer:
         """True while the database is being scanned. Raises StoreError."""
         state = self._deps.commands.cluster.state()
         placement = state.placement
-        conversion = _complete_conversion(placement)
+        conversion = complete_conversion(placement)
         former = set(state.roster.former_profiles) - set(placement.classes.values())
         if not (former and conversion) or self._deps.monotonic() < self._due_s:
             return False
@@ -61,11 +61,3 @@ class FirstProfileRetirer:
         self._due_s = self._deps.monotonic() + self._pause_s
         self._pause_s = min(2 * self._pause_s, _PAUSE_SECONDS_MAX)
         return False
-
-
-def _complete_conversion(placement: Placement) -> Conversion | None:
-    """One that was cancelled or has skipped objects is left to the operator."""
-    for conversion in placement.conversions:
-        if conversion.storage_class == STANDARD and conversion.finished:
-            return None if conversion.failed or conversion.problem else conversion
-    return None

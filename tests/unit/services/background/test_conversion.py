@@ -178,6 +178,15 @@ def test_upload_that_ends_after_the_conversion_reinstates_the_first_profile_and_
     assert (rig.kept(b"late"), rig.retired_after_growth()) == ({4}, (1,))
 
 
+def test_first_profile_is_reinstated_by_its_chunks_after_a_cancelled_conversion(rig):
+    rig.counts = RedundancyCounts(full=3)
+    rig.run()
+    assert rig.retired_after_growth() == (1,)
+    cancelled = Conversion("STANDARD", 2, finished=True, problem="cancelled")
+    rig.deps.commands.submit(partial(PutConversion, conversion=cancelled))
+    assert rig.retired_after_growth() == ()
+
+
 def test_profile_is_retired_only_while_all_devices_are_known_to_have_none_of_it(rig):
     rig.run()
     for down, counts, retired in (
