@@ -52,7 +52,10 @@ class SchemaMigration:
 
 
 def load_migrations(dialect: str, directory: Path = DIRECTORY) -> list[SchemaMigration]:
-    """Every migration in order. Raises MigrationError for a gap, a bad name, or a file without the dialect."""
+    """Every migration in order. Raises MigrationError for a gap, a bad name, or a file without the dialect.
+
+    The last ones are left out if they have only comments for this dialect: their numbers would prevent a rollback.
+    """
     found = []
     for path in sorted(directory.glob("*.sql")):
         match = _FILE.fullmatch(path.name)
@@ -63,6 +66,8 @@ def load_migrations(dialect: str, directory: Path = DIRECTORY) -> list[SchemaMig
         raise MigrationError(
             f"schema migrations must be numbered 1, 2, 3, ...: {[migration.number for migration in found]}"
         )
+    while found and all(line.startswith("--") for line in found[-1].sql.splitlines()):
+        found.pop()
     return found
 
 
@@ -165,7 +170,7 @@ def _split_sqlite(sql: str) -> Iterator[str]:
         if sqlite3.complete_statement(statement):
             yield statement
             statement = ""
-    if statement.strip():
+    if any(line.strip() and not line.startswith("--") for line in statement.splitlines()):
         raise MigrationError(f"unterminated SQL statement: {statement.strip()[:60]!r}")
 
 
@@ -230,6 +235,13 @@ def migrate_mysql(cursor: Cursor, up_to: int | None = None) -> int:
         with suppress(Exception):  # a lost connection has released it, and its own error says more
             cursor.execute("DO RELEASE_LOCK(%s)", (lock,))
     return len(migrations)
+
+
+def wait_until_migratable(cursor: Cursor) -> None:
+    """Wait for a running backup if the database needs a migration. Raises as `migrate_mysql`."""
+    migrations = load_migrations("mysql", DIRECTORY)
+    if is_initialized_mysql(cursor) and 0 < _applied_mysql(cursor, migrations)[0] < len(migrations):
+        _wait_for_backup(cursor)
 
 
 def is_initialized_mysql(cursor: Cursor) -> bool:

@@ -25,11 +25,19 @@ from app.adapters.metadata import references
 from app.adapters.metadata.database import SqlSession, Values
 from app.adapters.metadata.mysql_address import MysqlAddress as MysqlAddress
 from app.adapters.metadata.mysql_address import parse_mysql_url as parse_mysql_url
-from app.adapters.metadata.mysql_connection import Connection, ReplicationKind, connect_server, limit_idle_transactions
+from app.adapters.metadata.mysql_connection import (
+    Connection,
+    ReplicationKind,
+    connect_error,
+    connect_server,
+    limit_idle_transactions,
+    open_connection,
+)
 from app.adapters.metadata.mysql_connection import drop_connection as drop_connection
 from app.adapters.metadata.mysql_dialect import render_statement
 from app.adapters.metadata.mysql_errors import (
     ReadOnlyServer,
+    ShardedKeyspace,
     is_connection_lost,
     is_read_only,
     is_retryable,
@@ -41,7 +49,7 @@ from app.adapters.metadata.mysql_pool import CallsInProgress, ConnectionPool
 from app.adapters.metadata.mysql_results import run_statements
 from app.adapters.metadata.mysql_writer import FENCE, WriterLocator
 from app.adapters.metadata.store import SqlStore
-from app.adapters.metadata.vitess import without_consolidation
+from app.adapters.metadata.vitess import keyspace_shards, without_consolidation
 from app.core.errors import OutcomeUnknown, Unavailable
 from app.core.limits import (
     BUCKET_TURN_SECONDS_MAX,
@@ -51,6 +59,7 @@ from app.core.limits import (
     SQL_KEY_SLOTS,
     SQL_MIGRATION_SECONDS_MAX,
     SQL_PIPELINE_CHARS_MAX,
+    SQL_PROBE_SECONDS_MAX,
     SQL_READ_ONLY_RETRY_SECONDS,
     SQL_RESPONSE_SECONDS_MAX,
     SQL_RETRY_SECONDS_MAX,
@@ -60,6 +69,7 @@ from app.core.limits import (
     SWEEP_ROWS,
 )
 from app.core.model import BlobId, Bucket, BucketId, ChunkId
+from app.core.partitions import UNSHARDED, Shard, parse_shards
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -329,6 +339,29 @@ def cursor(address: MysqlAddress) -> Iterator[Cursor]:
         yield connection.cursor()
     except (pymysql.MySQLError, OSError) as error:
         raise store_error(error) from error
+    finally:
+        drop_connection(connection)
+
+
+def list_shards(address: MysqlAddress) -> tuple[Shard, ...]:
+    """The shards of a database, in order; `address.of_shard` leads to each. Raises as `connect`."""
+    if address.shards:
+        return parse_shards(address.shards)
+    try:
+        connection = connect(address)
+    except ShardedKeyspace:
+        return list_vitess_shards(address)
+    drop_connection(connection)
+    return list_vitess_shards(address) if connection.is_vitess else (UNSHARDED,)
+
+
+def list_vitess_shards(address: MysqlAddress) -> tuple[Shard, ...]:
+    """As `list_shards`, for a database that is known to be in Vitess. It needs none of the shards."""
+    connection = open_connection(address, SQL_PROBE_SECONDS_MAX)
+    try:
+        return keyspace_shards(connection, address.database)
+    except (pymysql.MySQLError, OSError) as error:
+        raise connect_error(address, error) from error
     finally:
         drop_connection(connection)
 

@@ -5,6 +5,8 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 from urllib.parse import parse_qs, unquote, urlsplit
 
+from app.core.partitions import Shard, parse_shards
+
 PORT: Final = 3306
 _URL: Final = re.compile(r"(mysql://[^/?#]*@)([^/?#@]*)(/.*)")
 _MALFORMED: Final = "the database URL is not mysql://USER:PASSWORD@HOST:PORT/NAME"
@@ -17,6 +19,8 @@ class MysqlAddress:
     `host`, `port`: the first server. `others`: the other servers of a replicated database.
     `ca`: a PEM file of certificates, one of which must have signed the server's. "" does not verify the server.
     `authority`: replaces `ca` with the cluster's authorities as PEM. Their certificates have no host names.
+    `shard`: the one shard of the database that is addressed; see `of_shard`. `shards`: the names of all shards, where
+    they are databases of one server instead of Vitess's.
     """
 
     host: str
@@ -28,6 +32,17 @@ class MysqlAddress:
     ca: str = ""
     others: tuple[tuple[str, int], ...] = ()
     authority: str = field(default="", repr=False)
+    shard: str = ""
+    shards: tuple[str, ...] = ()
+
+    def of_shard(self, shard: Shard) -> "MysqlAddress":
+        """The address of one of this database's shards."""
+        return replace(self, shard=shard.name)
+
+    @property
+    def target(self) -> str:
+        """The database that a connection selects."""
+        return f"{self.database.removesuffix('@primary')}:{self.shard}" if self.shard else self.database
 
     @property
     def servers(self) -> tuple["MysqlAddress", ...]:
@@ -37,12 +52,12 @@ class MysqlAddress:
 
     def __str__(self) -> str:
         servers = self.socket or ",".join(f"{server.host}:{server.port}" for server in self.servers)
-        return f"{servers}/{self.database}"
+        return f"{servers}/{self.target}"
 
 
 def parse_mysql_url(url: str) -> MysqlAddress:
     """Parse mysql://USER:PASSWORD@HOST:PORT[,HOST:PORT...]/NAME[?socket=PATH][&ca=PATH], with user, password and name
-    percent-encoded.
+    percent-encoded. Tests add the parameter `shards`: see docs/internals/sharding.md.
 
     Raises ValueError. Its text quotes nothing of the URL, which contains a password.
     """
@@ -57,8 +72,11 @@ def parse_mysql_url(url: str) -> MysqlAddress:
         raise ValueError(_MALFORMED)
     parts = each[0]
     parameters = {name: values[-1] for name, values in parse_qs(parts.query, keep_blank_values=True).items()}
+    shards = tuple(filter(None, parameters.pop("shards", "").split(",")))
+    if shards:
+        parse_shards(shards)
     if not parameters.keys() <= {"socket", "ca"} or "" in parameters.values():
         raise ValueError("the database URL may have only the parameters socket and ca, each with a path")
     user, password, database = map(unquote, (parts.username or "", parts.password or "", parts.path.strip("/")))
     socket, ca = parameters.get("socket", ""), parameters.get("ca", "")
-    return MysqlAddress(*servers[0], user, password, database, socket, ca, tuple(servers[1:]))
+    return MysqlAddress(*servers[0], user, password, database, socket, ca, tuple(servers[1:]), shards=shards)

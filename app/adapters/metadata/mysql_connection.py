@@ -16,10 +16,12 @@ from app.adapters.metadata.mysql_address import MysqlAddress
 from app.adapters.metadata.mysql_errors import (
     NO_TABLES,
     ReadOnlyServer,
+    ShardUnreachable,
     UnsupportedServer,
     error_code,
     error_text,
     is_read_only,
+    is_routing_error,
 )
 from app.adapters.metadata.vitess import is_vitess, require_unsharded, without_consolidation
 from app.core.errors import Unavailable, WrongDatabase
@@ -107,12 +109,27 @@ def connect_server(address: MysqlAddress, response_s: int = SQL_RESPONSE_SECONDS
     Raises Unavailable when the server does not respond or refuses the user, UnsupportedServer when it is too old or
     misconfigured, ReadOnlyServer when it accepts no writes.
     """
+    connection = open_connection(address, response_s)
+    try:
+        prepare_session(connection, address)
+    except BaseException as error:
+        drop_connection(connection)
+        if isinstance(error, pymysql.MySQLError | OSError):
+            raise connect_error(address, error) from error
+        if isinstance(error, UnsupportedServer):
+            raise type(error)(f"{address}: {error}") from error
+        raise
+    return connection
+
+
+def open_connection(address: MysqlAddress, response_s: int) -> Connection:
+    """As `connect_server`, without any statement."""
     try:
         connection = Connection(
             host=address.host,
             user=address.user,
             password=address.password.encode(),  # text would be sent as Latin-1
-            database=address.database,
+            database=address.target,
             charset="utf8mb4",
             autocommit=None,
             client_flag=CLIENT.MULTI_STATEMENTS,
@@ -125,26 +142,18 @@ def connect_server(address: MysqlAddress, response_s: int = SQL_RESPONSE_SECONDS
         connection.connect(_open_socket(address))
     except (pymysql.MySQLError, OSError) as error:
         raise connect_error(address, error) from error
-    try:
-        prepare_session(connection, address.database)
-    except BaseException as error:
-        drop_connection(connection)
-        if isinstance(error, pymysql.MySQLError | OSError):
-            raise connect_error(address, error) from error
-        if isinstance(error, UnsupportedServer):
-            raise type(error)(f"{address}: {error}") from error
-        raise
     return connection
 
 
-def prepare_session(connection: Connection, database: str) -> None:
+def prepare_session(connection: Connection, address: MysqlAddress) -> None:
     """Set the session's variables, and check the server's configuration. It may be repeated.
 
     Raises MySQLError, OSError, UnsupportedServer, ReadOnlyServer."""
     server = _set_session(connection)
     connection.is_vitess = is_vitess(connection, server)
     if connection.is_vitess:
-        require_unsharded(connection, database)
+        if not address.shard:
+            require_unsharded(connection, address.database)
         del server["collation_connection"]  # that of a pooled connection; the columns have their own collations
     _check_server(server)
     connection.checked_variables = tuple(server)
@@ -158,7 +167,7 @@ def prepare_session(connection: Connection, database: str) -> None:
             connection.cursor().execute(f"SET SESSION group_replication_consistency = '{consistency}'")
 
 
-def recheck_session(connection: Connection, database: str) -> None:
+def recheck_session(connection: Connection, address: MysqlAddress) -> None:
     """As `prepare_session`, which a Galera member repeats only after a change of its variables: SHOW VARIABLES costs
     twenty times as much as reading them by name."""
     values = None
@@ -168,7 +177,7 @@ def recheck_session(connection: Connection, database: str) -> None:
         values = cursor.fetchall()
         if values == connection.checked_values:
             return
-    prepare_session(connection, database)
+    prepare_session(connection, address)
     connection.checked_values = values
 
 
@@ -223,6 +232,8 @@ def connect_error(address: MysqlAddress, error: Exception) -> Unavailable:
     """The store error for a failed connection attempt."""
     if error_code(error) in NO_TABLES:
         return WrongDatabase(f"{address}: {error_text(error)}. Create the database, or restore it if it was lost")
+    if address.shard and is_routing_error(error):
+        return ShardUnreachable(f"{address}: {error_text(error)}")
     return (ReadOnlyServer if is_read_only(error) else Unavailable)(f"{address}: {error_text(error)}")
 
 

@@ -31,6 +31,7 @@ _READ_ONLY_ERRORS: Final = frozenset(
 FENCE_COLUMN: Final = "fenced_changes"  # gets NULL on a member of Galera that is not the writer
 _NULL_REFUSED: Final = 1048
 NO_TABLES: Final = frozenset({1049, 1146})  # no such database, no such table
+_ROUTING: Final = frozenset({1105, 1317})
 _FULL: Final = frozenset({28, 1021, 1114})
 _CORRUPT: Final = frozenset({126, 127, 1034, 1194, 1195, 1712, 1877})
 
@@ -41,6 +42,14 @@ class UnsupportedServer(Unavailable):
 
 class ReadOnlyServer(UnsupportedServer):
     """The server accepts no writes: it is a replica, or a primary that is being replaced."""
+
+
+class ShardedKeyspace(UnsupportedServer):
+    """The keyspace has several shards, and the connection addresses none of them."""
+
+
+class ShardUnreachable(Unavailable):
+    """Vitess did not run a statement, because a primary or the whole shard is being replaced. Nothing was committed."""
 
 
 class MachineExcluded(UnsupportedServer):
@@ -56,6 +65,11 @@ def is_read_only(error: Exception) -> bool:
     """Whether the server accepts no writes. The transaction was rolled back then, even if COMMIT got this response."""
     number = error_code(error)
     return number in _READ_ONLY_ERRORS or (number == _NULL_REFUSED and f"'{FENCE_COLUMN}'" in error_text(error))
+
+
+def is_routing_error(error: Exception) -> bool:
+    """Whether an error from Vitess is its own, and not one that MySQL reported."""
+    return error_code(error) in _ROUTING
 
 
 def is_retryable(error: Exception) -> bool:

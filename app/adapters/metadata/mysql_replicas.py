@@ -143,7 +143,7 @@ class DatabaseObserver:
             _quit(connection)
             return None
         try:
-            recheck_session(connection, server.database)
+            recheck_session(connection, server)
             return self._read(listed, connection, opened_s)
         except (pymysql.MySQLError, OSError, UnsupportedServer):  # a new connection finds the cause
             _quit(connection)

@@ -120,7 +120,7 @@ class WriterLocator:
             suppress(pymysql.MySQLError, OSError, Unavailable),  # the search reports the cause
             gevent.Timeout(SQL_PROBE_SECONDS_MAX, False),
         ):
-            recheck_session(connection, server.database)
+            recheck_session(connection, server)
             is_writer = self._examine(server, connection).is_writer
         if not is_writer and self._writer == server:
             self._writer = None

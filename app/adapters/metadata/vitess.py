@@ -1,15 +1,16 @@
-"""Recognizes Vitess, rejects a sharded keyspace, and keeps Vitess from merging reads.
+"""Recognizes Vitess, lists the shards of a keyspace, and keeps Vitess from merging reads.
 
-Vitess enforces unique keys and commits atomically only within one shard. On several shards most statements would still
-succeed, and one bucket name could be created twice. See docs/internals/metadata.md, section "Sharding".
+Vitess enforces unique keys and commits atomically only within one shard. On a sharded keyspace, a connection must
+therefore address one shard. See docs/internals/sharding.md.
 """
 
 import re
 from collections.abc import Mapping
 from typing import Any, Final
 
-from app.adapters.metadata.mysql_errors import UnsupportedServer
+from app.adapters.metadata.mysql_errors import ShardedKeyspace, UnsupportedServer
 from app.core.errors import Unavailable
+from app.core.partitions import Shard, parse_shards
 
 _SELECT: Final = re.compile(r"\A[\s(]*SELECT\b", re.IGNORECASE)
 
@@ -38,8 +39,8 @@ def is_vitess(connection: Any, server: Mapping[str, str]) -> bool:
     return re.match(r"Version: \d.*Git revision", str(cursor.fetchall()[0][0])) is not None
 
 
-def require_unsharded(connection: Any, database: str) -> None:
-    """Raises UnsupportedServer unless the keyspace has exactly one shard, and the driver's errors."""
+def keyspace_shards(connection: Any, database: str) -> tuple[Shard, ...]:
+    """The serving shards of a keyspace, in order. Raises UnsupportedServer, Unavailable, and the driver's errors."""
     keyspace = database.removesuffix("@primary")
     if re.search(r"[@:/\[]", keyspace):  # a replica responds with stale data
         raise UnsupportedServer(
@@ -47,12 +48,17 @@ def require_unsharded(connection: Any, database: str) -> None:
         )
     cursor = connection.cursor()
     cursor.execute("SHOW VITESS_SHARDS")
-    names = [str(row[0]).partition("/") for row in cursor.fetchall()]
-    shards = [shard for name, _, shard in names if name == keyspace]
-    if not shards:
+    listed = [str(row[0]).partition("/") for row in cursor.fetchall()]
+    names = [shard for name, _, shard in listed if name == keyspace]
+    if not names:
         raise Unavailable(f"Vitess lists no shard of the keyspace {keyspace}; check its name and its primary tablet")
-    if len(shards) > 1:
-        raise UnsupportedServer(
-            f"the Vitess keyspace {keyspace} has {len(shards)} shards, but it must be unsharded: unique keys and "
-            "transactions do not span shards"
-        )
+    try:
+        return parse_shards(names)
+    except ValueError as error:
+        raise UnsupportedServer(f"the Vitess keyspace {keyspace} cannot be used: {error}") from None
+
+
+def require_unsharded(connection: Any, database: str) -> None:
+    """For a connection that addresses no shard. Raises ShardedKeyspace, and as `keyspace_shards`."""
+    if len(shards := keyspace_shards(connection, database)) > 1:
+        raise ShardedKeyspace(f"the Vitess keyspace {database} has {len(shards)} shards, and none was addressed")

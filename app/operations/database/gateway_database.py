@@ -97,7 +97,5 @@ def _is_initialized(settings: StorageOptions) -> bool:
     if not settings.metadata_url:
         database = DataDir(settings.data_dir).database
         return database.exists() and database.stat().st_size > 0
-    from app.adapters.metadata import mysql  # 11 MiB that `zapfs server` does not need
-
-    with mysql.cursor(stores.database_address(settings)) as cursor:
+    with stores.shard_cursor(stores.shard_addresses(settings)[0]) as cursor:
         return is_initialized_mysql(cursor)

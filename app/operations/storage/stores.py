@@ -40,7 +40,7 @@ def migrate_metadata(settings: StorageOptions) -> None:
         migrate_sqlite(DataDir(settings.data_dir).database)
         sqlite.prepare_for_full_disk(DataDir(settings.data_dir).database)
         return
-    with _shared_database(settings) as cursor:
+    with shard_cursor(shard_addresses(settings)[0]) as cursor:  # the first shard is migrated last
         run.require_current(cursor)
 
 
@@ -48,7 +48,14 @@ def migrate_database(settings: StorageOptions) -> int:
     """Update the schema of the database; returns the number of its last migration. Raises as migrate_metadata."""
     if not settings.metadata_url:
         return migrate_sqlite(DataDir(settings.data_dir).database)
-    with _shared_database(settings) as cursor:
+    first, *others = shard_addresses(settings)
+    if others:
+        with shard_cursor(first) as cursor:
+            run.wait_until_migratable(cursor)
+    for address in others:
+        with shard_cursor(address) as cursor:
+            run.migrate_mysql(cursor)
+    with shard_cursor(first) as cursor:
         return run.migrate_mysql(cursor)
 
 
@@ -69,17 +76,25 @@ def _authority(secret: bytes, secondary: bytes) -> str:
     return create_identity(secret, "gateway", secondary).authority.decode()
 
 
-def _shared_database(settings: StorageOptions) -> AbstractContextManager[Any]:
-    """A cursor of the database of `metadata_url`."""
+def shard_addresses(settings: StorageOptions) -> list[MysqlAddress]:
+    """The shards of the database of `metadata_url`, in order; one if it is not sharded. Raises StoreError."""
     from app.adapters.metadata import mysql  # 11 MiB that `zapfs server` does not need
 
-    return mysql.cursor(database_address(settings))
+    address = database_address(settings)
+    return [address.of_shard(shard) for shard in mysql.list_shards(address)]
+
+
+def shard_cursor(address: MysqlAddress) -> AbstractContextManager[Any]:
+    """A cursor of one of `shard_addresses`."""
+    from app.adapters.metadata import mysql  # see shard_addresses
+
+    return mysql.cursor(address)
 
 
 def open_metadata(settings: StorageOptions) -> SqlStore:
     """The database of `metadata_url`, or the SQLite database of the data directory. Raises StoreError."""
     if settings.metadata_url:
-        from app.adapters.metadata.mysql import MysqlStore  # see _shared_database
+        from app.adapters.metadata.mysql import MysqlStore  # see shard_addresses
 
         store: SqlStore = MysqlStore(database_address(settings), settings.metadata_connections)
         store.is_disk_full = _briefly_cached(DataDir(settings.data_dir).database_full.exists)

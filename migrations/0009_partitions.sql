@@ -1,0 +1,105 @@
+-- Partitions: see docs/internals/sharding.md.
+-- dialect: sqlite
+
+-- SQLite is never sharded.
+
+-- dialect: mysql
+
+-- `shard` is the row's partition times 2^56. Only Vitess reads it, when it reshards. None of these rewrites its table.
+ALTER TABLE bucket ADD COLUMN shard BIGINT UNSIGNED NOT NULL DEFAULT 0;
+ALTER TABLE bucket_config ADD COLUMN shard BIGINT UNSIGNED NOT NULL DEFAULT 0;
+ALTER TABLE bucket_usage ADD COLUMN shard BIGINT UNSIGNED NOT NULL DEFAULT 0;
+ALTER TABLE obj_head ADD COLUMN shard BIGINT UNSIGNED NOT NULL DEFAULT 0;
+ALTER TABLE obj_version ADD COLUMN shard BIGINT UNSIGNED NOT NULL DEFAULT 0;
+ALTER TABLE obj_stack ADD COLUMN shard BIGINT UNSIGNED NOT NULL DEFAULT 0;
+ALTER TABLE obj_past ADD COLUMN shard BIGINT UNSIGNED NOT NULL DEFAULT 0;
+ALTER TABLE obj_held ADD COLUMN shard BIGINT UNSIGNED NOT NULL DEFAULT 0;
+ALTER TABLE snapshot ADD COLUMN shard BIGINT UNSIGNED NOT NULL DEFAULT 0;
+ALTER TABLE upload ADD COLUMN shard BIGINT UNSIGNED NOT NULL DEFAULT 0;
+ALTER TABLE chunk ADD COLUMN shard BIGINT UNSIGNED NOT NULL DEFAULT 0;
+ALTER TABLE chunk_ref ADD COLUMN shard BIGINT UNSIGNED NOT NULL DEFAULT 0;
+ALTER TABLE blob_gc ADD COLUMN shard BIGINT UNSIGNED NOT NULL DEFAULT 0;
+ALTER TABLE blob_quarantine ADD COLUMN shard BIGINT UNSIGNED NOT NULL DEFAULT 0;
+ALTER TABLE task ADD COLUMN shard BIGINT UNSIGNED NOT NULL DEFAULT 0;
+ALTER TABLE note ADD COLUMN shard BIGINT UNSIGNED NOT NULL DEFAULT 0;
+ALTER TABLE lease ADD COLUMN shard BIGINT UNSIGNED NOT NULL DEFAULT 0;
+ALTER TABLE write_position ADD COLUMN shard BIGINT UNSIGNED NOT NULL DEFAULT 0;
+
+-- The partition of each bucket name that was ever used. All rows are in partition 0.
+CREATE TABLE bucket_name (
+    name VARBINARY(255) NOT NULL,
+    number INT NOT NULL,
+    shard BIGINT UNSIGNED NOT NULL DEFAULT 0,
+    PRIMARY KEY (name)
+) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_bin;
+
+-- To which database each partition belongs. `era`: the position from which its changes are counted.
+CREATE TABLE partition_identity (
+    number INT NOT NULL,
+    database_id VARBINARY(255) NOT NULL,
+    claim VARBINARY(255) NOT NULL,
+    era BIGINT NOT NULL,
+    shard BIGINT UNSIGNED NOT NULL DEFAULT 0,
+    PRIMARY KEY (number)
+) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_bin;
+
+-- As write_position, for the partitions other than 0.
+CREATE TABLE partition_position (
+    number INT NOT NULL,
+    slot INT NOT NULL,
+    changes BIGINT NOT NULL,
+    shard BIGINT UNSIGNED NOT NULL DEFAULT 0,
+    PRIMARY KEY (number, slot)
+) ENGINE=InnoDB ROW_FORMAT=DYNAMIC DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_bin;
+
+-- These change only how the columns are spelled. Vitess rejects its own copy of a table if a column inherits its collation.
+ALTER TABLE bucket
+    MODIFY region VARCHAR(64) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL,
+    MODIFY versioning VARCHAR(16) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL;
+ALTER TABLE chunk
+    MODIFY state CHAR(1) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL;
+ALTER TABLE lease
+    MODIFY holder VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL;
+ALTER TABLE obj_head
+    MODIFY etag VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL,
+    MODIFY owner VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL,
+    MODIFY storage_class VARCHAR(64) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL,
+    MODIFY checksum VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin,
+    MODIFY attributes MEDIUMTEXT CHARACTER SET utf8mb4 COLLATE utf8mb4_bin;
+ALTER TABLE obj_held
+    MODIFY etag VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL,
+    MODIFY owner VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL,
+    MODIFY storage_class VARCHAR(64) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL,
+    MODIFY checksum VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin,
+    MODIFY attributes MEDIUMTEXT CHARACTER SET utf8mb4 COLLATE utf8mb4_bin;
+ALTER TABLE obj_past
+    MODIFY etag VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL,
+    MODIFY owner VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL,
+    MODIFY storage_class VARCHAR(64) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL,
+    MODIFY checksum VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin,
+    MODIFY attributes MEDIUMTEXT CHARACTER SET utf8mb4 COLLATE utf8mb4_bin;
+ALTER TABLE obj_version
+    MODIFY etag VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL,
+    MODIFY owner VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL,
+    MODIFY storage_class VARCHAR(64) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL,
+    MODIFY checksum VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin,
+    MODIFY attributes MEDIUMTEXT CHARACTER SET utf8mb4 COLLATE utf8mb4_bin;
+ALTER TABLE part
+    MODIFY etag VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL,
+    MODIFY checksum VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin;
+ALTER TABLE release_outbox
+    MODIFY kind CHAR(1) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL;
+ALTER TABLE schema_migration
+    MODIFY name VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL,
+    MODIFY checksum CHAR(64) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL;
+ALTER TABLE snapshot
+    MODIFY origin VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL;
+ALTER TABLE upload
+    MODIFY owner VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL,
+    MODIFY storage_class VARCHAR(64) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL,
+    MODIFY attributes MEDIUMTEXT CHARACTER SET utf8mb4 COLLATE utf8mb4_bin,
+    MODIFY checksum_algorithm VARCHAR(32) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL,
+    MODIFY checksum_kind VARCHAR(32) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL,
+    MODIFY initiator VARCHAR(2048) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL DEFAULT '';
+ALTER TABLE writer_fence
+    MODIFY writer VARCHAR(300) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL;
