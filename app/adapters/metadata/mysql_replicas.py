@@ -89,6 +89,7 @@ class ServerView(NamedTuple):
     zone: str = ""
     exclusions: tuple[Exclusion, ...] = ()
     bad_links: Mapping[str, str] = {}
+    is_vtgate: bool = False
 
     @property
     def is_in_galera_majority(self) -> bool:
@@ -159,7 +160,7 @@ class DatabaseObserver:
             drop_connection(connection)
             raise
         self._kept[listed] = connection, opened_s
-        return view
+        return view._replace(is_vtgate=connection.is_vitess)
 
 
 def observe_database(address: MysqlAddress) -> Observation:
@@ -170,6 +171,9 @@ def observe_database(address: MysqlAddress) -> Observation:
 
 def observation_of(views: Sequence[ServerView]) -> Observation:
     """Asynchronous replicas may lack acknowledged writes and do not count. Semi-synchronous ones count as one."""
+    responding = [view for view in views if view.failure is None]
+    if responding and all(view.is_vtgate for view in responding):
+        views = responding[:1]  # vtgates are proxies of one database, and not its members
     if any("wsrep_cluster_status" in view.status for view in views):
         replication, members = states.GALERA, _galera_members(views)
     elif primary := next((view for view in views if view.group), None):

@@ -4,7 +4,8 @@ Group Replication elects a primary itself. Galera accepts writes on every member
 locks, on which deduplication and garbage collection depend. The table `writer_fence` therefore names one writer. Every
 transaction updates one of its rows and fails on any other member. A takeover updates all rows, so Galera's
 certification aborts the transactions that are still open on the former writer. A takeover is thus always safe, and the
-rules for when to take over affect only availability.
+rules for when to take over affect only availability. Every vtgate of Vitess leads to the same primaries, so any may be
+used.
 
 Manual: docs/internals/replicated-database.md.
 """
@@ -66,7 +67,8 @@ class _Fence(NamedTuple):
 
 class _Candidate(NamedTuple):
     """A server that accepts writes. Only a member of Galera may not be the writer. `name`: its own name in the fence.
-    `is_orphaned`: the fence's writer is not in the cluster. `is_doubtful`: see PeerView."""
+    `is_orphaned`: the fence's writer is not in the cluster. `is_doubtful`: see PeerView. `is_vtgate`: it is used
+    only after all other servers have responded or failed, because they must be vtgates too."""
 
     server: MysqlAddress
     connection: Connection
@@ -75,6 +77,7 @@ class _Candidate(NamedTuple):
     fence: _Fence = _Fence()
     is_orphaned: bool = False
     is_doubtful: bool = False
+    is_vtgate: bool = False
 
     @property
     def needs_no_delay(self) -> bool:
@@ -88,6 +91,7 @@ class WriterLocator:
         self._servers = address.servers
         self._connect_server = connect_server
         self._writer: MysqlAddress | None = None
+        self._has_other_kind = False  # whether a server that is no vtgate has ever responded
         self._searching = Semaphore()
         self._searches = 0
         self._failure: Unavailable | None = None  # of the last search
@@ -175,6 +179,10 @@ class WriterLocator:
     def _choose(self, outcomes: Sequence[_Candidate | Unavailable]) -> _Candidate:
         candidates = [one for one in outcomes if isinstance(one, _Candidate)]
         failures = [one for one in outcomes if isinstance(one, Unavailable)]
+        self._has_other_kind |= any(not candidate.is_vtgate for candidate in candidates)
+        if self._has_other_kind and len(self._servers) > 1:
+            failures += [_mixed_with_vtgate(candidate.server) for candidate in candidates if candidate.is_vtgate]
+            candidates = [candidate for candidate in candidates if not candidate.is_vtgate]
         for failure in failures:
             if isinstance(failure, MachineExcluded):
                 raise failure
@@ -214,6 +222,8 @@ class WriterLocator:
             return error
 
     def _examine(self, server: MysqlAddress, connection: Connection) -> _Candidate:
+        if connection.is_vitess:
+            return _Candidate(server, connection, is_vtgate=True)
         if connection.replication is ReplicationKind.GALERA:
             return _examine_galera(server, connection)
         if connection.replication is ReplicationKind.GROUP and len(self._servers) > 1:
@@ -227,7 +237,13 @@ class WriterLocator:
 
 
 def _ends_search(outcome: _Candidate | Unavailable) -> bool:
-    return outcome.needs_no_delay if isinstance(outcome, _Candidate) else isinstance(outcome, MachineExcluded)
+    if isinstance(outcome, _Candidate):
+        return outcome.needs_no_delay and not outcome.is_vtgate
+    return isinstance(outcome, MachineExcluded)
+
+
+def _mixed_with_vtgate(server: MysqlAddress) -> UnsupportedServer:
+    return UnsupportedServer(f"{server}: it is a vtgate, but metadata_url also lists a database server; list one kind")
 
 
 def lists_all_members(status: Mapping[str, str]) -> bool:

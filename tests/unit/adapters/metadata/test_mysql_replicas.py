@@ -95,3 +95,9 @@ def test_only_the_majority_can_report_a_member_as_excluded():
     assert summary(views) == ("synced* synced excluded", 0)
     member = observation_of(views).members[2]
     assert (member.symptom, member.machine, "MTU mismatch" in member.detail) == ("mtu", "10.0.0.3", True)
+
+
+def test_several_vtgates_are_one_database():
+    vtgates = [ServerView(name, is_vtgate=True) for name in "bc"]
+    assert summary([down("a"), *vtgates]) == ("synced*", 0)
+    assert summary([ServerView("a"), *vtgates]) == ("synced* unusable unusable", 0)

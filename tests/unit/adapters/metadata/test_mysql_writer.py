@@ -1,10 +1,13 @@
-"""When a gateway moves the writer of a Galera cluster, and to which member."""
+"""Which of several servers a gateway uses, and when it moves the writer of a Galera cluster."""
 
+from types import SimpleNamespace
+
+import gevent
 import pytest
 
 from app.adapters.metadata import mysql_writer
 from app.adapters.metadata.mysql_address import parse_mysql_url
-from app.adapters.metadata.mysql_errors import MachineExcluded, ReadOnlyServer
+from app.adapters.metadata.mysql_errors import MachineExcluded, ReadOnlyServer, UnsupportedServer
 from app.adapters.metadata.mysql_writer import WriterLocator, _Candidate, _Fence
 from app.core.errors import Unavailable
 from app.core.limits import SQL_TAKEOVER_SECONDS
@@ -64,3 +67,39 @@ def test_the_gateway_of_an_excluded_machine_uses_no_member(monkeypatch):
     gateway = Gateway(monkeypatch, b={"is_orphaned": True, "is_doubtful": True}, c=MachineExcluded("excluded"))
     with pytest.raises(MachineExcluded):
         gateway.search()
+
+
+class Servers:
+    """Servers without replication. `kinds`: vtgate or mysql, for those that respond. The last responds first."""
+
+    def __init__(self, monkeypatch, **kinds):
+        self.kinds = kinds
+        self._locator = WriterLocator(parse_mysql_url("mysql://user:secret@a:15306,b:15306/zapfs"), self._connect)
+        monkeypatch.setattr(mysql_writer, "drop_connection", lambda _: None)
+
+    def _connect(self, server):
+        if server.host == "a":
+            gevent.idle()
+        if server.host not in self.kinds:
+            raise Unavailable("refused")
+        return SimpleNamespace(host=server.host, is_vitess=self.kinds[server.host] == "vtgate", replication=None)
+
+    def used(self):
+        return self._locator.connect().host
+
+
+def test_another_vtgate_replaces_one_that_fails(monkeypatch):
+    servers = Servers(monkeypatch, a="vtgate")
+    assert servers.used() == "a"
+    servers.kinds = {"b": "vtgate"}
+    assert servers.used() == "b"
+    servers.kinds = {"a": "vtgate", "b": "vtgate"}
+    assert servers.used() == "b"
+
+
+def test_a_vtgate_never_replaces_a_database_server(monkeypatch):
+    servers = Servers(monkeypatch, a="mysql", b="vtgate")
+    assert servers.used() == "a"
+    del servers.kinds["a"]
+    with pytest.raises(UnsupportedServer, match="also lists a database server"):
+        servers.used()
