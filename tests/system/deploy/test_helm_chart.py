@@ -324,6 +324,21 @@ def settings_of(objects: list[dict[str, Any]], component: str, directory: Path) 
     return resolve_settings({}, known | {"CREDENTIALS_DIRECTORY": str(directory)})
 
 
+def test_the_vitess_address_of_the_manual_reaches_the_gateway_and_its_migration(tmp_path: Path) -> None:
+    (url,) = re.findall(r"metadata_url='(mysql://.*@vtgate.*)'", PAGE)
+    objects = helm.manifests({"database": {"existing": "vitess"}, "networkPolicy": {"enabled": True}}, "--is-upgrade")
+    specs = dict(pods(objects))
+    assert "database" not in specs
+    assert "3306" not in str([each for each in objects if each["kind"] != "Secret"])
+    assert [each["spec"]["policyTypes"] for each in objects if each["kind"] == "NetworkPolicy"] == [["Ingress"]] * 2
+    assert mounted_secrets(specs["gateway"])["metadata_url"] == "vitess"
+    (migration,) = specs["gateway"]["initContainers"]
+    variables = {variable["name"]: variable.get("valueFrom") for variable in migration["env"]}
+    assert variables["ZAPFS_METADATA_URL"] == {"secretKeyRef": {"name": "vitess", "key": "metadata_url"}}
+    assert "ZAPFS_METADATA_VERIFY_MEMBERS" not in str(objects)
+    assert resolve_settings({}, {"ZAPFS_METADATA_URL": url, "ZAPFS_DATA_DIR": str(tmp_path)}).metadata_url == url
+
+
 def test_members_gateways_and_file_hosts_get_settings_that_fit_together(tmp_path: Path) -> None:
     ldap = {"ldap_url": "ldaps://ldap", "ldap_tls": "ldaps", "ldap_user_base": "dc=a", "ldap_bind_dn": "cn=a"}
     more = ldap | {

@@ -1,6 +1,7 @@
 """The playbooks refuse a wrong inventory, even one that leaves no host for their plays, and an unsuitable host."""
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -8,6 +9,8 @@ from pathlib import Path
 import pytest
 import yaml
 
+from app.adapters.metadata.mysql_address import parse_mysql_url
+from app.config.values import metadata_url
 from tests.support.server import ROOT
 
 
@@ -79,6 +82,30 @@ def test_each_host_is_compared_with_its_own_wheelhouse(tmp_path):
     command = [Path(sys.executable).with_name("ansible-playbook"), "-i", tmp_path / "hosts.yml", "check.yml"]
     done = subprocess.run(command, cwd=ROOT / "ansible", capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout
+
+
+def test_the_vitess_address_of_the_manual_reaches_the_gateway_and_its_migration(tmp_path):
+    (example,) = re.findall(r"^zapfs_metadata_url: .*", (ROOT / "docs/ansible.md").read_text(), re.MULTILINE)
+    host = {"ansible_connection": "local", "zapfs_address": "127.0.0.1", "vitess_password": "secret"}
+    groups = {name: {"hosts": {"a": host | yaml.safe_load(example)}} for name in ("managers", "file_hosts", "gateways")}
+    (tmp_path / "hosts.yml").write_text(yaml.safe_dump(groups))
+    url = "mysql://zapfs:secret@10.0.2.1:15306,10.0.2.2:15306/zapfs"
+    facts = [f"gateway_metadata_url == '{url}'", f"gateway_migration_url == '{url}'", "gateway_database_settings == {}"]
+    play = {
+        "hosts": "gateways",
+        "gather_facts": False,
+        "vars_files": [str(ROOT / "ansible/roles/gateway/vars/main.yml")],
+        "roles": ["zapfs"],
+        "tasks": [{"assert": {"that": facts}}],
+    }
+    (tmp_path / "play.yml").write_text(yaml.safe_dump([play]))
+    command = [Path(sys.executable).with_name("ansible-playbook"), "-i", "hosts.yml", "play.yml"]
+    paths = {"ANSIBLE_ROLES_PATH": "roles", "ANSIBLE_ACTION_PLUGINS": "action_plugins"}
+    environment = os.environ | {name: str(ROOT / "ansible" / folder) for name, folder in paths.items()}
+    done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "All assertions passed" in done.stdout
+    assert len(parse_mysql_url(metadata_url(url)).servers) == 2
 
 
 @pytest.mark.parametrize("is_rolling", [True, False])

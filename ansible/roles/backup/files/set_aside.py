@@ -1,7 +1,7 @@
 """Inspects or sets aside what a node has stored, before a restore. It runs with the Python of the installed release.
 
 inspect   print the state of a server or gateway: blank, unused (no objects), used or unknown
-tables    rename the tables of metadata_url
+tables    rename the tables of metadata_url, on every shard
 files     rename the directories of the node, which must be stopped
 """
 
@@ -9,16 +9,16 @@ import os
 import sqlite3
 import sys
 import time
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from app.adapters.metadata import mysql
-from app.adapters.metadata.mysql_dump import existing_tables
+from app.adapters.metadata.mysql_dump import as_text, existing_tables, query
 from app.adapters.standby.inspection import read_only
 from app.config.settings import Settings, resolve_settings
-from app.core.errors import StoreError
+from app.core.errors import StoreError, Unavailable
 from app.operations.backup.restore import unfinished_backup
-from app.operations.backup.sql_loading import SqlTarget
 from app.operations.backup.stored_checkpoints import database_directory
 from app.operations.node import data_dir
 from app.operations.storage.stores import database_address
@@ -36,26 +36,52 @@ def inspect(settings: Settings) -> str:
         return "blank"
     try:
         if settings.metadata_url:
-            rows = SqlTarget(settings).query(_HAS_OBJECTS)
-        else:
-            with read_only(data_dir.DataDir(database_directory(settings)).database) as database:
-                rows = database.execute(_HAS_OBJECTS).fetchall()
+            return _inspect_shards(settings)
+        with read_only(data_dir.DataDir(database_directory(settings)).database) as database:
+            return "used" if database.execute(_HAS_OBJECTS).fetchone()[0] else "unused"
     except (StoreError, data_dir.CannotStart, OSError, sqlite3.Error) as error:
         sys.stderr.write(f"the database cannot be read: {error}\n")
         return "unknown"
-    if not rows:
-        return "unknown"
-    return "used" if rows[0][0] else "unused"
+
+
+def _inspect_shards(settings: Settings) -> str:
+    address = database_address(settings)
+    state = "unused"
+    with mysql.cursor(address) as cursor:
+        for _ in _use_each_shard(cursor, address.database):
+            if not existing_tables(cursor) >= {"note", "write_position"}:
+                state = "unknown"
+            elif query(cursor, _HAS_OBJECTS)[0][0]:
+                return "used"
+    return state
 
 
 def rename_tables(settings: Settings) -> str:
-    """One statement renames all of them atomically."""
+    """One statement renames all tables of a shard atomically."""
     prefix = time.strftime("set_aside_%Y%m%d%H%M%S_")
-    with mysql.cursor(database_address(settings)) as cursor:
-        tables = existing_tables(cursor).intersection(mysql_tables())
-        if tables:
-            cursor.execute("RENAME TABLE " + ", ".join(f"`{name}` TO `{prefix}{name}`" for name in tables))
-    return f"the previous tables have the prefix {prefix}" if tables else ""
+    address = database_address(settings)
+    report = ""
+    with mysql.cursor(address) as cursor:
+        for _ in _use_each_shard(cursor, address.database):
+            if tables := existing_tables(cursor).intersection(mysql_tables()):
+                cursor.execute("RENAME TABLE " + ", ".join(f"`{name}` TO `{prefix}{name}`" for name in tables))
+                report = f"the previous tables have the prefix {prefix}"
+    return report
+
+
+def _use_each_shard(cursor: Any, database: str) -> Iterator[None]:
+    """Point the cursor at each shard of a Vitess keyspace in turn. Any other database is its only shard."""
+    if not getattr(cursor.connection, "is_vitess", False):
+        yield
+        return
+    keyspace = database.removesuffix("@primary")
+    names = [as_text(row[0]).partition("/") for row in query(cursor, "SHOW VITESS_SHARDS")]
+    shards = [shard for name, _, shard in names if name == keyspace]
+    if not shards:
+        raise Unavailable(f"Vitess lists no shard of the keyspace {keyspace}")
+    for shard in shards:
+        cursor.execute(f"USE `{keyspace}:{shard}`")
+        yield
 
 
 def rename_files(settings: Settings) -> str:

@@ -39,7 +39,7 @@ zapfs_database_password: "{{ zapfs_vault.zapfs_database_password | default('') }
 zapfs_database_migration_password: "{{ zapfs_vault.zapfs_database_migration_password | default('') }}"
 
 # --- database
-# An external MySQL or MariaDB, instead of the group `database`: mysql://USER:PASSWORD@HOST:PORT/NAME. This is a secret.
+# An external MySQL, MariaDB or Vitess, instead of the group `database`: mysql://USER:PASSWORD@HOST:PORT/NAME. This is a secret.
 zapfs_metadata_url: ""
 # URL of the same database for a user that can alter tables. Defaults to zapfs_metadata_url.
 zapfs_metadata_migration_url: ""
