@@ -189,6 +189,7 @@ def _migration_lock(path: str | os.PathLike[str]) -> Iterator[None]:
 # one is repeated.
 
 LOCK_WAIT_S: Final = 600  # waits for another process's migration
+REBUILD_ROWS_MAX: Final = 2_000  # of `content`, at most 64 KiB each; Galera blocks all writes during the rebuild
 _EXISTS_ALREADY: Final = frozenset({1050, 1060, 1061})  # a table, column or index of this name exists
 _HISTORY: Final = (
     "CREATE TABLE IF NOT EXISTS schema_migration (number INT NOT NULL PRIMARY KEY, name VARCHAR(255) NOT NULL, "
@@ -231,6 +232,8 @@ def migrate_mysql(cursor: Cursor, up_to: int | None = None) -> int:
             _wait_for_backup(cursor)
         for migration in migrations[done:]:
             _apply_mysql(cursor, migration, again=migration.number in begun)
+        if done < len(migrations):
+            _make_content_compact(cursor)
     finally:
         with suppress(Exception):  # a lost connection has released it, and its own error says more
             cursor.execute("DO RELEASE_LOCK(%s)", (lock,))
@@ -292,6 +295,20 @@ def _apply_mysql(cursor: Cursor, migration: SchemaMigration, *, again: bool) -> 
                 raise
     cursor.execute(f"SET SESSION lock_wait_timeout = {LOCK_WAIT_S}")
     cursor.execute("UPDATE schema_migration SET finished = 1 WHERE number = %s", (migration.number,))
+
+
+def _make_content_compact(cursor: Cursor) -> None:
+    """Rebuild a small table `content` in the row format COMPACT. A large one is left to the operator.
+
+    A value of 16 KiB is slightly larger than the payload of an overflow page, and so takes two. COMPACT keeps its first
+    768 bytes in the row, and the rest fits into one page. Statements and their results are the same in both formats.
+    """
+    cursor.execute("SELECT 1 FROM content LIMIT 1 OFFSET %s", (REBUILD_ROWS_MAX,))
+    if cursor.fetchall():
+        return
+    cursor.execute(f"SET SESSION lock_wait_timeout = {_TABLE_WAIT_S}")
+    _execute_when_unlocked(cursor, "ALTER TABLE content ROW_FORMAT=COMPACT")
+    cursor.execute(f"SET SESSION lock_wait_timeout = {LOCK_WAIT_S}")
 
 
 def _attempts(obstacle: str) -> Iterator[None]:
