@@ -145,10 +145,10 @@ def _row(store: str, shot: Shot, size: int, score: Score, before: Sequence[Row])
 
 
 @contextmanager
-def running_cluster(root: Path, database: bool) -> Iterator[tuple[LocalCluster, Target]]:
+def running_cluster(root: Path, database: bool, shape: ClusterSize = SHAPE) -> Iterator[tuple[LocalCluster, Target]]:
     lock = claim_directory(root)
     plan = write_plan(
-        root, SHAPE, PlanOptions(database, extra={kind: {"log_level": "warning"} for kind in (MANAGER, GATEWAY)})
+        root, shape, PlanOptions(database, extra={kind: {"log_level": "warning"} for kind in (MANAGER, GATEWAY)})
     )
     cluster = LocalCluster(plan)
     try:
