@@ -54,7 +54,7 @@ def fill(database: str) -> None:
     """A bucket, and rows with every kind of value."""
     chance = random.Random(1)
     with connected(database) as cursor:
-        cursor.execute("INSERT INTO note VALUES ('database', %s), (%s, '')", (ID, ODD_TEXT))
+        cursor.execute("INSERT INTO note (name, document) VALUES ('database', %s), (%s, '')", (ID, ODD_TEXT))
         cursor.execute(
             f"INSERT INTO bucket ({BUCKET_COLUMNS}) VALUES (x'00ff', 'photos', %s, -1, '', 'off', 0)", (ODD_TEXT,)
         )
@@ -108,7 +108,7 @@ def zapfs(tmp_path, monkeypatch, capsys) -> Iterator[Operator]:
     sql_server.shared().wipe()
     fill("zapfs")
     with connected("zapfs") as cursor:
-        cursor.execute("INSERT INTO write_position VALUES (0, 40), (1, 2)")
+        cursor.execute("INSERT INTO write_position (slot, changes) VALUES (0, 40), (1, 2)")
     monkeypatch.setattr(database_archive, "DATABASE_BACKUP_PART_BYTES", 200_000)
     monkeypatch.setattr(mysql_restore, "DATABASE_RESTORE_BATCH_BYTES", 100_000)
     monkeypatch.setattr(mysql_restore, "POSITION_CHECK_SECONDS", 0)
@@ -129,7 +129,7 @@ def test_backup_knows_every_table_of_the_schema(zapfs):
 
 def test_restore_reproduces_every_row_and_pauses_garbage_collection(zapfs):
     with connected("zapfs") as cursor:
-        cursor.execute("INSERT INTO lease VALUES ('gc', 'gateway-1', 1)")
+        cursor.execute("INSERT INTO lease (name, holder, expires_ms) VALUES ('gc', 'gateway-1', 1)")
         cursor.execute("INSERT INTO writer_fence VALUES (0, 'old:3306', 1)")
     with connected("restored") as cursor:
         cursor.execute("CREATE TABLE of_another_program (n INT PRIMARY KEY)")
@@ -280,7 +280,7 @@ def test_retention_deletes_only_after_a_verified_backup_and_not_during_a_pause(z
     assert zapfs.names() == [good]
 
     with connected("zapfs") as cursor:
-        cursor.execute("INSERT INTO note VALUES (%s, %s)", (PAUSE_NOTE, Pause("accepted", 1).encode()))
+        cursor.execute("INSERT INTO note (name, document) VALUES (%s, %s)", (PAUSE_NOTE, Pause("accepted", 1).encode()))
         assert [zapfs.back_up(), good] == zapfs.names()
         cursor.execute("DELETE FROM note WHERE name = %s", (PAUSE_NOTE,))
     newest = zapfs.back_up()
@@ -314,7 +314,9 @@ def test_older_and_foreign_databases_are_not_backed_up(zapfs):
 
 def test_backup_is_refused_while_another_process_has_the_lease(zapfs):
     with connected("zapfs") as cursor:
-        cursor.execute("INSERT INTO lease VALUES ('database-backup', 'gateway-2', %s)", (2**62,))
+        cursor.execute(
+            "INSERT INTO lease (name, holder, expires_ms) VALUES ('database-backup', 'gateway-2', %s)", (2**62,)
+        )
     zapfs.patch.setattr("app.cli.backup.database.BACKUP_LOCK_SECONDS", 0.05)
     assert zapfs("backup") == 1
     assert "another process is backing up" in zapfs.output

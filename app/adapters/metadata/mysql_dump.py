@@ -18,7 +18,9 @@ from app.core.cluster.database import FoundDatabase
 from app.core.errors import Unavailable, WrongDatabase
 from app.core.limits import BACKUP_LOCK_SECONDS, BACKUP_STALL_SECONDS, DATABASE_BACKUP_ROWS_AT_ONCE
 
-NOT_COPIED: Final = frozenset({"schema_migration", "writer_fence", "lease", "key_lock"})
+DERIVED: Final = ("partition_identity", "partition_position", "bucket_name")
+"""Tables that the gateways fill when they accept a database. They are empty after a restore."""
+NOT_COPIED: Final = frozenset({"schema_migration", "writer_fence", "lease", "key_lock", *DERIVED})
 """Tables whose rows describe the running database, not its contents."""
 _PAUSE_SECONDS: Final = 0.001  # lets the event loop poll its sockets
 _ENCODER: Final = json.JSONEncoder(separators=(",", ":"), default=lambda value: [b64encode(value).decode()])

@@ -22,7 +22,7 @@ from app.runtime.tasks import ThreadPool
 from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.backup.jobs import BackupJob
 from app.services.leases import Lease
-from migrations.run import BACKUP_LEASE, MigrationError, migrate_sqlite
+from migrations.run import BACKUP_LEASE, MigrationError, load_migrations, migrate_sqlite
 
 
 class MirrorUpdate:
@@ -63,7 +63,7 @@ class MirrorUpdate:
     def _update(self, state: ClusterState) -> DatabaseSummary:
         self._job.progress.begin("reading the database")
         try:
-            schema = self._offload.call(migrate_sqlite, self._path)
+            self._offload.call(migrate_sqlite, self._path)
         except MigrationError as error:
             raise Corrupt(f"{self._path}: {error}") from error
         expected = RememberedMark(self._settings).expected(state)
@@ -72,7 +72,7 @@ class MirrorUpdate:
             verified_snapshot(self._settings, expected) as (snapshot, _),
             closing(open_mirror(self._path)) as db,
         ):
-            if snapshot.schema != schema:
+            if snapshot.schema != len(load_migrations("mysql")):
                 raise Unavailable(f"the database is at schema migration {snapshot.schema}; run `zapfs migrate`")
             try:
                 for table in copied_tables():
