@@ -131,7 +131,7 @@ mysql: $(TEST) ## test the metadata store on MySQL (downloads it): make mysql MY
 		ZAPFS_TESTS_ON=mysql-$$version $(BIN)/python -m pytest -n 0 -k mysql \
 			tests/contract tests/system/server/test_sql_server.py || exit; done
 
-vitess: $(TEST) ## test the metadata store on Vitess; needs vtcombo in PATH (downloads MySQL)
+vitess: $(TEST) ## test the metadata store on Vitess; needs Go (builds Vitess, downloads etcd and MySQL)
 	ZAPFS_TESTS_ON=vitess $(BIN)/python -m pytest -n 0 -k 'vitess or test_mysql_locks' tests/contract
 
 s3-tests: $(TEST) ## run ceph/s3-tests against a temporary server: make s3-tests SUITE=path/to/checkout

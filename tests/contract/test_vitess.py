@@ -85,7 +85,7 @@ def test_a_read_sees_a_write_that_an_identical_running_read_does_not(read: Calla
         closing(vitess.connect()) as second,
         closing(vitess.connect("mysql")) as own,
     ):
-        second.cursor().execute("INSERT INTO note VALUES ('changing', 'old')")
+        second.cursor().execute("INSERT INTO note (name, document) VALUES ('changing', 'old')")
         running = gevent.spawn(read, first)
         sleeping = "SELECT 1 FROM information_schema.processlist WHERE state = 'User sleep'"
         wait_until(lambda: query(own.cursor(), sleeping))
@@ -125,8 +125,8 @@ def test_a_table_above_the_row_limit_of_vitess_is_backed_up_and_restored(monkeyp
     vitess.wipe()
     rows = [(number.to_bytes(4), b"\xff\0'") for number in range(12_000)]
     with mysql.cursor(mysql.parse_mysql_url(vitess.url())) as cursor:
-        cursor.execute("INSERT INTO note VALUES ('database', 'ab')")
-        cursor.executemany("INSERT INTO chunk_ref VALUES (%s, %s)", rows)
+        cursor.execute("INSERT INTO note (name, document) VALUES ('database', 'ab')")
+        cursor.executemany("INSERT INTO chunk_ref (chunk_id, ref_id) VALUES (%s, %s)", rows)
     monkeypatch.setenv("ZAPFS_IAM_MASTER_KEY", base64.b64encode(bytes(32)).decode())
     monkeypatch.setenv("ZAPFS_DATABASE_BACKUP_TO", str(tmp_path / "backups"))
     for verb, database in (("backup", "zapfs"), ("restore", "restored")):

@@ -100,7 +100,7 @@ def all_suites(s3_tests: str) -> list[Suite]:
         Suite("lowest-versions", f"{PYTHON} -m tests.qualify.lowest"),
         *(Suite(f"mysql/{version}", f"make mysql MYSQL={version}") for version in _make_variable("MYSQL")),
         *(Suite(target, f"make {target}") for target in ("kubernetes", "sources")),
-        Suite("vitess", "make vitess", programs=("vtcombo",)),
+        Suite("vitess", "make vitess", programs=("go",)),
         Suite("sdks", "make sdks", programs=("npm", "go", "javac", "mvn")),
         Suite("s3-tests", conformance, paths=(s3_tests,)),
         Suite("chaos", "make chaos SEEDS=5"),

@@ -1,13 +1,11 @@
 """A MariaDB or MySQL server of the tests' own: in a temporary directory, on a unix socket, for any user, root too.
 
 Tests run on Debian's MariaDB. ZAPFS_TESTS_ON=mysql-8.4.2 takes that version of MySQL from conda-forge instead
-(`make mysql`). ZAPFS_TESTS_ON=vitess puts Vitess in front of MySQL (`make vitess`).
+(`make mysql`). ZAPFS_TESTS_ON=vitess starts a Vitess cluster (`make vitess`).
 """
 
 import atexit
-import json
 import os
-import shutil
 import signal
 import subprocess
 import tempfile
@@ -19,12 +17,10 @@ import gevent
 
 from app.adapters.metadata import mysql
 from app.adapters.metadata.mysql import Connection, parse_mysql_url
-from app.cli.serve.local_cluster import free_ports
 from app.core.errors import Unavailable
 from migrations.run import migrate_mysql
 from tests.support.fetched import fetch_from_conda_forge
-from tests.support.ports import own_ports
-from tests.support.waiting import wait_until
+from tests.support.vitess.cluster import VitessCluster
 
 KEPT = ("schema_migration", "key_lock")  # between two tests; the slots of locks say nothing
 START_SECONDS_MAX = 60
@@ -146,93 +142,39 @@ class Mysql(SqlServer):
         return str(fetch_from_conda_forge(f"mysql-server =={self.version}") / "bin" / "mysqld")
 
 
-class Vitess(Mysql):
-    """Runs `vtcombo` from PATH, which is vtgate and its tablets in one process, in front of one MySQL server.
+class Vitess(SqlServer):
+    """A Vitess cluster with three keyspaces. It starts only once, and takes no options."""
 
-    It refuses to run as root, so root starts it as the user nobody.
-    """
-
-    version = "8.4.2"
-    KEYSPACES = (("zapfs", ("0",)), ("restored", ("0",)), ("sharded", ("-80", "80-")))
-
-    def __init__(self, *options: str) -> None:
-        program = shutil.which("vtcombo")
-        assert program, "vtcombo is not in PATH: install Vitess"
-        super().__init__(*options)
-        self._vtcombo = program
-        self._front: subprocess.Popen[bytes] | None = None
+    def __init__(self) -> None:
+        self.cluster = VitessCluster(shards=("0",))
+        self.root = self.cluster.root
 
     def start(self, *options: str) -> None:
-        super().start(*options)
-        with mysql.cursor(parse_mysql_url(self.url("mysql"))) as cursor:
-            for keyspace, shards in self.KEYSPACES:
-                for shard in shards:
-                    cursor.execute(f"CREATE DATABASE IF NOT EXISTS `vt_{keyspace}_{shard}`")
-        user = "nobody" if os.geteuid() == 0 else None
-        if user:
-            shutil.chown(self.root, user)
-        (self.root / "vtgate").unlink(missing_ok=True)
-        environment = {"VTDATAROOT": str(self.root), "HOME": str(self.root), "USER": "vitess"}
-        with (self.root / "log").open("ab") as log:
-            self._front = subprocess.Popen(
-                self._command(), stdout=log, stderr=log, cwd=self.root, env=environment, user=user
-            )
-        wait_until(self._serves, 5 * START_SECONDS_MAX, describe=self._log, interval_s=0.5)
-
-    def _command(self) -> list[str]:
-        keyspaces = [{"name": name, "shards": [{"name": one} for one in shards]} for name, shards in self.KEYSPACES]
-        port = free_ports(own_ports(), set(), 2)
-        flags = {
-            "json-topo": json.dumps({"keyspaces": [one | {"replica_count": 1} for one in keyspaces]}),
-            "db-socket": self.root / "s",
-            "mycnf-socket-file": self.root / "s",
-            "mycnf-server-id": 1,
-            **{f"db-{role}-user": "root" for role in ("app", "dba", "allprivs", "filtered")},
-            **{f"db-{role}-password": "se/cret" for role in ("app", "dba", "allprivs", "filtered")},
-            "bind-address": "127.0.0.1",
-            "port": port,
-            "grpc-bind-address": "127.0.0.1",
-            "grpc-port": port + 1,
-            "mysql-auth-server-impl": "none",
-            "mysql-server-socket-path": self.root / "vtgate",
-            "tablet-hostname": "localhost",
-            "tablet-types-to-wait": "PRIMARY",
-            "queryserver-config-transaction-cap": 100,
-        }
-        return [self._vtcombo, *(f"--{name}={value}" for name, value in flags.items())]
-
-    def _log(self) -> str:
-        return (self.root / "log").read_text(errors="replace")[-3000:]
-
-    def _serves(self) -> bool:
-        assert self._front is not None
-        assert self._front.poll() is None, self._log()
-        try:
-            mysql.drop_connection(self.connect())
-        except Unavailable:
-            return False
-        return True
+        assert not options
+        self.cluster.start()
+        self.cluster.add_keyspace("restored", ("0",))
+        self.cluster.add_keyspace("sharded", ("-80", "80-"))
 
     def url(self, database: str = "zapfs", user: str = "", socket: Path | None = None) -> str:
-        """The database `mysql` is reached directly."""
-        return super().url(database, user, socket or self.root / ("s" if database == "mysql" else "vtgate"))
+        """The database `mysql` is that of the first shard's primary, which is reached directly."""
+        if database == "mysql":
+            return self.cluster.primary(self.cluster.shards()[0]).url(database)
+        return self.cluster.url(database)
 
     def make(self, database: str = "zapfs") -> str:
         with mysql.cursor(parse_mysql_url(self.url(database))) as cursor:
             migrate_mysql(cursor)
         return self.url(database)
 
-    def kill(self, how: int = signal.SIGKILL) -> None:
-        if self._front is not None:
-            self._front.kill()
-            self._front.wait()
-            self._front = None
-        super().kill(how)
+    def end(self) -> None:
+        self.cluster.end()
 
 
 def made(*options: str) -> SqlServer:
     """A server of the kind that ZAPFS_TESTS_ON names."""
-    return (Vitess if ON_VITESS else Mysql if ON_MYSQL else Mariadb)(*options)
+    if ON_VITESS:
+        return Vitess()
+    return (Mysql if ON_MYSQL else Mariadb)(*options)
 
 
 @cache

@@ -1,0 +1,1 @@
+"""A real Vitess cluster on this machine."""
