@@ -121,7 +121,16 @@ class ClusterSettings(ListenerSettings):
         form.whole_number(1, 256),
         16,
         "connections",
-        "Maximum number of concurrent database connections per worker.",
+        "Maximum number of concurrent database connections per worker, for each shard.",
+        rare=True,
+    )
+    spread_buckets: str = setting(
+        (CLUSTER, (GATEWAY,)),
+        form.one_of("auto", "always", "never"),
+        "auto",
+        "",
+        "Whether new buckets are spread over the partitions of the metadata. `auto` spreads them on a sharded Vitess "
+        "keyspace, and `always` prepares for one. Data is deduplicated only within a partition.",
         rare=True,
     )
     metadata_replicas: int = setting(

@@ -6,7 +6,7 @@ These methods work also while the metadata store refuses the database. They rais
 from collections.abc import Callable
 from typing import Protocol
 
-from app.core.cluster.database import DatabaseMark, FoundDatabase
+from app.core.cluster.database import DatabaseMark, FoundDatabase, ShardChecks
 from app.core.cluster.versions import ControlVersion
 from app.core.garbage_collection import Pause
 
@@ -15,11 +15,19 @@ class ClusterDatabase(Protocol):
     """The database as one process of a gateway sees it."""
 
     def verify(self) -> DatabaseMark:
-        """Check the database now; its id and position. Raises WrongDatabase."""
+        """Check the database now, or the first of several shards; its id and positions. Raises WrongDatabase."""
+        ...
+
+    def verify_others(self) -> ShardChecks:
+        """Check all shards but the first now. Raises nothing."""
+        ...
+
+    def prepare_partitions(self) -> None:
+        """Give the partitions the identity of the database, unless that was done before. Call it after `verify`."""
         ...
 
     def make_durable(self, mark: DatabaseMark) -> None:
-        """Ensure that a crash of the database cannot undo `mark`, a result of `verify`. Call before recording it."""
+        """Ensure that a crash of the database cannot undo `mark`, a result of a check. Call before recording it."""
         ...
 
     def find(self) -> FoundDatabase:
@@ -64,5 +72,7 @@ class ClusterDatabase(Protocol):
 
     def accept(self, pause: Pause) -> DatabaseMark:
         """In one transaction: pause garbage collection, give a database without an id the cluster's, and move it to an
-        era above every position known here. A copy of a cluster also claims and isolates it. Returns its new mark."""
+        era above every position known here. A copy of a cluster also claims and isolates it. Returns its new mark.
+
+        Every shard must respond. Raises WrongDatabase if one has the partitions of another shard or database."""
         ...

@@ -4,6 +4,8 @@ Rules for every implementation (the suites in tests/contract check them):
 - All changes of one method are one transaction, durable (fsync) on return.
 - Reads see every change acknowledged before they began, by any process (strong read-after-write).
 - A call blocks only its own greenlet. Methods raise subclasses of StoreError, and what a check passed in raises.
+- A bucket's contents, uploads and snapshots must have ids of its partition (app/core/partitions.py). A method that
+  concerns several shards is one transaction on each, and raises if a shard that it needs fails.
 - Callers pass the time; no method reads a clock.
 - Callers pass the `limit` of every page.
 - Data that a snapshot needs is released only with the last such snapshot (app/ports/snapshots.py).
@@ -39,6 +41,7 @@ from app.core.model import (
     Version,
     VersionRef,
 )
+from app.core.partitions import Shard
 from app.core.placement.savings import ChunkTotals
 from app.core.space.measurements import QueuedBlobs, ReleaseSample
 from app.ports.search import ObjectScans
@@ -219,7 +222,14 @@ class MetadataStore(SnapshotStore, Protocol):
     def scans(self) -> ObjectScans:
         """The scans for search and folder sizes."""
 
+    def by_shard(self) -> Mapping[Shard, "MetadataStore"]:
+        """For each shard, a store whose sweeps, scans of buckets and leases use only that shard. Notes stay shared."""
+
     # --- buckets
+    def bucket_place(self, bucket: Bucket, source_id: BucketId = b"") -> Bucket:
+        """A new bucket with its id moved to the partition in which it must be created. `source_id`: a bucket whose
+        data it will share, if its name has not been in another partition before."""
+
     def bucket_create(self, bucket: Bucket) -> None:
         """Raises Conflict when any account has a bucket of this name."""
 
@@ -418,8 +428,9 @@ class MetadataStore(SnapshotStore, Protocol):
         """Remove an upload in progress and release its parts. Raises Missing when it is gone or completed."""
 
     # --- intents and chunk references
-    def chunks_live(self, chunk_ids: Sequence[ChunkId]) -> dict[ChunkId, BlobId]:
-        """The blobs of those chunks that are live now. Only a hint: nothing is locked."""
+    def chunks_live(self, chunk_ids: Sequence[ChunkId], ref_id: RefId = b"") -> dict[ChunkId, BlobId]:
+        """The blobs of those chunks that are live now. Only a hint: nothing is locked. `ref_id`: of a content of their
+        partition; without it, all shards are asked."""
 
     def intent_open(self, ref_id: RefId, expires_ms: int) -> None:
         """Announce a write that will reference chunks until `expires_ms`."""
@@ -438,9 +449,9 @@ class MetadataStore(SnapshotStore, Protocol):
         when the write's reference is gone.
         """
 
-    def chunk_replace(self, chunk_id: ChunkId, old: BlobId, new: BlobId) -> BlobId | None:
+    def chunk_replace(self, chunk_id: ChunkId, old: BlobId, new: BlobId, ref_id: RefId = b"") -> BlobId | None:
         """Store a live chunk in the blob `new`, durable already, instead of `old`, which is queued for removal.
-        Manifests keep naming `old`.
+        Manifests keep naming `old`. `ref_id`: as in `chunks_live`.
 
         Returns the blob that holds the chunk: another one when it was replaced before (then `new` is queued), None
         when the chunk is not live. Raises Conflict when `new` was collected as an orphan.
@@ -466,7 +477,8 @@ class MetadataStore(SnapshotStore, Protocol):
         """Abort expired intents. Returns how many."""
 
     def blobs_due(self, now_ms: int, limit: int) -> list[BlobId]:
-        """Queued blobs whose grace period is over, and whose chunk is known and does not name them."""
+        """Queued blobs whose grace period is over, and whose chunk is known and does not name them. While a shard
+        fails, those of the others, if they have any."""
 
     def blobs_queued(self, blob_ids: Sequence[BlobId]) -> dict[BlobId, int]:
         """When each of these blobs is due for deletion, if it is queued."""
@@ -580,14 +592,19 @@ class MetadataStore(SnapshotStore, Protocol):
         """The contents and writes that refer to a chunk, by id > `after`."""
 
     # --- durable queues and notes of background work
-    def tasks_put(self, queue: str, tasks: Sequence[Task]) -> None:
-        """Queue tasks. A task replaces a queued one of the same id, which is how a retry is postponed."""
+    def tasks_put(self, queue: str, tasks: Sequence[Task], bucket_id: BucketId = b"") -> None:
+        """Queue tasks. A task replaces a queued one of the same id, which is how a retry is postponed. Events are
+        queued in the partition of `bucket_id`, and postponed by `tasks_update`."""
+
+    def tasks_update(self, queue: str, tasks: Sequence[Task]) -> None:
+        """Replace those of these tasks that are queued."""
 
     def tasks_add(self, queue: str, tasks: Sequence[Task]) -> None:
         """Queue tasks, except those whose ids are queued."""
 
     def tasks_due(self, queue: str, now_ms: int, limit: int) -> list[Task]:
-        """Due tasks, the longest waiting first. They stay queued until `tasks_done`."""
+        """Due tasks, the longest waiting first. They stay queued until `tasks_done`. Events and moves to tiers are
+        returned even while a shard fails, if the others have any."""
 
     def tasks_get(self, queue: str, task_ids: Sequence[bytes]) -> list[Task]:
         """Those of these tasks that are queued."""

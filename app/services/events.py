@@ -65,7 +65,7 @@ def announce_read(store: MetadataStore, call: RequestContext, bucket: Bucket, ev
         with warn_on_error("event dropped", StoreError, bucket=bucket.name):
             for queue, tasks in announce(version).items():
                 if tasks:
-                    store.tasks_put(queue, tasks)
+                    store.tasks_put(queue, tasks, bucket.bucket_id)
 
 
 def with_present_watchers(
@@ -258,7 +258,7 @@ class EventDelivery:
         if dropped:
             self._store.tasks_done(EVENT_QUEUE, dropped)
         if denied:
-            self._store.tasks_put(EVENT_QUEUE, denied)
+            self._store.tasks_update(EVENT_QUEUE, denied)
         return tasks_by_target
 
     def _deliver(self, due: list[Task], now_ms: int) -> int:
@@ -284,7 +284,7 @@ class EventDelivery:
             task._replace(due_ms=due_ms) for arn, due_ms in postponed.items() for task, _ in tasks_by_target[arn]
         ]
         if waiting:
-            self._store.tasks_put(EVENT_QUEUE, waiting)
+            self._store.tasks_update(EVENT_QUEUE, waiting)
         return delivered
 
     def _plan(self, arn: str, records: int, now_ms: int) -> int:
@@ -302,7 +302,7 @@ class EventDelivery:
         if done:
             self._store.tasks_done(EVENT_QUEUE, done)
         if again:
-            self._store.tasks_put(EVENT_QUEUE, again)
+            self._store.tasks_update(EVENT_QUEUE, again)
         return len(done)
 
     def _deliver_to_target(self, arn: str, tasks: list[tuple[Task, QueuedEvent]]) -> list[_Outcome]:

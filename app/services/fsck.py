@@ -16,7 +16,8 @@ from app.core.cluster import ClusterState
 from app.core.content_checks import verify_inline
 from app.core.encryption import stored_size
 from app.core.errors import Corrupt, Missing, Unavailable
-from app.core.model import BlobId, BucketId, ChunkId, ContentPage, Part, ReferencedBlob, Version, id_time_ms
+from app.core.model import BlobId, BucketId, ChunkId, ContentPage, Part, ReferencedBlob, Version
+from app.core.partitions import created_ms_of
 from app.core.s3.versions import version_ref_of, version_text
 from app.core.snapshot_model import DataHolder, HolderCursor
 from app.ports.metadata import MetadataStore
@@ -297,7 +298,7 @@ class ConsistencyCheck:
     def _find_orphans(self) -> None:
         newest_ms = self._sources.now_ms() - limits.ORPHAN_SECONDS_MIN * 1000
         for name in self._chunks.names():
-            if name.blob_id in self._blobs or id_time_ms(name.ref_id) > newest_ms:
+            if name.blob_id in self._blobs or created_ms_of(name.ref_id) > newest_ms:
                 continue
             is_held = self._store.blobs_queued([name.blob_id]).get(name.blob_id, 0) >= HELD_MS
             if not is_held and not self._is_referenced_now(name.chunk_id, name.blob_id):

@@ -52,11 +52,17 @@ class Readiness:
         yield from codes.WORKERS_UNAVAILABLE.each([self._unreachable()])
 
     def _unwritable(self) -> str:
-        try:
-            self._store.lease_take(f"ready/{self._holder}", self._holder, now_ms(), 1_000)
-        except StoreError as error:
-            return f"the metadata store cannot be written: {type(error).__name__}{self._cause(error)}"
-        return ""
+        """One shard is enough: a load balancer must not drop every gateway because another one is down."""
+        reason = ""
+        for shard, store in self._store.by_shard().items():
+            name = f"ready/{self._holder}" + (f"/{shard.name}" if shard.first else "")
+            try:
+                store.lease_take(name, self._holder, now_ms(), 1_000)
+            except StoreError as error:
+                reason = f"the metadata store cannot be written: {type(error).__name__}{self._cause(error)}"
+            else:
+                return ""
+        return reason
 
     def _cause(self, error: StoreError) -> str:
         """Only for SQLite: /ready is public, and the errors of a database server name its address and user."""

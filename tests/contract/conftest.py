@@ -9,9 +9,10 @@ from app.adapters.metadata.mysql import MysqlStore
 from app.adapters.metadata.store import SqliteStore
 from app.core.model import Versioning
 from app.ports.metadata import MetadataStore
-from tests.support import sql_server
+from tests.support import shards, sql_server
 from tests.support.empty_database import ensure_database
 from tests.support.metadata_values import bucket
+from tests.support.partition_check import misplaced_rows
 from tests.support.version_stacks import switch
 
 
@@ -26,6 +27,10 @@ def server_store(_: Path) -> MetadataStore:
     return MysqlStore(sql_server.shared().url(), 16)
 
 
+def sharded_store(_: Path) -> MetadataStore:
+    return MysqlStore(shards.wiped_url(), 16)
+
+
 def pytest_ignore_collect(collection_path: Path) -> bool | None:
     """What only MySQL or Vitess does is tested only there. None leaves the decision to others."""
     if collection_path.name == "test_vitess.py":
@@ -36,15 +41,18 @@ def pytest_ignore_collect(collection_path: Path) -> bool | None:
 
 ON_SERVER = pytest.param(server_store, id=sql_server.ON.partition("-")[0], marks=pytest.mark.system)
 """In one worker of pytest-xdist, so that one server serves them all."""
+ON_SHARDS = pytest.param(sharded_store, id="shards", marks=pytest.mark.system)
 
 
-@pytest.fixture(params=[pytest.param(sqlite_store, id="sqlite"), ON_SERVER])
+@pytest.fixture(params=[pytest.param(sqlite_store, id="sqlite"), ON_SERVER, ON_SHARDS])
 def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[MetadataStore]:
     make: Callable[[Path], MetadataStore] = request.param
     store = make(tmp_path)
     store.bucket_create(bucket())
     yield store
     store.close()
+    if make is sharded_store:
+        assert not misplaced_rows(shards.shared_url())
 
 
 @pytest.fixture

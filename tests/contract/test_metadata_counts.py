@@ -106,7 +106,11 @@ def test_totals_are_counted_again_after_a_rolling_upgrade(filled: SqliteStore) -
     builder = TotalsBuilder(filled, Lease(filled, "totals", "new", int, 1_000))
     filled.note_put("reads/old", b"0 0")
     builder.run()
-    filled._database.change(lambda db: db.execute("INSERT INTO chunk VALUES (?, 'L', ?, 1)", (bytes(32), new_id())))
+    filled._database.change(
+        lambda db: db.execute(
+            "INSERT INTO chunk (chunk_id, state, blob_id, length) VALUES (?, 'L', ?, 1)", (bytes(32), new_id())
+        )
+    )
     assert (filled.chunk_totals().chunks, are_totals_provisional(filled)) == (CHUNKS + 2, True)
     filled.note_put("totals/gateway/old", b"0")
     builder.run()

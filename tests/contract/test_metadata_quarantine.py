@@ -2,7 +2,8 @@
 
 from app.core import limits
 from app.core.garbage_collection import ExpiredBlob, QuarantinedBlob, QuarantineTotals
-from app.core.model import FoundBlob, id_time_ms
+from app.core.model import FoundBlob
+from app.core.partitions import created_ms_of
 from app.ports.metadata import MetadataStore
 from tests.support.metadata_values import chunk, chunked, entry, new_id
 
@@ -23,7 +24,7 @@ def test_quarantine_keeps_the_first_time_and_reports_the_chunk(store: MetadataSt
     duplicate, alone = FoundBlob(new_id(), live.chunk_id, new_id()), FoundBlob(new_id(), chunk("alone"), new_id())
     store.quarantine_put([QuarantinedBlob(duplicate, 10)], 5)
     store.quarantine_put([QuarantinedBlob(duplicate, 10), QuarantinedBlob(alone, 20)], 7)
-    assert store.quarantine_totals(0) == QuarantineTotals(2, 30, id_time_ms(duplicate.ref_id))
+    assert store.quarantine_totals(0) == QuarantineTotals(2, 30, created_ms_of(duplicate.ref_id))
     assert store.quarantine_expired(6, 10) == [ExpiredBlob(duplicate, live.blob_id, True)]
     store.quarantine_extend([duplicate.blob_id], 9)
     assert store.quarantine_expired(8, 10) == [ExpiredBlob(alone, None, False)]

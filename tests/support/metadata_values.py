@@ -4,16 +4,17 @@ import itertools
 import os
 
 from app.core.model import Attributes, Bucket, ChunkEntry, ChunkId, Content, Part, RefId, Upload, Version
+from app.core.partitions import beside
 from app.core.snapshot_model import Snapshot
 from app.ports.metadata import Commit, MetadataStore, PartCommit
 
-BUCKET = b"B" * 16
+BUCKET = b"B" * 16  # in partition 66
 OWNER = "o" * 64
 _ids = itertools.count(1)
 
 
-def new_id() -> bytes:
-    return next(_ids).to_bytes(6, "big") + os.urandom(10)
+def new_id(owner_id: bytes = BUCKET) -> bytes:
+    return beside(next(_ids).to_bytes(6, "big") + os.urandom(10), owner_id)
 
 
 def bucket(name: str = "bucket", bucket_id: bytes = BUCKET, owner: str = OWNER) -> Bucket:
@@ -38,7 +39,7 @@ def marker(key: bytes, bucket_id: bytes = BUCKET) -> Version:
 
 
 def inline(key: bytes, data: bytes = b"data", bucket_id: bytes = BUCKET) -> Commit:
-    ref_id = new_id()
+    ref_id = new_id(bucket_id)
     return Commit(version(key, ref_id, len(data), bucket_id), Content(ref_id, len(data), data))
 
 
@@ -51,11 +52,11 @@ def chunked(key: bytes, *entries: ChunkEntry, uploaded: bool = True) -> Commit:
 
 
 def upload(key: bytes = b"key", bucket_id: bytes = BUCKET) -> Upload:
-    return Upload(new_id(), bucket_id, key, OWNER, 3, Attributes(metadata={"a": "b"}))
+    return Upload(new_id(bucket_id), bucket_id, key, OWNER, 3, Attributes(metadata={"a": "b"}))
 
 
 def part(upload_id: RefId, number: int, *entries: ChunkEntry, data: bytes = b"part") -> PartCommit:
-    ref_id = new_id()
+    ref_id = new_id(upload_id or BUCKET)
     if not entries:
         content = Content(ref_id, len(data), data)
     else:
@@ -65,7 +66,7 @@ def part(upload_id: RefId, number: int, *entries: ChunkEntry, data: bytes = b"pa
 
 
 def snapshot(name: str, bucket_id: bytes = BUCKET) -> Snapshot:
-    return Snapshot(bucket_id, "", new_id(), name, 7)
+    return Snapshot(bucket_id, "", new_id(bucket_id), name, 7)
 
 
 def sweep(store: MetadataStore, limit: int = 256) -> None:

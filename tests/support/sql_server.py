@@ -94,12 +94,18 @@ class SqlServer:
     def make(self, database: str = "zapfs") -> str:
         """A migrated database; its URL."""
         connection = self.connect("mysql")
-        connection.cursor().execute(f"CREATE DATABASE {database}")
+        connection.cursor().execute(f"CREATE DATABASE `{database}`")
         mysql.drop_connection(connection)
         connection = self.connect(database)
         migrate_mysql(connection.cursor())
         mysql.drop_connection(connection)
         return self.url(database)
+
+    def make_sharded(self, database: str, shards: Sequence[str]) -> str:
+        """A migrated database for each shard, named DATABASE:SHARD; their common URL."""
+        for shard in shards:
+            self.make(f"{database}:{shard}")
+        return f"{self.url(database)}&shards={','.join(shards)}"
 
     def wipe(self, database: str = "zapfs") -> None:
         """Every row goes."""

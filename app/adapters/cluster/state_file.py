@@ -152,6 +152,8 @@ class StateCodec:
         }
         if state.database_position:
             head["database_position"] = state.database_position
+        if state.partition_positions:
+            head["partition_positions"] = state.partition_positions
         if state.origin != NO_ORIGIN:
             head["origin"] = to_json(state.origin)
         if state.imported:
@@ -217,6 +219,7 @@ class StateCodec:
             cluster_id=cluster_id,
             database_id=database_id,
             database_position=int(head.get("database_position", 0)),
+            partition_positions=tuple(map(int, head.get("partition_positions", ()))),
             silences=tuple(map(from_json_reader(Silence), head.get("silences", ()))),
             managers=managers,
             placement=placement,

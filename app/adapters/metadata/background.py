@@ -24,6 +24,7 @@ from app.core.backup.holds import HELD_MS
 from app.core.errors import Conflict, Missing
 from app.core.limits import BLOB_QUEUE_AHEAD_MS_MAX
 from app.core.model import BlobId, ChunkEntry, ChunkId, FoundBlob, GcCounts, ReferencedBlob, RefId, Task
+from app.core.partitions import partition_of
 from app.ports.metadata import EVENT_QUEUE, ChunkMove, CountCursor
 
 KEPT: Final = (  # finds a row if the blob is its chunk's, or if its write attempt still references the chunk
@@ -83,10 +84,10 @@ def blobs_queue_orphans(db: SqlSession, claims: Sequence[FoundBlob], not_before_
 
 def references_scrub_step(
     db: SqlSession, after: tuple[ChunkId, RefId] | None, limit: int
-) -> tuple[int, tuple[ChunkId, RefId] | None]:
-    """Check `limit` references, and count those whose attempt has no intent, content or outbox row.
+) -> tuple[list[tuple[ChunkId, RefId]], tuple[ChunkId, RefId] | None]:
+    """Check `limit` references, and find those whose attempt has no intent, content or outbox row.
 
-    No transaction leaves such a reference, so it shows damage, and it is kept. Returns how many, and the reference to
+    No transaction leaves such a reference, so it shows damage, and it is kept. Returns them, and the reference to
     continue after; None after the last.
     """
     rows = db.execute(
@@ -96,7 +97,8 @@ def references_scrub_step(
         "FROM chunk_ref r WHERE (r.chunk_id, r.ref_id) > (?, ?) ORDER BY r.chunk_id, r.ref_id LIMIT ?",
         (*(after or (b"", b"")), limit),
     ).fetchall()
-    return sum(not alive for _, _, alive in rows), (rows[-1][0], rows[-1][1]) if len(rows) == limit else None
+    ownerless = [(chunk_id, ref_id) for chunk_id, ref_id, is_alive in rows if not is_alive]
+    return ownerless, (rows[-1][0], rows[-1][1]) if len(rows) == limit else None
 
 
 def chunk_move(db: SqlSession, move: ChunkMove) -> None:
@@ -158,6 +160,7 @@ def _queue_orphan(db: SqlSession, claim: FoundBlob, not_before_ms: int) -> bool:
     A commit publishes a chunk first and then reads the queue. So of two concurrent transactions at least one sees the
     other, also when the chunk has no row that could be locked.
     """
+    db.partition = partition_of(claim.ref_id)
     if not references.queue_blob(db, claim.chunk_id, claim.blob_id, not_before_ms):
         return False
     db.execute("SELECT 1 FROM chunk WHERE chunk_id = ?" + FOR_UPDATE, (claim.chunk_id,))
@@ -183,6 +186,12 @@ def tasks_add(db: SqlSession, queue: str, tasks: Sequence[Task]) -> None:
         "INSERT INTO task (queue, task_id, due_ms, body) VALUES (?, ?, ?, ?) ON CONFLICT DO NOTHING",
         [(queue, *task) for task in tasks],
     )
+
+
+def tasks_update(db: SqlSession, queue: str, tasks: Sequence[Task]) -> None:
+    """Change those of these tasks that a queue has."""
+    rows = [(task.due_ms, task.body, queue, task.task_id) for task in sorted(tasks)]
+    db.executemany("UPDATE task SET due_ms = ?, body = ? WHERE queue = ? AND task_id = ?", rows)
 
 
 def tasks_due(db: SqlSession, queue: str, now_ms: int, limit: int) -> list[Task]:

@@ -13,8 +13,9 @@ import struct
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
-from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar
+from typing import Any, Concatenate, Final, Generic, ParamSpec, Protocol, TypeVar
 
+from app.core.errors import StoreError
 from app.core.limits import ATTRIBUTES_SHARED_CHARS_MAX, ATTRIBUTES_SHARED_MAX
 from app.core.model import (
     NO_LOCK,
@@ -37,6 +38,7 @@ from app.core.model import (
     Version,
     Versioning,
 )
+from app.core.partitions import Shard
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -69,7 +71,18 @@ class Result(Protocol):
 
 
 class SqlSession(Protocol):
-    """One transaction, or a connection that only reads."""
+    """One transaction, or a connection that only reads. On MySQL, every row that it inserts is in `partition`, which
+    may be changed to any other of `shard`."""
+
+    partition: int
+
+    @property
+    def shard(self) -> Shard:
+        """The shard on which it runs, as last listed."""
+
+    def require_shard(self) -> None:
+        """Raises Unavailable unless the earlier statements see all of `shard`. The operation is then repeated on the
+        shard that has replaced it. On Vitess, it shares a round trip with the waiting statements."""
 
     def execute(self, statement: str, values: Values = ..., /) -> Result:
         """Run a statement, with `?` or `:name` for values. Statements take effect in the order of the calls."""
@@ -119,6 +132,38 @@ class Database(Protocol):
 
     def close(self) -> None:
         """Finish running operations. Later calls raise Unavailable."""
+
+
+class ShardResults(Generic[T]):
+    """The outcome of an operation on each of several shards, in their order."""
+
+    def __init__(self, outcomes: Mapping[Shard, T | StoreError]) -> None:
+        self.results = {shard: outcome for shard, outcome in outcomes.items() if not isinstance(outcome, StoreError)}
+        self.errors = {shard: outcome for shard, outcome in outcomes.items() if isinstance(outcome, StoreError)}
+
+    def all(self) -> list[T]:
+        """The results. Raises the error of a shard that failed: such a shard is never taken for empty."""
+        for error in self.errors.values():
+            raise error
+        return list(self.results.values())
+
+
+class Partitions(Protocol):
+    """A MySQL database as its partitions, on one shard or several."""
+
+    @property
+    def listed(self) -> tuple[Shard, ...]:
+        """The shards as last listed, in order."""
+
+    def shard_of(self, partition: int) -> Shard:
+        """The shard of a partition as last listed."""
+
+    def database(self, partition: int) -> Database:
+        """Runs operations in a partition, on whichever shard has it. They also see the other partitions there."""
+
+    def on_each(self, work: Callable[[Shard], T], within: range | None = None) -> ShardResults[T]:
+        """Call `work` concurrently for all shards, or for those with any of the partitions `within`. If the shards
+        change meanwhile, it is called again for the new ones."""
 
 
 class BucketResolver(Protocol):

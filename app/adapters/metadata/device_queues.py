@@ -1,10 +1,10 @@
 """SQL of the deletions that wait for a device. The caller begins and commits the transaction.
 
 The row of `blob_gc` remains the only authority to delete a blob: a task of a device merely says where to try again.
-Formats: app/core/device_queues.py.
+Tasks and totals are in partition 0. Formats: app/core/device_queues.py.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
 from app.adapters.metadata.background import UNPROVEN, blobs_removed, note_put, notes_scan, tasks_add, tasks_done
@@ -18,12 +18,43 @@ _TASKS: Final = "task INDEXED BY sqlite_autoindex_task_1 WHERE queue = ? AND tas
 _DEVICES_MAX: Final = 1_000_000
 
 
+OnRows = Callable[[SqlSession, Callable[[SqlSession, Collection[BlobId]], int], Collection[BlobId]], int]
+"""Applies an operation to the rows that these blobs have in `blob_gc`, on whichever shards; the sum of its results."""
+
+
+def in_session(
+    db: SqlSession, operation: Callable[[SqlSession, Collection[BlobId]], int], blob_ids: Collection[BlobId]
+) -> int:
+    """OnRows for a single shard."""
+    return operation(db, blob_ids)
+
+
 def defer(db: SqlSession, by_device: Mapping[int, Mapping[BlobId, int]], now_ms: int) -> None:
     """See MetadataStore.deletions_defer."""
+    add_tasks(db, by_device, now_ms)
+    _mark_waiting(db, {blob_id for sizes in by_device.values() for blob_id in sizes})
+
+
+def leave_to_tasks(db: SqlSession, by_device: Mapping[int, Collection[BlobId]], on_rows: OnRows) -> None:
+    """The rest of `defer` on several shards, once `add_tasks` is committed. A blob whose task was finished meanwhile
+    stays due, because nothing would end its wait."""
     _lock_queues(db)
-    blob_ids = {blob_id for sizes in by_device.values() for blob_id in sizes}
+    results = [
+        execute_for(db, f"SELECT task_id FROM {_TASKS}", blob_ids, queue_of(device))
+        for device, blob_ids in by_device.items()
+    ]
+    on_rows(db, _mark_waiting, {blob_id for result in results for (blob_id,) in rows_of(result)})
+
+
+def _mark_waiting(db: SqlSession, blob_ids: Collection[BlobId]) -> int:
     update = f"UPDATE blob_gc SET not_before_ms = {WAITING_MS} WHERE blob_id = ? AND not_before_ms < {WAITING_MS}"
     db.executemany(update, zip(sorted(blob_ids)))
+    return len(blob_ids)
+
+
+def add_tasks(db: SqlSession, by_device: Mapping[int, Mapping[BlobId, int]], now_ms: int) -> None:
+    """The first part of `defer`."""
+    _lock_queues(db)
     totals = _totals(db)
     for device, sizes in by_device.items():
         queue = queue_of(device)
@@ -40,8 +71,8 @@ def waiting(db: SqlSession, blob_ids: Collection[BlobId]) -> list[BlobId]:
     return [blob_id for (blob_id,) in rows_of(execute_for(db, statement, blob_ids))]
 
 
-def finish(db: SqlSession, device: int, blob_ids: Sequence[BlobId]) -> int:
-    """See MetadataStore.deletions_finish."""
+def finish(db: SqlSession, device: int, blob_ids: Sequence[BlobId], on_rows: OnRows = in_session) -> int:
+    """See MetadataStore.deletions_finish. Other shards commit first: a task without its row is finished again."""
     _lock_queues(db)
     queue = queue_of(device)
     sizes = rows_of(execute_for(db, f"SELECT body FROM {_TASKS}", blob_ids, queue))
@@ -55,8 +86,12 @@ def finish(db: SqlSession, device: int, blob_ids: Sequence[BlobId]) -> int:
 
     results = [execute_for(db, f"SELECT task_id FROM {_TASKS}", blob_ids, queue_of(other)) for other in totals]
     elsewhere = {blob_id for result in results for (blob_id,) in rows_of(result)}
+    return on_rows(db, _remove_waiting, set(blob_ids) - elsewhere)
+
+
+def _remove_waiting(db: SqlSession, blob_ids: Collection[BlobId]) -> int:
     statement = f"SELECT g.blob_id FROM {_ROWS} AND g.not_before_ms = {WAITING_MS}"
-    removed = [blob_id for (blob_id,) in rows_of(execute_for(db, statement, set(blob_ids) - elsewhere))]
+    removed = [blob_id for (blob_id,) in rows_of(execute_for(db, statement, blob_ids))]
     blobs_removed(db, removed)
     return len(removed)
 

@@ -1,6 +1,6 @@
 """SQL that postpones queued deletions for backups and reads. The caller begins and commits the transaction."""
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 from app.adapters.metadata.background import note_put
 from app.adapters.metadata.database import FOR_UPDATE, SqlSession
@@ -27,22 +27,41 @@ def contents_released(db: SqlSession, ref_ids: Collection[RefId]) -> set[RefId]:
 def hold(db: SqlSession, queue: str, number: int, sizes: Mapping[bytes, int]) -> None:
     """See MetadataStore.deletions_hold."""
     note, total = _lock_total(db, queue, number)
+    note_put(db, note, b"%d" % (total + postpone(db, queue, number, sizes)))
+
+
+def postpone(db: SqlSession, queue: str, number: int, sizes: Mapping[bytes, int]) -> int:
+    """The part of `hold` that each shard does. Returns the bytes that it has postponed."""
     table, key, due, scope, values = _columns(queue)
     statement = f"UPDATE {table} SET {due} = ? WHERE {scope}{key} = ? AND {due} < ?"
     results = {one: db.execute(statement, (HELD_MS + number, *values, one, HELD_MS)) for one in sorted(sizes)}
-    note_put(db, note, b"%d" % (total + sum(sizes[one] for one, result in results.items() if result.rowcount)))
+    return sum(sizes[one] for one, result in results.items() if result.rowcount)
 
 
-def release_step(db: SqlSession, queue: str, number: int, limit: int) -> int:
-    """See MetadataStore.deletions_release_step."""
+def add_to_total(db: SqlSession, queue: str, number: int, size: int) -> None:
+    """The part of `hold` that the first shard does. The deletions of a hold are released only while it has a total."""
+    note, total = _lock_total(db, queue, number)
+    note_put(db, note, b"%d" % (total + size))
+
+
+def release_step(
+    db: SqlSession, queue: str, number: int, limit: int, on_others: Callable[[SqlSession], list[int]] | None = None
+) -> int:
+    """See MetadataStore.deletions_release_step. `on_others` runs `make_due` on the other shards."""
     note, _ = _lock_total(db, queue, number)
+    released = [make_due(db, queue, number, limit), *(on_others(db) if on_others else ())]
+    if max(released) < limit:
+        note_put(db, note, None)
+    return sum(released)
+
+
+def make_due(db: SqlSession, queue: str, number: int, limit: int) -> int:
+    """The part of `release_step` that each shard does."""
     table, key, due, scope, values = _columns(queue)
     held = (*values, HELD_MS + number)
     rows = db.execute(f"SELECT {key} FROM {table} WHERE {scope}{due} = ? LIMIT ?", (*held, limit)).fetchall()
     statement = f"UPDATE {table} SET {due} = ? WHERE {scope}{due} = ? AND {key} = ?"
     db.executemany(statement, [(-number, *held, one) for (one,) in rows])
-    if len(rows) < limit:
-        note_put(db, note, None)
     return len(rows)
 
 

@@ -10,10 +10,10 @@ Manual: docs/internals/metadata.md, sections "One set of statements" and "MySQL 
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from time import monotonic
-from typing import Any, Concatenate, Final, ParamSpec, TypeVar, cast
+from typing import Any, Final, TypeVar, cast
 from zlib import crc32
 
 import gevent
@@ -22,8 +22,9 @@ from gevent.event import Event
 from pymysql.cursors import Cursor
 
 from app.adapters.metadata import references
-from app.adapters.metadata.database import SqlSession, Values
+from app.adapters.metadata.database import Database, SqlSession, Values
 from app.adapters.metadata.mysql_address import MysqlAddress as MysqlAddress
+from app.adapters.metadata.mysql_address import keyspace_target
 from app.adapters.metadata.mysql_address import parse_mysql_url as parse_mysql_url
 from app.adapters.metadata.mysql_connection import (
     Connection,
@@ -38,18 +39,23 @@ from app.adapters.metadata.mysql_dialect import render_statement
 from app.adapters.metadata.mysql_errors import (
     ReadOnlyServer,
     ShardedKeyspace,
+    ShardUnreachable,
+    error_text,
     is_connection_lost,
     is_read_only,
     is_retryable,
+    is_routing_error,
     store_error,
 )
 from app.adapters.metadata.mysql_group_commit import FOOTPRINTS, BatchFormer, Footprint
 from app.adapters.metadata.mysql_merging import execute_merged
 from app.adapters.metadata.mysql_pool import CallsInProgress, ConnectionPool
-from app.adapters.metadata.mysql_results import run_statements
+from app.adapters.metadata.mysql_results import Outcome, run_statements
 from app.adapters.metadata.mysql_writer import FENCE, WriterLocator
-from app.adapters.metadata.store import SqlStore
-from app.adapters.metadata.vitess import keyspace_shards, without_consolidation
+from app.adapters.metadata.sharded import ShardedStore
+from app.adapters.metadata.shards import ShardRouter
+from app.adapters.metadata.vitess import SHOW_SHARDS, keyspace_shards, shard_names, without_consolidation
+from app.core.cluster.database import shard_title
 from app.core.errors import OutcomeUnknown, Unavailable
 from app.core.limits import (
     BUCKET_TURN_SECONDS_MAX,
@@ -68,10 +74,9 @@ from app.core.limits import (
     SQL_USAGE_SLOTS,
     SWEEP_ROWS,
 )
-from app.core.model import BlobId, Bucket, BucketId, ChunkId
-from app.core.partitions import UNSHARDED, Shard, parse_shards
+from app.core.model import BlobId, Bucket, BucketId, ChunkId, RefId
+from app.core.partitions import UNSHARDED, Shard, parse_shards, partition_of
 
-P = ParamSpec("P")
 T = TypeVar("T")
 
 
@@ -126,8 +131,11 @@ class PendingResult:
 class Pipeline:
     """database.SqlSession on a connection: one transaction, or reads in autocommit mode."""
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: Connection, shard: Shard = UNSHARDED, partition: int = 0) -> None:
         self.connection = connection
+        self.shard = shard
+        self.partition = partition
+        self._target = partition  # Vitess sends all statements to its shard
         self.usage_slot = connection.thread_id() % SQL_USAGE_SLOTS  # type: ignore[no-untyped-call]
         self._texts: list[str] = []
         self._statements: list[str] = []  # as in the source, without values
@@ -140,7 +148,7 @@ class Pipeline:
 
     def execute(self, statement: str, values: Values = (), /) -> PendingResult:
         """See SqlSession. The statement is sent when a result is read, or with the next that must be."""
-        return self._add(render_statement(statement, values), statement)
+        return self._add(render_statement(statement, values, self.partition), statement)
 
     def executemany(self, statement: str, rows: Iterable[Sequence[Any]], /) -> None:
         """See SqlSession. Deletions by primary key share a statement, since their order does not matter."""
@@ -150,7 +158,7 @@ class Pipeline:
                 execute_merged(self, statement, listed[start : start + SWEEP_ROWS])
             return
         for row in rows:
-            self._add(render_statement(statement, row), statement)
+            self._add(render_statement(statement, row, self.partition), statement)
 
     def lock_keys(self, bucket_id: BucketId, *keys: bytes) -> None:
         """See SqlSession. Locks one of SQL_KEY_SLOTS rows for each key, by its hash, in ascending order.
@@ -158,6 +166,20 @@ class Pipeline:
         A key without versions has no row of its own to lock. Keys that share a slot only wait for each other.
         """
         execute_merged(self, _LOCK_SLOT, sorted({(crc32(key, crc32(bucket_id)) % SQL_KEY_SLOTS,) for key in keys}))
+
+    def require_shard(self) -> None:
+        """See SqlSession. vtgate responds by itself, with the list by which it routes."""
+        keyspace = self.connection.keyspace
+        if not keyspace:
+            return
+        self._add(f"USE `{keyspace}`")
+        listed = self._add(SHOW_SHARDS, SHOW_SHARDS)
+        self._add(self._use_target())
+        if self.shard.name not in shard_names(listed, keyspace):
+            raise ShardUnreachable(f"Vitess has replaced shard {self.shard.name} of the metadata database")
+
+    def _use_target(self) -> str:
+        return f"USE `{keyspace_target(self.connection.keyspace, self._target)}`"
 
     def begin(self) -> None:
         """Begin a transaction."""
@@ -188,10 +210,25 @@ class Pipeline:
         """Send the waiting statements in one round trip. Raises the first error; later statements were not executed."""
         if not self._texts:
             return
-        text, statements, results = ";".join(self._texts), self._statements, self._results
+        connection = self.connection
+        texts, statements, results = self._texts, self._statements, self._results
         self._forget()
+        if connection.keyspace and connection.partition != self._target:
+            texts, statements, results = (
+                [self._use_target(), *texts],
+                ["", *statements],
+                [PendingResult(self), *results],
+            )
+        connection.partition = None  # until all statements have succeeded
         self._begun = self._in_transaction
-        for result, outcome in zip(results, run_statements(self.connection, text, statements), strict=True):
+        outcomes: list[Outcome] = []
+        try:
+            run_statements(connection, ";".join(texts), statements, outcomes)
+        except pymysql.MySQLError as error:
+            self.committing &= is_connection_lost(error) or len(outcomes) == len(statements) - 1
+            raise
+        connection.partition = self._target
+        for result, outcome in zip(results, outcomes, strict=True):
             result.set_result(*outcome)
 
     def _forget(self) -> None:
@@ -218,54 +255,40 @@ class _RetryableError(Exception):
 
 
 class MysqlDatabase:
-    """database.Database on MySQL or MariaDB."""
+    """shards.ShardDatabase on MySQL or MariaDB."""
 
-    def __init__(self, pool: ConnectionPool) -> None:
+    def __init__(self, pool: ConnectionPool, shard: Shard) -> None:
         self._pool = pool
+        self._shard = shard
         self._calls = CallsInProgress()
 
-    def change(self, operation: Callable[Concatenate[Pipeline, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
+    def change(self, partition: int, operation: Callable[[SqlSession], T]) -> T:
         """See Database.change. OutcomeUnknown: the connection was lost during COMMIT."""
 
         def transaction(session: Pipeline) -> T:
             session.begin()
-            result = operation(session, *args, **kwargs)
+            result = operation(session)
             session.commit()
             return result
 
-        return self._run(transaction)
+        return self.read(partition, transaction)
 
-    change_aside = change  # other greenlets run during every round trip
-
-    def read(self, query: Callable[Concatenate[Pipeline, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
+    def read(self, partition: int, query: Callable[[Pipeline], T]) -> T:
         """See Database.read."""
-        return self._run(lambda session: query(session, *args, **kwargs))
-
-    read_aside = read
-
-    def change_stamp(self) -> int | None:
-        """Unknown: only a VerifiedDatabase counts changes."""
-        return None
-
-    def shrink_step(self) -> int:
-        """Does nothing: the server manages its own files."""
-        return 0
+        with self._calls:
+            return self._run_with_retries(partition, query)
 
     def close(self) -> None:
         """See Database.close."""
         self._calls.close()
         self._pool.close()
 
-    def _run(self, work: Callable[[Pipeline], T]) -> T:
-        with self._calls:
-            return self._run_with_retries(work)
-
-    def _run_with_retries(self, work: Callable[[Pipeline], T]) -> T:
+    def _run_with_retries(self, partition: int, work: Callable[[Pipeline], T]) -> T:
         """Run `work` until it succeeds, within SQL_TRIES_MAX and SQL_RETRY_SECONDS_MAX. Waits for a new primary."""
         deadline, tries = monotonic() + SQL_RETRY_SECONDS_MAX, 0
         while True:
             try:
-                return self._run_once(work)
+                return self._run_once(partition, work)
             except _RetryableError as error:
                 tries += 1
                 if tries == SQL_TRIES_MAX or monotonic() > deadline:
@@ -277,10 +300,10 @@ class MysqlDatabase:
                 pause_s = SQL_READ_ONLY_RETRY_SECONDS
             gevent.sleep(pause_s)
 
-    def _run_once(self, work: Callable[[Pipeline], T]) -> T:
+    def _run_once(self, partition: int, work: Callable[[Pipeline], T]) -> T:
         """Run `work` on a connection, which is dropped if a transaction stays open, as when the greenlet is killed."""
         connection = self._pool.take()
-        session = Pipeline(connection)
+        session = Pipeline(connection, self._shard, partition)
         sound = False
         try:
             result = work(session)
@@ -288,6 +311,8 @@ class MysqlDatabase:
         except (pymysql.MySQLError, OSError) as error:
             if is_read_only(error):
                 self._pool.forget_primary()
+            elif connection.is_vitess and (is_routing_error(error) or is_connection_lost(error) or session.committing):
+                raise _vitess_error(error, session) from error
             else:
                 sound = not is_connection_lost(error) and _roll_back(session)
             raise _caller_error(error, session.committing) from error
@@ -318,6 +343,14 @@ def _caller_error(error: Exception, committing: bool) -> Exception:
     return _RetryableError(outcome) if is_read_only(error) or is_retryable(error) else outcome
 
 
+def _vitess_error(error: Exception, session: Pipeline) -> Unavailable:
+    """Vitess reports a lost tablet as an ordinary error, so no error in response to COMMIT proves a rollback."""
+    text = f"{shard_title(session.shard)}: {error_text(error)}"
+    if session.committing:
+        return OutcomeUnknown(f"the outcome of the commit is unknown: {text}")
+    return ShardUnreachable(text)
+
+
 def connect(address: MysqlAddress, response_s: int = SQL_RESPONSE_SECONDS_MAX) -> Connection:
     """Open one connection to the writer, outside the pool. Raises as WriterLocator.connect."""
     locator = WriterLocator(address, lambda server: connect_server(server, response_s))
@@ -336,6 +369,8 @@ def cursor(address: MysqlAddress) -> Iterator[Cursor]:
     """A connection of its own for one task, such as a migration, with a long time limit. Raises StoreError."""
     connection = connect(address, SQL_MIGRATION_SECONDS_MAX)
     try:
+        if connection.is_vitess:  # otherwise it ends statements and transactions after 30 s
+            connection.cursor().execute("SET workload = dba")
         yield connection.cursor()
     except (pymysql.MySQLError, OSError) as error:
         raise store_error(error) from error
@@ -357,50 +392,78 @@ def list_shards(address: MysqlAddress) -> tuple[Shard, ...]:
 
 def list_vitess_shards(address: MysqlAddress) -> tuple[Shard, ...]:
     """As `list_shards`, for a database that is known to be in Vitess. It needs none of the shards."""
-    connection = open_connection(address, SQL_PROBE_SECONDS_MAX)
+    *others, last = address.servers
+    for server in others:
+        with suppress(Unavailable):  # any vtgate will do, and the error of the last one is raised
+            return _ask_for_shards(server)
+    return _ask_for_shards(last)
+
+
+def _ask_for_shards(server: MysqlAddress) -> tuple[Shard, ...]:
+    connection = open_connection(server, SQL_PROBE_SECONDS_MAX)
     try:
-        return keyspace_shards(connection, address.database)
+        return keyspace_shards(connection, server.database)
     except (pymysql.MySQLError, OSError) as error:
-        raise connect_error(address, error) from error
+        raise connect_error(server, error) from error
     finally:
         drop_connection(connection)
 
 
-class MysqlStore(SqlStore):
+def _open_pool(address: MysqlAddress, connections: int) -> ConnectionPool:
+    locator = WriterLocator(address, connect_server)
+
+    def connect_pooled() -> Connection:
+        connection = locator.connect()
+        limit_idle_transactions(connection)
+        return connection
+
+    return ConnectionPool(connect_pooled, connections, locator.confirm if address.others else None)
+
+
+def _open_router(address: MysqlAddress, connections: int) -> ShardRouter:
+    """Connects to find out whether the database is in Vitess. There, partitions are addressed even on a single
+    shard, since it may be divided at any time."""
+
+    def open_shard(shard: Shard) -> MysqlDatabase:
+        return MysqlDatabase(_open_pool(address.of_shard(shard), connections), shard)
+
+    if address.shards:
+        return ShardRouter(list_shards(address), partial(list_shards, address), open_shard)
+    pool = _open_pool(address, connections)
+    database = MysqlDatabase(pool, UNSHARDED)
+    with suppress(ShardedKeyspace):  # that is Vitess too
+        if not address.others:  # otherwise a failover may be in progress, and the read waits for it
+            pool.give(pool.take(), sound=True)
+        if not database.read(0, lambda db: db.connection.is_vitess):
+            return ShardRouter([UNSHARDED], lambda: [UNSHARDED], lambda _: database)
+    database.close()
+    return ShardRouter(list_vitess_shards(address), partial(list_vitess_shards, address), open_shard)
+
+
+class MysqlStore(ShardedStore):
     """The MetadataStore on a migrated MySQL or MariaDB database, for any number of gateways. Created after the fork."""
 
     def __init__(self, url: str | MysqlAddress, connections: int) -> None:
-        """Connect to `url` (see `parse_mysql_url`), with a pool of at most `connections`.
+        """Connect to `url` (see `parse_mysql_url`), with a pool of at most `connections` for each shard.
 
         Opens the first connection. Raises Unavailable, UnsupportedServer, ReadOnlyServer.
         """
         address = parse_mysql_url(url) if isinstance(url, str) else url
-        locator = WriterLocator(address, connect_server)
-
-        def connect_pooled() -> Connection:
-            connection = locator.connect()
-            limit_idle_transactions(connection)
-            return connection
-
-        pool = ConnectionPool(connect_pooled, connections, locator.confirm if address.others else None)
-        database = MysqlDatabase(pool)
-        if address.others:  # a failover may be in progress, and this waits for it
-            database.read(lambda _: None)
-        else:
-            pool.give(pool.take(), sound=True)
-        super().__init__(database, FreshBucketResolver())
+        super().__init__(_open_router(address, connections), FreshBucketResolver())
         self._writes = BatchFormer()
         self._lookups = BatchFormer()
 
-    def _write_object(self, operation: Callable[..., T], *args: object) -> T:
+    def _write_object(self, database: Database, operation: Callable[..., T], *args: object) -> T:
         footprint = FOOTPRINTS[operation](*args)
-        return cast(T, self._writes.submit(self._database.change, lambda db: operation(db, *args), footprint))
+        return cast(T, self._writes.submit(database.change, lambda db: operation(db, *args), footprint))
 
-    def chunks_live(self, chunk_ids: Sequence[ChunkId]) -> dict[ChunkId, BlobId]:
-        """See MetadataStore. Concurrent calls share a query."""
+    def chunks_live(self, chunk_ids: Sequence[ChunkId], ref_id: RefId = b"") -> dict[ChunkId, BlobId]:
+        """See MetadataStore. Concurrent calls for one partition share a query."""
+        if not ref_id:
+            return super().chunks_live(chunk_ids)
         query = partial(references.live_blobs, chunk_ids=chunk_ids)
-        footprint = Footprint(b"") if len(chunk_ids) == 1 else None
-        return dict(self._lookups.submit(self._database.read, query, footprint))
+        footprint = Footprint(bytes([partition_of(ref_id)])) if len(chunk_ids) == 1 else None
+        return dict(self._lookups.submit(self._of(ref_id).read, query, footprint))
 
     def close(self) -> None:
         """See MetadataStore."""
@@ -411,9 +474,19 @@ class MysqlStore(SqlStore):
     def lease_take(self, name: str, holder: str, now_ms: int, ttl_ms: int) -> bool:
         """See MetadataStore. The database's clock counts, so that a host whose clock is ahead takes no lease that
         another holds. Only times that no host can have, as in tests, are taken as they are."""
-        clock_ms = self._database.read(_clock_ms)
-        is_time = abs(now_ms - clock_ms) <= CLOCK_DIFFERENCE_MS_MAX
-        return super().lease_take(name, holder, clock_ms if is_time else now_ms, ttl_ms)
+        return super().lease_take(name, holder, self._database_time(now_ms), ttl_ms)
+
+    def outbox_step(self, now_ms: int, grace_ms: int, limit: int) -> int:
+        """See MetadataStore. On several shards any gateway releases, so the database's clock counts here too."""
+        return super().outbox_step(now_ms if self._is_whole() else self._database_time(now_ms), grace_ms, limit)
+
+    def intents_expire_step(self, now_ms: int, limit: int) -> int:
+        """See `outbox_step`."""
+        return super().intents_expire_step(now_ms if self._is_whole() else self._database_time(now_ms), limit)
+
+    def _database_time(self, now_ms: int) -> int:
+        clock_ms = self._own().read(_clock_ms)
+        return clock_ms if abs(now_ms - clock_ms) <= CLOCK_DIFFERENCE_MS_MAX else now_ms
 
 
 def _clock_ms(db: SqlSession) -> int:

@@ -19,7 +19,8 @@ class MysqlAddress:
     `host`, `port`: the first server. `others`: the other servers of a replicated database.
     `ca`: a PEM file of certificates, one of which must have signed the server's. "" does not verify the server.
     `authority`: replaces `ca` with the cluster's authorities as PEM. Their certificates have no host names.
-    `shard`: the one shard of the database that is addressed; see `of_shard`. `shards`: the names of all shards, where
+    `shard`: the one shard of the database that is addressed, and `partition` its first; see `of_shard`.
+    `shards`: the names of all shards, where
     they are databases of one server instead of Vitess's.
     """
 
@@ -34,15 +35,23 @@ class MysqlAddress:
     authority: str = field(default="", repr=False)
     shard: str = ""
     shards: tuple[str, ...] = ()
+    partition: int = 0
 
     def of_shard(self, shard: Shard) -> "MysqlAddress":
         """The address of one of this database's shards."""
-        return replace(self, shard=shard.name)
+        return replace(self, shard=shard.name, partition=shard.first)
+
+    @property
+    def keyspace(self) -> str:
+        """The name of the database without a tablet type."""
+        return self.database.removesuffix("@primary")
 
     @property
     def target(self) -> str:
         """The database that a connection selects."""
-        return f"{self.database.removesuffix('@primary')}:{self.shard}" if self.shard else self.database
+        if not self.shard:
+            return self.database
+        return f"{self.database}:{self.shard}" if self.shards else keyspace_target(self.keyspace, self.partition)
 
     @property
     def servers(self) -> tuple["MysqlAddress", ...]:
@@ -52,7 +61,15 @@ class MysqlAddress:
 
     def __str__(self) -> str:
         servers = self.socket or ",".join(f"{server.host}:{server.port}" for server in self.servers)
-        return f"{servers}/{self.target}"
+        return f"{servers}/{self.database}" + (f":{self.shard}" if self.shard else "")
+
+
+def keyspace_target(keyspace: str, partition: int) -> str:
+    """The name under which Vitess sends statements, unchanged, to whichever shard serves a partition at the time.
+
+    The name of a shard must never be used instead: a shard that was replaced, or does not serve yet, accepts writes.
+    """
+    return f"{keyspace}[{partition:02x}]"
 
 
 def parse_mysql_url(url: str) -> MysqlAddress:

@@ -58,8 +58,10 @@ class _Statement:
 class BatchMember:
     """One operation of a batch, and its database.SqlSession. It ends with a `result` or with a `refusal`."""
 
-    def __init__(self, work: Callable[[SqlSession], Any], usage_slot: int) -> None:
-        self.usage_slot = usage_slot
+    def __init__(self, work: Callable[[SqlSession], Any], db: SqlSession) -> None:
+        self.usage_slot = db.usage_slot
+        self.partition = db.partition
+        self.shard = db.shard
         self.result: Any = None
         self.refusal: Exception | None = None
         self.statements: deque[_Statement] = deque()
@@ -84,6 +86,10 @@ class BatchMember:
         """See SqlSession."""
         self.keys += [(bucket_id, key) for key in keys]
 
+    def require_shard(self) -> None:
+        """See SqlSession."""
+        raise NotBatchable("an operation needs a whole shard")
+
     def advance(self) -> bool:
         """Run the operation until it ends or needs a result. True in the latter case."""
         try:
@@ -106,7 +112,7 @@ class BatchMember:
 
 def run_in_step(db: SqlSession, operations: Sequence[Callable[[SqlSession], Any]]) -> list[BatchMember]:
     """Run operations of one bucket that change different rows. The caller commits. Raises NotBatchable."""
-    waiting = members = [BatchMember(work, db.usage_slot) for work in operations]
+    waiting = members = [BatchMember(work, db) for work in operations]
     try:
         while waiting := [member for member in waiting if member.advance()]:
             for statements, shares in _issue(db, waiting):

@@ -49,6 +49,8 @@ class Connection(pymysql.Connection):
     replication = ReplicationKind.NONE
     is_mariadb = False
     is_vitess = False
+    keyspace = ""  # if it addresses partitions in Vitess
+    partition: int | None = None  # the one that it addresses now, if that is known
     checked_variables: tuple[str, ...] = ()  # those that this server has
     checked_values: object = None  # see `recheck_session`
 
@@ -152,7 +154,11 @@ def prepare_session(connection: Connection, address: MysqlAddress) -> None:
     server = _set_session(connection)
     connection.is_vitess = is_vitess(connection, server)
     if connection.is_vitess:
-        if not address.shard:
+        if address.shard:
+            connection.keyspace = address.keyspace
+            # A transaction that is open during a cut-over would otherwise continue on the new shard.
+            connection.cursor().execute("SET transaction_mode = 'single'")
+        else:
             require_unsharded(connection, address.database)
         del server["collation_connection"]  # that of a pooled connection; the columns have their own collations
     _check_server(server)

@@ -11,10 +11,15 @@ from app.adapters.metadata.database import Values
 from app.core.limits import (
     SQL_STATEMENTS_MAX,
 )
+from app.core.partitions import shard_column
 
 _MARK: Final = "\0"  # encloses the name of a value; no statement contains it
 _VALUE: Final = re.compile(f"{_MARK}(\\w+){_MARK}")
 _ROWS: Final = re.compile(rf"\(([\w., ]+)\) > \(({_MARK}\w+{_MARK}(?:, {_MARK}\w+{_MARK})*)\)")
+_SHARD: Final = "0 /*shard*/"
+_INSERT: Final = re.compile(
+    r"(?P<head>(?:INSERT|REPLACE) INTO \w+ )\((?P<columns>[\w, ]+)\) (?P<source>VALUES \(|SELECT )(?P<rest>.*)"
+)
 _NAMED: Final = re.compile(r":([a-z_]+)")
 _KEY: Final = re.compile(r"\bkey\b")
 _PRIMARY_INDEX: Final = re.compile(r"INDEXED BY (?:sqlite_autoindex_\w+_1|\w+_copy)\b")  # copies exist only in SQLite
@@ -40,17 +45,42 @@ class Repeated(NamedTuple):
     values: Sequence[Values]
 
 
-def render_statement(statement: str, values: Values) -> str:
-    """The statement for MySQL, with its values as literals."""
-    pieces, names = translate_statement(statement)
+def render_statement(statement: str, values: Values, partition: int = 0) -> str:
+    """The statement for MySQL, with its values as literals. The rows that it inserts are in `partition`."""
+    pieces, names = _in_partition(statement, partition) if partition else translate_statement(statement)
     text = [pieces[0]]
     if isinstance(values, Mapping):
         for name, piece in zip(names, pieces[1:], strict=True):
             text += (literal(values[name]), piece)
     else:
         for name, piece in zip(names, pieces[1:], strict=True):
-            text += (literal(values[int(name)]), piece)
+            text += (literal(values[int(name)], partition), piece)
     return "".join(text)
+
+
+@lru_cache(maxsize=32 * SQL_STATEMENTS_MAX)
+def _in_partition(statement: str, partition: int) -> StatementTemplate:
+    pieces, names = translate_statement(with_shard_column(statement))
+    return StatementTemplate(tuple(piece.replace(_SHARD, str(shard_column(partition))) for piece in pieces), names)
+
+
+def with_shard_column(statement: str) -> str:
+    """An insert that also writes the column `shard`, which is 0 in partition 0. Other statements stay as they are.
+
+    It is added here, because no statement can then omit it, and most of SQLite's tables do not have it.
+    """
+    found = _INSERT.fullmatch(statement)
+    if found is None or _SHARD in statement:
+        return statement
+    columns = found["columns"].split(", ")
+    values, end, rest = found["rest"].partition(")" if found["source"] == "VALUES (" else " FROM ")
+    listed = values.split(", ")
+    if "shard" in columns:
+        listed[columns.index("shard")] = _SHARD
+    else:
+        columns.append("shard")
+        listed.append(_SHARD)
+    return f"{found['head']}({', '.join(columns)}) {found['source']}{', '.join(listed)}{end}{rest}"
 
 
 @lru_cache(maxsize=SQL_STATEMENTS_MAX)
@@ -73,7 +103,7 @@ def translate_statement(statement: str) -> StatementTemplate:
     return StatementTemplate(tuple(_KEY.sub("`key`", piece) for piece in pieces[::2]), tuple(pieces[1::2]))
 
 
-def literal(value: Any) -> str:
+def literal(value: Any, partition: int = 0) -> str:
     """A value as an SQL literal. Bytes are hexadecimal, so that neither quoting nor a character set matters."""
     if isinstance(value, bytes):
         return f"x'{value.hex()}'"
@@ -84,7 +114,7 @@ def literal(value: Any) -> str:
     if value is None:
         return "NULL"
     if isinstance(value, Repeated):
-        return value.separator.join([render_statement(value.fragment, each) for each in value.values])
+        return value.separator.join([render_statement(value.fragment, each, partition) for each in value.values])
     raise TypeError(f"no column has values of type {type(value).__name__}")
 
 

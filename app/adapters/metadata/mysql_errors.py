@@ -1,5 +1,6 @@
 """The errors of MySQL, MariaDB and the driver, and the store errors that they become."""
 
+import re
 from typing import Final
 
 import pymysql
@@ -32,6 +33,7 @@ FENCE_COLUMN: Final = "fenced_changes"  # gets NULL on a member of Galera that i
 _NULL_REFUSED: Final = 1048
 NO_TABLES: Final = frozenset({1049, 1146})  # no such database, no such table
 _ROUTING: Final = frozenset({1105, 1317})
+_VITESS_DETAILS: Final = re.compile(r" \(CallerID|: Sql:")  # then it quotes the statement, with the data of objects
 _FULL: Final = frozenset({28, 1021, 1114})
 _CORRUPT: Final = frozenset({126, 127, 1034, 1194, 1195, 1712, 1877})
 
@@ -68,8 +70,8 @@ def is_read_only(error: Exception) -> bool:
 
 
 def is_routing_error(error: Exception) -> bool:
-    """Whether an error from Vitess is its own, and not one that MySQL reported."""
-    return error_code(error) in _ROUTING
+    """Whether an error from Vitess means that a tablet or transaction is gone, so that a retry may succeed."""
+    return error_code(error) in _ROUTING and "row count exceeded" not in error_text(error).lower()
 
 
 def is_retryable(error: Exception) -> bool:
@@ -110,4 +112,5 @@ def error_code(error: Exception) -> int:
 def error_text(error: Exception) -> str:
     """The error's number and the first line of its message. The driver's messages never contain the password."""
     lines = str(error.args[1] if len(error.args) > 1 else error).strip().splitlines()
-    return f"MySQL {error_code(error)}: {lines[0] if lines else type(error).__name__}"
+    message = _VITESS_DETAILS.split(lines[0])[0] if lines else type(error).__name__
+    return f"MySQL {error_code(error)}: {message}"

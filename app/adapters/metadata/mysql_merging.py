@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from app.adapters.metadata import buckets, references, totals, version_stacks
 from app.adapters.metadata.database import FOR_SHARE, VALUE_COLUMNS, Row, SqlSession
-from app.adapters.metadata.mysql_dialect import Repeated
+from app.adapters.metadata.mysql_dialect import Repeated, with_shard_column
 from app.core.limits import SQL_STATEMENTS_MAX
 
 Share = tuple[list[Row], int | None]
@@ -52,7 +52,7 @@ class NotBatchable(Exception):
 
 def execute_merged(db: SqlSession, statement: str, values: Sequence[Any]) -> Shares:
     """Issue `statement` for each of `values`."""
-    merge = _merge_of(statement) if len(values) > 1 else None
+    merge = _merge_of(statement, bool(db.partition)) if len(values) > 1 else None
     if merge is not None:
         return merge(db, values)
     if statement.startswith("SELECT") and all(each == values[0] for each in values):
@@ -63,13 +63,13 @@ def execute_merged(db: SqlSession, statement: str, values: Sequence[Any]) -> Sha
 
 
 @lru_cache(maxsize=SQL_STATEMENTS_MAX)
-def _merge_of(statement: str) -> Merge | None:
+def _merge_of(statement: str, is_spread: bool) -> Merge | None:
     special: dict[str, Merge] = {version_stacks.STACK_QUERY: _stacks, buckets.ADD_USAGE: _usage, totals.ADD: _totals}
     if statement in special:
         return special[statement]
     if statement == references.PUBLISH:  # its total would be ambiguous. A chunk that has a row now fails the batch
         statement = statement.partition(" ON CONFLICT")[0]
-    if found := _INSERT.fullmatch(statement):
+    if found := _INSERT.fullmatch(with_shard_column(statement) if is_spread else statement):
         return partial(_insert, f"{found[1]}?{found[3]}", found[2])
     found = next(filter(None, (form.fullmatch(statement) for form in (_SELECT, _DELETE, _UPDATE, _COPY))), None)
     if found is None or not found["condition"].startswith(_KEY_CONDITIONS.get(found["table"], "no condition")):
@@ -139,8 +139,8 @@ def _usage(db: SqlSession, values: Sequence[Any]) -> Shares:
 
 def _totals(db: SqlSession, values: Sequence[Any]) -> Shares:
     (row,) = {each[:2] for each in values}
-    sums = [Repeated(_TERM, " + ", [each[at : at + 2] for each in values]) for at in range(2, len(values[0]), 2)]
-    db.execute(_ADD_TERMS, (*row, *sums))
+    sums = [Repeated(_TERM, " + ", [each[at : at + 2] for each in values]) for at in range(2, len(values[0]) - 1, 2)]
+    db.execute(_ADD_TERMS, (*row, *sums, values[0][-1]))
     return partial(_uncounted, values)
 
 

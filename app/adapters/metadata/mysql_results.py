@@ -35,15 +35,20 @@ _WIDTHS: Final = {0xFC: 2, 0xFD: 3, 0xFE: 8}  # bytes of a length, by the byte b
 _described: dict[tuple[str, int], tuple[bytes, Reading]] = {}  # by statement and place in the response
 
 
-def run_statements(connection: Any, text: str, statements: Sequence[str]) -> list[Outcome]:
+def run_statements(
+    connection: Any, text: str, statements: Sequence[str], outcomes: list[Outcome] | None = None
+) -> list[Outcome]:
     """Send `text`, which has the `statements` with their values, and return their outcomes.
 
-    Raises pymysql.MySQLError: the first statement's that failed; later ones were not executed.
+    Raises pymysql.MySQLError: the first statement's that failed; later ones were not executed. `outcomes`, to which
+    they are added, then shows which one that was.
     """
     _send(connection, text.encode())
     response = Answer(connection)
+    outcomes = [] if outcomes is None else outcomes
     try:
-        outcomes = [response.outcome(statement) for statement in statements]
+        for statement in statements:
+            outcomes.append(response.outcome(statement))
     except (ValueError, LookupError) as error:
         raise pymysql.OperationalError(CR.CR_MALFORMED_PACKET, f"the response cannot be parsed: {error!r}") from error
     response.end()

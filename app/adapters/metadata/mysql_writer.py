@@ -33,6 +33,8 @@ from app.adapters.metadata.mysql_errors import (
     NO_TABLES,
     MachineExcluded,
     ReadOnlyServer,
+    ShardedKeyspace,
+    ShardUnreachable,
     UnsupportedServer,
     error_code,
 )
@@ -322,8 +324,8 @@ def _require_group_primary(server: MysqlAddress, connection: Connection) -> None
 
 
 def _no_writer(failures: Sequence[Unavailable]) -> Unavailable:
-    """Callers wait for a writer only after ReadOnlyServer, so a cause that cannot pass by itself keeps its type."""
+    """Callers wait for a writer only after ReadOnlyServer, so any cause but a failover keeps its type."""
     for failure in failures:
-        if type(failure) in (UnsupportedServer, WrongDatabase):
+        if type(failure) in (UnsupportedServer, WrongDatabase, ShardedKeyspace, ShardUnreachable):
             return failure
     return ReadOnlyServer(f"no database server accepts writes: {'; '.join(sorted(map(str, failures)))}")

@@ -1,37 +1,62 @@
 """SQL of the quarantine, which keeps unreferenced blobs for days before they are deleted.
 
 The quarantine does not take part in the protocol of references. A blob leaves it through `blobs_queue_orphans`, which
-decides under locks. The caller begins and commits the transaction. Manual: docs/internals/storage.md.
+decides under locks. All its rows are in partition 0, and every shard is asked about its blobs.
+
+The caller begins and commits the transaction. Manual: docs/internals/storage.md.
 """
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from app.adapters.metadata.background import KEPT, kept_values
 from app.adapters.metadata.database import SqlSession
 from app.core.garbage_collection import ExpiredBlob, QuarantinedBlob, QuarantineTotals
-from app.core.model import BlobId, FoundBlob, id_time_ms
+from app.core.model import BlobId, FoundBlob
+from app.core.partitions import created_ms_of
 
 _REFERENCED: Final = (  # asks two b-trees: damage to one of them must not look like the last reference
     "SELECT 1 FROM chunk_ref INDEXED BY sqlite_autoindex_chunk_ref_1 WHERE chunk_id = ? "
     "UNION ALL SELECT 1 FROM chunk_ref INDEXED BY chunk_ref_copy WHERE chunk_id = ? LIMIT 1"
 )
+_CURRENT: Final = "SELECT blob_id FROM chunk WHERE chunk_id = ?"
 _LISTED: Final = (
     "SELECT EXISTS (SELECT 1 FROM blob_gc WHERE blob_id = ?), EXISTS (SELECT 1 FROM blob_quarantine WHERE blob_id = ?)"
 )
 
 
-def classify(db: SqlSession, blobs: Sequence[FoundBlob]) -> tuple[list[FoundBlob], list[BlobId]]:
-    """See MetadataStore.blobs_classify."""
+class BlobState(NamedTuple):
+    """What the rows of a shard say of a blob. `is_kept`: see KEPT."""
+
+    is_kept: bool
+    is_queued: bool
+    is_quarantined: bool
+
+
+class ChunkState(NamedTuple):
+    """What the rows of a shard say of a chunk. `blob_id`: None unless it is live."""
+
+    blob_id: BlobId | None
+    is_referenced: bool
+
+
+def blob_states(db: SqlSession, blobs: Sequence[FoundBlob]) -> list[BlobState]:
+    """The state of each blob."""
     results = [
-        (blob, db.execute(KEPT, kept_values(blob)), db.execute(_LISTED, (blob.blob_id, blob.blob_id))) for blob in blobs
+        (db.execute(KEPT, kept_values(blob)), db.execute(_LISTED, (blob.blob_id, blob.blob_id))) for blob in blobs
     ]
-    orphans, in_use = [], []
-    for blob, kept, listed in results:
-        is_kept, ((queued, quarantined),) = bool(kept.fetchall()), listed.fetchall()
-        if is_kept and quarantined:
+    return [BlobState(bool(kept.fetchall()), *map(bool, listed.fetchone())) for kept, listed in results]
+
+
+def classify(blobs: Sequence[FoundBlob], shards: Sequence[list[BlobState]]) -> tuple[list[FoundBlob], list[BlobId]]:
+    """See MetadataStore.blobs_classify. `shards`: the states on every shard."""
+    orphans = []
+    in_use = []
+    for blob, *states in zip(blobs, *shards, strict=True):
+        state = BlobState(*map(any, zip(*states, strict=True)))
+        if state.is_kept and state.is_quarantined:
             in_use.append(blob.blob_id)
-        elif not (is_kept or queued or quarantined):
+        elif not any(state):
             orphans.append(blob)
     return orphans, in_use
 
@@ -56,26 +81,44 @@ def extend(db: SqlSession, blob_ids: Sequence[BlobId], now_ms: int) -> None:
     db.executemany("UPDATE blob_quarantine SET since_ms = ? WHERE blob_id = ?", rows)
 
 
-def expired(db: SqlSession, before_ms: int, limit: int) -> list[ExpiredBlob]:
+def expired(db: SqlSession, before_ms: int, limit: int) -> list[FoundBlob]:
     """Blobs that were quarantined before `before_ms`, oldest first."""
-    rows = db.execute(
-        "SELECT q.blob_id, q.chunk_id, q.ref_id, (SELECT c.blob_id FROM chunk c WHERE c.chunk_id = q.chunk_id) "
-        "FROM blob_quarantine q WHERE q.since_ms <= ? ORDER BY q.since_ms LIMIT ?",
-        (before_ms, limit),
-    ).fetchall()
-    results = [db.execute(_REFERENCED, (chunk_id, chunk_id)) for _, chunk_id, _, _ in rows]
+    statement = "SELECT blob_id, chunk_id, ref_id FROM blob_quarantine WHERE since_ms <= ? ORDER BY since_ms LIMIT ?"
+    return [FoundBlob(*row) for row in db.execute(statement, (before_ms, limit)).fetchall()]
+
+
+def chunk_states(db: SqlSession, blobs: Sequence[FoundBlob]) -> list[ChunkState]:
+    """The state of each blob's chunk."""
+    results = [
+        (db.execute(_CURRENT, (blob.chunk_id,)), db.execute(_REFERENCED, (blob.chunk_id, blob.chunk_id)))
+        for blob in blobs
+    ]
+    return [ChunkState((current.fetchone() or (None,))[0], bool(used.fetchall())) for current, used in results]
+
+
+def with_chunks(blobs: Sequence[FoundBlob], shards: Sequence[list[ChunkState]]) -> list[ExpiredBlob]:
+    """See MetadataStore.quarantine_expired. `shards`: the states on every shard."""
     return [
-        ExpiredBlob(FoundBlob(*row[:3]), row[3], bool(result.fetchall()))
-        for row, result in zip(rows, results, strict=True)
+        ExpiredBlob(
+            blob,
+            next((state.blob_id for state in states if state.blob_id), None),
+            any(state.is_referenced for state in states),
+        )
+        for blob, *states in zip(blobs, *shards, strict=True)
     ]
 
 
 def totals(db: SqlSession, after_ms: int) -> QuarantineTotals:
     """The totals of the blobs that were quarantined after `after_ms`."""
-    ((blobs, stored_bytes, oldest),) = db.execute(
-        "SELECT count(*), sum(bytes), min(ref_id) FROM blob_quarantine WHERE since_ms > ?", (after_ms,)
+    rows = db.execute(  # only ids of one partition are in order of time
+        "SELECT count(*), sum(bytes), min(ref_id) FROM blob_quarantine WHERE since_ms > ? "
+        "GROUP BY substr(ref_id, 1, 1)",
+        (after_ms,),
     ).fetchall()
-    return QuarantineTotals(int(blobs), int(stored_bytes), id_time_ms(oldest)) if blobs else QuarantineTotals()
+    if not rows:
+        return QuarantineTotals()
+    blobs, stored_bytes, oldest = zip(*rows, strict=True)
+    return QuarantineTotals(int(sum(blobs)), int(sum(stored_bytes)), min(map(created_ms_of, oldest)))
 
 
 def oldest_ms(db: SqlSession) -> int:

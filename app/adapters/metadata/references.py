@@ -26,6 +26,7 @@ from app.adapters.metadata.totals import Tally
 from app.core.errors import Conflict
 from app.core.limits import MANIFEST_PAGE_ENTRIES
 from app.core.model import BlobId, ChunkEntry, ChunkId, Content, RefId
+from app.core.partitions import partition_of
 from app.core.read_holds import CONTENT_HOLDS
 
 AT_ONCE: Final = 0  # not_before_ms of a blob that no committed row ever named: no reader can be using it
@@ -66,6 +67,7 @@ def intent_abort(db: SqlSession, ref_id: RefId) -> bool:
         "UPDATE intent SET state = ? WHERE ref_id = ? AND state = ?", (INTENT_ABORTED, ref_id, INTENT_OPEN)
     )
     if aborted.rowcount == 1:
+        db.partition = partition_of(ref_id)  # expired intents of all partitions share a transaction
         queue_release(db, ref_id, RELEASED_CONTENT)
     return aborted.rowcount == 1
 

@@ -16,6 +16,7 @@ from app.adapters.metadata.database import FOR_UPDATE, INTENT_ABORTED, RELEASED_
 from app.adapters.metadata.row_sets import execute_for, rows_of
 from app.adapters.metadata.totals import BACKGROUND_SLOT, Tally, listed_bytes
 from app.core.model import ChunkId, RefId
+from app.core.partitions import partition_of
 
 _QUEUED: Final = (  # rows that a large read holds must stay: it looks up their chunks as it proceeds
     f"SELECT ref_id, kind FROM release_outbox WHERE {references.NOT_BEING_READ} ORDER BY ref_id LIMIT ?{SKIP_LOCKED}"
@@ -28,8 +29,8 @@ _UNREFERENCED: Final = (  # asks two b-trees: damage to one of them must not loo
     "IS NULL AND (SELECT 1 FROM chunk_ref r INDEXED BY chunk_ref_copy WHERE r.chunk_id = c.chunk_id LIMIT 1) IS NULL"
 )
 _QUEUE_BLOBS: Final = (  # MySQL's translation assigns the first column, which must not be one of `chunk`
-    "INSERT INTO blob_gc (not_before_ms, blob_id, chunk_id) "
-    f"SELECT ?, c.blob_id, c.chunk_id FROM {_CHUNKS} AND c.blob_id IS NOT NULL ON CONFLICT DO NOTHING"
+    "INSERT INTO blob_gc (not_before_ms, blob_id, chunk_id /*! , shard */) "  # the chunks are of any partitions
+    f"SELECT ?, c.blob_id, c.chunk_id /*! , c.shard */ FROM {_CHUNKS} AND c.blob_id IS NOT NULL ON CONFLICT DO NOTHING"
 )
 
 
@@ -117,6 +118,7 @@ def _release_parts(db: SqlSession, upload_ids: Sequence[RefId], limit: int) -> i
         handled += len(own)
         if own:
             db.execute("DELETE FROM part WHERE upload_id = ? AND number <= ?", (upload_id, own[-1][0]))
+        db.partition = partition_of(upload_id)
         for _, ref_id in own:
             references.content_release(db, ref_id)
         if handled == limit:

@@ -3,11 +3,11 @@
 Every statement is a constant. A condition that does not apply has a neutral value.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from app.adapters.metadata.database import SEQ_MAX, VALUE_COLUMNS, Database, SqlSession, version_of
-from app.core.model import Version
+from app.core.model import BucketId, Version
 from app.core.search import FolderSize, Hit, Order, ScanBounds
 from app.ports.search import KeyRange
 
@@ -41,12 +41,14 @@ _NONCURRENT: Final = (
 class SqlScans:
     """See ObjectScans. Other greenlets run during each statement."""
 
-    def __init__(self, database: Database) -> None:
-        self._database = database
+    def __init__(self, database_of: Callable[[BucketId], Database]) -> None:
+        self._database_of = database_of
 
     def window(self, keys: KeyRange, rows: int, all_versions: bool) -> tuple[KeyRange, int]:
         """See ObjectScans.window."""
-        return self._database.read_aside(_window, keys, rows, "obj_version" if all_versions else "obj_head")
+        return self._database_of(keys.bucket_id).read_aside(
+            _window, keys, rows, "obj_version" if all_versions else "obj_head"
+        )
 
     def hits(self, keys: KeyRange, bounds: ScanBounds, order: Order, limit: int) -> list[Hit]:
         """See ObjectScans.hits."""
@@ -76,7 +78,8 @@ class SqlScans:
         return [(name or b"", count, int(size)) for name, count, size in rows if count]
 
     def _rows(self, statement: str, keys: KeyRange, **values: object) -> list[Any]:
-        return self._database.read_aside(lambda db: db.execute(statement, {**keys._asdict(), **values}).fetchall())
+        database = self._database_of(keys.bucket_id)
+        return database.read_aside(lambda db: db.execute(statement, {**keys._asdict(), **values}).fetchall())
 
 
 def _window(db: SqlSession, keys: KeyRange, rows: int, table: str) -> tuple[KeyRange, int]:

@@ -50,6 +50,7 @@ from app.core.limits import (
     WAL_READERS_SECONDS_MAX,
 )
 from app.core.model import BucketId
+from app.core.partitions import UNSHARDED
 from app.runtime import disk_space
 from app.runtime.tasks import ThreadJob, ThreadPool
 from app.runtime.telemetry.tolerated import warn_on_error
@@ -66,6 +67,11 @@ class SqliteSession(sqlite3.Connection):
     """database.SqlSession on a SQLite connection."""
 
     usage_slot = 0  # there is only one writer at a time
+    partition = 0  # its rows record none
+    shard = UNSHARDED
+
+    def require_shard(self) -> None:
+        """Does nothing: there are no shards."""
 
     def lock_keys(self, bucket_id: BucketId, *keys: bytes) -> None:
         """Does nothing: BEGIN IMMEDIATE has locked the whole database."""

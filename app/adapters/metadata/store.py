@@ -6,7 +6,8 @@ The port, app/ports/metadata.py, says what each operation promises. Manual: docs
 
 import os
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import TypeVar
+from dataclasses import replace
+from typing import Self, TypeVar
 
 from app.adapters.metadata import (
     background,
@@ -57,6 +58,7 @@ from app.core.model import (
     Version,
     VersionRef,
 )
+from app.core.partitions import UNSHARDED, Shard, beside
 from app.core.placement.savings import ChunkTotals
 from app.core.snapshot_model import DataHolder, DiffPage, HolderCursor, Snapshot
 from app.core.space.measurements import QueuedBlobs, ReleaseSample
@@ -91,6 +93,7 @@ class SqlStore:
         self._unverified = database
         self._namespace = namespace
         self.is_disk_full: Callable[[], bool] = always_false
+        self.spreads: Callable[[bool], bool] = bool  # whether new buckets are, given whether there are several shards
 
     def verify_against(
         self,
@@ -103,18 +106,31 @@ class SqlStore:
         self._database = verified = VerifiedDatabase(self._database, expected, monotonic, first_slot, state)
         return verified
 
+    def _of(self, owner_id: bytes, part_id: bytes = b"") -> Database:
+        """The database with the rows of a bucket, content or upload. `part_id`: of something that is added to it."""
+        return self._database
+
+    def by_shard(self) -> dict[Shard, Self]:
+        return {UNSHARDED: self}
+
     def scans(self) -> SqlScans:
-        return SqlScans(self._database)
+        return SqlScans(self._of)
 
     def change_stamp(self) -> int | None:
         return self._database.change_stamp()
 
     # --- buckets
+    def bucket_place(self, bucket: Bucket, source_id: BucketId = b"") -> Bucket:
+        return replace(bucket, bucket_id=beside(bucket.bucket_id, source_id))
+
     def bucket_create(self, bucket: Bucket) -> None:
         try:
-            self._database.change(buckets.create, bucket)
+            self._insert_bucket(bucket)
         finally:
             self._namespace.invalidate()
+
+    def _insert_bucket(self, bucket: Bucket) -> None:
+        self._database.change(buckets.create, bucket)
 
     def bucket_get(self, name: str) -> Bucket:
         return self._namespace.get(name, self._read_bucket)
@@ -127,25 +143,25 @@ class SqlStore:
 
     def bucket_amend(self, bucket_id: BucketId, amend: Callable[[Bucket], Bucket]) -> Bucket:
         try:
-            return self._database.change(buckets.amend, bucket_id, amend)
+            return self._of(bucket_id).change(buckets.amend, bucket_id, amend)
         finally:
             self._namespace.invalidate()
 
     def configs_scan(self, bucket_id: BucketId, kind: str, after: str, limit: int) -> list[tuple[str, bytes]]:
-        return self._database.read(buckets.scan_configs, bucket_id, kind, after, limit)
+        return self._of(bucket_id).read(buckets.scan_configs, bucket_id, kind, after, limit)
 
     def config_get(self, bucket_id: BucketId, kind: str, name: str) -> bytes:
-        return self._database.read(buckets.get_config, bucket_id, kind, name)
+        return self._of(bucket_id).read(buckets.get_config, bucket_id, kind, name)
 
     def config_put(self, bucket_id: BucketId, kind: str, name: str, document: bytes, limit: int) -> None:
-        self._database.change(buckets.put_config, bucket_id, kind, name, document, limit)
+        self._of(bucket_id).change(buckets.put_config, bucket_id, kind, name, document, limit)
 
     def config_delete(self, bucket_id: BucketId, kind: str, name: str) -> None:
-        self._database.change(buckets.delete_config, bucket_id, kind, name)
+        self._of(bucket_id).change(buckets.delete_config, bucket_id, kind, name)
 
     def bucket_delete(self, bucket_id: BucketId) -> None:
         try:
-            self._database.change(buckets.delete, bucket_id)
+            self._of(bucket_id).change(buckets.delete, bucket_id)
         finally:
             self._namespace.invalidate()
 
@@ -159,54 +175,54 @@ class SqlStore:
         return self._database.read_aside(buckets.scan_configured, kind, after, limit)
 
     def bucket_usage(self, bucket_id: BucketId) -> Usage:
-        return self._database.read(buckets.bucket_usage, bucket_id)
+        return self._of(bucket_id).read(buckets.bucket_usage, bucket_id)
 
     def owner_usage(self, owner: str) -> Usage:
         return self._database.read(buckets.owner_usage, owner)
 
     def bucket_recount(self, bucket_id: BucketId) -> Usage:
-        return self._database.read(buckets.recount_usage, bucket_id)
+        return self._of(bucket_id).read(buckets.recount_usage, bucket_id)
 
     # --- versions
     def current(self, bucket_id: BucketId, key: bytes) -> Version:
-        return self._database.read(version_reads.current, bucket_id, key)
+        return self._of(bucket_id).read(version_reads.current, bucket_id, key)
 
     def current_with_content(self, bucket_id: BucketId, key: bytes) -> tuple[Version, ContentPage | None]:
-        return self._database.read(version_reads.current_with_content, bucket_id, key)
+        return self._of(bucket_id).read(version_reads.current_with_content, bucket_id, key)
 
     def currents_scan(
         self, bucket_id: BucketId, start: bytes, inclusive: bool, stop: bytes | None, limit: int
     ) -> list[ListedObject]:
-        return self._database.read(version_reads.scan_current, bucket_id, start, inclusive, stop, limit)
+        return self._of(bucket_id).read(version_reads.scan_current, bucket_id, start, inclusive, stop, limit)
 
     def version(self, bucket_id: BucketId, key: bytes, place: VersionRef) -> Version:
-        return self._database.read(version_reads.version_at, bucket_id, key, place)
+        return self._of(bucket_id).read(version_reads.version_at, bucket_id, key, place)
 
     def version_with_content(
         self, bucket_id: BucketId, key: bytes, place: VersionRef
     ) -> tuple[Version, ContentPage | None]:
-        return self._database.read(version_reads.version_at_with_content, bucket_id, key, place)
+        return self._of(bucket_id).read(version_reads.version_at_with_content, bucket_id, key, place)
 
     def newest(self, bucket_id: BucketId, key: bytes) -> Version:
-        return self._database.read(version_reads.newest, bucket_id, key)
+        return self._of(bucket_id).read(version_reads.newest, bucket_id, key)
 
     def versions_scan(
         self, bucket_id: BucketId, start: bytes, after_seq: int | None, stop: bytes | None, limit: int
     ) -> list[Version]:
-        return self._database.read(version_reads.scan_versions, bucket_id, start, after_seq, stop, limit)
+        return self._of(bucket_id).read(version_reads.scan_versions, bucket_id, start, after_seq, stop, limit)
 
     def content_page(self, ref_id: RefId, page: int) -> ContentPage:
-        return self._database.read(version_reads.content_page, ref_id, page)
+        return self._of(ref_id).read(version_reads.content_page, ref_id, page)
 
-    def _write_object(self, operation: Callable[..., T], *args: object) -> T:
+    def _write_object(self, database: Database, operation: Callable[..., T], *args: object) -> T:
         """Run a change of a single key or part. MysqlStore groups these; SQLite groups all changes."""
-        return self._database.change(operation, *args)
+        return database.change(operation, *args)
 
     def commit(self, commit: Commit) -> Version:
-        return self._write_object(objects.commit, commit)
+        return self._write_object(self._of(commit.version.bucket_id, commit.content.ref_id), objects.commit, commit)
 
     def append(self, appending: Append) -> Version:
-        return self._database.change(objects.append, appending)
+        return self._of(appending.bucket_id, appending.content.ref_id).change(objects.append, appending)
 
     def version_amend(
         self,
@@ -216,21 +232,21 @@ class SqlStore:
         amend: Amend,
         announce: Announce | None = None,
     ) -> Version:
-        return self._database.change(objects.version_amend, bucket_id, key, place, amend, announce)
+        return self._of(bucket_id).change(objects.version_amend, bucket_id, key, place, amend, announce)
 
     def replication_amend(
         self, version: Version, amend: Callable[[Replication], Replication], announce: Announce | None = None
     ) -> None:
-        self._database.change(objects.replication_amend, version, amend, announce)
+        self._of(version.bucket_id).change(objects.replication_amend, version, amend, announce)
 
     def tier_change(self, change: TierChange) -> Version:
-        return self._database.change(tier_moves.tier_change, change)
+        return self._of(change.version.bucket_id).change(tier_moves.tier_change, change)
 
     def content_return(self, returned: ReturnedContent) -> None:
-        self._database.change(tier_moves.content_return, returned)
+        self._of(returned.version.bucket_id, returned.content.ref_id).change(tier_moves.content_return, returned)
 
     def content_is_held(self, ref_id: RefId) -> bool:
-        return self._database.read(tiers.is_content_held, ref_id)
+        return self._of(ref_id).read(tiers.is_content_held, ref_id)
 
     def delete_current(
         self,
@@ -242,10 +258,11 @@ class SqlStore:
         announce: Announce | None = None,
     ) -> Deletion:
         marker = marker._replace(bucket_id=bucket_id, key=key)
-        return self._write_object(objects.delete_current, DeleteCurrent(marker, check, replaced_check, announce))
+        delete = DeleteCurrent(marker, check, replaced_check, announce)
+        return self._write_object(self._of(bucket_id), objects.delete_current, delete)
 
     def place_marker(self, marker: Version, announce: Announce | None = None) -> Version:
-        return self._database.change(objects.place_marker, marker, announce)
+        return self._of(marker.bucket_id).change(objects.place_marker, marker, announce)
 
     def delete_version(
         self,
@@ -257,31 +274,31 @@ class SqlStore:
         noncurrent: bool = False,
     ) -> Version | None:
         delete = DeleteVersion(key, place, check, announce, noncurrent)
-        return self._write_object(objects.delete_version, bucket_id, delete)
+        return self._write_object(self._of(bucket_id), objects.delete_version, bucket_id, delete)
 
     def delete_many(
         self, bucket_id: BucketId, several: Sequence[DeleteCurrent | DeleteVersion | AbortUpload]
     ) -> list[StoreError | S3Error | None]:
-        return self._database.change(objects.delete_many, bucket_id, several)
+        return self._of(bucket_id).change(objects.delete_many, bucket_id, several)
 
     # --- snapshots
     def snapshot_take(self, snapshot: Snapshot) -> Snapshot:
-        return self._database.change(snapshots.take, snapshot)
+        return self._of(snapshot.bucket_id, snapshot.snapshot_id).change(snapshots.take, snapshot)
 
     def epoch_begin(self, bucket_id: BucketId) -> int:
-        return self._database.change(snapshots.begin_epoch, bucket_id)
+        return self._of(bucket_id).change(snapshots.begin_epoch, bucket_id)
 
     def current_before(self, bucket_id: BucketId, key: bytes, epoch: int) -> Version | None:
-        return self._database.read(version_reads.current_before, bucket_id, key, epoch)
+        return self._of(bucket_id).read(version_reads.current_before, bucket_id, key, epoch)
 
     def snapshots_list(self, bucket_id: BucketId) -> list[Snapshot]:
-        return self._database.read(snapshots.of_bucket, bucket_id)
+        return self._of(bucket_id).read(snapshots.of_bucket, bucket_id)
 
     def snapshot_get(self, bucket_id: BucketId, name: str) -> Snapshot:
-        return self._database.read(snapshots.get, bucket_id, name)
+        return self._of(bucket_id).read(snapshots.get, bucket_id, name)
 
     def snapshot_by_id(self, snapshot_id: bytes) -> Snapshot:
-        return self._database.read(snapshots.by_id, snapshot_id)
+        return self._of(snapshot_id).read(snapshots.by_id, snapshot_id)
 
     def buckets_with_snapshots(self, owner: str, limit: int) -> list[str]:
         return self._database.read(snapshots.bucket_names, owner, limit)
@@ -293,38 +310,40 @@ class SqlStore:
         return self._database.read(snapshots.expired, now_ms, limit)
 
     def snapshot_lock(self, snapshot: Snapshot, until_ms: int) -> Snapshot:
-        return self._database.change(snapshots.lock, snapshot, until_ms)
+        return self._of(snapshot.bucket_id).change(snapshots.lock, snapshot, until_ms)
 
     def snapshot_delete(self, snapshot: Snapshot, now_ms: int) -> None:
-        self._database.change(snapshots.delete, snapshot, now_ms)
+        self._of(snapshot.bucket_id).change(snapshots.delete, snapshot, now_ms)
 
     def snapshot_object(self, snapshot: Snapshot, key: bytes) -> tuple[Version, ContentPage | None]:
-        return self._database.read(snapshot_reads.get_object, snapshot, key)
+        return self._of(snapshot.bucket_id).read(snapshot_reads.get_object, snapshot, key)
 
     def snapshot_scan(
         self, snapshot: Snapshot, start: bytes, inclusive: bool, stop: bytes | None, limit: int
     ) -> list[ListedObject]:
-        return snapshot_reads.scan(self._database, snapshot, start if inclusive else start + b"\0", stop, limit)
+        return snapshot_reads.scan(
+            self._of(snapshot.bucket_id), snapshot, start if inclusive else start + b"\0", stop, limit
+        )
 
     def snapshot_versions(self, snapshot: Snapshot, start: bytes, stop: bytes | None, limit: int) -> list[Version]:
-        return snapshot_reads.versions(self._database, snapshot, start, stop, limit)
+        return snapshot_reads.versions(self._of(snapshot.bucket_id), snapshot, start, stop, limit)
 
     def snapshot_diff(
         self, old: Snapshot, new: Snapshot | None, start: bytes, stop: bytes | None, limit: int
     ) -> DiffPage:
-        return snapshot_reads.diff(self._database, old, new, start, stop, limit)
+        return snapshot_reads.diff(self._of(old.bucket_id), old, new, start, stop, limit)
 
     def holder(self, bucket_id: BucketId, key: bytes, place: VersionRef, ref_id: RefId) -> DataHolder:
-        return self._database.read(version_reads.holder, bucket_id, key, place, ref_id)
+        return self._of(bucket_id).read(version_reads.holder, bucket_id, key, place, ref_id)
 
     def tier_amend(self, version: Version, amend: Amend, announce: Announce | None = None) -> Version:
-        return self._database.change(tier_moves.tier_amend, version, amend, announce)
+        return self._of(version.bucket_id).change(tier_moves.tier_amend, version, amend, announce)
 
     def holders_walk(self, after: HolderCursor | None, limit: int) -> list[DataHolder]:
         return self._database.read(version_reads.walk_holders, after, limit)
 
     def held_versions(self, bucket_id: BucketId, key: bytes) -> list[Version]:
-        return self._database.read(past.held_of_key, bucket_id, key)
+        return self._of(bucket_id).read(past.held_of_key, bucket_id, key)
 
     def snapshot_check_step(self, after: PastCursor | None, limit: int) -> tuple[list[Version], PastCursor | None]:
         return self._database.read(past.check_step, after, limit)
@@ -332,65 +351,66 @@ class SqlStore:
     def snapshot_sweep_step(self, limit: int) -> bool:
         tasks = self.tasks_scan(snapshots.SWEEP_QUEUE, b"", 1)
         for task in tasks:
-            self._database.change(snapshots.sweep, task, limit)
+            self._of(task.task_id).change(snapshots.sweep, task, limit)
         return bool(tasks)
 
     # --- multipart uploads
     def upload_create(self, upload: Upload) -> None:
-        self._database.change(uploads.create_upload, upload)
+        self._of(upload.bucket_id, upload.upload_id).change(uploads.create_upload, upload)
 
     def upload_get(self, upload_id: RefId) -> Upload:
-        return self._database.read(uploads.get_upload, upload_id)
+        return self._of(upload_id).read(uploads.get_upload, upload_id)
 
     def uploads_scan(
         self, bucket_id: BucketId, start: bytes, after_upload: RefId, stop: bytes | None, limit: int
     ) -> list[Upload]:
-        return self._database.read(uploads.scan_uploads, bucket_id, start, after_upload, stop, limit)
+        return self._of(bucket_id).read(uploads.scan_uploads, bucket_id, start, after_upload, stop, limit)
 
     def part_commit(self, commit: PartCommit) -> None:
-        self._write_object(uploads.part_commit, commit)
+        self._write_object(self._of(commit.part.upload_id, commit.content.ref_id), uploads.part_commit, commit)
 
     def parts_scan(self, upload_id: RefId, after_number: int, limit: int) -> list[Part]:
-        return self._database.read(uploads.parts_scan, upload_id, after_number, limit)
+        return self._of(upload_id).read(uploads.parts_scan, upload_id, after_number, limit)
 
     def part_at(self, upload_id: RefId, offset: int) -> Part:
-        return self._database.read(uploads.part_at, upload_id, offset)
+        return self._of(upload_id).read(uploads.part_at, upload_id, offset)
 
     def complete_upload(self, completion: Completion) -> Version:
         many_parts = len(completion.parts) > COMMIT_PARTS_INLINE_MAX
-        change = self._database.change_aside if many_parts else self._database.change
+        database = self._of(completion.version.bucket_id, completion.version.ref_id)
+        change = database.change_aside if many_parts else database.change
         return change(uploads.complete_upload, completion)
 
     def upload_abort(self, upload_id: RefId) -> None:
-        self._database.change(uploads.abort_upload, upload_id)
+        self._of(upload_id).change(uploads.abort_upload, upload_id)
 
     # --- intents and chunk references
-    def chunks_live(self, chunk_ids: Sequence[ChunkId]) -> dict[ChunkId, BlobId]:
+    def chunks_live(self, chunk_ids: Sequence[ChunkId], ref_id: RefId = b"") -> dict[ChunkId, BlobId]:
         return self._database.read(references.live_blobs, chunk_ids)
 
     def intent_open(self, ref_id: RefId, expires_ms: int) -> None:
-        self._database.change(references.intent_open, ref_id, expires_ms)
+        self._of(ref_id).change(references.intent_open, ref_id, expires_ms)
 
     def intent_abort(self, ref_id: RefId) -> None:
-        self._database.change(references.intent_abort, ref_id)
+        self._of(ref_id).change(references.intent_abort, ref_id)
 
     def pin(self, ref_id: RefId, chunk_ids: Sequence[ChunkId]) -> dict[ChunkId, BlobId]:
-        return self._database.change(references.pin, ref_id, chunk_ids)
+        return self._of(ref_id).change(references.pin, ref_id, chunk_ids)
 
     def publish(self, ref_id: RefId, blobs: Sequence[tuple[ChunkId, BlobId, int]]) -> dict[ChunkId, BlobId]:
-        published, complete = self._database.change(references.publish, ref_id, blobs)
+        published, complete = self._of(ref_id).change(references.publish, ref_id, blobs)
         if not complete:  # raised after the commit, which queues the unused blobs for removal
             raise Conflict("a chunk's reference was released: the write was aborted")
         return published
 
-    def chunk_replace(self, chunk_id: ChunkId, old: BlobId, new: BlobId) -> BlobId | None:
-        return self._database.change(references.replace_blob, chunk_id, old, new)
+    def chunk_replace(self, chunk_id: ChunkId, old: BlobId, new: BlobId, ref_id: RefId = b"") -> BlobId | None:
+        return self._of(ref_id).change(references.replace_blob, chunk_id, old, new)
 
     def inline_replace(self, ref_id: RefId, data: bytes) -> None:
-        self._database.change(references.replace_inline, ref_id, data)
+        self._of(ref_id).change(references.replace_inline, ref_id, data)
 
     def chunk_move(self, move: ChunkMove) -> None:
-        self._database.change(background.chunk_move, move)
+        self._of(move.ref_id).change(background.chunk_move, move)
 
     # --- garbage collection
     def outbox_step(self, now_ms: int, grace_ms: int, limit: int) -> int:
@@ -427,7 +447,7 @@ class SqlStore:
         return self._database.change(background.blobs_withdraw_step, now_ms, limit)
 
     def blobs_classify(self, blobs: Sequence[FoundBlob]) -> tuple[list[FoundBlob], list[BlobId]]:
-        return self._database.read_aside(quarantine.classify, blobs)
+        return quarantine.classify(blobs, [self._database.read_aside(quarantine.blob_states, blobs)])
 
     def quarantine_put(self, blobs: Sequence[QuarantinedBlob], now_ms: int) -> None:
         self._database.change(quarantine.put, blobs, now_ms)
@@ -439,7 +459,8 @@ class SqlStore:
         self._database.change(quarantine.extend, blob_ids, now_ms)
 
     def quarantine_expired(self, before_ms: int, limit: int) -> list[ExpiredBlob]:
-        return self._database.read(quarantine.expired, before_ms, limit)
+        blobs = self._database.read(quarantine.expired, before_ms, limit)
+        return quarantine.with_chunks(blobs, [self._database.read(quarantine.chunk_states, blobs)]) if blobs else []
 
     def quarantine_totals(self, after_ms: int) -> QuarantineTotals:
         return self._database.read_aside(quarantine.totals, after_ms)
@@ -453,7 +474,8 @@ class SqlStore:
     def references_scrub_step(
         self, after: tuple[ChunkId, RefId] | None, limit: int
     ) -> tuple[int, tuple[ChunkId, RefId] | None]:
-        return self._database.read_aside(background.references_scrub_step, after, limit)
+        ownerless, following = self._database.read_aside(background.references_scrub_step, after, limit)
+        return len(ownerless), following
 
     def gc_counts(self, most: int = EVERY_ROW) -> GcCounts:
         return self._database.read(background.gc_counts, most)
@@ -500,8 +522,11 @@ class SqlStore:
         return self._database.read(background.chunk_references, chunk_id, after, limit)
 
     # --- queues, notes and leases of background work
-    def tasks_put(self, queue: str, tasks: Sequence[Task]) -> None:
+    def tasks_put(self, queue: str, tasks: Sequence[Task], bucket_id: BucketId = b"") -> None:
         self._database.change(background.tasks_put, queue, tasks)
+
+    def tasks_update(self, queue: str, tasks: Sequence[Task]) -> None:
+        self._database.change(background.tasks_update, queue, tasks)
 
     def tasks_add(self, queue: str, tasks: Sequence[Task]) -> None:
         self._database.change(background.tasks_add, queue, tasks)

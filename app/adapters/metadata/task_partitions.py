@@ -35,3 +35,9 @@ def task_partition(queue: str, task_id: bytes = b"") -> int:
     if queue.startswith(REPLICATION_QUEUE):  # followed by the bucket's id in hexadecimal
         return partition_of(bytes.fromhex(queue.removeprefix(REPLICATION_QUEUE)[:2]))
     return partition_of(task_id) if queue.startswith(_BY_ID) else 0
+
+
+def is_distributed(prefix: str) -> bool:
+    """Whether queues whose names have this prefix may have tasks outside partition 0."""
+    queues = (*_BY_ID, *_EVENTS, REPLICATION_QUEUE)
+    return prefix.startswith(queues) or any(queue.startswith(prefix) for queue in queues)

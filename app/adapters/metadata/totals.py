@@ -3,6 +3,8 @@
 The totals cover the rows up to a position, which `count_step` advances through the three tables. A transaction counts
 its changes only for rows that are covered. The totals are the slots of a reserved id in `bucket_usage`, so they need no
 schema migration. The caller begins and commits the transaction. Manual: docs/internals/background.md, Accounting.
+
+Each shard has a position and an id of its own, named after its partitions. A new shard therefore counts its rows anew.
 """
 
 from itertools import zip_longest
@@ -21,10 +23,20 @@ _NO_CHANGE: Final = (0, b"")
 ADD: Final = (
     "INSERT INTO bucket_usage (bucket_id, slot, objects, bytes, part_bytes, snapshot_bytes) "
     "SELECT ?, ?, ? * (document >= ?), ? * (document >= ?), ? * (document >= ?), ? * (document >= ?) "
-    f"FROM note WHERE name = '{_NOTE}' "
+    "FROM note WHERE name = ? "
     "ON CONFLICT (bucket_id, slot) DO UPDATE SET objects = objects + excluded.objects, bytes = bytes + excluded.bytes, "
     "part_bytes = part_bytes + excluded.part_bytes, snapshot_bytes = snapshot_bytes + excluded.snapshot_bytes"
 )
+
+
+def _id(db: SqlSession) -> bytes:
+    shard = db.shard
+    return _ID if shard.is_whole else _ID + bytes([shard.first, shard.end - 1])
+
+
+def _note(db: SqlSession) -> str:
+    shard = db.shard
+    return _NOTE if shard.is_whole else f"{_NOTE}/{shard.first}-{shard.end - 1}"
 
 
 class Tally:
@@ -54,11 +66,12 @@ class Tally:
         """Add the changes to the totals. Reads no result, so it needs no round trip."""
         changes = zip_longest(self._chunks, self._references, self._pages, fillvalue=_NO_CHANGE)
         for (length, position), reference, page in changes:
-            db.execute(ADD, (_ID, slot, (length > 0) - (length < 0), position, length, position, *reference, *page))
+            chunks = (length > 0) - (length < 0)
+            db.execute(ADD, (_id(db), slot, chunks, position, length, position, *reference, *page, _note(db)))
 
     def write_sums(self, db: SqlSession, slot: int) -> None:
         """As `write`, for many changes: one round trip, and two statements in all."""
-        row = db.execute(f"SELECT document FROM note WHERE name = ?{FOR_SHARE}", (_NOTE,)).fetchone()
+        row = db.execute(f"SELECT document FROM note WHERE name = ?{FOR_SHARE}", (_note(db),)).fetchone()
         if row is None:
             return
         lengths, references, pages = (
@@ -66,7 +79,7 @@ class Tally:
             for changes in (self._chunks, self._references, self._pages)
         )
         sums = sum((length > 0) - (length < 0) for length in lengths), sum(lengths), sum(references), sum(pages)
-        db.execute(ADD, (_ID, slot, *(value for total in sums for value in (total, b""))))
+        db.execute(ADD, (_id(db), slot, *(value for total in sums for value in (total, b"")), _note(db)))
 
 
 def listed_bytes(entries: bytes | None) -> int:
@@ -79,7 +92,7 @@ def read(db: SqlSession) -> ChunkTotals:
     ((position, *sums),) = db.execute(
         "SELECT (SELECT document FROM note WHERE name = ?), sum(objects), sum(bytes), sum(part_bytes), "
         "sum(snapshot_bytes) FROM bucket_usage WHERE bucket_id = ?",
-        (_NOTE, _ID),
+        (_note(db), _id(db)),
     ).fetchall()
     chunks, chunk_bytes, references, content_bytes = (max(0, int(each or 0)) for each in sums)
     if position == _END:
@@ -91,28 +104,34 @@ def read(db: SqlSession) -> ChunkTotals:
 
 def reset(db: SqlSession) -> None:
     """See MetadataStore.totals_reset."""
-    db.execute("DELETE FROM note WHERE name = ?", (_NOTE,))
-    db.execute("DELETE FROM bucket_usage WHERE bucket_id = ?", (_ID,))
+    db.execute("DELETE FROM note WHERE name = ?", (_note(db),))
+    _delete_counters(db)
+
+
+def _delete_counters(db: SqlSession) -> None:
+    """Also those of former shards, with their positions."""
+    db.execute("DELETE FROM note WHERE name >= ? AND name < ? AND name <> ?", (_NOTE, f"{_NOTE}0", _note(db)))
+    db.execute("DELETE FROM bucket_usage WHERE bucket_id >= ? AND bucket_id <= ?", (_ID, _ID + b"\xff\xff"))
 
 
 def read_ahead(db: SqlSession, limit: int) -> None:
     """Load the rows of the next step into the cache, so that SQLite's write lock is not held during disk reads."""
-    for (position,) in db.execute("SELECT document FROM note WHERE name = ?", (_NOTE,)).fetchall():
+    for (position,) in db.execute("SELECT document FROM note WHERE name = ?", (_note(db),)).fetchall():
         _count(db, position, limit)
 
 
 def count_step(db: SqlSession, limit: int) -> bool:
     """See MetadataStore.totals_count_step."""
-    db.execute("INSERT INTO note (name, document) VALUES (?, ?) ON CONFLICT DO NOTHING", (_NOTE, _CHUNKS))
-    ((position,),) = db.execute(f"SELECT document FROM note WHERE name = ?{FOR_UPDATE}", (_NOTE,)).fetchall()
+    db.execute("INSERT INTO note (name, document) VALUES (?, ?) ON CONFLICT DO NOTHING", (_note(db), _CHUNKS))
+    ((position,),) = db.execute(f"SELECT document FROM note WHERE name = ?{FOR_UPDATE}", (_note(db),)).fetchall()
     if position == _END:
         return False
     if position == _CHUNKS or not _CHUNKS < position < _END:  # new or damaged
         position = _CHUNKS
-        db.execute("DELETE FROM bucket_usage WHERE bucket_id = ?", (_ID,))
+        _delete_counters(db)
     position, sums = _count(db, position, limit)
-    db.execute("UPDATE note SET document = ? WHERE name = ?", (position, _NOTE))
-    db.execute(ADD, (_ID, _COUNT_SLOT, *(value for each in sums for value in (each, b""))))
+    db.execute("UPDATE note SET document = ? WHERE name = ?", (position, _note(db)))
+    db.execute(ADD, (_id(db), _COUNT_SLOT, *(value for each in sums for value in (each, b"")), _note(db)))
     return bool(position != _END)
 
 

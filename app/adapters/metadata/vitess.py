@@ -5,13 +5,14 @@ therefore address one shard. See docs/internals/sharding.md.
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from app.adapters.metadata.mysql_errors import ShardedKeyspace, UnsupportedServer
 from app.core.errors import Unavailable
 from app.core.partitions import Shard, parse_shards
 
+SHOW_SHARDS: Final = "SHOW VITESS_SHARDS"
 _SELECT: Final = re.compile(r"\A[\s(]*SELECT\b", re.IGNORECASE)
 
 
@@ -39,6 +40,12 @@ def is_vitess(connection: Any, server: Mapping[str, str]) -> bool:
     return re.match(r"Version: \d.*Git revision", str(cursor.fetchall()[0][0])) is not None
 
 
+def shard_names(rows: Iterable[Any], keyspace: str) -> list[str]:
+    """The serving shards of a keyspace, from the result of SHOW_SHARDS."""
+    listed = [str(row[0]).partition("/") for row in rows]
+    return [shard for name, _, shard in listed if name == keyspace]
+
+
 def keyspace_shards(connection: Any, database: str) -> tuple[Shard, ...]:
     """The serving shards of a keyspace, in order. Raises UnsupportedServer, Unavailable, and the driver's errors."""
     keyspace = database.removesuffix("@primary")
@@ -47,9 +54,8 @@ def keyspace_shards(connection: Any, database: str) -> tuple[Shard, ...]:
             f"the database must be a Vitess keyspace without a shard or tablet type, not {database}"
         )
     cursor = connection.cursor()
-    cursor.execute("SHOW VITESS_SHARDS")
-    listed = [str(row[0]).partition("/") for row in cursor.fetchall()]
-    names = [shard for name, _, shard in listed if name == keyspace]
+    cursor.execute(SHOW_SHARDS)
+    names = shard_names(cursor.fetchall(), keyspace)
     if not names:
         raise Unavailable(f"Vitess lists no shard of the keyspace {keyspace}; check its name and its primary tablet")
     try:

@@ -35,7 +35,9 @@ def cluster_database_endpoints(binding: DatabaseBinding, store: MetadataStore) -
         message = _ACCEPTED if accepted else "This is the cluster's current database; nothing was changed."
         found = older_database_harm(store) if accepted else ()
         harm = harm_shapes(each if request.call.caller.root else each._replace(examples=()) for each in found)
-        return DatabaseAcceptanceShape(accepted=accepted, harm=harm, message=message, **mark._asdict())
+        return DatabaseAcceptanceShape(
+            accepted=accepted, harm=harm, message=message, database_id=mark.database_id, position=mark.position
+        )
 
     summary = "Accept an empty, older or foreign metadata database as the cluster's, and pause garbage collection."
     row = "POST", "/cluster/accept-database", "AcceptDatabase", summary, accept, None, DatabaseAcceptanceShape

@@ -63,6 +63,15 @@ class RecordDatabase:
 
 
 @dataclass(frozen=True, slots=True)
+class RecordPartitions:
+    """As RecordDatabase, for the partitions other than 0: see DatabaseMark. Needs the formats SPREAD_BUCKETS."""
+
+    command_id: str
+    database_id: str
+    positions: tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class RegisterNode:
     """Registers a file host with its devices (device id -> capacity in bytes), at each of its starts.
 
@@ -176,6 +185,7 @@ LayoutCommand = (
     FoundCluster
     | BindDatabase
     | RecordDatabase
+    | RecordPartitions
     | RegisterNode
     | SetDeviceState
     | ReplaceDevices

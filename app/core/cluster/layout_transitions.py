@@ -7,6 +7,7 @@ transition ends, because managers of earlier releases must compute the same stat
 import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
+from itertools import zip_longest
 from typing import Any, Final
 
 from app.core.cluster.commands import (
@@ -18,6 +19,7 @@ from app.core.cluster.commands import (
     PutHealSettings,
     PutProfile,
     RecordDatabase,
+    RecordPartitions,
     RegisterNode,
     RemoveDevices,
     ReplaceDevices,
@@ -94,9 +96,15 @@ def _bind_database(state: ClusterState, command: BindDatabase) -> ClusterState:
 
 def _record_database(state: ClusterState, command: RecordDatabase) -> ClusterState:
     if command.replace and command.database_id != state.database_id:
-        state = replace(state, database_id="", database_position=0)
+        state = replace(state, database_id="", database_position=0, partition_positions=())
     bound = _bind_database(state, BindDatabase(command.command_id, command.database_id))
     return replace(bound, database_position=max(bound.database_position, command.position))
+
+
+def _record_partitions(state: ClusterState, command: RecordPartitions) -> ClusterState:
+    bound = _bind_database(state, BindDatabase(command.command_id, command.database_id))
+    positions = tuple(map(max, zip_longest(bound.partition_positions, command.positions, fillvalue=0)))
+    return replace(bound, partition_positions=positions)
 
 
 def _found_cluster(state: ClusterState, command: FoundCluster) -> ClusterState:
@@ -394,6 +402,7 @@ LAYOUT_TRANSITIONS: Final[Mapping[type, Callable[[ClusterState, Any], ClusterSta
     FoundCluster: _found_cluster,
     BindDatabase: _bind_database,
     RecordDatabase: _record_database,
+    RecordPartitions: _record_partitions,
     RegisterNode: _register_node,
     SetDeviceState: _set_device_state,
     ReplaceDevices: _replace_devices,

@@ -479,6 +479,8 @@ ZONES: Final = 8
 """Level of formats: layouts keep their tolerance of zone failures, and the command SpreadOverZones."""
 MACHINES: Final = 8
 """Level of formats: the roster of `zapfs node`, and its commands."""
+SPREAD_BUCKETS: Final = 8
+"""Level of formats: buckets outside partition 0, and the command RecordPartitions."""
 SERVER_FORMATS: Final = 7
 """The level that a single server records. Later ones concern only clusters, and would prevent a rollback."""
 FORMATS: Final = ZONES
@@ -504,7 +506,7 @@ class ClusterState:
     `formats`: the newest level that every node of a cluster reads; see `written_formats`.
 
     `remotes`: other S3 servers by name. `tiers`: by storage class. `database_position`: one that the database has
-    reached; see database.py.
+    reached, and `partition_positions` those of its other partitions; see database.py.
     """
 
     version: int = 0
@@ -527,6 +529,7 @@ class ClusterState:
     remotes: Mapping[str, Remote] = field(default_factory=dict)
     tiers: Mapping[str, Tier] = field(default_factory=dict)
     database_position: int = 0
+    partition_positions: tuple[int, ...] = ()
     silences: tuple[Silence, ...] = ()
     imported: str = ""
     origin: Origin = NO_ORIGIN

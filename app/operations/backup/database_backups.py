@@ -188,7 +188,7 @@ class DatabaseBackups:
                 raise WrongDatabase("the database was replaced during the backup")
             on_snapshot(snapshot)
             name, backup_id = copy_name(began_ms, sequence), os.urandom(16).hex()
-            begun = DatabaseManifest(name, sequence, began_ms, backup_id, *mark, snapshot.schema)
+            begun = DatabaseManifest(name, sequence, began_ms, backup_id, *mark[:2], snapshot.schema)
             return archive.write(begun, snapshot.lines(migrations.mysql_tables(snapshot.schema)))
 
     def _narrow(self, hold: BackupHold, lock: DestinationLock, snapshot: MysqlSnapshot) -> None:

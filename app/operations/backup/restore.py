@@ -184,7 +184,13 @@ def _prepare_server(
     if not any(directory.cluster.iterdir()):
         shutil.rmtree(work / "cluster", ignore_errors=True)
         state = replace(
-            original, cluster_id="", database_id="", database_position=0, placement=EMPTY_PLACEMENT, formats=0
+            original,
+            cluster_id="",
+            database_id="",
+            database_position=0,
+            partition_positions=(),
+            placement=EMPTY_PLACEMENT,
+            formats=0,
         )
         offline.write_control_state(work / "cluster", state)
         (work / "cluster").replace(directory.cluster)

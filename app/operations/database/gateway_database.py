@@ -11,7 +11,14 @@ from typing import Final
 from app.adapters.cluster.local import StateFileFollower
 from app.adapters.metadata.store import SqlStore
 from app.core.cluster import ClusterState
-from app.core.cluster.database import ACCEPT_COMMAND, DatabaseMark, foreign_incarnation_reason, wrong_database_reason
+from app.core.cluster.database import (
+    ACCEPT_COMMAND,
+    DatabaseMark,
+    foreign_incarnation_reason,
+    recorded_mark,
+    wrong_database_reason,
+)
+from app.core.cluster.state import SPREAD_BUCKETS
 from app.core.errors import Missing, WrongDatabase
 from app.operations.node.data_dir import DataDir
 from app.operations.options import StorageOptions
@@ -33,29 +40,35 @@ class RememberedMark:
     def read(self) -> DatabaseMark:
         """An empty mark when the file is missing or damaged: the control state has an earlier one."""
         try:
-            database_id, position = json.loads(self._path.read_bytes())
-            return DatabaseMark(str(database_id), int(position))
+            database_id, position, *partitions = json.loads(self._path.read_bytes())
+            return DatabaseMark(str(database_id), int(position), tuple(map(int, partitions)))
         except (OSError, ValueError, TypeError):
             return DatabaseMark()
 
     def expected(self, state: ClusterState) -> DatabaseMark:
         """The cluster's database, and the higher of the positions in the control state and here."""
-        recorded, own = DatabaseMark(state.database_id, state.database_position), self.read()
-        return max(recorded, own) if own.database_id == recorded.database_id else recorded
+        return recorded_mark(state).at_least(self.read())
 
     def write(self, mark: DatabaseMark) -> None:
         """Store a mark that is ahead, or of another database, durably. Raises StoreError."""
         before = self.read()
-        if mark.database_id != before.database_id or mark.position > before.position:
-            write_shared(self._path, json.dumps(mark).encode())
+        database_id, position, partitions = after = mark.at_least(before)
+        if after != before:
+            write_shared(self._path, json.dumps([database_id, position, *partitions]).encode())
 
 
 def open_verified(settings: StorageOptions, state: Callable[[], ClusterState]) -> tuple[SqlStore, ClusterDatabase]:
     """The metadata store, which raises WrongDatabase while it has the wrong database. Raises StoreError."""
-    store, remembered = stores.open_metadata(settings), RememberedMark(settings)
+    store = stores.open_metadata(settings)
+    remembered = RememberedMark(settings)
+    store.spreads = lambda is_sharded: _spreads(settings.spread_buckets, is_sharded, state())
     return store, store.verify_against(
         lambda: remembered.expected(state()), time.monotonic, int.from_bytes(os.urandom(2)), state
     )
+
+
+def _spreads(setting: str, is_sharded: bool, state: ClusterState) -> bool:
+    return (setting == "always" or (setting == "auto" and is_sharded)) and state.written_formats >= SPREAD_BUCKETS
 
 
 def refusal_reason(settings: StorageOptions) -> str:

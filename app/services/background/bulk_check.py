@@ -15,7 +15,8 @@ from app.core import limits
 from app.core.checksums import hasher
 from app.core.errors import Corrupt, StoreError
 from app.core.model import BlobId, ChunkId, ReferencedBlob
-from app.core.placement.cluster_map import ZSTD, Profile, blob_id_of, chunk_id_for, fragment_id, profile_number_of
+from app.core.partitions import is_digest_of
+from app.core.placement.cluster_map import ZSTD, Profile, blob_id_of, fragment_id
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore, DiskPosition, OrderedDevice, StoredFragment, in_portions
 from app.services.healing import bulk
@@ -57,11 +58,6 @@ class CheckJournal(Protocol):
         """Those of the check that is resumed."""
 
     def add(self, blob_id: BlobId) -> None: ...
-
-
-def matches_id(row: ReferencedBlob, digest: bytes) -> bool:
-    """Whether a BLAKE3 digest is that of the chunk."""
-    return row.chunk_id in (digest, chunk_id_for(profile_number_of(row.blob_id), digest))
 
 
 class _Chunk(NamedTuple):
@@ -204,4 +200,4 @@ def _has_content(row: ReferencedBlob, pieces: Iterable[memoryview]) -> bool:
     for piece in pieces:
         hashing.update(piece[:left])
         left = max(0, left - len(piece))
-    return not left and matches_id(row, hashing.digest())
+    return not left and is_digest_of(row.chunk_id, hashing.digest())

@@ -2,12 +2,15 @@
 
 The order of a run: deleted snapshots are swept; expired write intents are removed; references of deleted versions are
 released; chunks without references lose their row, and their blobs are queued; queued blobs are deleted when their
-grace period is over; blobs that no row names go to the quarantine. One process collects at a time. Any step may be
-interrupted and repeated. See docs/internals/storage.md.
+grace period is over; blobs that no row names go to the quarantine. One process collects at a time, but on a
+sharded database every gateway releases rows, each on another shard. Any step may be interrupted and repeated.
+See docs/internals/storage.md.
 """
 
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from random import sample
 from time import monotonic
 
 from gevent.lock import Semaphore
@@ -37,6 +40,7 @@ from app.services.leases import Lease
 from app.services.placement.former_disk import layout_of
 
 LEASE = "gc"
+_LEASE_MS = 60_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,7 +138,7 @@ class GarbageCollector:
         self._store = store
         self._chunks = chunks
         self._sources = sources
-        self._lease = Lease(store, LEASE, settings.holder, sources.now_ms, ttl_ms=60_000)
+        self._lease = Lease(store, LEASE, settings.holder, sources.now_ms, _LEASE_MS)
         self._grace_ms = settings.grace_ms
         self._settings = settings
         self.counting = RowCounter(store)
@@ -151,34 +155,29 @@ class GarbageCollector:
         self._last = GcReport()
         self._has_more = False
         self._has_run = False
+        self._failure: StoreError | None = None  # the first of the present run
 
     def run(self, steps_max: int = 64, hurry: bool = False) -> GcReport:
         """Run every stage with at most `steps_max` steps.
 
         `hurry`: delete queued blobs before their grace period is over, except those that reads in progress may need.
         That also happens while a device is short of space. It shortens no quarantine, and ends no pause or hold.
-        Raises the StoreError of a failed deletion or orphan scan after all other work is done.
+        Raises the StoreError of a failed shard, deletion or orphan scan after all other work is done.
         """
         begun, self._has_more = monotonic(), False
         self._has_run = True
         now_ms = self._sources.now_ms()
         safety = self.safety()
         self._log_pauses(safety)
+        self._failure = None
         if not self._lease.take():
             return self._help_release(steps_max, safety)
-        report, failure = GcReport(ran=True, paused=safety.paused), None
+        report = GcReport(ran=True, paused=safety.paused)
         if not safety.paused:
-            self._run_until_done(steps_max, self.holds.release_step)
-            report = self._release(report, steps_max, now_ms)
-            removal = self._remover.run(self.holds.due_ms(hurry or self._space.is_low()), steps_max)
-            report = replace(report, blobs_removed=removal.removed, blobs_in_use=removal.kept)
-            failure = removal.failure
-            self._has_more |= removal.has_more
+            report = self._delete(report, steps_max, now_ms, hurry)
         if not safety.clock_jump_s:
-            try:
+            with self._stage():  # a quarantine that cannot grow on a full disk must not keep it full
                 report = self._collect_orphans(report, steps_max, now_ms, hurry)
-            except StoreError as error:  # a quarantine that cannot grow on a full disk must not keep it full
-                failure = failure or error
         report = replace(
             report,
             bytes_reclaimed=self._run_until_done(steps_max, self._chunks.maintain)
@@ -187,10 +186,44 @@ class GarbageCollector:
             more=self._has_more,
         )
         if not safety.paused:
-            report = replace(report, more=self._end_holds(report, safety) or report.more)
+            with self._stage():
+                report = replace(report, more=self._end_holds(report, safety) or report.more)
         self._last = report
-        if failure is not None:
-            raise failure
+        return self._unless_failed(report)
+
+    @contextmanager
+    def _stage(self) -> Iterator[None]:
+        """A stage that fails, as on a shard that is down, does not stop the others. The run raises its error."""
+        try:
+            yield
+        except StoreError as error:
+            self._failure = self._failure or error
+
+    def _unless_failed(self, report: GcReport) -> GcReport:
+        if self._failure is not None:
+            raise self._failure
+        return report
+
+    def _delete(self, report: GcReport, steps_max: int, now_ms: int, hurry: bool) -> GcReport:
+        """Release rows, and delete the blobs that are due."""
+        with self._stage():
+            self._run_until_done(steps_max, self.holds.release_step)
+        shards = self._store.by_shard()
+        if len(shards) == 1:
+            report = self._release(self._store, report, steps_max, now_ms)
+            self._releases.ask_for_help(is_behind=report.references_released >= steps_max * limits.SWEEP_ROWS)
+        else:
+            report = self._release_shards(report, steps_max, now_ms)
+        for store in shards.values():
+            with self._stage():
+                report = self._withdraw(store, report, steps_max, now_ms)
+        with self._stage():
+            hurry = hurry or self._space.is_low()
+        with self._stage():
+            removal = self._remover.run(self.holds.due_ms(hurry), steps_max)
+            report = replace(report, blobs_removed=removal.removed, blobs_in_use=removal.kept)
+            self._failure = self._failure or removal.failure
+            self._has_more |= removal.has_more
         return report
 
     def is_urgent(self) -> bool:
@@ -259,21 +292,39 @@ class GarbageCollector:
                 self._settings.warn("garbage collection paused", 1, line_of(condition))
         self._warned = [condition.code for condition in active]
 
-    def _release(self, report: GcReport, steps_max: int, now_ms: int) -> GcReport:
+    def _release(self, store: MetadataStore, report: GcReport, steps_max: int, now_ms: int) -> GcReport:
         """Release the references of deleted snapshots, expired intents and deleted versions."""
-        store, rows = self._store, limits.SWEEP_ROWS
+        rows = limits.SWEEP_ROWS
         self._run_until_done(steps_max, lambda: store.snapshot_sweep_step(rows))
-        report = replace(
-            report,
-            intents_expired=self._run_until_done(steps_max, lambda: store.intents_expire_step(now_ms, rows)),
-            references_released=self._run_until_done(steps_max, self._releases.step),
-            blobs_withdrawn=self._run_until_done(steps_max, lambda: store.blobs_withdraw_step(now_ms, rows)),
+        expired = self._run_until_done(steps_max, lambda: store.intents_expire_step(now_ms, rows))
+        released = self._run_until_done(
+            steps_max, lambda: store.outbox_step(self._sources.now_ms(), self._grace_ms, rows)
         )
-        self._releases.ask_for_help(is_behind=report.references_released >= steps_max * rows)
-        if report.blobs_withdrawn:
-            reason = "the database does not prove that they are garbage; the orphan scan checks them"
-            self._settings.warn("queued blobs not deleted", report.blobs_withdrawn, reason)
+        return replace(
+            report,
+            intents_expired=report.intents_expired + expired,
+            references_released=report.references_released + released,
+        )
+
+    def _release_shards(self, report: GcReport, steps_max: int, now_ms: int) -> GcReport:
+        """As `_release`, on each shard with work that no other gateway is doing. A shard's lease is held only for that
+        time, so the gateways share the shards without knowing of each other."""
+        shards = list(self._store.by_shard().items())
+        for shard, store in sample(shards, len(shards)):
+            lease = Lease(store, f"{LEASE}/{shard.name}", self._settings.holder, self._sources.now_ms, _LEASE_MS)
+            with self._stage():
+                waiting = store.gc_counts(1)
+                if (waiting.intents or waiting.outbox or store.snapshot_sweep_step(limits.SWEEP_ROWS)) and lease.take():
+                    report = self._release(store, report, steps_max, now_ms)
+                    lease.release()
         return report
+
+    def _withdraw(self, store: MetadataStore, report: GcReport, steps_max: int, now_ms: int) -> GcReport:
+        withdrawn = self._run_until_done(steps_max, lambda: store.blobs_withdraw_step(now_ms, limits.SWEEP_ROWS))
+        if withdrawn:
+            reason = "the database does not prove that they are garbage; the orphan scan checks them"
+            self._settings.warn("queued blobs not deleted", withdrawn, reason)
+        return replace(report, blobs_withdrawn=report.blobs_withdrawn + withdrawn)
 
     def _may_delete(self) -> bool:
         """The database is read, so this also fails once it was replaced by an older one."""
@@ -281,8 +332,13 @@ class GarbageCollector:
 
     def _help_release(self, steps_max: int, safety: GcSafety) -> GcReport:
         """The run of a gateway that does not have the lease."""
-        released = 0 if safety.paused else self._run_until_done(steps_max, self._releases.helping_step)
-        return GcReport(paused=safety.paused, references_released=released, more=self._has_more)
+        if safety.paused:
+            return GcReport(paused=True)
+        if len(self._store.by_shard()) == 1:
+            report = GcReport(references_released=self._run_until_done(steps_max, self._releases.helping_step))
+        else:
+            report = self._release_shards(GcReport(), steps_max, self._sources.now_ms())
+        return self._unless_failed(replace(report, more=self._has_more))
 
     def _collect_orphans(self, report: GcReport, steps_max: int, now_ms: int, hurry: bool) -> GcReport:
         """Continue the orphan scan, and queue the blobs whose quarantine is over."""

@@ -30,6 +30,7 @@ from app.core.errors import Conflict, StoreError
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.model import BlobId, Task, id_time_ms, iso_time
+from app.core.partitions import created_ms_of
 from app.core.placement.cluster_map import blob_id_time_ms
 from app.core.read_holds import NO_READ_MS, READ_NUMBERS, split_ids
 from app.core.s3.tiers import OBJECT_QUEUE
@@ -148,7 +149,7 @@ def hold_tier_object(store: MetadataStore, queue: str, task: Task, size: int, no
     """Postpone a due deletion at a tier if a backup may need the object. Returns whether it was postponed."""
     tolerance_ms = limits.CLOCK_SKEW_SECONDS_MAX * 1000
     holds = [hold._replace(gap=None) for hold in read_holds(store)]  # a gap says nothing about the ids of tier objects
-    if number := holder_of(holds, task.due_ms, id_time_ms(task.task_id), now_ms, tolerance_ms):
+    if number := holder_of(holds, task.due_ms, created_ms_of(task.task_id), now_ms, tolerance_ms):
         store.deletions_hold(queue, number, {task.task_id: size})
     return bool(number)
 

@@ -11,7 +11,9 @@ from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from hashlib import sha256
+from heapq import merge
 from itertools import islice
+from operator import attrgetter
 from typing import Any, Final, NamedTuple, TypeVar
 from zlib import crc32
 
@@ -424,6 +426,7 @@ class LifecycleSweeper:
         self._settings = settings
         self._after = ""
         self._gate = IdleGate(store)
+        self._is_listing_complete = True
         self._not_due = 0  # buckets of this turn that wait for the next day
         self._lease = Lease(store, LEASE, settings.holder, sources.now_ms, LEASE_MS)
         self._shares = [
@@ -459,7 +462,7 @@ class LifecycleSweeper:
                 bucket = self._reload(ruled) if more else None
             self._after = ruled.name
         self._after = ""
-        if not started_at and self._lease.hold():
+        if not started_at and self._is_listing_complete and self._lease.hold():
             self._forget_stale_notes(seen)
             if self._not_due == len(seen):
                 self._gate.rest(self._next_ms(now_ms))
@@ -530,8 +533,20 @@ class LifecycleSweeper:
         return LifecyclePass.read(self._store, bucket).as_json()
 
     def _buckets_with_rules(self, after: str) -> Iterator[Bucket]:
-        """Buckets with lifecycle rules, ordered by name, from the first after `after`."""
-        return filter(_is_ruled, configured_buckets(self._store, CONFIG_KIND, after))
+        """Buckets with lifecycle rules, ordered by name, from the first after `after`. A shard that fails is reported,
+        and the others continue."""
+        self._is_listing_complete = True
+        shards = self._store.by_shard().values()
+        if len(shards) == 1:
+            return filter(_is_ruled, configured_buckets(self._store, CONFIG_KIND, after))
+        return merge(*(self._of_shard(store, after) for store in shards), key=attrgetter("name"))
+
+    def _of_shard(self, store: MetadataStore, after: str) -> Iterator[Bucket]:
+        try:
+            yield from filter(_is_ruled, configured_buckets(store, CONFIG_KIND, after))
+        except StoreError as error:
+            self._is_listing_complete = False
+            self._settings.failed(describe_error(error))
 
     def _reload(self, ruled: Bucket) -> Bucket | None:
         """The newest state of a bucket; None when it or its rules were deleted, which ends its pass."""

@@ -11,7 +11,8 @@ from itertools import islice
 from typing import Final
 
 from app.core import limits
-from app.core.model import FoundBlob, id_time_ms
+from app.core.model import FoundBlob
+from app.core.partitions import created_ms_of
 from app.core.s3.lifecycle import DAY_MS
 from app.ports.metadata import MetadataStore
 from app.ports.storage import BlobName, ChunkStore
@@ -119,10 +120,10 @@ class OrphanScan:
         # After an error, a new iterator repeats the page.
         names, self._names = self._names or self._chunks.names(bytes.fromhex(current.blob)), None
         page = list(islice(names, _PAGE))
-        old = [FoundBlob(n.blob_id, n.chunk_id, n.ref_id) for n in page if id_time_ms(n.ref_id) < now_ms - _AGE_MS]
+        old = [FoundBlob(n.blob_id, n.chunk_id, n.ref_id) for n in page if created_ms_of(n.ref_id) < now_ms - _AGE_MS]
         if old and check(old):
             current.must_repeat = True
-        current.must_repeat |= any(abs(id_time_ms(name.ref_id) - now_ms) <= _AGE_MS for name in page)
+        current.must_repeat |= any(abs(created_ms_of(name.ref_id) - now_ms) <= _AGE_MS for name in page)
         current.blob, self._names = (page[-1].blob_id.hex(), names) if len(page) == _PAGE else (None, None)
 
     def _check_references(self) -> None:

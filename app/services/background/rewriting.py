@@ -11,6 +11,7 @@ from app.core import limits
 from app.core.checksums import hasher
 from app.core.errors import Conflict, Corrupt, Missing
 from app.core.model import BlobId, Bucket, BucketId, ChunkEntry, RefId, Upload, Version
+from app.core.partitions import beside, is_digest_of, partition_digest
 from app.core.placement.cluster_map import blob_id_for, chunk_id_for, profile_number_of
 from app.core.snapshot_model import HolderCursor
 from app.ports.metadata import ChunkMove, MetadataStore
@@ -99,14 +100,14 @@ class ChunkRewriter:
 
     def _move(self, ref_id: RefId, page: int, old: ChunkEntry, profile: int) -> None:
         data, digest = self._read(old)
-        chunk_id = chunk_id_for(profile, digest)
-        blob_id = self._store.chunks_live([chunk_id]).get(chunk_id)
+        chunk_id = chunk_id_for(profile, partition_digest(digest, ref_id))
+        blob_id = self._store.chunks_live([chunk_id], ref_id).get(chunk_id)
         uploaded, begun_ms = blob_id is None, self._sources.now_ms()
         if blob_id is None:
             blob_id = blob_id_for(profile, self._sources.new_id())
             # The reference id is new: if this process ends here, garbage collection finds no such reference, and
             # deletes the blob as an orphan.
-            self._chunks.put(BlobName(blob_id, chunk_id, self._sources.new_id()), memoryview(data))
+            self._chunks.put(BlobName(blob_id, chunk_id, beside(self._sources.new_id(), ref_id)), memoryview(data))
         new = ChunkEntry(chunk_id, blob_id, old.length)
         del data
         try:
@@ -127,8 +128,7 @@ class ChunkRewriter:
             raise Conflict("the new blob was deleted as an orphan before it was verified") from error
 
     def _read(self, entry: ChunkEntry) -> tuple[bytearray, bytes]:
-        """The bytes of a chunk, and their digest. Raises Corrupt when it is not that of the chunk's id, whose last
-        byte is the profile."""
+        """The bytes of a chunk, and their digest. Raises Corrupt when it is not that of the chunk's id."""
         data = bytearray(entry.length)
         with self._present.open(entry) as reader:
             for start in range(0, entry.length, limits.SLICE_BYTES):
@@ -137,7 +137,7 @@ class ChunkRewriter:
         hashing = hasher(CHUNK_ID_ALGORITHM)
         self._offload.call(hashing.update, memoryview(data))
         digest = hashing.digest()
-        if digest[:31] != entry.chunk_id[:31]:
+        if not is_digest_of(entry.chunk_id, digest):
             raise Corrupt(f"checksum mismatch in chunk {entry.chunk_id.hex()}")
         return data, digest
 

@@ -19,10 +19,6 @@ class SharedRelease:
         self._now_ms = now_ms
         self._grace_ms = grace_ms
 
-    def step(self) -> int:
-        """One step of the collector; returns the rows released."""
-        return self._store.outbox_step(self._now_ms(), self._grace_ms, limits.SWEEP_ROWS)
-
     def ask_for_help(self, *, is_behind: bool) -> None:
         """Tell the other gateways whether to help. An idle store is not written to."""
         if is_behind:

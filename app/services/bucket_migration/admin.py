@@ -244,7 +244,7 @@ class Migrations:
         unversioned = adopted.versioning.value == "Off"
         now_ms = self._parts.sources.now_ms()
         moving = MovingBucket(migration.name, migration.remote, adopted.name, now_ms, unversioned, adopted.disordered)
-        bucket = adopted.bucket(self._parts.sources.new_id(), migration.owner, moving)
+        bucket = self._store.bucket_place(adopted.bucket(self._parts.sources.new_id(), migration.owner, moving))
         try:
             if empty is not None:  # with a new id, an upload in progress fails instead of being taken for a copy
                 bucket = replacement(empty, bucket, adopted, moving)

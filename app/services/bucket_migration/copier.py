@@ -21,6 +21,7 @@ from app.core.model import (
     VersionOrigin,
     VersionRef,
 )
+from app.core.partitions import beside
 from app.core.s3.encryption import SSE_HEADER, SSE_S3, EncryptionRequest
 from app.core.s3.headers import WriteOptions
 from app.core.s3.inheritance import MIGRATE
@@ -334,7 +335,7 @@ class VersionCopier:
         call, options = self._call(), self._options(bucket, found, origin)
         new = self._writers.new_objects.build(call, bucket, version.key, options)
         upload = Upload(
-            self._sources.new_id(),
+            beside(self._sources.new_id(), bucket.bucket_id),
             bucket.bucket_id,
             version.key,
             new.owner,

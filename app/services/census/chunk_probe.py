@@ -9,9 +9,9 @@ from app.core import limits
 from app.core.checksums import hasher
 from app.core.errors import Corrupt, Missing, StoreError, Unavailable
 from app.core.model import BlobId, ChunkId, ReferencedBlob
+from app.core.partitions import is_digest_of
 from app.core.placement.cluster_map import Profile, fragment_index
 from app.ports.storage import BlobName, ChunkStore, DiskError
-from app.services.background.bulk_check import matches_id
 from app.services.healing.bulk import run_all
 from app.services.healing.redundancy import FragmentLocations, find_blob, fragment_homes, query_device
 from app.services.placement.former_disk import FormerChunks, GrownChunkStore
@@ -38,7 +38,7 @@ def read_chunk(chunks: ChunkStore, row: ReferencedBlob) -> None:
             raise Corrupt(f"{reader.length} bytes instead of {row.length}")
         for start in range(0, row.length, limits.SLICE_BYTES):
             hashing.update(reader.read(start, min(limits.SLICE_BYTES, row.length - start)))
-    if not matches_id(row, hashing.digest()):
+    if not is_digest_of(row.chunk_id, hashing.digest()):
         raise Corrupt("checksum mismatch")
 
 

@@ -111,6 +111,8 @@ class ChunkRelinker:
         new = ChunkEntry(name.chunk_id, name.blob_id, lost.length)
         if self._store.chunks_live([new.chunk_id]).get(new.chunk_id) not in (None, new.blob_id, lost.blob_id):
             return False  # the walk also visits the blob that this chunk has
+        if self._store.blobs_queued([new.blob_id]):
+            return False  # after a restore, its row may be on another shard than the chunk
         profiles = map(self._deps.placement().profile, (lost.blob_id, new.blob_id))
         if len({one.storage_class for one in profiles if one}) > 1 and not self._walk.any_class:
             self._walk = self._walk._replace(deferred=True)

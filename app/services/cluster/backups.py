@@ -17,6 +17,7 @@ from app.core.cluster.commands import (
     BeginRestore,
     EndRestore,
     RecordDatabase,
+    RecordPartitions,
     RestoreCommand,
     RestoredLayout,
     RestoredMap,
@@ -26,7 +27,7 @@ from app.core.cluster.commands import (
 from app.core.cluster.key_deletion import with_unconfirmed_deletions
 from app.core.cluster.origin import NO_ORIGIN, awaited_devices
 from app.core.cluster.restore_transitions import why_not_empty
-from app.core.cluster.state import DATABASE_POSITIONS, ENTITY_FIELDS, INCARNATIONS
+from app.core.cluster.state import DATABASE_POSITIONS, ENTITY_FIELDS, INCARNATIONS, SPREAD_BUCKETS
 from app.core.errors import CommandRefused, Corrupt, StoreError
 from app.core.harm import Harm, require_consent, summarize
 from app.core.health import codes
@@ -129,6 +130,9 @@ class Backups:
         if contents.database_position and state.written_formats >= DATABASE_POSITIONS:
             mark = contents.database_id, contents.database_position
             self._commands.submit(lambda command_id: RecordDatabase(command_id, *mark))
+        if contents.partition_positions and state.written_formats >= SPREAD_BUCKETS:
+            positions = contents.database_id, contents.partition_positions
+            self._commands.submit(lambda command_id: RecordPartitions(command_id, *positions))
         return self._restore_result(contents, survivors, harm)
 
     @staticmethod

@@ -9,9 +9,9 @@ from typing import Final, NamedTuple
 
 from app.core import limits
 from app.core.callbacks import do_nothing
-from app.core.cluster.commands import BindDatabase, RecordDatabase
-from app.core.cluster.database import DatabaseMark, foreign_incarnation_reason
-from app.core.cluster.state import DATABASE_POSITIONS
+from app.core.cluster.commands import BindDatabase, RecordDatabase, RecordPartitions
+from app.core.cluster.database import DatabaseMark, foreign_incarnation_reason, recorded_mark
+from app.core.cluster.state import DATABASE_POSITIONS, SPREAD_BUCKETS
 from app.core.errors import CommandRefused, StoreError, Unavailable, WrongDatabase
 from app.core.garbage_collection import RESTORED_DATABASE, Pause
 from app.ports.cluster import Cluster
@@ -56,6 +56,8 @@ class DatabaseBinding:
         self._hooks = hooks
         self._shared = SharedDatabaseCheck(database, hooks.other_gateways)
         self._refusal = ""
+        self._refused_shards: set[str] = set()
+        self._has_other_shard = False  # one that passed its last check
         self._current = DatabaseMark()
         self._recorded = DatabaseMark()
         self._recorded_s = float("-inf")
@@ -71,6 +73,22 @@ class DatabaseBinding:
             self._cluster.submit(BindDatabase(new_id().hex(), self._database.ensure_id(new_id().hex())))
         if not self._cluster.state().database_id:
             return
+        try:
+            self._check_first()
+        finally:  # their positions matter most while the first shard is down
+            self._check_others()
+
+    def _check_others(self) -> None:
+        checked = self._database.verify_others()
+        refusals = {str(error) for error in checked.errors.values() if isinstance(error, WrongDatabase)}
+        for refusal in sorted(refusals - self._refused_shards):
+            self._hooks.log("error", "database refused", refusal)
+        self._refused_shards = refusals
+        self._has_other_shard = checked.has_passed
+        if checked.mark.partitions:
+            self._remember(checked.mark)
+
+    def _check_first(self) -> None:
         if self._database.is_acceptance_requested():
             self._accept_restored()
         try:
@@ -83,34 +101,42 @@ class DatabaseBinding:
         self._report("")
         self._end_isolation()
         self._remember(mark)
+        self._database.prepare_partitions()
 
     def remember_last(self) -> None:
         """At shutdown: remember the changes since the last `check`. Raises StoreError."""
         if self._current.database_id:
             with suppress(WrongDatabase):
                 self._remember(self._database.verify())
+            self._check_others()
 
     def record(self) -> None:
         """Record a position that has advanced in the control state, unless any gateway did so within
         POSITION_RECORD_SECONDS. Raises Unavailable."""
         state, now_s = self._cluster.state(), self._hooks.monotonic()
-        recorded = DatabaseMark(state.database_id, state.database_position)
-        if recorded != self._recorded and recorded.position:
+        recorded = recorded_mark(state)
+        if recorded != self._recorded and (recorded.position or recorded.partitions):
             self._recorded, self._recorded_s = recorded, now_s
-        if (
-            state.written_formats >= DATABASE_POSITIONS
-            and self._current.database_id == recorded.database_id
-            and self._current.position > recorded.position
-            and now_s - self._recorded_s >= limits.POSITION_RECORD_SECONDS
-        ):
-            self._cluster.submit(RecordDatabase(self._sources.new_id().hex(), *self._current))
+        if now_s - self._recorded_s < limits.POSITION_RECORD_SECONDS:
+            return
+        database_id, position, partitions = recorded.at_least(self._current)
+        if state.written_formats >= DATABASE_POSITIONS and position > recorded.position:
+            self._cluster.submit(RecordDatabase(self._sources.new_id().hex(), database_id, position))
+        if state.written_formats >= SPREAD_BUCKETS and partitions != recorded.partitions:
+            self._cluster.submit(RecordPartitions(self._sources.new_id().hex(), database_id, partitions))
 
     def accept(self) -> Acceptance:
         """Make a refused database the cluster's, and pause garbage collection. Raises CommandRefused, StoreError."""
         if not self._cluster.state().database_id:
             raise CommandRefused("InvalidInput", "The cluster has no database yet; the first gateway binds its own.")
         with suppress(WrongDatabase):
-            return Acceptance(False, self._database.verify())
+            mark = self._database.verify()
+            errors = self._database.verify_others().errors.values()
+            if not any(isinstance(error, WrongDatabase) for error in errors):
+                for error in errors:
+                    raise error
+                return Acceptance(False, mark)
+            return Acceptance(True, self._accept("an empty or older shard was accepted"))
         self._require_no_other_users()
         return Acceptance(True, self._accept("an empty, older or foreign database was accepted"))
 
@@ -120,7 +146,9 @@ class DatabaseBinding:
             raise Unavailable("the cluster is not bound to this database yet")
 
     def unbound_reason(self) -> str:
-        """Why the database is not used; "" when it is."""
+        """Why the database is not used; "" when it is, or when another shard than the first is."""
+        if self._has_other_shard:
+            return ""
         try:
             self._database.verify()
         except WrongDatabase as error:
@@ -131,7 +159,7 @@ class DatabaseBinding:
 
     def _remember(self, mark: DatabaseMark) -> None:
         self._database.make_durable(mark)
-        self._current = mark
+        self._current = mark.at_least(self._current)
         self._hooks.remember(mark)
 
     def _accept_restored(self) -> None:
@@ -172,11 +200,14 @@ class DatabaseBinding:
         foreign = self._database.find().database_id not in ("", state.database_id)
         if foreign and state.written_formats < DATABASE_POSITIONS:
             raise CommandRefused("InvalidInput", "Upgrade every node before accepting a database with another id.")
-        mark = self._database.accept(Pause(reason, self._sources.now_ms(), lifecycle=True))
+        try:
+            mark = self._database.accept(Pause(reason, self._sources.now_ms(), lifecycle=True))
+        except WrongDatabase as error:
+            raise CommandRefused("InvalidInput", f"The database cannot be accepted: {error}.") from error
         self._shared.end()
         self._hooks.log("warning", "database accepted", f"{reason}; garbage collection and lifecycle rules are paused")
         if foreign:
-            outcome = self._cluster.submit(RecordDatabase(self._sources.new_id().hex(), *mark, replace=True))
+            outcome = self._cluster.submit(RecordDatabase(self._sources.new_id().hex(), *mark[:2], replace=True))
             if outcome.error:
                 raise CommandRefused(outcome.error, outcome.message)
         self._current, self._recorded_s = mark, float("-inf")
@@ -184,7 +215,7 @@ class DatabaseBinding:
         if not foreign and state.written_formats >= DATABASE_POSITIONS:
             # This invalidates the census of the former database at once. Without managers, `record` does it later.
             with suppress(Unavailable):
-                self._cluster.submit(RecordDatabase(self._sources.new_id().hex(), *mark))
+                self._cluster.submit(RecordDatabase(self._sources.new_id().hex(), *mark[:2]))
         return mark
 
     def _report(self, refusal: str) -> None:

@@ -57,7 +57,12 @@ def plan_restore(
         for name in conflicts(base, newest, sealing_key_of)
     ]
     if newest.version > base.version:
-        contents = replace(contents, database_id=newest.database_id, database_position=newest.database_position)
+        contents = replace(
+            contents,
+            database_id=newest.database_id,
+            database_position=newest.database_position,
+            partition_positions=newest.partition_positions,
+        )
         harm += identity_harm(newest, contents)
     elif newest.version < base.version:
         harm.append(_NOT_COMPARED)

@@ -156,7 +156,7 @@ class Jobs:
         job = replace(job, snapshot_id="" if source is None else source.snapshot_id.hex())
         if request.operation == CLONE:
             check_bucket_name(request.target_bucket)
-            clone = self._deps.buckets.create(call, request.target_bucket, NewBucket(bucket.region))
+            clone = self._deps.buckets.create(call, request.target_bucket, NewBucket(bucket.region), bucket.bucket_id)
             return replace(job, target_bucket_id=clone.bucket_id.hex())
         return job
 

@@ -75,22 +75,24 @@ def prepare_restore(
     if existing is None:
         check_bucket_name(target.name, reserved_on_aws=target.name == saved.name)
         buckets.authorize_create(call, target.name)
-        _create(call, services, target, dry_run=request.dry_run)
+        target = _create(call, services, target, dry_run=request.dry_run)
     request = replace(request, backup=backup.manifest.name)
     job = replace(job, request=request, bucket_id=saved.bucket_id.hex(), target_bucket_id=target.bucket_id.hex())
     return replace(job, new_owner="" if existing else owner), existing
 
 
-def _create(call: RequestContext, services: ObjectServices, bucket: Bucket, *, dry_run: bool) -> None:
+def _create(call: RequestContext, services: ObjectServices, bucket: Bucket, *, dry_run: bool) -> Bucket:
     if bucket.object_lock:
         services.guard.require_permission(call, bucket, "s3:PutBucketObjectLockConfiguration")
     if services.store.buckets_count(bucket.owner) >= limits.BUCKETS_PER_ACCOUNT_MAX:
         raise S3Error("TooManyBuckets")
     if not dry_run:
+        bucket = services.store.bucket_place(bucket)
         try:
             services.store.bucket_create(bucket)
         except Conflict:
             raise S3Error("BucketAlreadyExists") from None
+    return bucket
 
 
 def _names_versions(request: JobRequest) -> bool:

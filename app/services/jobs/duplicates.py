@@ -18,6 +18,7 @@ from app.core import limits
 from app.core.encryption import xor_ids
 from app.core.errors import Missing, PlaceTaken, StoreError
 from app.core.model import Attributes, Bucket, BucketId, ChunkId, Content, Part, RefId, Upload, Version
+from app.core.partitions import beside, partition_of
 from app.core.s3.inheritance import Write
 from app.core.s3.versions import least_seq
 from app.ports.metadata import Commit, Completion, MetadataStore, PartCommit, VersionCheck
@@ -80,7 +81,7 @@ class Duplicator:
         """Durable and visible on return; the caller has authorized it. Raises Missing or Conflict when the source's
         bytes were released meanwhile, QuotaExceeded, Full, KMS.*, and what the check raises."""
         self._writer.require_space()
-        is_copied = not (self._shares_chunks and source.attributes.is_here)
+        is_copied = not self._can_share(source, wanted)
         if source.part_count or is_copied:  # before work that the check would waste
             wanted.check(self._current(wanted))
         if not self._shares_chunks:
@@ -98,6 +99,10 @@ class Duplicator:
                     Commit(version, written, wanted.check, uploaded, pinned, unlocked, announce, placed=wanted.placed)
                 )
             )
+
+    def _can_share(self, source: Version, wanted: Duplicate) -> bool:
+        is_beside = partition_of(source.bucket_id) == partition_of(wanted.bucket.bucket_id)
+        return self._shares_chunks and source.attributes.is_here and is_beside
 
     def _reserve_quota(self, call: RequestContext, source: Version, wanted: Duplicate) -> None:
         if not wanted.ignores_quota:
@@ -129,11 +134,11 @@ class Duplicator:
     def _content(
         self, call: RequestContext, source: Version, content: StoredContent, wanted: Duplicate
     ) -> Iterator[PendingContent]:
-        if self._shares_chunks and source.attributes.is_here:
+        if self._can_share(source, wanted):
             entries = self._reader.stored_entries(source, content)
             if not wanted.is_verified:
                 self._reader.verify_replacement(source, entries, wanted.bucket, wanted.key, wanted.check)
-            with self._writer.reuse_chunks(call, content.stored_size, entries) as pending:
+            with self._writer.reuse_chunks(call, source, content.stored_size, entries) as pending:
                 yield pending
             return
         options = self._new_objects.profiles.options_for(wanted.bucket, wanted.attributes.storage_class)
@@ -146,10 +151,14 @@ class Duplicator:
 
     def _duplicate_parts(self, call: RequestContext, source: Version, wanted: Duplicate) -> None:
         """One mask leads from the ids of all new parts to those of the source's, so a version records 16 bytes however
-        many parts it has. The mask is random, except that it leaves the time in each id as it is."""
-        bucket, new_id = wanted.bucket, self._writer.sources.new_id
-        mask = bytes(_TIME_BYTES) + blake2b(new_id(), digest_size=10).digest()
-        version = self._version(call, source, wanted, new_id(), mask)
+        many parts it has. The mask is random, except that it leaves the time in each id as it is, and leads to the
+        new partition."""
+        bucket = wanted.bucket
+        new_id = self._writer.sources.new_id
+        upload_id = beside(new_id(), bucket.bucket_id)
+        moved = 0 if partition_of(source.ref_id) == partition_of(upload_id) else source.ref_id[0] ^ upload_id[0]
+        mask = bytes([moved]).ljust(_TIME_BYTES, b"\0") + blake2b(new_id(), digest_size=10).digest()
+        version = self._version(call, source, wanted, upload_id, mask)
         self._reserve_quota(call, source, wanted)
         upload = Upload(version.ref_id, bucket.bucket_id, wanted.key, wanted.owner, call.now_ms, version.attributes)
         self._store.upload_create(replace(upload, initiator=f"{wanted.owner} {_INITIATOR}{call.request_id}"))

@@ -15,6 +15,7 @@ from app.core.checksums import hasher
 from app.core.content_checks import verify_inline
 from app.core.errors import Corrupt, DataUnavailable, Missing, S3Error, Unavailable
 from app.core.model import Bucket, BucketId, ChunkEntry, ContentPage, Version
+from app.core.partitions import partition_digest
 from app.core.placement.cluster_map import blob_id_for, chunk_id_for
 from app.ports.backups import StoredBackups
 from app.ports.metadata import ChunkMove
@@ -182,7 +183,7 @@ class _Repair:
         raise _beyond_repair(f"No backup has data that matches the version's checksum. {_RESTORE}")
 
     def _repair_chunk(self, backups: StoredBackups, version: Version, page: ContentPage, entry: ChunkEntry) -> str:
-        blob_id = self._store.chunks_live([entry.chunk_id]).get(entry.chunk_id)
+        blob_id = self._store.chunks_live([entry.chunk_id], page.ref_id).get(entry.chunk_id)
         if blob_id is None:
             raise Missing(f"The database has no record of one of its chunks. {_RESTORE}")
         if self._is_intact(entry._replace(blob_id=blob_id)):
@@ -197,7 +198,7 @@ class _Repair:
         if new.chunk_id != entry.chunk_id:  # its profile is not the one that the object would get now
             now_ms = self._here.sources.now_ms()
             self._store.chunk_move(ChunkMove(page.ref_id, page.page, entry, new, uploaded=True, not_before_ms=now_ms))
-        elif self._store.chunk_replace(entry.chunk_id, blob_id, new.blob_id) is None:
+        elif self._store.chunk_replace(entry.chunk_id, blob_id, new.blob_id, page.ref_id) is None:
             self._here.chunks.delete(new.blob_id)
         return _REPAIRED
 
@@ -207,7 +208,7 @@ class _Repair:
         profile = profiles.options_for(self._buckets[version.bucket_id], version.attributes.storage_class).profile
         self._here.offload.call(hashing.update, memoryview(data))
         blob_id = blob_id_for(profile, self._here.sources.new_id())
-        new = ChunkEntry(chunk_id_for(profile, hashing.digest()), blob_id, len(data))
+        new = ChunkEntry(chunk_id_for(profile, partition_digest(hashing.digest(), page.ref_id)), blob_id, len(data))
         self._here.chunks.put(BlobName(blob_id, new.chunk_id, page.ref_id), memoryview(data))
         if not self._is_intact(new):
             raise DataUnavailable("the repaired data cannot be read back; check the disks")

@@ -228,11 +228,11 @@ class Transfer:
     def _write(
         self, call: RequestContext, source: Version, bucket: Bucket, key: bytes, new: NewObject, check: VersionCheck
     ) -> None:
-        """As CopyObject, the bytes are written again only to encrypt them or to give them another redundancy."""
+        """As CopyObject, the bytes are written again only to encrypt them or for another redundancy or partition."""
         services = self._services
         if new.sealed is None and source.attributes.encryption is None:
             contents = services.reader.contents(source) if source.attributes.is_here else ()
-            if new.storage_options.is_satisfied_by(contents):
+            if new.storage_options.is_satisfied_by(source, contents):
                 wanted = Duplicate(bucket, key, new.owner, new.attributes, CONSOLE_MOVE, check)
                 services.duplicator.duplicate(call, source, wanted)
                 return

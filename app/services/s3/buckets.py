@@ -148,8 +148,8 @@ class Buckets:
         """Check permission to create a bucket before the request body is read. Raises AccessDenied."""
         self._require(call, _nonexistent_bucket(call, name), "s3:CreateBucket")
 
-    def create(self, call: RequestContext, name: str, settings: NewBucket) -> Bucket:
-        """Create a bucket owned by the caller; durable on return.
+    def create(self, call: RequestContext, name: str, settings: NewBucket, source_id: BucketId = b"") -> Bucket:
+        """Create a bucket owned by the caller; durable on return. `source_id`: the bucket that it will be a clone of.
 
         Raises BucketAlreadyOwnedByYou, BucketAlreadyExists (names are shared by all accounts), TooManyBuckets,
         AccessDenied, InvalidBucketAclWithObjectOwnership.
@@ -157,6 +157,7 @@ class Buckets:
         bucket = self._new_bucket(call, name, settings)
         if self._store.buckets_count(bucket.owner) >= limits.BUCKETS_PER_ACCOUNT_MAX:
             raise self._name_taken_error(call, name) if self.own(call, name) else S3Error("TooManyBuckets")
+        bucket = self._store.bucket_place(bucket, source_id)
         try:
             self._store.bucket_create(bucket)
         except Conflict:

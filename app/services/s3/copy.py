@@ -255,14 +255,14 @@ class ObjectCopier:
 
     def copy_by_reference(self, call: RequestContext, bucket: Bucket, source: Version, copy: CopyPlan) -> PutResult:
         """Commit the source's chunks as the copy's content, or copy by reading if the copy has another redundancy
-        profile. Raises Conflict or Missing when the chunks were released meanwhile."""
+        profile or partition. Raises Conflict or Missing when the chunks were released meanwhile."""
         contents = list(self._reader.contents(source))
-        if not copy.storage_options.is_satisfied_by(contents):
+        if not copy.storage_options.is_satisfied_by(source, contents):
             return self.copy_by_reading(call, bucket, source, copy)
         self._writer.require_space()
         self._reader.verify_replacement(source, contents, bucket, copy.version.key, copy.check)
         version = self._with_etag_and_checksum(source, copy)
-        with self._writer.reuse_chunks(call, source.size, contents, copy.storage_options) as pending:
+        with self._writer.reuse_chunks(call, source, source.size, contents, copy.storage_options) as pending:
             version = version._replace(ref_id=pending.ref_id)
             return self._objects.commit(call, bucket, pending, version, Publication(COPY, copy.check))
 
@@ -481,7 +481,7 @@ class ObjectRenamer:
         if data_key is None and source.attributes.is_here:
             contents = list(self._reader.contents(source))
             self._reader.verify_replacement(source, contents, bucket, key, None)
-            with self._writer.reuse_chunks(call, source.size, contents, storage_options) as pending:
+            with self._writer.reuse_chunks(call, source, source.size, contents, storage_options) as pending:
                 yield pending
             return
         if data_key is None:

@@ -14,6 +14,7 @@ from app.core import checksums, limits
 from app.core.checksums import encode
 from app.core.errors import Conflict, Missing, PlaceTaken, S3Error
 from app.core.model import Bucket, Checksum, Content, Encryption, Part, RefId, Upload, Version, VersionOrigin
+from app.core.partitions import beside
 from app.core.s3.conditions import completion_check, refuse_conflict
 from app.core.s3.headers import WriteOptions
 from app.core.s3.inheritance import COMPLETE
@@ -86,7 +87,7 @@ class MultipartUploads:
         bucket = self._guard.authorize(call, target.bucket, "s3:PutObject", target.key, target.expected_owner).bucket
         new_object = self._new_objects.build(call, bucket, target.key, options)
         upload = Upload(
-            upload_id=self._sources.new_id(),
+            upload_id=beside(self._sources.new_id(), bucket.bucket_id),
             bucket_id=bucket.bucket_id,
             key=target.key,
             owner=new_object.owner,

@@ -208,7 +208,7 @@ class Objects:
         self._guard = guard
         self.directory = guard.directory
         self._new_objects = new_objects
-        self._single_machine_options = ContentOptions(inline_bytes=inline_bytes)
+        self._inline_bytes = inline_bytes
 
     # --- writing
 
@@ -235,9 +235,9 @@ class Objects:
         self._new_objects.quotas.check(call, bucket, upload_body.body.length or 0, 1)
         new_object = self._new_objects.build(call, bucket, target.key, options)
         needed = checksums.needed_algorithms_of_object(upload_body.integrity)
-        storage_options = (
-            new_object.storage_options if new_object.storage_options.profile else self._single_machine_options
-        )
+        storage_options = new_object.storage_options
+        if not storage_options.profile:
+            storage_options = ContentOptions(0, self._inline_bytes, storage_options.partition)
         with self._writer.write(call, upload_body.body, needed, storage_options, new_object.data_key) as pending:
             checksum = checksums.verify_object_digests(upload_body.integrity, pending.digests, upload_body.trailers())
             version_id = self._writer.sources.new_id()

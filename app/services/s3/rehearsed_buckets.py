@@ -25,6 +25,10 @@ class RehearsedBuckets:
 
     bucket_get_cached = bucket_get
 
+    def bucket_place(self, bucket: Bucket, source_id: BucketId = b"") -> Bucket:
+        """See MetadataStore. A rehearsal has no partitions."""
+        return bucket
+
     def bucket_create(self, bucket: Bucket) -> None:
         """See MetadataStore."""
         with suppress(Missing):

@@ -221,4 +221,4 @@ def announce_deleted_bucket(store: MetadataStore, call: RequestContext, bucket: 
 def _announce(store: MetadataStore, call: RequestContext, bucket: Bucket, event: str) -> None:
     version = minio_events.placeholder_version(bucket.bucket_id)
     for queue, tasks in minio_events.watch_tasks(bucket, event, event_origin(call), version).items():
-        store.tasks_put(queue, tasks)
+        store.tasks_put(queue, tasks, bucket.bucket_id)

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from app.core.cluster import ClusterState
 from app.core.errors import CommandRefused, Missing, S3Error
 from app.core.model import Bucket, iso_time
+from app.core.partitions import beside
 from app.core.snapshot_model import (
     ORIGIN_MANUAL,
     ORIGIN_RESTORE,
@@ -55,7 +56,14 @@ class Snapshots:
         now_ms = self._trusted_now_ms() if needs_clock else self._sources.now_ms()
         until_ms, expires_ms = lock_ms and now_ms + lock_ms, keep_ms and now_ms + keep_ms
         new = Snapshot(
-            bucket.bucket_id, bucket.name, self._sources.new_id(), name, now_ms, until_ms, expires_ms, origin
+            bucket.bucket_id,
+            bucket.name,
+            beside(self._sources.new_id(), bucket.bucket_id),
+            name,
+            now_ms,
+            until_ms,
+            expires_ms,
+            origin,
         )
         try:
             return self._store.snapshot_take(new)

@@ -12,7 +12,8 @@ from app.core.callbacks import do_nothing, empty_dict
 from app.core.cluster.remotes import Tier
 from app.core.errors import Missing, S3Error, Unavailable
 from app.core.limits import INLINE_BYTES_MAX
-from app.core.model import Bucket, ChunkEntry, TierState
+from app.core.model import Bucket, ChunkEntry, TierState, Version
+from app.core.partitions import partition_of
 from app.core.placement.cluster_map import EMPTY_PLACEMENT, Placement, profile_number_of
 from app.core.s3.headers import STANDARD
 from app.ports.metadata import MetadataStore
@@ -24,15 +25,18 @@ class ContentOptions(NamedTuple):
     """The options that determine how content is stored.
 
     `profile`: number of the redundancy profile, 0 on a single machine. `inline_bytes`: contents up to this size
-    are stored in the metadata database.
+    are stored in the metadata database. `partition`: that of the bucket.
     """
 
     profile: int = 0
     inline_bytes: int = INLINE_BYTES_MAX
+    partition: int = 0
 
-    def is_satisfied_by(self, contents: Iterable[ChunkEntry | bytes]) -> bool:
-        """Whether all these chunks are stored under this profile. Always true on a single machine, whose blob ids
-        contain no profile number."""
+    def is_satisfied_by(self, source: Version, contents: Iterable[ChunkEntry | bytes]) -> bool:
+        """Whether all these chunks of a version are stored in this partition and under this profile. The blob ids of a
+        single machine contain no profile number."""
+        if partition_of(source.bucket_id) != self.partition:
+            return False
         if not self.profile:
             return True
         return all(profile_number_of(each.blob_id) == self.profile for each in contents if isinstance(each, ChunkEntry))
@@ -61,15 +65,16 @@ class ProfileSelector:
         """The storage options of a new object of this class. A class without a profile gets that of STANDARD, which
         the bucket may have set. Raises Unavailable while the cluster has no such profile."""
         placement = self._placement()
+        partition = partition_of(bucket.bucket_id)
         if not placement.profiles:
-            return SINGLE_MACHINE_OPTIONS
+            return ContentOptions(partition=partition) if partition else SINGLE_MACHINE_OPTIONS
         number = placement.classes.get(storage_class) if storage_class != STANDARD else None
         if number is None:
             number = self._default(placement, bucket)
         profile = None if number is None else placement.profiles.get(number)
         if profile is None:
             raise Unavailable(f"the cluster has no redundancy profile for storage class {storage_class}")
-        return ContentOptions(profile.number, min(profile.inline_bytes, INLINE_BYTES_MAX))
+        return ContentOptions(profile.number, min(profile.inline_bytes, INLINE_BYTES_MAX), partition)
 
     def knows(self, storage_class: str) -> bool:
         """Whether the cluster has a profile or a tier for this storage class."""

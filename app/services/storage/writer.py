@@ -28,7 +28,8 @@ from app.core import limits
 from app.core.checksums import Hasher, digest, hasher
 from app.core.encryption import FRAME_BYTES, DataKey, FrameCipher, stored_size
 from app.core.errors import Conflict, Full, Missing, Outdated, S3Error, StoreError
-from app.core.model import BlobId, Body, BodyPiece, ChunkEntry, ChunkId, Content, FileSpan, RefId, id_time_ms
+from app.core.model import BlobId, Body, BodyPiece, ChunkEntry, ChunkId, Content, FileSpan, RefId, Version
+from app.core.partitions import beside, created_ms_of, in_partition, partition_digest
 from app.core.placement.cluster_map import blob_id_for, chunk_id_for
 from app.ports.metadata import MetadataStore
 from app.ports.storage import BlobName, ChunkStore
@@ -392,7 +393,7 @@ class PendingContent:
     def _age_s(self) -> float:
         """Seconds since the upload began, by the clock that shows more. The system's clock may jump; the monotonic
         clock stops while the machine is suspended, but garbage collection of other gateways continues."""
-        by_date_ms = self._writer.sources.now_ms() - id_time_ms(self.ref_id)
+        by_date_ms = self._writer.sources.now_ms() - created_ms_of(self.ref_id)
         return max(monotonic() - self._begun_s, by_date_ms / 1000)
 
     def _publish(self, publish: PublishContent[T]) -> T:
@@ -407,6 +408,9 @@ class PendingContent:
         except (S3Error, Conflict, Missing, Full):
             self._uploaded = uploaded
             raise
+
+    def _chunk_id(self, digest: bytes) -> ChunkId:
+        return chunk_id_for(self._profile, partition_digest(digest, self.ref_id))
 
     def _content(self) -> Content:
         return Content(self.ref_id, self.stored_size, self._inline, tuple(self._entries))
@@ -437,7 +441,7 @@ class PendingContent:
             elif content:
                 chunk_hasher = hasher(CHUNK_ID_ALGORITHM)
                 chunk_hasher.update(content)
-                chunk_id = chunk_id_for(self._profile, chunk_hasher.digest())
+                chunk_id = self._chunk_id(chunk_hasher.digest())
                 self._entries.append(self._store_pinned(chunk_id, memoryview(content)))
 
     def receive_small(self, body: Body, algorithms: Iterable[str]) -> None:
@@ -463,12 +467,13 @@ class PendingContent:
     def receive_one_chunk(self, hashing: ParallelHasher, receiver: BodyReader) -> None:
         view = self._receive_chunk(hashing, receiver, self.stored_size)
         self._view = view
-        chunk_id = chunk_id_for(self._profile, hashing.chunk_id())
+        chunk_id = self._chunk_id(hashing.chunk_id())
         if self._age_s() > limits.ATTEMPT_SECONDS_MAX / 2:  # a slow client: leave time for the commit
             self._pin()
             self._entries.append(self._store_pinned(chunk_id, view))
             return
-        blob_id = self._find_readable_blob(chunk_id, view, self._writer.store.chunks_live([chunk_id]).get(chunk_id))
+        live = self._writer.store.chunks_live([chunk_id], self.ref_id)
+        blob_id = self._find_readable_blob(chunk_id, view, live.get(chunk_id))
         if blob_id is None:
             blob_id = self._put(chunk_id, view)
             self._uploaded[chunk_id] = blob_id
@@ -484,7 +489,7 @@ class PendingContent:
                     self._end_storing(storing)
                     storing = None
                 view = self._receive_chunk(hashing, receiver, length)
-                chunk_id = chunk_id_for(self._profile, hashing.chunk_id())
+                chunk_id = self._chunk_id(hashing.chunk_id())
                 if storing is not None:
                     self._end_storing(storing)
                 storing = run_beside(self._store_chunk, chunk_id, view)
@@ -530,7 +535,7 @@ class PendingContent:
             if not self._pinned:
                 is_long = len(self._entries) >= limits.UNPINNED_CHUNKS_MAX
                 is_long = is_long or self._age_s() > limits.ATTEMPT_SECONDS_MAX / 2
-                if is_long or self._writer.store.chunks_live([chunk_id]):
+                if is_long or self._writer.store.chunks_live([chunk_id], self.ref_id):
                     self._pin_uploaded()
             if self._pinned:
                 self._entries.append(self._store_pinned(chunk_id, view))
@@ -575,7 +580,7 @@ class PendingContent:
         if not self._pinned and self._age_s() > limits.ATTEMPT_SECONDS_MAX:
             return None
         new_blob_id = self._put(chunk_id, view)
-        current_blob_id = self._writer.store.chunk_replace(chunk_id, blob_id, new_blob_id)
+        current_blob_id = self._writer.store.chunk_replace(chunk_id, blob_id, new_blob_id, self.ref_id)
         if current_blob_id is None:
             self._writer.chunks.delete(new_blob_id)
         return current_blob_id
@@ -638,7 +643,8 @@ class ObjectWriter:
         """
         if body.length is None:
             raise S3Error("MissingContentLength")
-        size, ref_id = body.length, self.sources.new_id()
+        size = body.length
+        ref_id = in_partition(self.sources.new_id(), storage_options.partition)
         pending = PendingContent(self, call, ref_id, size, storage_options.profile)
         if data_key is None and size <= storage_options.inline_bytes:
             self.require_space(size)
@@ -655,7 +661,8 @@ class ObjectWriter:
         if body.length is None:
             raise S3Error("MissingContentLength")
         receiver = PlainBodyReader(PeekableBody(body), body.length, self.pool, stored_size(_SEALED_CHUNK_BYTES))
-        pending = PendingContent(self, call, self.sources.new_id(), body.length, storage_options.profile)
+        ref_id = in_partition(self.sources.new_id(), storage_options.partition)
+        pending = PendingContent(self, call, ref_id, body.length, storage_options.profile)
         return self._receive(pending, body, receiver, algorithms, storage_options.inline_bytes)
 
     def _receive(
@@ -708,17 +715,21 @@ class ObjectWriter:
     def reuse_chunks(
         self,
         call: RequestContext,
+        source: Version,
         size: int,
         contents: Sequence[ChunkEntry | bytes],
         storage_options: ContentOptions = SINGLE_MACHINE_OPTIONS,
     ) -> PendingContent:
-        """A content of `size` bytes made of stored chunks, without reading or writing them.
+        """A content of `size` bytes made of stored chunks of `source`, without reading or writing them. It is in
+        the source's partition, so only a bucket of that partition accepts it.
 
         Encrypted frames can be decrypted only under their own content id, unless a SealOrigin names it. Chunks keep
         their redundancy profiles; `storage_options` apply to chunks made of inline bytes. Raises Conflict, here or from
         the commit, when a chunk was released meanwhile.
         """
-        pending = PendingContent(self, call, self.sources.new_id(), size, storage_options.profile)
+        pending = PendingContent(
+            self, call, beside(self.sources.new_id(), source.bucket_id), size, storage_options.profile
+        )
         try:
             pending.reuse_chunks(contents)
         except BaseException:

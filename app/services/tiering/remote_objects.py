@@ -15,6 +15,7 @@ from app.core import limits
 from app.core.cluster.remotes import Remote, Tier
 from app.core.errors import ArchivedAtRemote, Corrupt, Unavailable
 from app.core.model import Bucket, RemoteObject, Version
+from app.core.partitions import beside
 from app.core.s3.tiers import SentObject
 from app.core.s3.versions import written_version_id
 from app.ports.remotes import RemoteRefusal, Remotes, RemoteStore
@@ -62,7 +63,8 @@ class TierObjects:
         version was released meanwhile.
         """
         size = max((each.stored_start + each.stored_size for each in self._reader.stored_contents(version)), default=0)
-        object_id, named = self._new_id(), tier.bucket.replace(BUCKET_FIELD, bucket.name)
+        object_id = beside(self._new_id(), version.bucket_id)
+        named = tier.bucket.replace(BUCKET_FIELD, bucket.name)
         key = _remote_key(version, bucket, tier) or tier.prefix + object_id.hex()
         source = f"{bucket.name}/{version.key.decode(errors='replace')}"
         sent = SentObject(RemoteObject(object_id, tier.remote, named, key, "", ""), "", size, source)

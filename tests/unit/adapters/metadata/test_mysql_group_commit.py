@@ -10,6 +10,7 @@ from gevent.socket import wait_write
 
 from app.adapters.metadata.mysql_group_commit import BatchFormer, Footprint
 from app.core import limits
+from app.core.partitions import UNSHARDED
 
 
 @pytest.mark.parametrize(
@@ -24,7 +25,7 @@ def test_a_busy_process_keeps_a_batch_open_only_while_writes_overlap(
     former, transactions = BatchFormer(), []
 
     def run(work):
-        transactions.append(work(SimpleNamespace(usage_slot=0)))
+        transactions.append(work(SimpleNamespace(usage_slot=0, partition=0, shard=UNSHARDED)))
 
     def write_after(events):
         with socket.socket(type=socket.SOCK_DGRAM) as always_ready:
@@ -45,7 +46,11 @@ def test_all_ready_writes_share_a_batch_even_if_the_event_loop_interrupts_them()
         until = time.monotonic() + gevent.getswitchinterval() / 10
         while time.monotonic() < until:
             pass
-        former.submit(lambda work: transactions.append(work(SimpleNamespace(usage_slot=0))), id, Footprint(b"bucket"))
+        former.submit(
+            lambda work: transactions.append(work(SimpleNamespace(usage_slot=0, partition=0, shard=UNSHARDED))),
+            id,
+            Footprint(b"bucket"),
+        )
 
     for count in (2, limits.SQL_BATCH_MAX):
         gevent.joinall([gevent.spawn(write) for _ in range(count)], raise_error=True)
