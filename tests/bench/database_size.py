@@ -14,8 +14,8 @@ from app.core.model import Bucket
 from tests.bench.metadata import BUCKET, OWNER, commit_of
 from tests.support import sql_server
 
-KINDS = {"empty": (0, 0), "1 KiB": (1024, 0), "4 KiB": (4096, 0), "16 KiB": (16384, 0), "1 chunk": (0, 1)}
-KINDS |= {"8 chunks": (0, 8)}
+KINDS = {"empty": (0, 0), "1 KiB": (1024, 0), "4 KiB": (4096, 0), "8 KiB": (8192, 0), "16 KiB": (16384, 0)}
+KINDS |= {"1 chunk": (0, 1), "8 chunks": (0, 8)}
 """Inline bytes and chunks."""
 LEAF_BYTES = (
     "SELECT sum(stat_value) * @@innodb_page_size FROM mysql.innodb_index_stats "
