@@ -2,68 +2,61 @@
 
 import runpy
 from contextlib import nullcontext
-from types import SimpleNamespace
 
 import pytest
 
 from app.adapters.metadata import mysql
 from app.config.settings import Settings
+from app.core.partitions import parse_shards
+from app.operations.storage import stores
 from tests.support.server import ROOT
 
 SCRIPT = runpy.run_path(str(ROOT / "ansible/roles/backup/files/set_aside.py"))
 TABLES = ("note", "write_position", "obj_version")
 
 
-class Vtgate:
-    """A cursor that starts on the first shard. `shards`: whether each has objects, or None if it has no tables."""
+class ShardCursor:
+    """A cursor of one shard. `has_objects`: None if the shard has no tables."""
 
-    connection = SimpleNamespace(is_vitess=True)
-
-    def __init__(self, shards):
-        self.renamed = []
-        self._shards = shards
-        self._shard = "-80"
+    def __init__(self, has_objects):
+        self.is_renamed = False
+        self._has_objects = has_objects
         self._rows = []
 
     def execute(self, statement, values=None):
-        if statement == "SHOW VITESS_SHARDS":
-            self._rows = [("other/0",), *((f"zapfs/{shard}",) for shard in self._shards)]
-        elif statement == "SHOW TABLES":
-            self._rows = [] if self._shards[self._shard] is None else list(zip(TABLES))
-        elif statement.startswith("USE "):
-            self._shard = statement.removeprefix("USE `zapfs:").removesuffix("`")
+        if statement == "SHOW TABLES":
+            self._rows = [] if self._has_objects is None else list(zip(TABLES))
         elif statement.startswith("RENAME TABLE "):
-            self.renamed.append(self._shard)
+            self.is_renamed = True
         else:
-            self._rows = [(self._shards[self._shard],)]
+            self._rows = [(self._has_objects,)]
 
     def fetchall(self):
         return self._rows
 
 
-def run_step(name, vtgate, monkeypatch, directory):
+def run_step(name, cursors, monkeypatch, directory):
+    """Run a step of the script on two shards with these cursors."""
+    settings = Settings(data_dir=directory, metadata_url="mysql://zapfs:secret@vtgate:15306/zapfs")
     (directory / "cluster").touch()
     monkeypatch.setenv("ZAPFS_CONFIG", "metadata.toml")
-    monkeypatch.setattr(mysql, "cursor", lambda _: nullcontext(vtgate))
+    monkeypatch.setattr(mysql, "list_shards", lambda _: parse_shards(["-80", "80-"]))
+    by_address = dict(zip(stores.shard_addresses(settings), cursors, strict=True))
+    monkeypatch.setattr(mysql, "cursor", lambda address: nullcontext(by_address[address]))
     monkeypatch.setitem(SCRIPT[name].__globals__, "unfinished_backup", lambda _: None)
-    return SCRIPT[name](Settings(data_dir=directory, metadata_url="mysql://zapfs:secret@vtgate:15306/zapfs"))
+    return SCRIPT[name](settings)
 
 
 @pytest.mark.parametrize(
     ("shards", "state"),
-    [
-        ({"-80": False, "80-": False}, "unused"),
-        ({"-80": False, "80-": True}, "used"),
-        ({"-80": None, "80-": True}, "used"),
-        ({"-80": False, "80-": None}, "unknown"),
-        ({}, "unknown"),
-    ],
+    [((False, False), "unused"), ((False, True), "used"), ((None, True), "used"), ((False, None), "unknown")],
 )
 def test_a_keyspace_is_unused_only_if_every_shard_is(shards, state, monkeypatch, tmp_path):
-    assert run_step("inspect", Vtgate(shards), monkeypatch, tmp_path) == state
+    assert run_step("inspect", map(ShardCursor, shards), monkeypatch, tmp_path) == state
 
 
-def test_the_tables_of_every_shard_are_renamed(monkeypatch, tmp_path):
-    vtgate = Vtgate({"-80": False, "80-c0": None, "c0-": False})
-    assert "set_aside_" in run_step("rename_tables", vtgate, monkeypatch, tmp_path)
-    assert vtgate.renamed == ["-80", "c0-"]
+@pytest.mark.parametrize("first", [False, None])
+def test_the_tables_of_every_shard_are_renamed(first, monkeypatch, tmp_path):
+    cursors = [ShardCursor(first), ShardCursor(False)]
+    assert "set_aside_" in run_step("rename_tables", cursors, monkeypatch, tmp_path)
+    assert [cursor.is_renamed for cursor in cursors] == [first is not None, True]

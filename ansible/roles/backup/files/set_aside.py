@@ -9,19 +9,19 @@ import os
 import sqlite3
 import sys
 import time
-from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from app.adapters.metadata import mysql
-from app.adapters.metadata.mysql_dump import as_text, existing_tables, query
+from app.adapters.metadata.mysql_address import MysqlAddress
+from app.adapters.metadata.mysql_dump import existing_tables, query
 from app.adapters.standby.inspection import read_only
 from app.config.settings import Settings, resolve_settings
-from app.core.errors import StoreError, Unavailable
+from app.core.errors import StoreError
 from app.operations.backup.restore import unfinished_backup
 from app.operations.backup.stored_checkpoints import database_directory
 from app.operations.node import data_dir
-from app.operations.storage.stores import database_address
+from app.operations.storage import stores
 from app.runtime.new_directories import is_litter
 from migrations.run import mysql_tables
 
@@ -45,10 +45,9 @@ def inspect(settings: Settings) -> str:
 
 
 def _inspect_shards(settings: Settings) -> str:
-    address = database_address(settings)
     state = "unused"
-    with mysql.cursor(address) as cursor:
-        for _ in _use_each_shard(cursor, address.database):
+    for address in _shard_addresses(settings):
+        with mysql.cursor(address) as cursor:
             if not existing_tables(cursor) >= {"note", "write_position"}:
                 state = "unknown"
             elif query(cursor, _HAS_OBJECTS)[0][0]:
@@ -59,29 +58,19 @@ def _inspect_shards(settings: Settings) -> str:
 def rename_tables(settings: Settings) -> str:
     """One statement renames all tables of a shard atomically."""
     prefix = time.strftime("set_aside_%Y%m%d%H%M%S_")
-    address = database_address(settings)
     report = ""
-    with mysql.cursor(address) as cursor:
-        for _ in _use_each_shard(cursor, address.database):
+    for address in _shard_addresses(settings):
+        with mysql.cursor(address) as cursor:
             if tables := existing_tables(cursor).intersection(mysql_tables()):
                 cursor.execute("RENAME TABLE " + ", ".join(f"`{name}` TO `{prefix}{name}`" for name in tables))
                 report = f"the previous tables have the prefix {prefix}"
     return report
 
 
-def _use_each_shard(cursor: Any, database: str) -> Iterator[None]:
-    """Point the cursor at each shard of a Vitess keyspace in turn. Any other database is its only shard."""
-    if not getattr(cursor.connection, "is_vitess", False):
-        yield
-        return
-    keyspace = database.removesuffix("@primary")
-    names = [as_text(row[0]).partition("/") for row in query(cursor, "SHOW VITESS_SHARDS")]
-    shards = [shard for name, _, shard in names if name == keyspace]
-    if not shards:
-        raise Unavailable(f"Vitess lists no shard of the keyspace {keyspace}")
-    for shard in shards:
-        cursor.execute(f"USE `{keyspace}:{shard}`")
-        yield
+def _shard_addresses(settings: Settings) -> list[MysqlAddress]:
+    if not hasattr(stores, "shard_addresses"):  # release 0.4.0, which rejects a sharded keyspace
+        return [stores.database_address(settings)]
+    return stores.shard_addresses(settings)
 
 
 def rename_files(settings: Settings) -> str:
