@@ -448,7 +448,7 @@ def files(value: object) -> tuple[str, ...]:
 _SQL_SERVER: Final = r"([^:@/?#,\s\[\]]+|\[[0-9a-fA-F:.]+\])(:\d{1,5})?"
 _METADATA_URL: Final = (
     rf"mysql://[^:@/?#\s]+(:[^:@/?#\s]*)?@{_SQL_SERVER}(?P<others>(,{_SQL_SERVER})*)/[^:@/?#\s]+"
-    r"(?P<query>(\?(socket|ca)=/[^?&#\s]+(&(socket|ca)=/[^?&#\s]+)?)?)"
+    r"(?P<query>(\?(socket|ca)=/[^?&#\s]+(&(socket|ca)=/[^?&#\s]+)?(&shards=[0-9a-f,-]+)?)?)"
 )
 
 
