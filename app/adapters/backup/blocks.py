@@ -22,6 +22,7 @@ from app.core.backup.manifests import KEY_BYTES, KeyTree
 from app.core.backup.progress import Progress
 from app.core.callbacks import do_nothing
 from app.core.errors import Corrupt, Missing, StoreError
+from app.core.partitions import is_digest_of
 
 PACK_PATH: Final = re.compile(r"packs/[0-9a-f]{2}/([0-9a-f]{32})-([1-9]\d{0,8})\.pack")
 _ENTRY: Final = struct.Struct(f">{KEY_BYTES}sII")  # key, stored length, length
@@ -305,6 +306,6 @@ def _decode_blocks(
             data = decode(block.start, span[start : start + block.stored + encoding.block_overhead])
             if block.stored < block.length:
                 data = zstandard.ZstdDecompressor().stream_reader(data).read(block.length)
-            if key_of(data) == block.key:
+            if is_digest_of(block.key, key_of(data)):  # the key of a chunk also has its partition
                 found.append((block.key, data))
     return found

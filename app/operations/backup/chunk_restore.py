@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
 from itertools import islice
+from typing import NamedTuple
 
 from blake3 import blake3
 from gevent.pool import Pool
@@ -13,6 +14,7 @@ from app.core import limits
 from app.core.backup.manifests import KEY_BYTES
 from app.core.errors import StoreError
 from app.core.model import ChunkEntry
+from app.core.partitions import HASH_BYTES, in_partition
 from app.core.placement.cluster_map import STANDARD, Placement, blob_id_for, chunk_id_for, fragment_index
 from app.operations.backup.restore_source import OpenBackup
 from app.operations.clock import new_id
@@ -21,9 +23,15 @@ from app.ports.storage import BlobName, ChunkStore
 from app.services.census.chunk_probe import ChunkProbe
 
 
+class _Put(NamedTuple):
+    entry: ChunkEntry
+    data: bytes
+    partition: int
+
+
 class ChunkRestore:
     """Stores each chunk under the profile that its storage class has on the new devices. Ids of chunks and blobs
-    contain the profile, so both are new. Methods raise StoreError and sqlite3.Error."""
+    contain the profile, so both are new. A chunk stays in its partition. Methods raise StoreError and sqlite3.Error."""
 
     def __init__(self, backup: OpenBackup, moved: ChunkMap, chunks: ChunkStore, placement: Placement) -> None:
         self._backup = backup
@@ -78,13 +86,14 @@ class ChunkRestore:
 
     def _store(self, snapshot: SqliteSnapshot, found: Sequence[tuple[bytes, bytes]]) -> None:
         """Store the chunks of one pack, then record them."""
-        puts: dict[bytes, tuple[ChunkEntry, bytes]] = {}
+        puts: dict[bytes, _Put] = {}
         moves = []
         for key, data in found:
             digest = blake3(data).digest()
+            partition = key[HASH_BYTES] ^ digest[HASH_BYTES]  # see partition_digest
             for old in snapshot.chunks_with_key(key):  # all of them, because two may get the same new id
-                new = self._new_entry(old, digest)
-                moves.append((old.chunk_id, puts.setdefault(new.chunk_id, (new, data))[0]))
+                new = self._new_entry(old, key + digest[KEY_BYTES:])
+                moves.append((old.chunk_id, puts.setdefault(new.chunk_id, _Put(new, data, partition)).entry))
         for error in Pool(limits.RESTORE_PUTS_AT_ONCE).map(self._put, puts.values()):
             if error is not None:
                 raise error
@@ -92,10 +101,10 @@ class ChunkRestore:
             self._moved.record(old_id, new)
         self._moved.commit()
 
-    def _put(self, chunk: tuple[ChunkEntry, bytes]) -> StoreError | None:
-        entry, data = chunk
+    def _put(self, chunk: _Put) -> StoreError | None:
+        name = BlobName(chunk.entry.blob_id, chunk.entry.chunk_id, in_partition(new_id(), chunk.partition))
         try:
-            self._chunks.put(BlobName(entry.blob_id, entry.chunk_id, new_id()), memoryview(data))
+            self._chunks.put(name, memoryview(chunk.data))
         except StoreError as error:
             return error
         return None

@@ -4,6 +4,7 @@ from app.core import limits
 from app.core.checksums import hasher
 from app.core.errors import Corrupt, Overloaded, StoreError
 from app.core.model import ChunkEntry
+from app.core.partitions import is_digest_of
 from app.ports.storage import ChunkStore
 from app.runtime.tasks import ThreadPool
 from app.services.storage.reader import ChunkOpener
@@ -20,7 +21,7 @@ def read_chunk(opener: ChunkOpener, entry: ChunkEntry, offload: ThreadPool) -> b
         offload.call(hashing.update, memoryview(data))
     else:
         hashing.update(memoryview(data))
-    if hashing.digest()[:-1] != entry.chunk_id[:-1]:  # the last byte may be a profile number
+    if not is_digest_of(entry.chunk_id, hashing.digest()):
         raise Corrupt("checksum mismatch")
     return data
 
