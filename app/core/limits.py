@@ -707,6 +707,7 @@ BACKUP_CANCEL_SECONDS: Final = 10.0  # the wait for a cancelled backup to end, a
 BACKUP_RETRY_SECONDS: Final = 600  # after a scheduled backup or checkpoint failed
 DATABASE_BACKUP_PART_BYTES: Final = 8 * MIB  # of rows in one file of a database backup, before compression
 DATABASE_BACKUP_ROWS_AT_ONCE: Final = 200  # read before other work of the process gets a turn; 3 MiB of inline objects
+DATABASE_BACKUP_KEEPALIVE_SECONDS: Final = 5.0  # between two statements in the snapshot of a shard that waits
 DATABASE_BACKUP_CHECK_SECONDS: Final = 10.0  # between two checks whether a database backup is due
 DATABASE_RESTORE_BATCH_BYTES: Final = 1 * MIB  # of rows in one transaction; Group Replication allows 143 MiB
 JOBS_REMEMBERED: Final = 10  # results of backups, and of checkpoints

@@ -15,11 +15,13 @@ import pytest
 
 from app.adapters.backup import database_archive
 from app.adapters.backup.file_process import ProcessFiles
+from app.adapters.backup.shard_snapshots import open_snapshot
 from app.adapters.kms.local import Sealer
-from app.adapters.metadata import mysql, mysql_restore
+from app.adapters.metadata import mysql, mysql_sharded_restore
 from app.adapters.metadata.database import BUCKET_COLUMNS
-from app.adapters.metadata.mysql_dump import NOT_COPIED, MysqlSnapshot, existing_tables, query
+from app.adapters.metadata.mysql_dump import NOT_COPIED, existing_tables, query
 from app.adapters.metadata.mysql_restore import Restore
+from app.adapters.metadata.mysql_sharded_restore import open_restore
 from app.cli.command import main
 from app.config.settings import Settings
 from app.core.backup.database_backups import DatabaseManifest
@@ -40,8 +42,12 @@ ID = "ab" * 16
 ODD_TEXT = "quote ' \" backslash \\ nul \0 line \n \u2028 %s \U0001f600 "
 
 
+def address_of(database: str):
+    return mysql.parse_mysql_url(sql_server.shared().url(database))
+
+
 def connected(database: str):
-    return mysql.cursor(mysql.parse_mysql_url(sql_server.shared().url(database)))
+    return mysql.cursor(address_of(database))
 
 
 def recreate(database: str) -> None:
@@ -110,8 +116,8 @@ def zapfs(tmp_path, monkeypatch, capsys) -> Iterator[Operator]:
     with connected("zapfs") as cursor:
         cursor.execute("INSERT INTO write_position (slot, changes) VALUES (0, 40), (1, 2)")
     monkeypatch.setattr(database_archive, "DATABASE_BACKUP_PART_BYTES", 200_000)
-    monkeypatch.setattr(mysql_restore, "DATABASE_RESTORE_BATCH_BYTES", 100_000)
-    monkeypatch.setattr(mysql_restore, "POSITION_CHECK_SECONDS", 0)
+    monkeypatch.setattr(mysql_sharded_restore, "DATABASE_RESTORE_BATCH_BYTES", 100_000)
+    monkeypatch.setattr(mysql_sharded_restore, "POSITION_CHECK_SECONDS", 0)
     recreate("restored")
     yield Operator(tmp_path, monkeypatch, capsys)
     sql_server.shared().wipe()
@@ -165,8 +171,7 @@ def test_restored_database_has_the_bucket_snapshots(zapfs):
 
 
 def test_snapshot_blocks_no_write_and_contains_none(zapfs):
-    with connected("zapfs") as reading, connected("zapfs") as writing:
-        snapshot = MysqlSnapshot(reading)
+    with open_snapshot(address_of("zapfs")) as snapshot, connected("zapfs") as writing:
         lines = snapshot.lines(["bucket", "content"])
         first = next(lines)
         writing.execute("DELETE FROM bucket")
@@ -211,8 +216,7 @@ def test_interrupted_restore_is_rejected_by_gateways_and_can_be_repeated(zapfs):
 
 def test_restore_stops_when_a_second_one_takes_over(zapfs):
     sql_server.shared().wipe()
-    with connected("zapfs") as one, connected("zapfs") as other:
-        first, second = Restore(one, b"first"), Restore(other, b"second")
+    with open_restore(address_of("zapfs"), b"1") as first, open_restore(address_of("zapfs"), b"2") as second:
         first.claim()
         second.claim()
         with pytest.raises(Conflict, match="another restore"):

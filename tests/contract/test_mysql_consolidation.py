@@ -49,7 +49,7 @@ def test_every_read_path_has_the_directive_only_where_it_is_needed(is_vitess: bo
             lookups = [gevent.spawn(store.chunks_live, [bytes([number]) * 32]) for number in range(8)]
             gevent.joinall(lookups, raise_error=True)
             snapshot.identity()
-            list(snapshot.lines(["bucket"]))
+            list(snapshot.lines("bucket"))
     for path in ("FROM bucket ", "FROM chunk ", "FROM write_position", "* FROM `bucket`"):
         assert any(path in read for read in reads), path
     assert [read for read in reads if read.startswith(DIRECTIVE) != is_vitess] == []

@@ -6,7 +6,7 @@ backups incremental, and damage to the copy cannot survive an update and an inte
 
 import sqlite3
 from collections.abc import Iterator, Sequence
-from itertools import pairwise
+from itertools import chain, pairwise
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -37,6 +37,20 @@ class TableLayout(NamedTuple):
         return f"SELECT {_quoted(self.columns)} FROM `{self.name}` WHERE {where} ORDER BY {self.key}"
 
 
+class KeySpan(NamedTuple):
+    """The rows whose first column is at least `start` and below `end`. b"" is no bound."""
+
+    start: bytes
+    end: bytes
+
+    def contains(self, value: bytes) -> bool:
+        """Whether a row with this first column is in the range."""
+        return self.start <= value and (not self.end or value < self.end)
+
+
+ALL_KEYS: Final = KeySpan(b"", b"")
+
+
 def table_layout(db: sqlite3.Connection, name: str) -> TableLayout:
     """Read the layout of a table. Raises sqlite3.Error."""
     rows = db.execute("SELECT name, pk FROM pragma_table_info(?) ORDER BY NOT pk, pk, cid", (name,)).fetchall()
@@ -53,10 +67,12 @@ def open_mirror(path: Path) -> sqlite3.Connection:
 
 
 class TableUpdate:
-    """Makes a table equal to rows that arrive in key order. Methods block, and raise StoreError and sqlite3.Error."""
+    """Makes a range of a table equal to rows that arrive in key order. Methods block, and raise StoreError and
+    sqlite3.Error."""
 
-    def __init__(self, db: sqlite3.Connection, layout: TableLayout) -> None:
+    def __init__(self, db: sqlite3.Connection, layout: TableLayout, keys: KeySpan = ALL_KEYS) -> None:
         self._db = db
+        self._keys = keys
         self._layout = layout
         self._after: Row = ()
         self._count = 0
@@ -84,19 +100,36 @@ class TableUpdate:
         """Delete the rows after the last one."""
         for old in self._stored(()):
             self._delete(old)
-        if self._db.execute(f"SELECT count(*) FROM `{self._layout.name}`").fetchone() != (self._count,):
+        condition, values = self._between((), ())
+        count = self._db.execute(f"SELECT count(*) FROM `{self._layout.name}` WHERE {condition}", values).fetchone()
+        if count != (self._count,):
             raise Corrupt(f"the copy of {self._layout.name} has the wrong number of rows")
 
     def _stored(self, last: Row) -> Iterator[Row]:
         layout, after = self._layout, self._after
         while True:
-            bounds = [f"({layout.key}) {sign} ({self._marks})" for sign, key in ((">", after), ("<=", last)) if key]
-            query = layout.select(" AND ".join(bounds) or "1") + f" LIMIT {DATABASE_BACKUP_ROWS_AT_ONCE}"
-            page = self._db.execute(query, (*after, *last)).fetchall()
+            condition, values = self._between(after, last)
+            page = self._db.execute(
+                f"{layout.select(condition)} LIMIT {DATABASE_BACKUP_ROWS_AT_ONCE}", values
+            ).fetchall()
             yield from page
             if len(page) < DATABASE_BACKUP_ROWS_AT_ONCE:
                 return
             after = page[-1][: layout.key_length]
+
+    def _between(self, after: Row, last: Row) -> tuple[str, Row]:
+        """A condition and its values. Where a key is empty, the bound of the range applies."""
+        key, first_column = self._layout.key, self._layout.columns[0]
+        bounds: dict[str, Row] = {}
+        if after:
+            bounds[f"({key}) > ({self._marks})"] = after
+        elif self._keys.start:
+            bounds[f"`{first_column}` >= ?"] = (self._keys.start,)
+        if last:
+            bounds[f"({key}) <= ({self._marks})"] = last
+        elif self._keys.end:
+            bounds[f"`{first_column}` < ?"] = (self._keys.end,)
+        return " AND ".join(bounds) or "1", tuple(chain.from_iterable(bounds.values()))
 
     def _delete(self, row: Row) -> None:
         layout = self._layout

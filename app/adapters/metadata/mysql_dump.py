@@ -43,23 +43,27 @@ def existing_tables(cursor: Cursor) -> set[str]:
 
 
 class MysqlSnapshot:
-    """A read-only transaction on a connection that is used for nothing else. Raises the driver's errors.
+    """A read-only transaction on a `mysql.cursor` that is used for nothing else. Raises the driver's errors.
 
     `schema`: the number of the last schema migration.
     """
 
     def __init__(self, cursor: Cursor) -> None:
         self._cursor = cursor
+        self._is_finished = False
         with _within_deadline():
-            if getattr(cursor.connection, "is_vitess", False):
-                cursor.execute("SET workload = OLAP")  # streams results, instead of limiting their rows
             # The server waits for the reader while that writes a part to the destination.
             cursor.execute(f"SET SESSION net_write_timeout = {BACKUP_LOCK_SECONDS}")
             cursor.execute("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ")
             cursor.execute("START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY")
             cursor.execute("SAVEPOINT begun")
+            self.tables = existing_tables(cursor)
+            if "schema_migration" not in self.tables:
+                raise WrongDatabase("the metadata database has no tables; check metadata_url")
             self.schema = self._finished_schema()
-            self._tables = existing_tables(cursor)
+            # Only after the first query: Vitess ends a transaction after 30 s if it began with this workload.
+            if getattr(cursor.connection, "is_vitess", False):
+                cursor.execute("SET workload = OLAP")  # streams results, instead of limiting their rows
 
     def identity(self) -> FoundDatabase:
         """The id and the position as of the snapshot. Raises WrongDatabase during a restore."""
@@ -67,22 +71,36 @@ class MysqlSnapshot:
             statement = "SELECT name, document FROM note WHERE name IN (%s, %s)"
             notes = dict(query(self._cursor, statement, (ID_NOTE, RESTORING_NOTE)))
             slots: dict[int, int] = {}
-            if "write_position" in self._tables:  # 0.2.0 has none
+            if "write_position" in self.tables:  # 0.2.0 has none
                 slots = dict(query(self._cursor, "SELECT slot, changes FROM write_position"))
         if RESTORING_NOTE in notes:
             raise WrongDatabase(RESTORING)
         missed = slots.pop(MISSED_SLOT, 0)
         return FoundDatabase(as_text(notes.get(ID_NOTE, "")), sum(slots.values()), missed)
 
-    def lines(self, tables: Sequence[str]) -> Iterator[bytes]:
-        """The rows of `tables`, without NOT_COPIED. Ends the transaction."""
-        for table in tables:
-            if table not in NOT_COPIED:
-                stream = self._stream(f"SELECT * FROM `{table}`")
-                yield _line({"table": table, "columns": [column[0] for column in stream.description]})
-                for rows in self._fetch(stream):
-                    yield from map(_line, rows)
-        self.finish()
+    def lines(self, table: str) -> Iterator[bytes]:
+        """The header and the rows of a table."""
+        stream = self._stream(f"SELECT * FROM `{table}`")
+        yield header_line(table, [column[0] for column in stream.description])
+        for rows in self._fetch(stream):
+            yield from map(row_line, rows)
+
+    def columns(self, table: str) -> tuple[list[str], list[str]]:
+        """The columns of a table's primary key, in its order, and the other columns."""
+        indexed = self.rows(f"SHOW KEYS FROM `{table}`")
+        key = [as_text(row[4]) for row in indexed if as_text(row[2]) == "PRIMARY"]
+        self.rows(f"SELECT * FROM `{table}` LIMIT 0")
+        return key, [column[0] for column in self._cursor.description if column[0] not in key]
+
+    def rows(self, statement: str, values: Sequence[Any] | None = None) -> list[tuple[Any, ...]]:
+        """The whole result of a query."""
+        with _within_deadline():
+            return query(self._cursor, statement, values)
+
+    def release_tables(self) -> None:
+        """Let schema migrations proceed on the tables that were read. Fails if the server has ended the transaction."""
+        if not self._is_finished:
+            self.rows("ROLLBACK TO SAVEPOINT begun")
 
     def batches(self, statement: str) -> Iterator[Sequence[tuple[Any, ...]]]:
         """The rows of a query, some at a time."""
@@ -90,6 +108,8 @@ class MysqlSnapshot:
 
     def finish(self) -> None:
         """End the transaction. Raises Unavailable if its rows may be incomplete."""
+        self.release_tables()
+        self._is_finished = True
         with _within_deadline():
             self._cursor.execute("COMMIT")
             if self._finished_schema() != self.schema:  # an added column is not part of the snapshot
@@ -109,9 +129,7 @@ class MysqlSnapshot:
                 break
             yield rows
             gevent.sleep(_PAUSE_SECONDS)
-        with _within_deadline():
-            # Releases the table for schema migrations. Fails if the server has ended the transaction meanwhile.
-            self._cursor.execute("ROLLBACK TO SAVEPOINT begun")
+        self.release_tables()
 
     def _finished_schema(self) -> int:
         rows = query(self._cursor, "SELECT number, finished FROM schema_migration")
@@ -129,7 +147,13 @@ class _RowStream(SSCursor):
             self._result.unbuffered_active = False  # type: ignore[attr-defined]
 
 
-def _line(value: object) -> bytes:
+def header_line(table: str, columns: Sequence[str]) -> bytes:
+    """The line before the rows of a table."""
+    return row_line({"table": table, "columns": columns})
+
+
+def row_line(value: object) -> bytes:
+    """The line of a row."""
     return _ENCODER.encode(value).encode() + b"\n"
 
 

@@ -8,7 +8,7 @@ Each shard has a position and an id of its own, named after its partitions. A ne
 """
 
 from itertools import zip_longest
-from typing import Final
+from typing import Any, Final
 
 from app.adapters.metadata.database import FOR_SHARE, FOR_UPDATE, STATE_LIVE, SqlSession, unpack_entries
 from app.core.model import ChunkId, RefId
@@ -80,6 +80,11 @@ class Tally:
         )
         sums = sum((length > 0) - (length < 0) for length in lengths), sum(lengths), sum(references), sum(pages)
         db.execute(ADD, (_id(db), slot, *(value for total in sums for value in (total, b"")), _note(db)))
+
+
+def is_total_row(table: str, key: Any) -> bool:
+    """Whether a row of any table belongs to the totals. `key`: the first column of its primary key."""
+    return bool((table == "note" and key.startswith(_NOTE)) or (table == "bucket_usage" and key.startswith(_ID)))
 
 
 def listed_bytes(entries: bytes | None) -> int:

@@ -149,7 +149,9 @@ def _require_new_cluster(
     """Only the cluster's own database can prove that nothing depends on the accounts that an import replaces."""
     if reason := import_refusal(state, _restore_id(backup)):
         raise CannotStart(f"nothing was restored, because {reason}")
-    if not _is_current(settings, state, target):
+    if not (
+        _is_current(settings, state, target) and target.has_partitions_of(RememberedMark(settings).expected(state))
+    ):
         raise CannotStart(
             "nothing was restored: the backup is from another installation, and this cluster may have objects in "
             "another database than the configured one. Restore into a newly installed cluster"

@@ -16,12 +16,14 @@ import gevent
 
 from app.adapters.backup.database_archive import DatabaseArchive, list_database_backups
 from app.adapters.backup.repository import DestinationLock, Repository
+from app.adapters.backup.shard_snapshots import DatabaseSnapshot, open_snapshot
 from app.adapters.backup.watchdog import CallWatchdog
 from app.adapters.cluster.local import RunBlocking
 from app.adapters.kms.local import Sealer
-from app.adapters.metadata import mysql
-from app.adapters.metadata.mysql_dump import NOT_COPIED, MysqlSnapshot, existing_tables, query
+from app.adapters.metadata import partition_state
+from app.adapters.metadata.mysql_dump import NOT_COPIED, existing_tables, query
 from app.adapters.metadata.mysql_restore import Restore
+from app.adapters.metadata.mysql_sharded_restore import open_restore
 from app.core import limits
 from app.core.backup.database_backups import BackupRecord, DatabaseManifest, record_note
 from app.core.backup.destination import RETAINED_ADVICE, WAITING, BackupDestination, parse_destination
@@ -29,7 +31,7 @@ from app.core.backup.holds import Hold
 from app.core.backup.manifests import copy_name
 from app.core.backup.retention import Retention
 from app.core.callbacks import do_nothing
-from app.core.cluster.database import DatabaseMark, wrong_database_reason
+from app.core.cluster.database import DatabaseMark, wrong_database_reason, wrong_shard_reason
 from app.core.errors import Conflict, StoreError, Unavailable, WrongDatabase
 from app.core.garbage_collection import RESTORED_DATABASE, Pause
 from app.core.model import BlobId
@@ -180,7 +182,7 @@ class DatabaseBackups:
         archive: DatabaseArchive,
         database_id: str,
         began_ms: int,
-        on_snapshot: Callable[[MysqlSnapshot], object],
+        on_snapshot: Callable[[DatabaseSnapshot], object],
     ) -> DatabaseManifest:
         sequence = 1 + max((one.sequence for one in list_database_backups(repository.files).backups), default=0)
         with verified_snapshot(self._settings, self._deps.expected()) as (snapshot, mark):
@@ -188,17 +190,17 @@ class DatabaseBackups:
                 raise WrongDatabase("the database was replaced during the backup")
             on_snapshot(snapshot)
             name, backup_id = copy_name(began_ms, sequence), os.urandom(16).hex()
-            begun = DatabaseManifest(name, sequence, began_ms, backup_id, *mark[:2], snapshot.schema)
+            begun = DatabaseManifest(name, sequence, began_ms, backup_id, database_id, mark.position, snapshot.schema)
             return archive.write(begun, snapshot.lines(migrations.mysql_tables(snapshot.schema)))
 
-    def _narrow(self, hold: BackupHold, lock: DestinationLock, snapshot: MysqlSnapshot) -> None:
-        """Limit the hold to the blobs of the snapshot."""
+    def _narrow(self, hold: BackupHold, lock: DestinationLock, snapshot: DatabaseSnapshot) -> None:
+        """Limit the hold to the blobs of the snapshot, on all shards."""
 
         def blob_ids() -> Iterator[BlobId]:
-            for rows in snapshot.batches("SELECT blob_id FROM chunk WHERE blob_id IS NOT NULL"):
+            for batch in snapshot.blob_ids():
                 lock.renew()
                 self._lease.hold()
-                yield from (blob_id for (blob_id,) in rows)
+                yield from batch
 
         hold.snapshot_opened(blob_ids())
 
@@ -274,17 +276,27 @@ class DatabaseBackupSchedule:
 
 
 @contextmanager
-def verified_snapshot(settings: StorageOptions, expected: DatabaseMark) -> Iterator[tuple[MysqlSnapshot, DatabaseMark]]:
-    """Open a snapshot of the database. Raises WrongDatabase unless it has reached `expected`, and other StoreErrors."""
-    with mysql.cursor(stores.database_address(settings)) as cursor:
-        snapshot = MysqlSnapshot(cursor)
+def verified_snapshot(
+    settings: StorageOptions, expected: DatabaseMark
+) -> Iterator[tuple[DatabaseSnapshot, DatabaseMark]]:
+    """Open a snapshot of the database. Raises WrongDatabase unless every shard has reached `expected`, and other
+    StoreErrors."""
+    with open_snapshot(stores.database_address(settings)) as snapshot:
         _require_known_schema(snapshot.schema, "the database was migrated")
-        found = snapshot.identity()
-        if reason := wrong_database_reason(found, expected):
+        first = snapshot.readers[0]
+        found = first.call(first.snapshot.identity)
+        if reason := wrong_database_reason(found, expected, first.shard):
             raise WrongDatabase(reason)
         if not found.database_id:
             raise WrongDatabase("no gateway has used this database yet, so there is nothing to back up")
-        yield snapshot, DatabaseMark(found.database_id, found.position)
+        # The first shard gives the others their id and era, also if no control state is at hand.
+        mark = DatabaseMark(found.database_id, found.position, expected.partitions)
+        for reader in snapshot.readers:
+            if "partition_identity" in reader.snapshot.tables or not reader.shard.is_whole:  # since schema 9
+                partitions = reader.call(partition_state.find, reader.snapshot.rows, reader.shard)
+                if reason := wrong_shard_reason(partitions, mark):
+                    raise WrongDatabase(reason)
+        yield snapshot, mark
 
 
 def copied_tables() -> list[str]:
@@ -294,26 +306,27 @@ def copied_tables() -> list[str]:
 
 def require_unused_database(settings: DatabaseBackupOptions) -> None:
     """Raises DatabaseInUse if a restore would refuse the database, and other StoreErrors."""
-    with mysql.cursor(stores.database_address(settings)) as cursor:
-        Restore(cursor, b"").require_unused()
+    with open_restore(stores.database_address(settings), b"") as restore:
+        restore.require_unused()
 
 
 def restore_database(settings: DatabaseBackupOptions, archive: DatabaseArchive, manifest: DatabaseManifest) -> None:
     """Verify a backup, then load it. Raises DatabaseInUse, other StoreErrors and MigrationError."""
     _require_known_schema(manifest.schema, f"backup {manifest.name} was written")
     archive.verify(manifest)
-    with mysql.cursor(stores.database_address(settings)) as cursor:
-        if "schema_migration" in existing_tables(cursor):
-            ((schema,),) = query(cursor, "SELECT max(number) FROM schema_migration")
-            _require_known_schema(schema or 0, "the database was migrated")
-        restore = Restore(cursor, os.urandom(16).hex().encode())
-        restore.drop_tables(migrations.mysql_tables())
-        migrations.migrate_mysql(cursor, up_to=manifest.schema)
-        restore.claim()
+    with open_restore(stores.database_address(settings), os.urandom(16).hex().encode()) as restore:
+        restore.on_each(_require_known_target)
+        restore.replace_tables(migrations.mysql_tables(), partial(migrations.migrate_mysql, up_to=manifest.schema))
         restore.load(archive.lines(manifest))
         restore.require_rows(manifest.rows or {})
-        migrations.migrate_mysql(cursor)
+        restore.on_each(lambda shard: migrations.migrate_mysql(shard.cursor))
         restore.finish(Pause(RESTORED_DATABASE, now_ms(), lifecycle=True))
+
+
+def _require_known_target(shard: Restore) -> None:
+    if "schema_migration" in existing_tables(shard.cursor):
+        ((schema,),) = query(shard.cursor, "SELECT max(number) FROM schema_migration")
+        _require_known_schema(schema or 0, "the database was migrated")
 
 
 def _require_known_schema(schema: int, subject: str) -> None:

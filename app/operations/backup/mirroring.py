@@ -1,4 +1,4 @@
-"""Updates a node's SQLite copy of its MySQL or MariaDB database from one consistent snapshot."""
+"""Updates a node's SQLite copy of its MySQL or MariaDB database from a consistent snapshot of each shard."""
 
 import sqlite3
 from collections.abc import Callable, Iterator
@@ -6,8 +6,9 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 from app.adapters.backup.mirror import TableUpdate, open_mirror, table_layout
+from app.adapters.backup.row_partitions import sqlite_rows
+from app.adapters.backup.shard_snapshots import DatabaseSnapshot
 from app.adapters.backup.snapshot import SqliteSnapshot, translating_sqlite_errors
-from app.adapters.metadata.mysql_dump import MysqlSnapshot
 from app.core import limits
 from app.core.backup.manifests import DatabaseSummary
 from app.core.cluster import ClusterState
@@ -84,17 +85,18 @@ class MirrorUpdate:
         with closing(SqliteSnapshot(self._path)) as copy:
             return self._offload.call(copy.verify, self._job.should_stop)
 
-    def _update_table(self, snapshot: MysqlSnapshot, db: sqlite3.Connection, table: str) -> None:
+    def _update_table(self, snapshot: DatabaseSnapshot, db: sqlite3.Connection, table: str) -> None:
         layout = table_layout(db, table)
-        update = TableUpdate(db, layout)
-        for rows in snapshot.batches(layout.select()):
+        updates = {keys: TableUpdate(db, layout, keys) for keys in snapshot.key_ranges(table)}
+        for keys, rows in snapshot.runs(layout):
             if disk_space.free_bytes(self._path.parent) < 2 * self._settings.disk_reserve_bytes:
                 raise Full(f"{self._path.parent} does not have enough free space for a copy of the database")
-            self._offload.call(update.merge, rows)
+            self._offload.call(updates[keys].merge, sqlite_rows(layout, rows))
             self._job.progress.advance(0)
             if self._lease.is_held:
                 self._lease.hold()
-        self._offload.call(update.finish)
+        for update in updates.values():
+            self._offload.call(update.finish)
 
     @contextmanager
     def _delaying_migrations(self) -> Iterator[None]:

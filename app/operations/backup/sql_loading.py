@@ -3,17 +3,21 @@
 import os
 import sqlite3
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
-from itertools import chain, zip_longest
-
-from pymysql.cursors import Cursor
+from contextlib import AbstractContextManager, contextmanager
+from functools import partial
+from itertools import zip_longest
 
 from app.adapters.backup.mirror import Row, TableLayout, table_layout
-from app.adapters.metadata import mysql
-from app.adapters.metadata.mysql_dump import MysqlSnapshot, existing_tables, query
+from app.adapters.backup.row_partitions import mysql_layout, mysql_rows
+from app.adapters.backup.shard_snapshots import DatabaseSnapshot, open_snapshot
+from app.adapters.metadata import mysql, partition_state
+from app.adapters.metadata.mysql_dump import existing_tables, query
 from app.adapters.metadata.mysql_restore import Restore
+from app.adapters.metadata.mysql_shard_errors import naming_shard
+from app.adapters.metadata.mysql_sharded_restore import ShardedRestore, open_restore
 from app.adapters.metadata.verified import RESTORING_NOTE
 from app.core.backup.progress import Progress
+from app.core.cluster.database import DatabaseMark, FoundShard, wrong_shard_reason
 from app.core.errors import Corrupt
 from app.operations.backup.database_backups import copied_tables
 from app.operations.options import StorageOptions
@@ -31,59 +35,78 @@ class SqlTarget:
 
     def require_unused(self) -> None:
         """Changes nothing."""
-        with mysql.cursor(self._address) as cursor:
-            Restore(cursor, b"", self._expendable).require_unused()
+        with self._open() as restore:
+            restore.require_unused()
 
     def query(self, statement: str, values: Row | None = None) -> list[Row]:
-        """The rows of a query on the tables `note` and `write_position`; none if they do not exist."""
-        with mysql.cursor(self._address) as cursor:
+        """The rows of a query on the first shard's tables `note` and `write_position`; none if they do not exist."""
+        with mysql.cursor(self._address.of_shard(mysql.list_shards(self._address)[0])) as cursor:
             return query(cursor, statement, values) if existing_tables(cursor) >= {"note", "write_position"} else []
 
     def is_loading(self) -> bool:
         """Whether a load has begun and not finished."""
         return bool(self.query("SELECT 1 FROM note WHERE name = %s", (RESTORING_NOTE,)))
 
+    def has_partitions_of(self, expected: DatabaseMark) -> bool:
+        """Whether every shard has reached `expected`. A load has discarded that evidence, after this check."""
+        if not expected.database_id or self.is_loading():
+            return True
+        for shard in mysql.list_shards(self._address):
+            with naming_shard(shard), mysql.cursor(self._address.of_shard(shard)) as cursor:
+                if "partition_identity" in existing_tables(cursor):
+                    found = partition_state.find(partial(query, cursor), shard)
+                else:
+                    found = FoundShard(shard, (), {})
+            if wrong_shard_reason(found, expected):
+                return False
+        return True
+
     def claim(self) -> None:
         """Keep all nodes from using the database until it is loaded."""
-        with mysql.cursor(self._address) as cursor:
-            self._claim(cursor)
+        with self._open() as restore:
+            _claim(restore)
 
     @contextmanager
     def loaded(self, source: sqlite3.Connection, progress: Progress) -> Iterator[None]:
         """Load and verify a database of the current schema. Nodes can use it once the body has succeeded."""
         layouts = [table_layout(source, table) for table in copied_tables()]
-        with mysql.cursor(self._address) as cursor:
-            restore = self._claim(cursor)
+        with self._open() as restore:
+            _claim(restore)
             for layout in layouts:
                 progress.begin("loading the database")
-                restore.load_table(layout.name, layout.columns, source.execute(layout.select()))
+                restore.load_table(layout.name, mysql_layout(layout).columns, mysql_rows(source, layout))
             progress.begin("comparing the databases")
-            snapshot = MysqlSnapshot(cursor)
-            for layout in layouts:
-                _compare(layout, source, snapshot)
-            snapshot.finish()
+            with open_snapshot(self._address) as snapshot:
+                for layout in layouts:
+                    _compare(layout, source, snapshot)
+                snapshot.finish()
             yield
             restore.finish(None)
 
-    def _claim(self, cursor: Cursor) -> Restore:
-        """With a current schema, the privileges of a gateway's database user are enough."""
-        restore = Restore(cursor, os.urandom(16).hex().encode(), self._expendable)
-        restore.require_unused()
-        try:
-            migrations.require_current(cursor)
-            is_current = existing_tables(cursor).issuperset(migrations.mysql_tables())
-        except migrations.MigrationPending:
-            is_current = False
-        if not is_current:
-            restore.drop_tables(migrations.mysql_tables())
-            migrations.migrate_mysql(cursor)
+    def _open(self) -> AbstractContextManager[ShardedRestore]:
+        return open_restore(self._address, os.urandom(16).hex().encode(), self._expendable)
+
+
+def _claim(restore: ShardedRestore) -> None:
+    """With a current schema, the privileges of a gateway's database user are enough."""
+    restore.require_unused()
+    if all(restore.on_each(_is_current)):
         restore.claim()
-        return restore
+    else:
+        restore.replace_tables(migrations.mysql_tables(), migrations.migrate_mysql)
 
 
-def _compare(layout: TableLayout, source: sqlite3.Connection, snapshot: MysqlSnapshot) -> None:
-    select = layout.select(f"name <> '{RESTORING_NOTE}'" if layout.name == "note" else "1")
-    for own, loaded in zip_longest(source.execute(select), chain.from_iterable(snapshot.batches(select)), fillvalue=()):
+def _is_current(shard: Restore) -> bool:
+    try:
+        migrations.require_current(shard.cursor)
+    except migrations.MigrationPending:
+        return False
+    return existing_tables(shard.cursor).issuperset(migrations.mysql_tables())
+
+
+def _compare(layout: TableLayout, source: sqlite3.Connection, snapshot: DatabaseSnapshot) -> None:
+    rows = (row for row in snapshot.in_order(mysql_layout(layout)) if (layout.name, row[0]) != ("note", RESTORING_NOTE))
+    for own, loaded in zip_longest(mysql_rows(source, layout), rows, fillvalue=()):
         if own != loaded and _as_bytes(own) != _as_bytes(loaded):
             raise Corrupt(f"the table {layout.name} differs from its source after loading; repeat the command")
 

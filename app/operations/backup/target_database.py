@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from app.adapters.metadata.verified import MARK_QUERY
 from app.adapters.standby.inspection import read_only
-from app.core.cluster.database import FoundDatabase
+from app.core.cluster.database import DatabaseMark, FoundDatabase
 from app.core.errors import Conflict
 from app.operations.backup.restore_source import RestoreRequest
 from app.operations.database import database_recovery
@@ -51,6 +51,10 @@ class TargetDatabase:
             rows = []
         database_id, position = rows[0] if rows else (None, None)
         return FoundDatabase(bytes(database_id or b"").decode(), int(position or 0))
+
+    def has_partitions_of(self, expected: DatabaseMark) -> bool:
+        """Whether no shard is empty, older or of another database. `mark` covers only partition 0."""
+        return self._shared is None or self._shared.has_partitions_of(expected)
 
     def claim(self) -> None:
         """Keep running gateways from using the database until `install` has succeeded."""
