@@ -7,6 +7,7 @@ from os import urandom
 from pathlib import Path
 
 from app.adapters.kms.local import Sealer
+from app.adapters.metadata.mysql import MysqlStore
 from app.adapters.metadata.store import SqliteStore
 from app.core import limits
 from app.core.checksums import NOTHING_DECLARED, DeclaredChecksums
@@ -36,7 +37,9 @@ from app.services.storage.encryption import ObjectEncryption
 from app.services.storage.reader import ObjectReader
 from app.services.storage.writer import ObjectWriter
 from app.services.tiering.check import TierCheck
+from tests.support import shards
 from tests.support.empty_database import ensure_database
+from tests.support.partition_check import misplaced_rows
 from tests.support.storage.memory_chunk_store import MemoryStore
 
 MIB = limits.MIB
@@ -90,7 +93,7 @@ class Accounts:
 
 
 class InProcessServer:
-    """Every service over two stores, and a clock set by hand."""
+    """Every service over two stores, and a clock set by hand. `url`: of a MySQL database to use instead of SQLite."""
 
     def __init__(
         self,
@@ -98,12 +101,14 @@ class InProcessServer:
         chunks: MemoryStore | None = None,
         pool: BufferPool | None = None,
         remotes: Remotes | None = None,
+        url: str = "",
     ) -> None:
+        self.url = url or (shards.url_for(root) if shards.IS_FOR_ALL else "")
         ensure_database(root / "zapfs.db")
         self.now_ms = 1_800_000_000_000
         numbers = itertools.count(1)
         self.sources = ClockAndIds(lambda: self.now_ms, lambda: make_id(self.now_ms, next(numbers).to_bytes(10, "big")))
-        self.store = SqliteStore(root / "zapfs.db")
+        self.store = MysqlStore(self.url, 8) if self.url else SqliteStore(root / "zapfs.db")
         self.chunks = chunks or MemoryStore()
         self.offload = ThreadPool(4)
         self.accounts = Accounts()
@@ -172,3 +177,5 @@ class InProcessServer:
     def close(self) -> None:
         self.store.close()
         self.offload.close()
+        if self.url:
+            assert not misplaced_rows(self.url)

@@ -7,6 +7,8 @@ from typing import Any
 
 import pytest
 
+from tests.support import shards
+from tests.support.partition_check import misplaced_rows
 from tests.support.server import Server
 from tests.support.shell import Shell, grow
 
@@ -16,12 +18,19 @@ _bucket_numbers = itertools.count(1)
 @pytest.fixture(scope="session")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     """The shared server; it must still stop cleanly after everything tests did to it."""
-    shared = Server(tmp_path_factory.mktemp("server") / "data", dev=True, arguments=["--s3-domain", "s3.test"])
+    directory = tmp_path_factory.mktemp("server")
+    arguments = ["--s3-domain", "s3.test"]
+    if shards.IS_FOR_ALL:
+        (directory / "zapfs.toml").write_text(f'metadata_url = "{shards.wiped_url("served")}"\n')
+        arguments += ["--config", str(directory / "zapfs.toml")]
+    shared = Server(directory / "data", dev=True, arguments=arguments)
     shared.start()
     try:
         yield shared
         assert shared.alive(), f"the server died under test:\n{shared.log_tail()}"
         shared.stop()
+        if shards.IS_FOR_ALL:
+            assert not misplaced_rows(shards.shared_url("served"))
     finally:
         shared.close()
 

@@ -14,10 +14,12 @@ from functools import cache
 from pathlib import Path
 
 import gevent
+from pymysql.cursors import Cursor
 
 from app.adapters.metadata import mysql
 from app.adapters.metadata.mysql import Connection, parse_mysql_url
 from app.core.errors import Unavailable
+from app.core.limits import VITESS_ROWS_MAX
 from migrations.run import migrate_mysql
 from tests.support.fetched import fetch_from_conda_forge
 from tests.support.vitess.cluster import VitessCluster
@@ -27,6 +29,18 @@ START_SECONDS_MAX = 60
 ON = os.environ.get("ZAPFS_TESTS_ON", "mariadb")
 ON_MYSQL = ON.startswith("mysql-")
 ON_VITESS = ON == "vitess"
+
+
+def wipe_tables(cursor: Cursor) -> None:
+    """Delete the rows of a database. Vitess limits how many one statement may delete."""
+    cursor.execute("SHOW TABLES")
+    tables = [name for (name,) in cursor.fetchall() if name not in KEPT]
+    while tables:
+        cursor.execute(";".join(f"DELETE FROM {name} LIMIT {VITESS_ROWS_MAX}" for name in tables))
+        deleted = [cursor.rowcount]
+        while cursor.nextset():
+            deleted.append(cursor.rowcount)
+        tables = [name for name, rows in zip(tables, deleted, strict=True) if rows == VITESS_ROWS_MAX]
 
 
 class SqlServer:
@@ -110,12 +124,7 @@ class SqlServer:
     def wipe(self, database: str = "zapfs") -> None:
         """Every row goes."""
         connection = self.connect(database)
-        cursor = connection.cursor()
-        cursor.execute("SHOW TABLES")
-        tables = [name for (name,) in cursor.fetchall() if name not in KEPT]
-        cursor.execute(";".join(f"DELETE FROM {name}" for name in tables))
-        while cursor.nextset():
-            pass
+        wipe_tables(connection.cursor())
         mysql.drop_connection(connection)
 
     def end(self) -> None:
@@ -149,7 +158,7 @@ class Mysql(SqlServer):
 
 
 class Vitess(SqlServer):
-    """A Vitess cluster with three keyspaces. It starts only once, and takes no options."""
+    """A Vitess cluster with the keyspaces `zapfs` and `restored`. It starts only once, and takes no options."""
 
     def __init__(self) -> None:
         self.cluster = VitessCluster(shards=("0",))
@@ -159,7 +168,6 @@ class Vitess(SqlServer):
         assert not options
         self.cluster.start()
         self.cluster.add_keyspace("restored", ("0",))
-        self.cluster.add_keyspace("sharded", ("-80", "80-"))
 
     def url(self, database: str = "zapfs", user: str = "", socket: Path | None = None) -> str:
         """The database `mysql` is that of the first shard's primary, which is reached directly."""
@@ -168,9 +176,15 @@ class Vitess(SqlServer):
         return self.cluster.url(database)
 
     def make(self, database: str = "zapfs") -> str:
-        with mysql.cursor(parse_mysql_url(self.url(database))) as cursor:
-            migrate_mysql(cursor)
+        address = parse_mysql_url(self.url(database))
+        for shard in mysql.list_shards(address):
+            with mysql.cursor(address.of_shard(shard)) as cursor:
+                migrate_mysql(cursor)
         return self.url(database)
+
+    def make_sharded(self, database: str, shards: Sequence[str]) -> str:
+        self.cluster.add_keyspace(database, shards)
+        return self.make(database)
 
     def end(self) -> None:
         self.cluster.end()
