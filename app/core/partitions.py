@@ -67,7 +67,8 @@ def in_partition(new_id: bytes, partition: int) -> bytes:
     """An id of a partition, from one of `model.make_id`: 8 bits of the partition, 44 of time and 76 random ones."""
     if not partition:
         return new_id
-    return (partition << 120 | int.from_bytes(new_id) >> 4).to_bytes(len(new_id))
+    time_ms, random = divmod(int.from_bytes(new_id), 1 << 80)
+    return (partition << 120 | time_ms % (1 << 44) << 76 | random % (1 << 76)).to_bytes(len(new_id))
 
 
 def beside(new_id: bytes, owner_id: bytes) -> bytes:

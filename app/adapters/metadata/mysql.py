@@ -50,7 +50,7 @@ from app.adapters.metadata.mysql_errors import (
 from app.adapters.metadata.mysql_group_commit import FOOTPRINTS, BatchFormer, Footprint
 from app.adapters.metadata.mysql_merging import execute_merged
 from app.adapters.metadata.mysql_pool import CallsInProgress, ConnectionPool
-from app.adapters.metadata.mysql_results import Outcome, run_statements
+from app.adapters.metadata.mysql_results import run_statements, skipped_last
 from app.adapters.metadata.mysql_writer import FENCE, WriterLocator
 from app.adapters.metadata.sharded import ShardedStore
 from app.adapters.metadata.shards import ShardRouter
@@ -221,12 +221,7 @@ class Pipeline:
             )
         connection.partition = None  # until all statements have succeeded
         self._begun = self._in_transaction
-        outcomes: list[Outcome] = []
-        try:
-            run_statements(connection, ";".join(texts), statements, outcomes)
-        except pymysql.MySQLError as error:
-            self.committing &= is_connection_lost(error) or len(outcomes) == len(statements) - 1
-            raise
+        outcomes = run_statements(connection, ";".join(texts), statements)
         connection.partition = self._target
         for result, outcome in zip(results, outcomes, strict=True):
             result.set_result(*outcome)
@@ -311,7 +306,7 @@ class MysqlDatabase:
         except (pymysql.MySQLError, OSError) as error:
             if is_read_only(error):
                 self._pool.forget_primary()
-            elif connection.is_vitess and (is_routing_error(error) or is_connection_lost(error) or session.committing):
+            elif connection.is_vitess and _is_of_vitess(error, session):
                 raise _vitess_error(error, session) from error
             else:
                 sound = not is_connection_lost(error) and _roll_back(session)
@@ -343,10 +338,15 @@ def _caller_error(error: Exception, committing: bool) -> Exception:
     return _RetryableError(outcome) if is_read_only(error) or is_retryable(error) else outcome
 
 
+def _is_of_vitess(error: Exception, session: Pipeline) -> bool:
+    is_at_commit = session.committing and not skipped_last(error)
+    return is_at_commit or is_routing_error(error) or is_connection_lost(error)
+
+
 def _vitess_error(error: Exception, session: Pipeline) -> Unavailable:
     """Vitess reports a lost tablet as an ordinary error, so no error in response to COMMIT proves a rollback."""
     text = f"{shard_title(session.shard)}: {error_text(error)}"
-    if session.committing:
+    if session.committing and (is_connection_lost(error) or not skipped_last(error)):
         return OutcomeUnknown(f"the outcome of the commit is unknown: {text}")
     return ShardUnreachable(text)
 

@@ -29,30 +29,37 @@ _SENT_AT_ONCE_BYTES_MAX: Final = 64 * KIB
 _PACKET_BYTES_MAX: Final = 2**24 - 1  # a packet of this size is continued in the next one
 _BINARY: Final = 63  # the character set of bytes
 _OK, _NULL, _END, _ERROR = 0x00, 0xFB, 0xFE, 0xFF
+_SKIPPED: Final = "later statements were not executed"
 _END_BYTES_MAX: Final = 8
 _WIDTHS: Final = {0xFC: 2, 0xFD: 3, 0xFE: 8}  # bytes of a length, by the byte before it
 
 _described: dict[tuple[str, int], tuple[bytes, Reading]] = {}  # by statement and place in the response
 
 
-def run_statements(
-    connection: Any, text: str, statements: Sequence[str], outcomes: list[Outcome] | None = None
-) -> list[Outcome]:
+def run_statements(connection: Any, text: str, statements: Sequence[str]) -> list[Outcome]:
     """Send `text`, which has the `statements` with their values, and return their outcomes.
 
-    Raises pymysql.MySQLError: the first statement's that failed; later ones were not executed. `outcomes`, to which
-    they are added, then shows which one that was.
+    Raises pymysql.MySQLError: the first statement's that failed; later ones were not executed. See `skipped_last`.
     """
     _send(connection, text.encode())
     response = Answer(connection)
-    outcomes = [] if outcomes is None else outcomes
+    outcomes: list[Outcome] = []
     try:
         for statement in statements:
             outcomes.append(response.outcome(statement))
+    except pymysql.MySQLError as error:
+        if len(outcomes) < len(statements) - 1:
+            error.add_note(_SKIPPED)
+        raise
     except (ValueError, LookupError) as error:
         raise pymysql.OperationalError(CR.CR_MALFORMED_PACKET, f"the response cannot be parsed: {error!r}") from error
     response.end()
     return outcomes
+
+
+def skipped_last(error: Exception) -> bool:
+    """Whether an error of `run_statements` was the response to an earlier statement than the last."""
+    return _SKIPPED in getattr(error, "__notes__", ())
 
 
 def _send(connection: Any, text: bytes) -> None:
