@@ -7,7 +7,6 @@ stays failed until the test replaces or restarts it.
 import itertools
 import json
 import shutil
-import subprocess
 import tempfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -22,7 +21,7 @@ from tests.support.vitess.daemon import (
     is_listening,
     query,
     responds,
-    wait_for_exit,
+    run,
 )
 from tests.support.vitess.tablet import CELL, Tablet, listen_flags, start_tablets
 
@@ -90,7 +89,7 @@ class VitessCluster:
         self._directory.cleanup()
 
     def url(self, keyspace: str = KEYSPACE) -> str:
-        """The URL of vtgate. `keyspace` may name a shard too, as in `zapfs:-80`."""
+        """The URL of vtgate. `keyspace` may name a shard, as in `zapfs:-80`, or a partition, as in `zapfs[90]`."""
         return f"mysql://{_USER}:{_PASSWORD}@127.0.0.1:{self._vtgate_port}/{keyspace}"
 
     def shards(self, keyspace: str = KEYSPACE) -> list[str]:
@@ -108,17 +107,7 @@ class VitessCluster:
 
     def vtctl(self, *arguments: str) -> str:
         """Run vtctldclient, and return its output. Raises AssertionError if it fails."""
-        command = [programs.vitess() / "bin" / "vtctldclient", f"--server=127.0.0.1:{self._vtctld_port}", *arguments]
-        with tempfile.TemporaryFile("w+") as output, tempfile.TemporaryFile("w+") as errors:
-            process = subprocess.Popen(command, stdout=output, stderr=errors, env={})
-            try:
-                status = wait_for_exit(process)
-            finally:
-                process.kill()
-            output.seek(0)
-            errors.seek(0)
-            assert status == 0, f"vtctldclient {' '.join(arguments)}:\n{output.read()}{errors.read()}"
-            return output.read()
+        return run(programs.vitess() / "bin" / "vtctldclient", f"--server=127.0.0.1:{self._vtctld_port}", *arguments)
 
     # Keyspaces and shards
 
@@ -131,7 +120,7 @@ class VitessCluster:
         self._wait_for_shards(shards, name)
 
     def add_shards(self, shards: Sequence[str], keyspace: str = KEYSPACE) -> None:
-        """Start empty shards. Those that overlap a serving shard do not serve."""
+        """Start empty shards. vtgate does not list those that overlap a serving shard."""
         first = len(self._tablets)
         for shard in shards:
             self.vtctl("CreateShard", f"{keyspace}/{shard}")
@@ -237,7 +226,7 @@ class VitessCluster:
     def _install(self) -> None:
         """Copy the servers out of the cache, which the unprivileged user may be unable to read."""
         for name in ("vtctld", "vtgate", "vttablet"):
-            shutil.copy(programs.vitess() / "bin" / name, self.root)
+            run("cp", programs.vitess() / "bin" / name, self.root)
         if UNPRIVILEGED_USER:
             shutil.chown(self.root, UNPRIVILEGED_USER)
 

@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
@@ -62,11 +63,25 @@ class Daemon:
         """As a crash would; returns when the process is gone."""
         if self._process is not None:
             self._process.kill()
-            wait_for_exit(self._process)
+            _wait_for_exit(self._process)
             self._process = None
 
 
-def wait_for_exit(process: subprocess.Popen[bytes]) -> int:
+def run(*command: str | Path) -> str:
+    """Run a command, and return its output. Raises AssertionError if it fails."""
+    with tempfile.TemporaryFile("w+") as output, tempfile.TemporaryFile("w+") as errors:
+        process = subprocess.Popen(command, stdout=output, stderr=errors, env={"PATH": os.defpath})
+        try:
+            status = _wait_for_exit(process)
+        finally:
+            process.kill()
+        output.seek(0)
+        errors.seek(0)
+        assert status == 0, f"{' '.join(map(str, command))}:\n{output.read()}{errors.read()}"
+        return output.read()
+
+
+def _wait_for_exit(process: subprocess.Popen[bytes]) -> int:
     while (status := process.poll()) is None:
         gevent.sleep(0.02)
     return status

@@ -53,7 +53,7 @@ def empty_data_directory() -> Path:
 
 
 def _build(place: Path) -> None:
-    """Builds without the plugins for cloud services, which take most of the time."""
+    """Omits inlining and the plugins for other services, to save time. It still takes five minutes of CPU."""
     assert shutil.which("go"), "go is not in PATH: install Go to build Vitess"
     with tempfile.TemporaryDirectory(prefix="zapfs-vitess-") as directory:
         source = Path(directory, "source")

@@ -1,13 +1,12 @@
 """A tablet: one MySQL server and the vttablet in front of it."""
 
-import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
 from tests.support.ports import free_port
 from tests.support.vitess import programs
 from tests.support.vitess.cpu_limit import CpuLimit
-from tests.support.vitess.daemon import UNPRIVILEGED_USER, Daemon, flags, is_listening, responds
+from tests.support.vitess.daemon import UNPRIVILEGED_USER, Daemon, flags, is_listening, responds, run
 
 CELL = "test"
 
@@ -23,7 +22,7 @@ class Tablet:
         self._mysql_port = free_port()
         self._grpc_port = free_port()
         self._limit: CpuLimit | None = None
-        shutil.copytree(programs.empty_data_directory(), self._directory)
+        run("cp", "--recursive", programs.empty_data_directory(), self._directory)
         self.mysqld = Daemon(self._mysqld_command(number), root / f"{self.alias}-mysqld.log")
         self.vttablet = Daemon(
             [*vttablet, *self._vttablet_flags()], root / f"{self.alias}-vttablet.log", UNPRIVILEGED_USER
@@ -40,6 +39,12 @@ class Tablet:
         self._limit.add(self.mysqld.pid)
         self._limit.add(self.vttablet.pid)
 
+    def wait_for_mysqld(self) -> None:
+        self.mysqld.wait_until(lambda: responds(self.url("mysql")))
+
+    def wait_for_vttablet(self) -> None:
+        self.vttablet.wait_until(lambda: is_listening(self._grpc_port))
+
     def kill(self) -> None:
         self.mysqld.kill()
         self.vttablet.kill()
@@ -49,7 +54,7 @@ class Tablet:
         if self._limit is not None:
             self._limit.remove()
             self._limit = None
-        shutil.rmtree(self._directory)
+        run("rm", "--recursive", self._directory)
 
     def _mysqld_command(self, number: int) -> list[str]:
         """Vitess's configuration for this version of MySQL, and the values of its template `default.cnf`."""
@@ -96,7 +101,7 @@ def start_tablets(tablets: Sequence[Tablet]) -> None:
     for tablet in tablets:
         tablet.mysqld.start()
     for tablet in tablets:
-        tablet.mysqld.wait_until(lambda tablet=tablet: responds(tablet.url("mysql")))
+        tablet.wait_for_mysqld()
         tablet.vttablet.start()
     for tablet in tablets:
-        tablet.vttablet.wait_until(lambda tablet=tablet: is_listening(tablet._grpc_port))
+        tablet.wait_for_vttablet()
