@@ -68,7 +68,7 @@ class TestMigrationOnServer:
         with monkeypatch.context() as older:
             older.setattr(run, "load_migrations", lambda *given: load(*given)[: len(self.HISTORY)])
             assert run.migrate_mysql(cursor) == len(self.HISTORY)
-        rows = "INSERT INTO bucket_config VALUES (%s, 'inventory', %s, 'x')"
+        rows = "INSERT INTO bucket_config (bucket_id, kind, name, document) VALUES (%s, 'inventory', %s, 'x')"
         cursor.execute(rows, (BUCKET, "Ünï "))
         cursor.execute("INSERT INTO bucket VALUES (%s, 'name', 'owner', 1, 'eu', 'Off', 0)", (BUCKET,))
         assert run.migrate_mysql(cursor) == len(load("mysql"))

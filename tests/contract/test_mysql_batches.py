@@ -15,6 +15,7 @@ from app.core import limits
 from app.core.errors import Conflict, Missing, S3Error, StoreError
 from app.core.model import NULL_VERSION_REF, Task, Versioning, VersionRef
 from app.ports.metadata import DeleteCurrent
+from app.core.partitions import partition_of
 from tests.support import sql_server
 from tests.support.metadata_values import (
     BUCKET,
@@ -56,7 +57,7 @@ def store():
 @pytest.fixture
 def sessions(store):
     """Two sessions outside the store's pool."""
-    opened = [Pipeline(sql_server.shared().connect()) for _ in range(2)]
+    opened = [Pipeline(sql_server.shared().connect(), partition=partition_of(BUCKET)) for _ in range(2)]
     yield opened
     for session in opened:
         mysql.drop_connection(session.connection)

@@ -9,6 +9,7 @@ import pytest
 
 from app.adapters.metadata import mysql, mysql_connection
 from app.adapters.metadata.mysql_dump import MysqlSnapshot, as_text, query
+from app.core.partitions import UNSHARDED
 from tests.support import sql_server
 from tests.support.metadata_values import bucket
 
@@ -39,6 +40,8 @@ def test_every_read_path_has_the_directive_only_where_it_is_needed(is_vitess: bo
     server.wipe()
     monkeypatch.setattr(mysql_connection, "is_vitess", lambda *_: is_vitess)
     monkeypatch.setattr(mysql_connection, "require_unsharded", lambda *_: None)
+    monkeypatch.setattr(mysql, "list_vitess_shards", lambda _: (UNSHARDED,))
+    monkeypatch.setattr(mysql, "lift_time_limits", lambda _: None)
     with mysql.cursor(mysql.parse_mysql_url(server.url())) as cursor:
         cursor.connection.is_vitess = False  # MariaDB has no variable `workload`
         snapshot = MysqlSnapshot(cursor)

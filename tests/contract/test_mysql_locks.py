@@ -24,6 +24,7 @@ from app.core.model import NULL_VERSION, Attributes, Bucket, FoundBlob, ListedOb
 from app.core.s3.versions import version_ref_of
 from app.core.snapshot_model import BucketHasSnapshots, SnapshotLocked
 from app.ports.metadata import ChunkMove, Completion, MetadataStore, TierChange
+from app.core.partitions import partition_of
 from tests.support import sql_server
 from tests.support.metadata_values import (
     BUCKET,
@@ -49,7 +50,7 @@ class First:
     def __init__(self) -> None:
         self._connection = sql_server.shared().connect()
         self._observer = sql_server.shared().connect()
-        self._trips = Pipeline(self._connection)
+        self._trips = Pipeline(self._connection, partition=partition_of(BUCKET))
         self._trips.begin()
 
     def does(self, operation: Callable[..., Any], *args: Any) -> None:

@@ -9,6 +9,7 @@ from app.core.snapshot_model import Snapshot
 from app.ports.metadata import Commit, MetadataStore, PartCommit
 
 BUCKET = b"B" * 16  # in partition 66
+FIRST_BUCKET = b"\x01" * 16  # in partition 0
 OWNER = "o" * 64
 _ids = itertools.count(1)
 

@@ -54,7 +54,7 @@ from app.adapters.metadata.mysql_results import run_statements, skipped_last
 from app.adapters.metadata.mysql_writer import FENCE, WriterLocator
 from app.adapters.metadata.sharded import ShardedStore
 from app.adapters.metadata.shards import ShardRouter
-from app.adapters.metadata.vitess import SHOW_SHARDS, keyspace_shards, shard_names, without_consolidation
+from app.adapters.metadata.vitess import SHOW_SHARDS, keyspace_shards, lift_time_limits, shard_names, without_consolidation
 from app.core.cluster.database import shard_title
 from app.core.errors import OutcomeUnknown, Unavailable
 from app.core.limits import (
@@ -369,8 +369,8 @@ def cursor(address: MysqlAddress) -> Iterator[Cursor]:
     """A connection of its own for one task, such as a migration, with a long time limit. Raises StoreError."""
     connection = connect(address, SQL_MIGRATION_SECONDS_MAX)
     try:
-        if connection.is_vitess:  # otherwise it ends statements and transactions after 30 s
-            connection.cursor().execute("SET workload = dba")
+        if connection.is_vitess:
+            lift_time_limits(connection)
         yield connection.cursor()
     except (pymysql.MySQLError, OSError) as error:
         raise store_error(error) from error

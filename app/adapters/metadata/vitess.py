@@ -40,6 +40,11 @@ def is_vitess(connection: Any, server: Mapping[str, str]) -> bool:
     return re.match(r"Version: \d.*Git revision", str(cursor.fetchall()[0][0])) is not None
 
 
+def lift_time_limits(connection: Any) -> None:
+    """Keep Vitess from ending this session's statements and transactions after 30 s. Raises the driver's errors."""
+    connection.cursor().execute("SET workload = dba")
+
+
 def shard_names(rows: Iterable[Any], keyspace: str) -> list[str]:
     """The serving shards of a keyspace, from the result of SHOW_SHARDS."""
     listed = [str(row[0]).partition("/") for row in rows]
