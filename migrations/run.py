@@ -191,6 +191,8 @@ def _migration_lock(path: str | os.PathLike[str]) -> Iterator[None]:
 LOCK_WAIT_S: Final = 600  # waits for another process's migration
 REBUILD_ROWS_MAX: Final = 2_000  # of `content`, at most 64 KiB each; Galera blocks all writes during the rebuild
 _EXISTS_ALREADY: Final = frozenset({1050, 1060, 1061})  # a table, column or index of this name exists
+_FIRST_SHARDED: Final = 9
+_LAST_NUMBER: Final = re.compile(r"ZapFS schema (\d+)")
 _HISTORY: Final = (
     "CREATE TABLE IF NOT EXISTS schema_migration (number INT NOT NULL PRIMARY KEY, name VARCHAR(255) NOT NULL, "
     "checksum CHAR(64) NOT NULL, finished TINYINT NOT NULL) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_bin"
@@ -220,6 +222,7 @@ def migrate_mysql(cursor: Cursor, up_to: int | None = None) -> int:
     cursor.execute("SELECT DATABASE()")
     ((database,),) = cursor.fetchall()
     lock = f"zapfs:{database}"[:64]
+    cursor.execute(f"SET SESSION lock_wait_timeout = {LOCK_WAIT_S}")  # Vitess grants locks only after some SET
     cursor.execute("SELECT GET_LOCK(%s, %s)", (lock, LOCK_WAIT_S))
     if cursor.fetchall() != ((1,),):
         raise MigrationPending(
@@ -228,6 +231,8 @@ def migrate_mysql(cursor: Cursor, up_to: int | None = None) -> int:
     try:
         cursor.execute(_HISTORY)
         done, begun = _applied_mysql(cursor, migrations)
+        if done and not _recorded_history(cursor):
+            _record_history(cursor)
         if 0 < done < len(migrations):
             _wait_for_backup(cursor)
         for migration in migrations[done:]:
@@ -264,11 +269,41 @@ def require_current(cursor: Cursor) -> None:
         raise MigrationPending(f"the database is at schema migration {done} of {len(migrations)}: run zapfs migrate")
 
 
+def mysql_history(cursor: Cursor) -> list[tuple[int, str, str, int]]:
+    """Number, name and checksum of each migration that has begun, and whether it has finished. Raises MigrationError.
+
+    A Reshard gives new shards the tables, but not these rows. The table's comment then has the last number.
+    """
+    if rows := _recorded_history(cursor):
+        return rows
+    cursor.execute(
+        "SELECT table_comment FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = %s",
+        ("schema_migration",),
+    )
+    last = max((int(found[1]) for (text,) in cursor.fetchall() if (found := _LAST_NUMBER.fullmatch(text))), default=0)
+    migrations = load_migrations("mysql", DIRECTORY)
+    if last > len(migrations):
+        raise _later_release(last, len(migrations))
+    return [(migration.number, migration.name, migration.checksum, 1) for migration in migrations[:last]]
+
+
+def _recorded_history(cursor: Cursor) -> list[tuple[int, str, str, int]]:
+    cursor.execute("SELECT number, name, checksum, finished FROM schema_migration ORDER BY number")
+    return list(cursor.fetchall())
+
+
+def _record_history(cursor: Cursor) -> None:
+    rows = mysql_history(cursor)
+    cursor.execute("START TRANSACTION")
+    for row in rows:
+        cursor.execute("INSERT INTO schema_migration (number, name, checksum, finished) VALUES (%s, %s, %s, %s)", row)
+    cursor.execute("COMMIT")
+
+
 def _applied_mysql(cursor: Cursor, migrations: list[SchemaMigration]) -> tuple[int, set[int]]:
     """How many of `migrations` are finished, after comparing their numbers and checksums, and the numbers of those
     only begun."""
-    cursor.execute("SELECT number, name, checksum, finished FROM schema_migration ORDER BY number")
-    rows = cursor.fetchall()
+    rows = mysql_history(cursor)
     if len(rows) > len(migrations):
         raise _later_release(rows[-1][0], len(migrations))
     for (number, name, checksum, _), migration in zip(rows, migrations, strict=False):
@@ -293,6 +328,8 @@ def _apply_mysql(cursor: Cursor, migration: SchemaMigration, *, again: bool) -> 
         except Exception as error:
             if not (again and error.args and error.args[0] in _EXISTS_ALREADY):
                 raise
+    if migration.number >= _FIRST_SHARDED:
+        _execute_when_unlocked(cursor, f"ALTER TABLE schema_migration COMMENT = 'ZapFS schema {migration.number}'")
     cursor.execute(f"SET SESSION lock_wait_timeout = {LOCK_WAIT_S}")
     cursor.execute("UPDATE schema_migration SET finished = 1 WHERE number = %s", (migration.number,))
 

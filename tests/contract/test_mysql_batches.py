@@ -14,8 +14,8 @@ from app.adapters.metadata.mysql_batch import run_in_step
 from app.core import limits
 from app.core.errors import Conflict, Missing, S3Error, StoreError
 from app.core.model import NULL_VERSION_REF, Task, Versioning, VersionRef
-from app.ports.metadata import DeleteCurrent
 from app.core.partitions import partition_of
+from app.ports.metadata import DeleteCurrent
 from tests.support import sql_server
 from tests.support.metadata_values import (
     BUCKET,

@@ -414,7 +414,9 @@ class TestMigrations:
     ) -> None:
         run.migrate_mysql(cursor, up_to=1)
         monkeypatch.setattr(run, "LOCK_WAIT_S", 1)
-        cursor.execute("INSERT INTO lease (name, holder, expires_ms) VALUES (%s, 'gateway', %s)", (run.BACKUP_LEASE, 2**62))
+        cursor.execute(
+            "INSERT INTO lease (name, holder, expires_ms) VALUES (%s, 'gateway', %s)", (run.BACKUP_LEASE, 2**62)
+        )
         with pytest.raises(run.MigrationPending, match="a database backup"):
             run.migrate_mysql(cursor)
         cursor.execute("DELETE FROM lease")

@@ -21,10 +21,10 @@ from app.adapters.metadata import (
 from app.adapters.metadata.mysql import MysqlStore, Pipeline
 from app.core.errors import Conflict, Missing
 from app.core.model import NULL_VERSION, Attributes, Bucket, FoundBlob, ListedObject, Version, Versioning
+from app.core.partitions import partition_of
 from app.core.s3.versions import version_ref_of
 from app.core.snapshot_model import BucketHasSnapshots, SnapshotLocked
 from app.ports.metadata import ChunkMove, Completion, MetadataStore, TierChange
-from app.core.partitions import partition_of
 from tests.support import sql_server
 from tests.support.metadata_values import (
     BUCKET,

@@ -54,7 +54,13 @@ from app.adapters.metadata.mysql_results import run_statements, skipped_last
 from app.adapters.metadata.mysql_writer import FENCE, WriterLocator
 from app.adapters.metadata.sharded import ShardedStore
 from app.adapters.metadata.shards import ShardRouter
-from app.adapters.metadata.vitess import SHOW_SHARDS, keyspace_shards, lift_time_limits, shard_names, without_consolidation
+from app.adapters.metadata.vitess import (
+    SHOW_SHARDS,
+    keyspace_shards,
+    lift_time_limits,
+    shard_names,
+    without_consolidation,
+)
 from app.core.cluster.database import shard_title
 from app.core.errors import OutcomeUnknown, Unavailable
 from app.core.limits import (

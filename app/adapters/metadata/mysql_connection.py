@@ -75,6 +75,7 @@ _SESSION: Final = (
     "'group_replication_consistency', 'wsrep_provider_options', 'wsrep_osu_method')"
 )
 _IDENTITY: Final = "SELECT @@hostname, @@port, @@server_id, @@datadir, @@read_only"
+_RESET_CONNECTION: Final = 0x1F  # a command of the protocol, which the driver does not offer
 _OFF: Final = ("OFF", "0")
 _READ_ONLY_VARIABLES: Final = ("read_only", "innodb_read_only", "tx_read_only", "transaction_read_only", "offline_mode")
 _SESSION_VARIABLES: Final = {
@@ -156,8 +157,7 @@ def prepare_session(connection: Connection, address: MysqlAddress) -> None:
     if connection.is_vitess:
         if address.shard:
             connection.keyspace = address.keyspace
-            # A transaction that is open during a cut-over would otherwise continue on the new shard.
-            connection.cursor().execute("SET transaction_mode = 'single'")
+            _prepare_for_partitions(connection)
         else:
             require_unsharded(connection, address.database)
         del server["collation_connection"]  # that of a pooled connection; the columns have their own collations
@@ -171,6 +171,19 @@ def prepare_session(connection: Connection, address: MysqlAddress) -> None:
         connection.replication = ReplicationKind.GROUP
         if consistency := group_consistency(server):
             connection.cursor().execute(f"SET SESSION group_replication_consistency = '{consistency}'")
+
+
+def _prepare_for_partitions(connection: Any) -> None:
+    """Make a session safe across cut-overs and failovers, once its variables are set. Raises the driver's errors.
+
+    - Without the single mode, a transaction that is open during a cut-over continues on the new shard.
+    - A cached plan has the partition of the session that made it, and sends a buffered statement to a wrong shard.
+    - Setting variables ties the session to a tablet, from which it would read after a failover. The reset ends that,
+      and vtgate keeps the variables.
+    """
+    connection.cursor().execute("SET transaction_mode = 'single', skip_query_plan_cache = 1")
+    connection._execute_command(_RESET_CONNECTION, b"")
+    connection._read_ok_packet()
 
 
 def recheck_session(connection: Connection, address: MysqlAddress) -> None:

@@ -17,6 +17,7 @@ from app.adapters.metadata.verified import ID_NOTE, MISSED_SLOT, RESTORING, REST
 from app.core.cluster.database import FoundDatabase
 from app.core.errors import Unavailable, WrongDatabase
 from app.core.limits import BACKUP_LOCK_SECONDS, BACKUP_STALL_SECONDS, DATABASE_BACKUP_ROWS_AT_ONCE
+from migrations.run import mysql_history
 
 DERIVED: Final = ("partition_identity", "partition_position", "bucket_name")
 """Tables that the gateways fill when they accept a database. They are empty after a restore."""
@@ -132,7 +133,7 @@ class MysqlSnapshot:
         self.release_tables()
 
     def _finished_schema(self) -> int:
-        rows = query(self._cursor, "SELECT number, finished FROM schema_migration")
+        rows = [(number, finished) for number, _, _, finished in mysql_history(self._cursor)]
         if not rows or not all(finished for _, finished in rows):
             raise Unavailable("a schema migration is not finished; run `zapfs migrate`, then back up again")
         return int(max(number for number, _ in rows))

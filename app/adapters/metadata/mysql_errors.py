@@ -32,7 +32,8 @@ _READ_ONLY_ERRORS: Final = frozenset(
 FENCE_COLUMN: Final = "fenced_changes"  # gets NULL on a member of Galera that is not the writer
 _NULL_REFUSED: Final = 1048
 NO_TABLES: Final = frozenset({1049, 1146})  # no such database, no such table
-_ROUTING: Final = frozenset({1105, 1317})
+_ROUTING: Final = frozenset({1105, 1203, 1317})  # 1203: the tablet has too many transactions
+_VITESS_LIMITS: Final = re.compile("row count exceeded|message larger than", re.IGNORECASE)
 _VITESS_DETAILS: Final = re.compile(r" \(CallerID|: Sql:")  # then it quotes the statement, with the data of objects
 _FULL: Final = frozenset({28, 1021, 1114})
 _CORRUPT: Final = frozenset({126, 127, 1034, 1194, 1195, 1712, 1877})
@@ -71,7 +72,7 @@ def is_read_only(error: Exception) -> bool:
 
 def is_routing_error(error: Exception) -> bool:
     """Whether an error from Vitess means that a tablet or transaction is gone, so that a retry may succeed."""
-    return error_code(error) in _ROUTING and "row count exceeded" not in error_text(error).lower()
+    return error_code(error) in _ROUTING and not _VITESS_LIMITS.search(error_text(error))
 
 
 def is_retryable(error: Exception) -> bool:

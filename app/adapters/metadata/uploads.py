@@ -1,5 +1,8 @@
 """SQL of multipart uploads and their parts. The rules of objects.py apply."""
 
+from collections.abc import Sequence
+from typing import Final
+
 from app.adapters.metadata import buckets, references
 from app.adapters.metadata.database import (
     FOR_SHARE,
@@ -14,6 +17,7 @@ from app.adapters.metadata.database import (
     upload_of,
     upload_row,
 )
+from app.adapters.metadata.row_sets import execute_for, padded
 from app.adapters.metadata.version_stacks import insert_announced, plan_insert, read_stack
 from app.core.errors import Conflict, Missing
 from app.core.model import (
@@ -27,6 +31,8 @@ from app.ports.metadata import (
     Completion,
     PartCommit,
 )
+
+_PARTS_AT_ONCE: Final = 256  # three values each; SQLite before 3.32 accepts 999
 
 
 def create_upload(db: SqlSession, upload: Upload) -> None:
@@ -127,10 +133,7 @@ def complete_upload(db: SqlSession, completion: Completion) -> Version:
     for part in completion.parts:
         if stored.pop(part.number, None) != (part.ref_id, part.etag):
             raise Conflict(f"part {part.number} was replaced or removed concurrently")
-    db.executemany(
-        "UPDATE part SET start = ? WHERE upload_id = ? AND number = ?",
-        [(part.start, upload_id, part.number) for part in completion.parts],
-    )
+    _set_starts(db, upload_id, completion.parts)
     buckets.remove_upload_usage(db, version.bucket_id, upload_id)
     _release_unchosen(db, upload_id, stored)
     db.execute("DELETE FROM upload WHERE upload_id = ?", (upload_id,))
@@ -158,10 +161,23 @@ def _lock_upload(db: SqlSession, upload_id: RefId) -> tuple[BucketId, bool]:
     return bytes(row[0]), bool(row[1])
 
 
+def _set_starts(db: SqlSession, upload_id: RefId, parts: Sequence[Part]) -> None:
+    """With a statement for each of 10,000 parts, the transaction would reach the time limit of Vitess."""
+    for first in range(0, len(parts), _PARTS_AT_ONCE):
+        some = padded(parts[first : first + _PARTS_AT_ONCE])
+        cases = [value for part in some for value in (part.number, part.start)]
+        db.execute(
+            f"UPDATE part SET start = CASE number {'WHEN ? THEN ? ' * len(some)}END "
+            f"WHERE upload_id = ? AND number IN ({', '.join('?' * len(some))})",
+            (*cases, upload_id, *(part.number for part in some)),
+        )
+
+
 def _release_unchosen(db: SqlSession, upload_id: RefId, unchosen: dict[int, tuple[RefId, str]]) -> None:
     """Delete the parts that a completion did not choose, and queue their contents for release."""
-    db.executemany(
-        "INSERT INTO release_outbox (ref_id, shard, kind) VALUES (?, 0, ?) ON CONFLICT DO NOTHING",
-        [(ref_id, RELEASED_CONTENT) for ref_id, _ in unchosen.values()],
+    statement = (
+        "INSERT INTO release_outbox (kind, ref_id, shard) SELECT ?, ref_id, 0 "
+        "FROM part INDEXED BY sqlite_autoindex_part_1 WHERE upload_id = ? AND number IN ({keys}) ON CONFLICT DO NOTHING"
     )
+    execute_for(db, statement, unchosen, RELEASED_CONTENT, upload_id)
     db.executemany("DELETE FROM part WHERE upload_id = ? AND number = ?", [(upload_id, number) for number in unchosen])

@@ -49,7 +49,7 @@ class DatabaseMark(NamedTuple):
 
 
 def listed_positions(positions: Mapping[int, int]) -> tuple[int, ...]:
-    """`DatabaseMark.partitions`, from positions by partition."""
+    """Convert positions by partition to the form that DatabaseMark has."""
     return tuple(positions.get(number, 0) for number in range(max(positions, default=-1) + 1))
 
 

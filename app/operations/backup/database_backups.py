@@ -21,7 +21,7 @@ from app.adapters.backup.watchdog import CallWatchdog
 from app.adapters.cluster.local import RunBlocking
 from app.adapters.kms.local import Sealer
 from app.adapters.metadata import partition_state
-from app.adapters.metadata.mysql_dump import NOT_COPIED, existing_tables, query
+from app.adapters.metadata.mysql_dump import NOT_COPIED, existing_tables
 from app.adapters.metadata.mysql_restore import Restore
 from app.adapters.metadata.mysql_sharded_restore import open_restore
 from app.core import limits
@@ -325,7 +325,7 @@ def restore_database(settings: DatabaseBackupOptions, archive: DatabaseArchive, 
 
 def _require_known_target(shard: Restore) -> None:
     if "schema_migration" in existing_tables(shard.cursor):
-        ((schema,),) = query(shard.cursor, "SELECT max(number) FROM schema_migration")
+        schema = len(migrations.mysql_history(shard.cursor))
         _require_known_schema(schema or 0, "the database was migrated")
 
 

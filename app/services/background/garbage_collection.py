@@ -10,7 +10,6 @@ See docs/internals/storage.md.
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from random import sample
 from time import monotonic
 
 from gevent.lock import Semaphore
@@ -309,8 +308,7 @@ class GarbageCollector:
     def _release_shards(self, report: GcReport, steps_max: int, now_ms: int) -> GcReport:
         """As `_release`, on each shard with work that no other gateway is doing. A shard's lease is held only for that
         time, so the gateways share the shards without knowing of each other."""
-        shards = list(self._store.by_shard().items())
-        for shard, store in sample(shards, len(shards)):
+        for shard, store in self._store.by_shard().items():
             lease = Lease(store, f"{LEASE}/{shard.name}", self._settings.holder, self._sources.now_ms, _LEASE_MS)
             with self._stage():
                 waiting = store.gc_counts(1)

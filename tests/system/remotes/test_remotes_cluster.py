@@ -197,7 +197,9 @@ def test_snapshots_wait_for_every_gateway_and_are_served_by_each(site: Site) -> 
     site.s3[0].create_bucket(Bucket="undone")
     for key in "ab":
         site.s3[0].put_object(Bucket="undone", Key=key, Body=b"old")
-    site.database("INSERT INTO note (name, document) VALUES ('reads/cut-off', %s)", f"{now_ms} {now_ms}")  # as 0.2.0 writes it
+    site.database(
+        "INSERT INTO note (name, document) VALUES ('reads/cut-off', %s)", f"{now_ms} {now_ms}"
+    )  # as 0.2.0 writes it
     with pytest.raises(RequestRefused, match="does not support snapshots: cut-off"):
         site.ask(0, "POST", path, {"name": "one"})
 
