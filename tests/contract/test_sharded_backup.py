@@ -19,6 +19,7 @@ from app.adapters.backup.files import DirectoryFiles
 from app.adapters.backup.repository import Repository
 from app.adapters.backup.shard_snapshots import open_snapshot
 from app.adapters.metadata import mysql, mysql_sharded_restore
+from app.adapters.metadata.database import BUCKET_COLUMNS
 from app.adapters.metadata.mysql_dump import DERIVED, query
 from app.adapters.metadata.mysql_restore import DatabaseInUse, Restore
 from app.adapters.metadata.mysql_sharded_restore import open_restore
@@ -41,7 +42,7 @@ from app.operations.database.gateway_database import RememberedMark
 from app.ports.metadata import Commit
 from app.ports.storage import BlobName
 from app.services.background.holds import blob_written_ms, read_holds
-from migrations.run import mysql_tables
+from migrations.run import migrate_mysql, mysql_tables
 from tests.support import in_process_server, sql_server
 from tests.support.backup.backed_up_server import BackedUpServer
 from tests.support.in_process_server import OWNER, noise
@@ -202,6 +203,21 @@ def test_database_backup_restores_into_one_and_three_shards(site, zapfs):
     for url in (database("copy"), database("copy", THREE)):
         zapfs(url, "restore")
         assert accept_and_read(url, site, site.server.zapfs.chunks) == site.objects
+
+
+def test_database_backup_of_an_earlier_schema_restores_into_the_first_shard(site, zapfs):
+    with mysql.cursor(mysql.parse_mysql_url(sql_server.shared().url("mysql"))) as cursor:
+        cursor.execute("CREATE DATABASE unpartitioned")
+    with on_shard(earlier := sql_server.shared().url("unpartitioned"), 0) as cursor:
+        migrate_mysql(cursor, up_to=8)
+        cursor.execute("INSERT INTO note VALUES ('database', %s)", (ID,))
+        cursor.execute(
+            f"INSERT INTO bucket ({BUCKET_COLUMNS}) VALUES (%s, 'old', '', 1, '', 'off', 0)", (site.new_id(),)
+        )
+    site.expected = DatabaseMark()
+    zapfs(earlier, "backup")
+    zapfs(url := database("copy", TWO), "restore")
+    assert [run_sql(url, number, "SELECT name, shard FROM bucket") for number in (0, 1)] == [[("old", 0)], []]
 
 
 def test_full_backup_follows_changes_and_restores_into_sqlite_and_any_shards(site):
