@@ -131,8 +131,10 @@ mysql: $(TEST) ## test the metadata store on MySQL (downloads it): make mysql MY
 		ZAPFS_TESTS_ON=mysql-$$version $(BIN)/python -m pytest -n 0 -k mysql \
 			tests/contract tests/system/server/test_sql_server.py || exit; done
 
-vitess: $(TEST) ## test the metadata store on Vitess; needs Go (builds Vitess, downloads etcd and MySQL)
-	ZAPFS_TESTS_ON=vitess $(BIN)/python -m pytest -n 0 -k 'vitess or test_mysql_locks' tests/contract
+vitess: $(TEST) ## test on two Vitess shards, and across a Reshard; needs Go (builds Vitess, downloads etcd and MySQL)
+	ZAPFS_TESTS_ON=vitess $(BIN)/python -m pytest -n 0 -k 'test_vitess or test_mysql_locks or shards' \
+		tests/contract/test_vitess.py tests/contract/test_mysql_locks.py tests/contract/test_metadata_*.py
+	ZAPFS_TESTS_ON=vitess ZAPFS_TESTS_SHARDED=1 $(BIN)/python -m pytest -n 0 tests/integration
 
 s3-tests: $(TEST) ## run ceph/s3-tests against a temporary server: make s3-tests SUITE=path/to/checkout
 	$(BIN)/python -m tests.integration.s3_tests $(SUITE)

@@ -1,10 +1,11 @@
-"""ZapFS works on an unsharded Vitess keyspace, and rejects a sharded one. `make vitess` runs this."""
+"""ZapFS works on Vitess, within its default limits. `make vitess` runs this."""
 
 import base64
 import json
 import os
 from collections.abc import Callable
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 
 import gevent
@@ -14,11 +15,16 @@ from pymysql.cursors import SSCursor
 
 from app.adapters.metadata import mysql
 from app.adapters.metadata.mysql_dump import query
-from app.adapters.metadata.mysql_errors import UnsupportedServer
+from app.adapters.metadata.mysql_errors import ShardedKeyspace
 from app.adapters.metadata.mysql_replicas import observe_database
 from app.adapters.metadata.mysql_results import run_statements
 from app.cli.command import main
-from tests.support import sql_server
+from app.core.errors import Unavailable
+from app.core.partitions import shard_column
+from app.ports.metadata import Completion
+from migrations.run import require_current
+from tests.support import shards, sql_server
+from tests.support.metadata_values import BUCKET, bucket, new_id, upload, version
 from tests.support.server import Server
 from tests.support.server_fixtures import own_server as own_server
 from tests.support.waiting import wait_until
@@ -26,22 +32,42 @@ from tests.support.waiting import wait_until
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
 
 
-@pytest.mark.parametrize("database", ["sharded", "sharded@primary"])
-def test_a_sharded_keyspace_is_rejected(database: str) -> None:
-    with pytest.raises(UnsupportedServer, match="has 2 shards, but it must be unsharded"):
-        mysql.MysqlStore(sql_server.shared().url(database), 1)
+def test_a_connection_that_addresses_no_shard_of_a_sharded_keyspace_is_rejected() -> None:
+    with pytest.raises(ShardedKeyspace, match="has 2 shards"):
+        mysql.connect(mysql.parse_mysql_url(shards.shared_url()))
 
 
-@pytest.mark.parametrize("database", ["sharded:-80", "zapfs:0"])
-def test_a_url_that_names_a_shard_is_rejected(database: str) -> None:
-    with pytest.raises(UnsupportedServer, match="without a shard or tablet type"):
-        mysql.MysqlStore(sql_server.shared().url(database), 1)
+@pytest.mark.parametrize("suffix", [":-40", "@replica", "[40]"])
+def test_a_url_that_names_a_shard_or_a_replica_is_rejected(suffix: str) -> None:
+    with pytest.raises(Unavailable, match="without a shard or tablet type|no healthy tablet"):
+        mysql.MysqlStore(shards.shared_url() + suffix, 1)
 
 
-def test_a_sharded_keyspace_is_not_migrated(monkeypatch, capsys, tmp_path: Path) -> None:
-    monkeypatch.setenv("ZAPFS_METADATA_URL", sql_server.shared().url("sharded"))
-    assert main(["migrate", "--data-dir", str(tmp_path)]) == 1
-    assert "must be unsharded" in capsys.readouterr().err
+def test_every_shard_is_migrated(monkeypatch, tmp_path: Path) -> None:
+    vitess = sql_server.shared()
+    vitess.cluster.add_keyspace("new", ("-80", "80-"))
+    monkeypatch.setenv("ZAPFS_METADATA_URL", vitess.url("new@primary"))
+    assert main(["migrate", "--data-dir", str(tmp_path)]) == 0
+    for shard in ("-80", "80-"):
+        with mysql.cursor(mysql.parse_mysql_url(vitess.cluster.primary(shard, "new").url())) as cursor:
+            require_current(cursor)
+
+
+def test_10000_parts_are_completed_or_released_within_the_transaction_limit() -> None:
+    url = shards.wiped_url()
+    with closing(mysql.MysqlStore(url, 2)) as store:
+        store.bucket_create(bucket())
+        for chosen in (10_000, 1):
+            store.upload_create(begun := upload())
+            address = mysql.parse_mysql_url(url)
+            with mysql.cursor(address.of_shard(mysql.list_shards(address)[1])) as cursor:
+                rows = [(begun.upload_id, n, shard_column(BUCKET[0]), new_id(), 1, "e", 1) for n in range(1, 10_001)]
+                columns = "upload_id, number, shard, ref_id, size, etag, modified_ms"
+                cursor.executemany(f"INSERT INTO part ({columns}) VALUES (%s, %s, %s, %s, %s, %s, %s)", rows)
+            parts = [replace(part, start=part.number - 1) for part in store.parts_scan(begun.upload_id, 0, chosen)]
+            store.complete_upload(Completion(version(begun.key, begun.upload_id, chosen), parts))
+            assert store.part_at(begun.upload_id, chosen - 1).number == chosen
+        assert store.gc_counts().outbox == 1 + 9_999
 
 
 def test_status_counts_no_replica_that_it_cannot_see() -> None:

@@ -17,9 +17,13 @@ _AT_ONCE = 3  # servers of one test
 _numbers = itertools.count()
 
 
-@cache
 def shared_url(name: str = "sharded") -> str:
     """Made on first use."""
+    return _made(name)
+
+
+@cache
+def _made(name: str) -> str:
     return sql_server.shared().make_sharded(name, SHARDS)
 
 

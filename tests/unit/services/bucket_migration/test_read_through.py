@@ -25,7 +25,8 @@ PASSED_THROUGH = {
         shrink_step versions_walk chunks_walk buckets_configured has_tasks prefixes_in_use change_stamp
         blobs_measure outbox_sample quarantine_oldest_ms database_server_bytes""",
     "does not concern objects": """tasks_put tasks_add tasks_due tasks_get tasks_scan tasks_done tasks_finish
-        task_amend tasks_count note_get note_put notes_scan lease_take is_disk_full close""",
+        task_amend tasks_count note_get note_put notes_scan lease_take is_disk_full close tasks_update by_shard
+        bucket_place""",
 }
 """Why the source is not consulted -> the methods."""
 

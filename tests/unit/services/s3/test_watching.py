@@ -192,7 +192,7 @@ def test_read_succeeds_when_its_event_cannot_be_queued(server, monkeypatch):
     version, attempts = server.write(b"a", b""), []
     watch(server, selection=Watch(("s3:ObjectAccessed:*",)))
 
-    def refuse(queue, _):
+    def refuse(queue, *_):
         attempts.append(queue)
         raise Full("no space")
 

@@ -122,7 +122,7 @@ def test_parts_are_kept_as_their_upload_asks(cluster: Cluster) -> None:
 
 
 def test_on_a_single_machine_there_are_no_profiles() -> None:
-    bucket = Bucket(b"b", "b", "o", 0, configs={"profile": b"COLD"})
+    bucket = Bucket(b"\x01", "b", "o", 0, configs={"profile": b"COLD"})
     assert (
         ProfileSelector(lambda: EMPTY_PLACEMENT).options_for(bucket, "COLD")
         == SINGLE_MACHINE_OPTIONS
