@@ -39,14 +39,14 @@ def test_a_connection_that_addresses_no_shard_of_a_sharded_keyspace_is_rejected(
 
 @pytest.mark.parametrize("suffix", [":-40", "@replica", "[40]"])
 def test_a_url_that_names_a_shard_or_a_replica_is_rejected(suffix: str) -> None:
-    with pytest.raises(Unavailable, match="without a shard or tablet type|no healthy tablet"):
+    with pytest.raises(Unavailable, match=r"without a shard or tablet type|no healthy tablet"):
         mysql.MysqlStore(shards.shared_url() + suffix, 1)
 
 
 def test_every_shard_is_migrated(monkeypatch, tmp_path: Path) -> None:
     vitess = sql_server.shared()
     vitess.cluster.add_keyspace("new", ("-80", "80-"))
-    monkeypatch.setenv("ZAPFS_METADATA_URL", vitess.url("new@primary"))
+    monkeypatch.setenv("ZAPFS_METADATA_URL", vitess.url("new"))
     assert main(["migrate", "--data-dir", str(tmp_path)]) == 0
     for shard in ("-80", "80-"):
         with mysql.cursor(mysql.parse_mysql_url(vitess.cluster.primary(shard, "new").url())) as cursor:

@@ -23,7 +23,7 @@ from app.adapters.metadata.mysql_errors import (
     is_read_only,
     is_routing_error,
 )
-from app.adapters.metadata.vitess import is_vitess, require_unsharded, without_consolidation
+from app.adapters.metadata.vitess import greets_as_vitess, is_vitess, require_unsharded, without_consolidation
 from app.core.errors import Unavailable, WrongDatabase
 from app.core.limits import (
     MIB,
@@ -152,13 +152,15 @@ def prepare_session(connection: Connection, address: MysqlAddress) -> None:
     """Set the session's variables, and check the server's configuration. It may be repeated.
 
     Raises MySQLError, OSError, UnsupportedServer, ReadOnlyServer."""
+    if not address.shard and greets_as_vitess(connection):
+        require_unsharded(connection, address.database)  # first, because the statements below need the first shard
     server = _set_session(connection)
     connection.is_vitess = is_vitess(connection, server)
     if connection.is_vitess:
         if address.shard:
             connection.keyspace = address.keyspace
             _prepare_for_partitions(connection)
-        else:
+        elif not greets_as_vitess(connection):
             require_unsharded(connection, address.database)
         del server["collation_connection"]  # that of a pooled connection; the columns have their own collations
     _check_server(server)

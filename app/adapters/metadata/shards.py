@@ -39,19 +39,21 @@ class _Link:
     def __init__(self, shard: Shard, database: ShardDatabase) -> None:
         self.database = database
         self._shard = shard
+        self._succeeded_at = 0.0
         self._failing_since: float | None = None
         self._error = ""  # of the last attempt, while only probes are sent
         self._probe: gevent.Greenlet[..., None] | None = None
         self._probed_at = 0.0
 
     def succeeded(self) -> None:
+        self._succeeded_at = monotonic()
         self._failing_since = None
         self._error = ""
 
-    def failed(self, error: Unavailable) -> None:
+    def failed(self, error: Unavailable, began: float) -> None:
         if self._failing_since is None:
-            self._failing_since = monotonic()
-        elif monotonic() - self._failing_since >= limits.SQL_RETRY_SECONDS_MAX:
+            self._failing_since = max(began, self._succeeded_at)
+        if monotonic() - self._failing_since >= limits.SQL_RETRY_SECONDS_MAX:
             self._error = str(error)
 
     def require_responding(self) -> None:
@@ -131,13 +133,14 @@ class ShardRouter:
     def _run_on(self, shard: Shard, partition: int, work: Callable[[SqlSession], T], is_change: bool) -> T:
         link = self._links[shard]
         link.require_responding()
+        began = monotonic()
         try:
             result = (link.database.change if is_change else link.database.read)(partition, work)
         except (Overloaded, WrongDatabase):
             raise
         except Unavailable as error:
             if not shard.is_whole:
-                link.failed(error)
+                link.failed(error, began)
             raise
         except StoreError:
             link.succeeded()

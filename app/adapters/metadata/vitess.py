@@ -25,15 +25,19 @@ def without_consolidation(statement: str) -> str:
     return _SELECT.sub(r"\g<0> /*vt+ CONSOLIDATOR=disabled */", statement, count=1)
 
 
+def greets_as_vitess(connection: Any) -> bool:
+    """Whether the server's greeting names Vitess, as it does by default."""
+    return "vitess" in str(connection.server_version).lower()
+
+
 def is_vitess(connection: Any, server: Mapping[str, str]) -> bool:
     """Return whether the connection leads to Vitess.
 
     `server`: the session's variables. They come from the MySQL server behind vtgate, but the greeting does not.
     """
-    greeting = str(connection.server_version)
-    if "vitess" in greeting.lower():
+    if greets_as_vitess(connection):
         return True
-    if greeting.endswith(server["version"]):
+    if str(connection.server_version).endswith(server["version"]):
         return False
     cursor = connection.cursor()  # an operator can change the version in the greeting, but not the comment
     cursor.execute("SELECT @@version_comment")
