@@ -5,9 +5,10 @@ relies on seeing a whole shard uses `SqlSession.require_shard`. Its error, like 
 Manual: docs/internals/sharding.md.
 """
 
+import re
 from collections.abc import Callable, Sequence
 from time import monotonic
-from typing import Concatenate, ParamSpec, Protocol, TypeVar
+from typing import Concatenate, Final, ParamSpec, Protocol, TypeVar
 
 import gevent
 
@@ -20,6 +21,8 @@ from app.runtime.telemetry.tolerated import warn_on_error
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+_NAMED_SHARD: Final = re.compile(r"\bshard [0-9a-fA-F]*-")
 
 
 class ShardDatabase(Protocol):
@@ -118,10 +121,9 @@ class ShardRouter:
             shard = self._by_partition[partition]
             try:
                 return self._run_on(shard, partition, work, is_change)
-            except OutcomeUnknown:
-                raise
             except Unavailable as error:
-                if self._is_closed or not self._may_repeat(shard, error, deadline):
+                if isinstance(error, OutcomeUnknown) or self._is_closed or not self._may_repeat(shard, error, deadline):
+                    _name_shard(error, shard)
                     raise
 
     def close(self) -> None:
@@ -179,6 +181,12 @@ class ShardRouter:
         self._links = {shard: self._links.get(shard) or _Link(shard, self._open_shard(shard)) for shard in listed}
         self._by_partition = [shard for shard in listed for _ in shard.partitions]
         self.listed = listed
+
+
+def _name_shard(error: Unavailable, shard: Shard) -> None:
+    """Unless the error names one already, which is another if an operation has called a second shard."""
+    if not shard.is_whole and not _NAMED_SHARD.search(str(error)):
+        error.args = (f"shard {shard.name}: {error}",)
 
 
 def _concurrently(work: Callable[[Shard], T], shards: Sequence[Shard]) -> list[T | StoreError]:
