@@ -153,9 +153,15 @@ def prepare_session(connection: Connection, address: MysqlAddress) -> None:
 
     Raises MySQLError, OSError, UnsupportedServer, ReadOnlyServer."""
     if not address.shard and greets_as_vitess(connection):
-        require_unsharded(connection, address.database)  # first, because the statements below need the first shard
-    server = _set_session(connection)
-    connection.is_vitess = is_vitess(connection, server)
+        require_unsharded(connection, address.database)  # first, because the statements below go to any shard
+    try:
+        server = _set_session(connection)
+        connection.is_vitess = is_vitess(connection, server)
+    except pymysql.MySQLError as error:
+        if not address.shard and is_routing_error(error):  # vtgate with another greeting, and a shard is down
+            with suppress(pymysql.MySQLError):  # it is not Vitess, and the first error is raised
+                require_unsharded(connection, address.database)
+        raise
     if connection.is_vitess:
         if address.shard:
             connection.keyspace = address.keyspace
