@@ -55,7 +55,7 @@ from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
 from roles.storage import cluster_stores, conversion, declared_buckets, savings, space
 from roles.storage.census import CensusStores, NodeCensus
-from roles.storage.database_binding import start_binding
+from roles.storage.database_binding import start_binding, watch_shards
 
 if TYPE_CHECKING:
     from app.services.cluster.availability import Availability
@@ -102,6 +102,7 @@ def build(config: InheritedConfig) -> Application:
         ReplacedStates(running, cluster).component,
         *_start_census(running, deps, cluster, heartbeat),
         conversion.start_relinking(running, store, opened.chunks),
+        *_start_shards(running, deps, cluster, heartbeat, database),
         Component("database disks", conditions=heartbeat.database_conditions),
         agent_components.start_collection(running, deps, gc, database, space_meter),
         space.component(space_meter),
@@ -170,6 +171,21 @@ def _start_census(
     census.start(lambda: census_exchange.evidence_of(cluster.state().placement, cluster.health()))
     heartbeat.census = census.report
     return census.components()
+
+
+def _start_shards(
+    running: WorkerProcess,
+    deps: BackgroundDeps,
+    cluster: RemoteCluster,
+    heartbeat: GatewayHeartbeat,
+    database: DatabaseBinding,
+) -> list[Component]:
+    def is_responsible() -> bool:
+        return census_exchange.is_responsible(running.config.settings.node_id, cluster.health())
+
+    heartbeat.shards = deps.store.by_shard
+    heartbeat.shard_reports = database.shards.reports
+    return watch_shards(running, database.shards, deps.store, is_responsible)
 
 
 def _start_database_backups(

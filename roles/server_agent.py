@@ -14,7 +14,7 @@ from app.api.admin.endpoints import Endpoint
 from app.api.admin.health import health_endpoints
 from app.api.admin.iam import account_endpoints, identity_endpoints
 from app.api.admin.user_search import user_search_endpoints
-from app.core.callbacks import empty_dict
+from app.core.callbacks import empty_dict, empty_tuple
 from app.core.cluster.key_deletion import key_deletion_conditions
 from app.core.health import codes
 from app.core.health.conditions import Condition
@@ -50,7 +50,7 @@ from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
 from roles.storage import declared_buckets, manager_disks, savings, space
 from roles.storage.census import CensusStores, NodeCensus
-from roles.storage.database_binding import start_binding
+from roles.storage.database_binding import start_binding, watch_shards
 from roles.storage.server_storage import open_storage
 
 _ISOLATION_SECONDS = 1.0
@@ -88,10 +88,12 @@ def build(config: InheritedConfig) -> Application:
     census = NodeCensus(
         running, CensusStores(deps.store, deps.chunks, cluster, deps.sealing), is_responsible=lambda: True
     )
-    sources = manager_disks.StatusSources(health.verdict, meter.current, space_meter.current, census)
+    shards = binding.shards.reports if binding else empty_tuple
+    sources = manager_disks.StatusSources(health.verdict, meter.current, space_meter.current, census, shards)
     disks, devices = manager_disks.start(running, submitter, store, storage, sources)
     components = [
         disks,
+        *(watch_shards(running, binding.shards, store, lambda: True) if binding else ()),
         agent_components.start_collection(running, deps, gc, binding, space_meter),
         space.component(space_meter),
         *agent_components.start(running, deps, sealer, meter, partial(is_isolated, store)),

@@ -91,8 +91,8 @@ def _check_database(settings: Settings, survey: Survey, *, is_running: bool) -> 
 
 
 def _run_check(settings: Settings, journal: JournalFile, *, is_running: bool) -> CheckReport:
+    store = gateway_database.open_for_check(settings, is_in_use=is_running)
     offload = ThreadPool(_THREADS)
-    store = stores.read_metadata(settings, is_in_use=is_running)
     try:
         with _open_chunks(settings, offload) as chunks:
             cluster = StateFileFollower(DataDir(settings.data_dir).cluster)

@@ -303,6 +303,7 @@ def _metadata(report: Row | None, width: int, *, problems: bool = True) -> list[
         return []
     lines = [("database", report["database"] or "not reported by any gateway")]
     lines += [("member", _member(one, report["replication"])) for one in report.get("members", ())]
+    lines += [line for shard in report.get("shards", ()) for line in _shard(shard)]
     if (backup := report.get("backup")) and backup["destination"]:
         last = {None: "unknown", 0: "none yet"}.get(backup["last_ms"]) or format_time(backup["last_ms"])
         lines.append(("backup", f"{last}; every {backup['interval_s']} s to {backup['destination']}"))
@@ -313,6 +314,17 @@ def _metadata(report: Row | None, width: int, *, problems: bool = True) -> list[
         lines.append(("serving", "no: every gateway is unreachable or rejects requests"))
     lines += [("warning", line) for line in report["problems"] if problems]
     return [f"{label:{width}}{text}" for label, text in lines]
+
+
+def _shard(shard: Row) -> list[tuple[str, str]]:
+    """The lines of the verdict show why a shard is not up."""
+    size = shard["size"]
+    if size is None:
+        return [("shard", f"{shard['name']}: {shard['state']}; not measured yet")]
+    counts = (f"{size[f'{unit}s']:,} {unit}{'s' * (size[f'{unit}s'] != 1)}" for unit in ("bucket", "object"))
+    measured = f"{format_size(size['bytes'])}, {', '.join(counts)} at {format_time(size['measured_ms'])}"
+    largest = ", ".join(f"{bucket['name']} ({bucket['objects']:,})" for bucket in size["largest"])
+    return [("shard", f"{shard['name']}: {shard['state']}; {measured}"), *([("  largest", largest)] if largest else [])]
 
 
 def _member(member: Row, replication: str) -> str:

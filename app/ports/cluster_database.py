@@ -3,12 +3,13 @@
 These methods work also while the metadata store refuses the database. They raise StoreError.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from app.core.cluster.database import DatabaseMark, FoundDatabase, ShardChecks
 from app.core.cluster.versions import ControlVersion
 from app.core.garbage_collection import Pause
+from app.core.partitions import Shard
 
 
 class ClusterDatabase(Protocol):
@@ -20,6 +21,14 @@ class ClusterDatabase(Protocol):
 
     def verify_others(self) -> ShardChecks:
         """Check all shards but the first now. Raises nothing."""
+        ...
+
+    def shards(self) -> Sequence[Shard]:
+        """The shards, as they were last listed. Never waits."""
+        ...
+
+    def inspect(self, shard: Shard) -> None:
+        """Check one shard now, and change nothing. Raises WrongDatabase."""
         ...
 
     def prepare_partitions(self) -> None:

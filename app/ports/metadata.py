@@ -566,6 +566,9 @@ class MetadataStore(SnapshotStore, Protocol):
     def quarantine_oldest_ms(self) -> int:
         """Since when the oldest quarantined blob has waited; 0 without one."""
 
+    def buckets_objects(self, after: BucketId, limit: int) -> list[tuple[BucketId, str, int]]:
+        """The id, name and number of objects of the buckets behind `after`, in the order of their ids."""
+
     def database_server_bytes(self) -> int:
         """The size of the tables and indexes, as a database server estimates it. Not for SQLite."""
 

@@ -21,7 +21,14 @@ from app.core.placement.cluster_map import (
     NodeReport,
     RedundancyCounts,
 )
-from app.core.placement.database_report import BackupReport, DatabaseMember, DatabaseReport
+from app.core.placement.database_report import (
+    BackupReport,
+    BucketObjects,
+    DatabaseMember,
+    DatabaseReport,
+    ShardReport,
+    ShardSize,
+)
 from app.core.placement.savings import Savings
 from app.core.space.report import SpaceSummary
 from app.proto import control_pb2 as pb
@@ -159,7 +166,18 @@ def _database_value(message: pb.DatabaseReport) -> DatabaseReport:
         message.replication,
         members,
         BackupReport(backup.destination, backup.interval_s, last_ms, backup.error, backup.host),
+        tuple(map(_shard_value, message.shards)),
     )
+
+
+def _shard_value(message: pb.ShardReport) -> ShardReport:
+    size = None
+    if message.HasField("size"):
+        sent = message.size
+        largest = tuple(BucketObjects(bucket.name, bucket.objects) for bucket in sent.largest)
+        size = ShardSize(sent.bytes, sent.buckets, sent.objects, largest, sent.measured_ms)
+    replicas = message.replicas if message.HasField("replicas") else None
+    return ShardReport(message.name, message.state, message.detail, size, message.host, replicas)
 
 
 def health_message(health: NodeHealth) -> pb.NodeHealth:

@@ -124,15 +124,55 @@ class BackupReport(_message.Message):
     host: str
     def __init__(self, destination: _Optional[str] = ..., interval_s: _Optional[int] = ..., last_ms: _Optional[int] = ..., error: _Optional[str] = ..., host: _Optional[str] = ...) -> None: ...
 
+class BucketObjects(_message.Message):
+    __slots__ = ("name", "objects")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    OBJECTS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    objects: int
+    def __init__(self, name: _Optional[str] = ..., objects: _Optional[int] = ...) -> None: ...
+
+class ShardSize(_message.Message):
+    __slots__ = ("bytes", "buckets", "objects", "largest", "measured_ms")
+    BYTES_FIELD_NUMBER: _ClassVar[int]
+    BUCKETS_FIELD_NUMBER: _ClassVar[int]
+    OBJECTS_FIELD_NUMBER: _ClassVar[int]
+    LARGEST_FIELD_NUMBER: _ClassVar[int]
+    MEASURED_MS_FIELD_NUMBER: _ClassVar[int]
+    bytes: int
+    buckets: int
+    objects: int
+    largest: _containers.RepeatedCompositeFieldContainer[BucketObjects]
+    measured_ms: int
+    def __init__(self, bytes: _Optional[int] = ..., buckets: _Optional[int] = ..., objects: _Optional[int] = ..., largest: _Optional[_Iterable[_Union[BucketObjects, _Mapping]]] = ..., measured_ms: _Optional[int] = ...) -> None: ...
+
+class ShardReport(_message.Message):
+    __slots__ = ("name", "state", "detail", "size", "host", "replicas")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    DETAIL_FIELD_NUMBER: _ClassVar[int]
+    SIZE_FIELD_NUMBER: _ClassVar[int]
+    HOST_FIELD_NUMBER: _ClassVar[int]
+    REPLICAS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    state: str
+    detail: str
+    size: ShardSize
+    host: str
+    replicas: int
+    def __init__(self, name: _Optional[str] = ..., state: _Optional[str] = ..., detail: _Optional[str] = ..., size: _Optional[_Union[ShardSize, _Mapping]] = ..., host: _Optional[str] = ..., replicas: _Optional[int] = ...) -> None: ...
+
 class DatabaseReport(_message.Message):
-    __slots__ = ("replication", "members", "backup")
+    __slots__ = ("replication", "members", "backup", "shards")
     REPLICATION_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     BACKUP_FIELD_NUMBER: _ClassVar[int]
+    SHARDS_FIELD_NUMBER: _ClassVar[int]
     replication: str
     members: _containers.RepeatedCompositeFieldContainer[DatabaseMember]
     backup: BackupReport
-    def __init__(self, replication: _Optional[str] = ..., members: _Optional[_Iterable[_Union[DatabaseMember, _Mapping]]] = ..., backup: _Optional[_Union[BackupReport, _Mapping]] = ...) -> None: ...
+    shards: _containers.RepeatedCompositeFieldContainer[ShardReport]
+    def __init__(self, replication: _Optional[str] = ..., members: _Optional[_Iterable[_Union[DatabaseMember, _Mapping]]] = ..., backup: _Optional[_Union[BackupReport, _Mapping]] = ..., shards: _Optional[_Iterable[_Union[ShardReport, _Mapping]]] = ...) -> None: ...
 
 class Savings(_message.Message):
     __slots__ = ("object_bytes", "deduplication_bytes", "compression_bytes", "estimated", "measured_ms")

@@ -11,7 +11,7 @@ from app.core.errors import StoreError
 from app.core.health import codes
 from app.core.health.conditions import INFO, Condition
 from app.core.health.silences import Silence, unsilenced
-from app.core.health.verdict import Verdict, judge
+from app.core.health.verdict import DEVICES, SHARDS, Verdict, judge
 
 Publisher = Callable[[], Iterable[Condition]]
 """Returns a component's current conditions. It may wait for a store, and raise its errors."""
@@ -92,9 +92,26 @@ class HealthRegistry:
         # A probe must get the reason before its own timeout, although the other checks wait for the same database.
         seconds = limits.PROBE_SECONDS_MAX if judge(found).ready else limits.PROBE_SECONDS_MAX / 4
         found += [notice for notices in passed.values() for notice in notices]
-        for name, result in results:
-            more = result(seconds)
-            found += (
-                [codes.CHECK_FAILED(f"the check of {name} {more}", subject=name)] if isinstance(more, str) else more
-            )
-        return judge(unsilenced(found, self._silences()))
+        return judge(unsilenced([*found, *_collect(results, seconds)], self._silences()))
+
+
+def _collect(
+    results: Iterable[tuple[str, Callable[[float], list[Condition] | str]]], seconds: float
+) -> list[Condition]:
+    """Many checks need all shards. While one is unusable, they are awaited only briefly, and reported together."""
+    found: list[Condition] = []
+    blocked = []
+    lacks_shard = False
+    for name, result in sorted(results, key=lambda named: named[0] != SHARDS):
+        more = result(limits.PROBE_SECONDS_MAX / 4 if lacks_shard else seconds)
+        if not isinstance(more, str):
+            found += more
+            lacks_shard |= any(condition.code == codes.SHARD_UNAVAILABLE.code for condition in more)
+        elif lacks_shard and name != DEVICES:
+            blocked.append(name)
+        else:
+            found.append(codes.CHECK_FAILED(f"the check of {name} {more}", subject=name))
+    if blocked:
+        message = f"these checks have no result while a shard is unusable: {', '.join(blocked)}"
+        found.append(codes.CHECK_FAILED(message, subject=SHARDS))
+    return found

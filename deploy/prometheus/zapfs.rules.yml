@@ -149,6 +149,16 @@ groups:
             The failure of another member may stop all S3 requests. `zapfs admin cluster status` shows the members.
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
+      - alert: ZapfsShardUnavailable
+        expr: max by (job, subject) (zapfs_condition{code="shard_unavailable"})
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Shard {{ $labels.subject }} of the database of {{ $labels.job }} cannot be used"
+          description: >-
+            Its buckets are unavailable. `zapfs admin check` shows the cause and the next step.
+          runbook_url: docs/monitoring.md#objects-are-at-risk
+
       - alert: ZapfsDatabaseLag
         expr: max by (job) (zapfs_database_lag_transactions) > 1000
         for: 10m

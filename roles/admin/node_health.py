@@ -5,6 +5,7 @@ from functools import partial
 from time import monotonic
 
 from app.api.admin.probes import Probes
+from app.core.health.verdict import SHARDS
 from app.operations.clock import now_ms
 from app.ports.cluster import Cluster
 from app.services.cluster.silences import active_silences
@@ -29,4 +30,6 @@ def publish(running: WorkerProcess, health: HealthRegistry, components: Sequence
     for component in components:
         if component.conditions is not None:
             health.add(component.name, component.conditions, is_costly=component.is_costly)
-    return Probes(health.verdict, node_metrics.exposition(running, health.verdict, *(one.gauges for one in components)))
+    parts = [component.gauges for component in components]
+    has_shards = any(component.name == SHARDS for component in components)
+    return Probes(health.verdict, node_metrics.exposition(running, health.verdict, *parts, has_shards=has_shards))

@@ -5,6 +5,9 @@ from collections.abc import Callable
 from importlib.metadata import version
 from typing import Final
 
+import gevent
+
+from app.core import limits
 from app.core.errors import StoreError
 from app.core.health.verdict import STATES, Verdict
 from app.runtime.telemetry import metrics
@@ -22,19 +25,32 @@ _ROLES: Final = {
 
 
 def exposition(
-    running: WorkerProcess, verdict: Callable[[], Verdict], *parts: Callable[[], Readings]
+    running: WorkerProcess, verdict: Callable[[], Verdict], *parts: Callable[[], Readings], has_shards: bool = False
 ) -> Callable[[], tuple[bytes, str]]:
     """Build the source of /metrics.
 
-    A part whose store is unreachable is left out: the others are needed most then."""
+    A part whose store is unreachable is left out: the others are needed most then. `has_shards`: the node stays in
+    service while a shard hangs, so a part that takes longer than PROBE_SECONDS_MAX is left out too."""
+    reads: dict[int, gevent.Greenlet[..., Readings]] = {}
+
+    def read_part(part: Callable[[], Readings]) -> Readings:
+        try:
+            return part()
+        except StoreError as error:
+            running.log.write("warning", "metrics left out", reason=f"{type(error).__name__}: {error}")
+            return {}
+
+    def read_promptly() -> list[Readings]:
+        for number, part in enumerate((*parts, *running.readings)):
+            reads[number] = reads.get(number) or gevent.spawn(read_part, part)  # true until it has ended
+        started = list(reads.values())
+        gevent.joinall(started, limits.PROBE_SECONDS_MAX)
+        return [greenlet.get() for greenlet in started if greenlet.ready()]
 
     def read() -> Readings:
         found = dict(_own_readings(running, verdict()))
-        for part in (*parts, *running.readings):
-            try:
-                found |= part()
-            except StoreError as error:
-                running.log.write("warning", "metrics left out", reason=f"{type(error).__name__}: {error}")
+        for readings in read_promptly() if has_shards else map(read_part, (*parts, *running.readings)):
+            found |= readings
         return found
 
     gauges = metrics.Gauges(read)

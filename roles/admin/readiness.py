@@ -6,6 +6,8 @@ from collections.abc import Iterator
 from itertools import islice
 from time import monotonic
 
+import gevent
+
 from app.api.wsgi import PROBE_AGENT
 from app.core import limits
 from app.core.errors import StoreError
@@ -13,6 +15,7 @@ from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.health.database_space import DatabaseSpace, sqlite_floor
 from app.core.health.verdict import joined
+from app.core.partitions import Shard
 from app.operations.clock import now_ms
 from app.ports.metadata import MetadataStore
 from app.runtime.local_http import connect_locally
@@ -36,6 +39,7 @@ class Readiness:
         self._floor = sqlite_floor(config.settings.disk_reserve_bytes)
         self._asked = -limits.READY_CACHE_SECONDS
         self._found: list[Condition] = []
+        self._writes: dict[Shard, gevent.Greenlet[..., str]] = {}
 
     def conditions(self) -> list[Condition]:
         """Report why the node is not ready, which is cached for READY_CACHE_SECONDS, and a full database disk."""
@@ -53,16 +57,27 @@ class Readiness:
 
     def _unwritable(self) -> str:
         """One shard is enough: a load balancer must not drop every gateway because another one is down."""
+        stores = self._store.by_shard()
+        if len(stores) == 1:
+            return self._write(*next(iter(stores.items())))
+        # A write that still waits is not repeated. A greenlet is true until it has ended.
+        self._writes = {
+            shard: self._writes.get(shard) or gevent.spawn(self._write, shard, store) for shard, store in stores.items()
+        }
         reason = ""
-        for shard, store in self._store.by_shard().items():
-            name = f"ready/{self._holder}" + (f"/{shard.name}" if shard.first else "")
-            try:
-                store.lease_take(name, self._holder, now_ms(), 1_000)
-            except StoreError as error:
-                reason = f"the metadata store cannot be written: {type(error).__name__}{self._cause(error)}"
-            else:
-                return ""
+        with gevent.iwait(list(self._writes.values())) as ended:
+            for write in ended:
+                if not (reason := write.get()):
+                    break
         return reason
+
+    def _write(self, shard: Shard, store: MetadataStore) -> str:
+        name = f"ready/{self._holder}" + (f"/{shard.name}" if shard.first else "")
+        try:
+            store.lease_take(name, self._holder, now_ms(), 1_000)
+        except StoreError as error:
+            return f"the metadata store cannot be written: {type(error).__name__}{self._cause(error)}"
+        return ""
 
     def _cause(self, error: StoreError) -> str:
         """Only for SQLite: /ready is public, and the errors of a database server name its address and user."""

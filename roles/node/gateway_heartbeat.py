@@ -1,6 +1,6 @@
 """The heartbeat of a gateway: where it serves, whether it can, and how safe its database is."""
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
 from time import monotonic
@@ -11,12 +11,21 @@ from app.adapters.cluster.local import StateFileMirror
 from app.config.settings import Settings
 from app.core import limits
 from app.core.backup.database_backups import BackupRecord
+from app.core.callbacks import empty_tuple
 from app.core.health import codes
 from app.core.health.census_report import CensusReport
 from app.core.health.conditions import Condition
 from app.core.health.verdict import Verdict, joined, judge, kind_of
+from app.core.partitions import UNSHARDED, Shard
 from app.core.placement.cluster_map import NodeReport
-from app.core.placement.database_report import SYNCED, UNKNOWN, BackupReport, DatabaseMember, DatabaseReport
+from app.core.placement.database_report import (
+    SYNCED,
+    UNKNOWN,
+    BackupReport,
+    DatabaseMember,
+    DatabaseReport,
+    ShardReport,
+)
 from app.core.placement.savings import Savings
 from app.core.sick_members import describe_link
 from app.core.space.report import SpaceSummary
@@ -31,7 +40,7 @@ from roles.node.gateway_urls import OwnUrls
 from roles.node.process import WorkerProcess
 
 if TYPE_CHECKING:
-    from app.adapters.metadata.mysql_replicas import DatabaseObserver
+    from app.adapters.metadata.mysql_replicas import Observation, ShardObservers
 
 _WITHOUT_DATABASE = (
     codes.DATABASE_UNAVAILABLE,
@@ -61,6 +70,9 @@ class GatewayHeartbeat:
         self.savings: Callable[[], Savings | None] = lambda: None
         self.used_space: Callable[[], SpaceSummary | None] = lambda: None
         self.census: Callable[[], CensusReport] = CensusReport
+        self.shards: Callable[[], Collection[Shard]] = lambda: (UNSHARDED,)
+        self.shard_reports: Callable[[], Sequence[ShardReport]] = empty_tuple
+        self._by_shard: Mapping[str, Observation] = {}
         self._confirmed = mirror.saved()
         self._task = running.run_every("heartbeat", limits.HEARTBEAT_SECONDS, self._beat)
         mirror.on_saved = self._confirm_change
@@ -104,10 +116,10 @@ class GatewayHeartbeat:
         self._confirmed = saved
 
     @cached_property
-    def _observer(self) -> "DatabaseObserver":
-        from app.adapters.metadata.mysql_replicas import DatabaseObserver  # 11 MiB that SQLite does not need
+    def _observer(self) -> "ShardObservers":
+        from app.adapters.metadata.mysql_replicas import ShardObservers  # 11 MiB that SQLite does not need
 
-        observer = DatabaseObserver(monotonic)
+        observer = ShardObservers(monotonic)
         self._running.at_end(observer.close)
         return observer
 
@@ -119,9 +131,10 @@ class GatewayHeartbeat:
             self._observed_s = began_s
             return
         address = stores.database_address(settings)
-        replication, members, replicas, disks, self._bad_links = self._observer.observe(address)
-        if settings.metadata_replicas and all(member.state in (SYNCED, UNKNOWN) for member in members):
-            replicas = settings.metadata_replicas
+        observed = self._observer.observe(address, self.shards())
+        self._by_shard = {shard.name: _as_declared(found, settings) for shard, found in observed.items()}
+        weakest = min(self._by_shard.values(), key=lambda found: (found.replicas, _writer(found) is not None))
+        replication, members, replicas, disks, self._bad_links = weakest
         self._database, self._replicas = str(address), replicas
         self._observed, self._observed_s = DatabaseReport(replication, members), began_s
         self.space.record(disks)
@@ -131,7 +144,10 @@ class GatewayHeartbeat:
         settings, verdict = self._running.config.settings, self._verdict
         overdue = joined(each for each in verdict.conditions if kind_of(each) is codes.SNAPSHOTS_OVERDUE)
         is_recent = monotonic() - self._observed_s <= limits.DATABASE_OBSERVATION_SECONDS_MAX
-        observed = replace(self._observed if is_recent else DatabaseReport(), backup=self._backup)
+        by_shard = self._by_shard if is_recent else {}
+        shards = tuple(_with_servers(shard, by_shard.get(shard.name)) for shard in self.shard_reports())
+        observed = replace(self._observed if is_recent else DatabaseReport(), backup=self._backup, shards=shards)
+        is_recent &= all(shard.name in by_shard for shard in shards)  # the new shards of a Reshard may have no replicas
         epoch, address = self._cluster.state().placement.current.epoch, settings.advertise or str(settings.s3_bind)
         report = NodeReport(settings.node_id, "metadata", now_ms(), epoch, address, **self._urls.find()._asdict())
         self._cluster.send_heartbeat(
@@ -153,6 +169,23 @@ class GatewayHeartbeat:
                 conditions=for_heartbeat(verdict, settings.node_id),
             )
         )
+
+
+def _as_declared(observed: "Observation", settings: Settings) -> "Observation":
+    """With the setting metadata_replicas, while all members work."""
+    if settings.metadata_replicas and all(member.state in (SYNCED, UNKNOWN) for member in observed.members):
+        return observed._replace(replicas=settings.metadata_replicas)
+    return observed
+
+
+def _writer(observed: "Observation") -> DatabaseMember | None:
+    return next((member for member in observed.members if member.is_writer), None)
+
+
+def _with_servers(shard: ShardReport, observed: "Observation | None") -> ShardReport:
+    if observed is None or (writer := _writer(observed)) is None:
+        return shard
+    return replace(shard, host=writer.host, replicas=observed.replicas)
 
 
 def _configured_backup(settings: Settings) -> BackupReport:

@@ -6,14 +6,19 @@ from collections.abc import Callable, Mapping
 import gevent
 
 from app.core import limits
+from app.core.health.verdict import SHARDS
 from app.core.placement.cluster_map import NodeHealth
 from app.operations.clock import CLOCK_AND_IDS
 from app.operations.database.gateway_database import RememberedMark
 from app.operations.storage import stores
 from app.ports.cluster import Cluster
 from app.ports.cluster_database import ClusterDatabase
+from app.ports.metadata import MetadataStore
 from app.services.cluster.database_binding import BindingHooks, DatabaseBinding
 from app.services.cluster.serving_gateways import ServingGateways
+from app.services.cluster.shard_status import shard_conditions, shard_gauges
+from app.services.cluster.shard_watch import ShardWatch
+from roles.node.components import Component
 from roles.node.process import WorkerProcess
 
 
@@ -40,4 +45,22 @@ def start_binding(
     running.run_every("database", limits.POSITION_REMEMBER_SECONDS, binding.check).run_now()
     running.run_every("database position", limits.POSITION_REMEMBER_SECONDS, binding.record)
     running.at_end(binding.remember_last)
+    if database.shards()[0].name:  # Vitess can divide a single shard at any time
+        running.run_every("shards", limits.POSITION_REMEMBER_SECONDS, binding.shards.check).run_now()
+        running.at_end(binding.shards.close)
     return binding
+
+
+def watch_shards(
+    running: WorkerProcess, shards: ShardWatch, store: MetadataStore, is_responsible: Callable[[], bool]
+) -> list[Component]:
+    """Measure the shards while this node is responsible for that. No component unless the database can have shards."""
+    if not next(iter(store.by_shard())).name:
+        return []
+
+    def measure() -> None:
+        if is_responsible():
+            shards.measure(store, CLOCK_AND_IDS.now_ms)
+
+    running.run_every("shard sizes", limits.HEARTBEAT_SECONDS, measure)
+    return [Component(SHARDS, (), lambda: shard_gauges(shards.reports()), lambda: shard_conditions(shards.reports()))]

@@ -9,11 +9,12 @@ from typing import Final
 
 from app.config.settings import Settings
 from app.config.volume import HIDDEN, with_volume_buckets
-from app.core.errors import Missing, S3Error, StoreError
+from app.core.errors import Missing, S3Error, StoreError, Unavailable
 from app.core.s3.acl import ORIGINAL_POLICY_CONFIG, POLICY_CONFIG
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.ports.cluster import Cluster
 from app.ports.metadata import MetadataStore
+from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.auth.acls import AclResolver
 from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import Authorizer
@@ -39,8 +40,8 @@ def start(running: WorkerProcess, store: MetadataStore, cluster: Cluster) -> Cal
     if not (running.config.settings.buckets or watches):
         return str
     creator = _Creator(running, store, cluster)
-    if creator.unready():
-        running.run_every("declared buckets", _RETRY_SECONDS, creator.unready)
+    if creator.unready() or creator.postponed:
+        running.run_every("declared buckets", _RETRY_SECONDS, creator.retry)
     if watches:
         running.run_every("volume directories", _RETRY_SECONDS, _Creator(running, store, cluster).watch())
     return creator.unready
@@ -52,6 +53,7 @@ class _Creator:
         self._store = store
         self._cluster = cluster
         self._pending = list(self._settings.buckets)
+        self.postponed: list[str] = []  # their shard is unusable, which must not keep the others from being served
         directory = AccountDirectory(cluster)
         guard, defaults = Authorizer(store, directory), bucket_defaults(self._settings)
         self._buckets = Buckets(store, guard, AclResolver(directory), CLOCK_AND_IDS, defaults)
@@ -69,27 +71,52 @@ class _Creator:
                 self._pending += sorted(set(with_volume_buckets(settings)[0].buckets) - known)
                 known.update(self._pending)
                 seen = stamp
+            if self.postponed:
+                self.retry()
             if self._pending and (reason := self.unready()):
                 self._log.write("warning", "bucket not created", reason=reason)
 
         return check
 
+    def retry(self) -> None:
+        """As `unready`, and try to create the postponed buckets too."""
+        self.unready()
+        root = self._root() if self.postponed else None
+        if root is None:
+            return
+        for name in list(self.postponed):
+            with warn_on_error("bucket not created", S3Error, StoreError):
+                self._create(name, root)
+                self.postponed = [other for other in self.postponed if other != name]
+
     def unready(self) -> str:
         """Try to create the rest. A shared database is used only once it is bound: from then on the store refuses one
         that is empty, older or foreign, so the buckets never make such a database look like the right one."""
         state, settings = self._cluster.state(), self._settings
-        root = next((account for account in state.accounts.values() if account.root), None) if self._pending else None
+        root = self._root() if self._pending else None
         for name in list(self._pending):
             if root is None or ((settings.metadata_url or settings.node_id) and not state.database_id):
                 return f"bucket {name} (setting buckets) cannot be created before the database is verified"
             try:
-                self._create(name, Caller(root.account_id, root.canonical_id, root.shown_name, "", root=True))
+                self._create_or_postpone(name, root)
             except (S3Error, StoreError) as error:  # /ready is public, and the text may name the database's address
                 return (
                     f"bucket {name} (setting buckets) cannot be created: {getattr(error, 'code', type(error).__name__)}"
                 )
             self._pending = [other for other in self._pending if other != name]
         return ""
+
+    def _root(self) -> Caller | None:
+        root = next((account for account in self._cluster.state().accounts.values() if account.root), None)
+        return None if root is None else Caller(root.account_id, root.canonical_id, root.shown_name, "", root=True)
+
+    def _create_or_postpone(self, name: str, root: Caller) -> None:
+        try:
+            self._create(name, root)
+        except Unavailable:
+            if len(self._store.by_shard()) == 1:
+                raise
+            self.postponed.append(name)
 
     def _policy(self, name: str) -> dict[str, bytes]:
         level = dict(entry.split(":") for entry in self._settings.anonymous_access).get(name)

@@ -1,7 +1,7 @@
 """Builds disk repair, disk monitoring and the admin API for disks in the manager process of `zapfs server`."""
 
 import os
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import partial
@@ -32,6 +32,7 @@ from app.core.placement.cluster_map import (
     NodeReport,
     Placement,
 )
+from app.core.placement.database_report import ShardReport
 from app.core.placement.local_disks import NODE_ID
 from app.core.placement.savings import Savings, status_field
 from app.core.space.report import SpaceReport
@@ -98,6 +99,7 @@ class StatusSources(NamedTuple):
     savings: Callable[[], Savings | None]
     space: Callable[[], SpaceReport | None]
     census: NodeCensus
+    shards: Callable[[], Sequence[ShardReport]]
 
     def added_to(self, summary: Callable[[], Mapping[str, Any]]) -> Callable[[], Mapping[str, Any]]:
         """Extend a summary of the disks to the whole status."""
@@ -107,7 +109,10 @@ class StatusSources(NamedTuple):
             savings = status_field(self.savings())
             report = measuring.get()
             space = None if report is None else asdict(report.summary)
-            return server_status(self.verdict(), {"savings": savings, "space": space, **summary()})
+            found = server_status(self.verdict(), {"savings": savings, "space": space, **summary()})
+            if shards := self.shards():
+                found["metadata"] = {**found["metadata"], "shards": list(map(asdict, shards))}
+            return found
 
         return status
 

@@ -11,7 +11,14 @@ from werkzeug.serving import make_server
 from werkzeug.test import Client
 
 from app.core.placement.cluster_map import NodeHealth, NodeRelease, RedundancyCounts
-from app.core.placement.database_report import BackupReport, DatabaseMember, DatabaseReport
+from app.core.placement.database_report import (
+    BackupReport,
+    BucketObjects,
+    DatabaseMember,
+    DatabaseReport,
+    ShardReport,
+    ShardSize,
+)
 from tests.console.browsing import sign_in
 from tests.support.console_cluster import ConsoleCluster
 from tests.support.server import Server
@@ -71,6 +78,17 @@ def test_the_overview_lists_database_members_and_the_last_backup(tmp_path: Path)
     assert "db2:3306 Joining" in page
     assert "Database member db2:3306 is joining." in page
     assert "Last backup" in page
+
+
+def test_the_overview_lists_the_shards_of_the_database(tmp_path: Path) -> None:
+    cluster, read = env(tmp_path, 3, 1)
+    cluster.add_all()
+    size = ShardSize(2**20, 2, 1_200, (BucketObjects("photos", 1_200),), 1)
+    shards = ShardReport("-80", "up", size=size), ShardReport("80-", "unreachable", "no response")
+    cluster.gateway(0, observed=DatabaseReport(shards=shards))
+    page = read("")
+    assert "-80 Up · 1.0 MiB · buckets: 2, objects: 1,200 · largest: photos (1,200)" in page
+    assert "Shard 80- of the metadata database is unreachable: no response." in page
 
 
 def test_layout_change_shows_its_effect_or_reason_for_rejection(tmp_path: Path) -> None:

@@ -248,6 +248,16 @@ def owner_usage(db: SqlSession, owner: str) -> Usage:
     return _usage(db, _OF_OWNER, owner)
 
 
+def walk_objects(db: SqlSession, after: BucketId, limit: int) -> list[tuple[BucketId, str, int]]:
+    """See MetadataStore.buckets_objects."""
+    rows = db.execute(
+        "SELECT b.bucket_id, b.name, (SELECT sum(u.objects) FROM bucket_usage u WHERE u.bucket_id = b.bucket_id) "
+        "FROM bucket b WHERE b.bucket_id > ? ORDER BY b.bucket_id LIMIT ?",
+        (after, limit),
+    ).fetchall()
+    return [(bucket_id, name, int(objects or 0)) for bucket_id, name, objects in rows]
+
+
 def recount_usage(db: SqlSession, bucket_id: BucketId) -> Usage:
     """The usage of a bucket, counted again from every version and part. For checks, not for requests."""
     results = [db.execute(statement, (bucket_id,)) for statement in (_VERSIONS, _PARTS, _HELD)]

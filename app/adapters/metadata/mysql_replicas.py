@@ -3,7 +3,7 @@
 A server counts as a replica only on its own word, or on that of its group's primary. Nothing is written.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
@@ -36,6 +36,7 @@ from app.core.limits import (
     NODE_NAME_CHARS_MAX,
     SQL_RECONNECT_SECONDS,
 )
+from app.core.partitions import Shard
 from app.core.placement import database_report as states
 from app.core.placement.database_report import DatabaseMember
 from app.core.placement.margins import host_failures_survived
@@ -161,6 +162,30 @@ class DatabaseObserver:
             raise
         self._kept[listed] = connection, opened_s
         return view._replace(is_vtgate=connection.is_vitess)
+
+
+class ShardObservers:
+    """A DatabaseObserver for each shard. For one greenlet at a time."""
+
+    def __init__(self, monotonic: Callable[[], float]) -> None:
+        self._monotonic = monotonic
+        self._observers: dict[Shard, DatabaseObserver] = {}
+
+    def observe(self, address: MysqlAddress, shards: Collection[Shard]) -> dict[Shard, Observation]:
+        """Observe the shards concurrently. See DatabaseObserver.observe."""
+        for replaced in self._observers.keys() - set(shards):
+            self._observers.pop(replaced).close()
+        for added in set(shards) - self._observers.keys():
+            self._observers[added] = DatabaseObserver(self._monotonic)
+        probes = {shard: gevent.spawn(self._observers[shard].observe, address.of_shard(shard)) for shard in shards}
+        try:
+            return {shard: probe.get() for shard, probe in probes.items()}
+        finally:
+            gevent.killall(list(probes.values()))
+
+    def close(self) -> None:
+        while self._observers:
+            self._observers.popitem()[1].close()
 
 
 def observe_database(address: MysqlAddress) -> Observation:

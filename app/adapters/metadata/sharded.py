@@ -410,6 +410,9 @@ class ShardedStore(SqlStore):
         objects, chunk_bytes = _sums(self._read_all(space.release_sample, limit))
         return ReleaseSample(min(objects, limit), chunk_bytes * min(objects, limit) // max(1, objects))
 
+    def buckets_objects(self, after: BucketId, limit: int) -> list[tuple[BucketId, str, int]]:
+        return self._merged(None, buckets.walk_objects, after, limit)
+
     def database_server_bytes(self) -> int:
         return sum(self._read_all(space.server_bytes))
 

@@ -44,6 +44,8 @@ def release_sample(db: SqlSession, limit: int) -> ReleaseSample:
 
 def server_bytes(db: SqlSession) -> int:
     """See MetadataStore.database_server_bytes."""
+    if not db.shard.is_whole and db.execute("SHOW VARIABLES LIKE 'information_schema_stats_expiry'").fetchall():
+        db.execute("SET SESSION information_schema_stats_expiry = 0")  # otherwise MySQL caches the sizes for a day
     statement = "SELECT sum(data_length + index_length) FROM information_schema.tables WHERE table_schema = DATABASE()"
     return int(db.execute(statement).fetchall()[0][0] or 0)
 

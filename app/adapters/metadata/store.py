@@ -502,6 +502,9 @@ class SqlStore:
     def quarantine_oldest_ms(self) -> int:
         return self._database.read(quarantine.oldest_ms)
 
+    def buckets_objects(self, after: BucketId, limit: int) -> list[tuple[BucketId, str, int]]:
+        return self._database.read_aside(buckets.walk_objects, after, limit)
+
     def database_server_bytes(self) -> int:
         return self._database.read_aside(space.server_bytes)
 

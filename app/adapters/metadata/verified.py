@@ -10,7 +10,7 @@ The rules are in app/core/cluster/database.py. Manual: docs/database.md.
 """
 
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import reduce
 from itertools import count
@@ -185,9 +185,15 @@ class VerifiedDatabase(_VerifiedPartition):
         checked = self._partitions.on_each(
             lambda shard: self._verify(shard.first), range(self._shard_of(0).end, PARTITIONS)
         )
-        return ShardChecks(
-            reduce(DatabaseMark.at_least, checked.results.values(), mark), checked.errors, bool(checked.results)
-        )
+        return ShardChecks(reduce(DatabaseMark.at_least, checked.results.values(), mark), checked.errors)
+
+    def shards(self) -> Sequence[Shard]:
+        """See ClusterDatabase."""
+        return (UNSHARDED,) if self._partitions is None else self._partitions.listed
+
+    def inspect(self, shard: Shard) -> None:
+        """See ClusterDatabase."""
+        self._unverified(shard.first).read(self._check)
 
     def prepare_partitions(self) -> None:
         """See ClusterDatabase."""

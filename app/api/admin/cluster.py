@@ -15,6 +15,7 @@ from app.services.cluster.admin import ClusterStatus
 from app.services.cluster.changes import ClusterChanges, DeviceSelection
 from app.services.cluster.control_plane import ManagerMembership
 from app.services.cluster.rehearsal import Rehearsal
+from app.services.cluster.shard_status import visible_status
 
 
 class DevicesShape(Shape):
@@ -139,7 +140,7 @@ def _status_endpoints(status: ClusterStatus) -> list[Endpoint]:
             "/cluster",
             "GetCluster",
             "Get a summary: epoch, health and its problems, the current transition, pending healing and ETA.",
-            lambda _: UntypedResponse(status.summary()),
+            lambda request: UntypedResponse(visible_status(status.summary(), shows_buckets=request.call.caller.root)),
             SYSTEM_SCOPE,
             response=UntypedResponse,
         ),

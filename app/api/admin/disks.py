@@ -8,6 +8,7 @@ from pydantic import Field
 from app.api.admin.endpoints import SYSTEM_SCOPE, AdminRequest, Endpoint, Shape, UntypedResponse
 from app.core.errors import CommandRefused
 from app.services.cluster.disks import DiskChanges
+from app.services.cluster.shard_status import visible_status
 
 Summary = Callable[[], Mapping[str, Any]]
 
@@ -93,7 +94,7 @@ def disk_endpoints(summary: Summary, disks: ChangedDisks | None) -> list[Endpoin
             if request.body.dry_run:
                 return UntypedResponse(dict(disks.rehearse(lambda copy: change(copy, request.body))))
             change(disks.changes, request.body)
-            return UntypedResponse(dict(summary()))
+            return UntypedResponse(visible_status(summary(), shows_buckets=False))  # the audit log records it
 
         return handle
 
@@ -129,4 +130,4 @@ def disk_endpoints(summary: Summary, disks: ChangedDisks | None) -> list[Endpoin
 
 
 def _answer(summary: Summary) -> Callable[[AdminRequest], UntypedResponse]:
-    return lambda _: UntypedResponse(dict(summary()))
+    return lambda request: UntypedResponse(visible_status(summary(), shows_buckets=request.call.caller.root))

@@ -115,11 +115,10 @@ class FoundShard(NamedTuple):
 
 
 class ShardChecks(NamedTuple):
-    """The positions of the shards that passed a check, and why the others did not. `has_passed`: any did."""
+    """The positions of the shards that passed a check, and why the others did not."""
 
     mark: DatabaseMark
     errors: Mapping[Shard, StoreError]
-    has_passed: bool = False
 
 
 def era_of(position: int) -> int:

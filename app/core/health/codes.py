@@ -27,6 +27,13 @@ OBJECTS_LOST: Final = ConditionKind(
     "bring the unavailable disks and hosts back online, then run `zapfs admin loss list`",
     has_field=True,
 )
+SHARD_UNAVAILABLE: Final = ConditionKind(
+    "shard_unavailable",
+    CRITICAL,
+    "a shard of the metadata database cannot be used, so its buckets are unavailable",
+    "start the primary of that shard, or promote a replica; see docs/sharding.md",
+    is_private=True,
+)
 NO_GATEWAY: Final = ConditionKind(
     "no_gateway",
     CRITICAL,

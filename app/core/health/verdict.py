@@ -12,6 +12,8 @@ STATES: Final = (*SEVERITIES[:-1], HEALTHY)
 HEALTH_HEADER: Final = "X-Zapfs-Health"
 DEVICES: Final = "devices"
 """The component that checks whether reads and writes are possible."""
+SHARDS: Final = "shards"
+"""The component that checks the shards of the database."""
 _RANKS: Final = {code: rank for rank, code in enumerate(KINDS)}
 
 

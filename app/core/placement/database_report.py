@@ -13,6 +13,9 @@ UNKNOWN: Final = "unknown"
 EXCLUDED: Final = "excluded"
 MEMBER_STATES: Final = (SYNCED, JOINING, DONOR, PARTITIONED, UNREACHABLE, UNUSABLE, UNKNOWN, EXCLUDED)
 
+UP: Final = "up"
+REFUSED: Final = "refused"
+
 GALERA: Final = "Galera"
 GROUP_REPLICATION: Final = "Group Replication"
 
@@ -51,12 +54,45 @@ class BackupReport:
 
 
 @dataclass(frozen=True, slots=True)
+class BucketObjects:
+    """The number of objects in a bucket, as in its usage."""
+
+    name: str
+    objects: int
+
+
+@dataclass(frozen=True, slots=True)
+class ShardSize:
+    """One measurement of a shard."""
+
+    bytes: int  # of its tables and indexes, as the database estimates them
+    buckets: int
+    objects: int
+    largest: tuple[BucketObjects, ...]  # the buckets with the most objects, in descending order
+    measured_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class ShardReport:
+    """One shard of a sharded database."""
+
+    name: str
+    state: str  # UP, UNREACHABLE, REFUSED (empty, older or swapped), or UNKNOWN before its first check
+    detail: str = ""  # why it is not UP; can contain an address and a user name
+    size: ShardSize | None = None  # the last measurement, also while it is not UP
+    host: str = ""  # of its primary; "" if unknown
+    replicas: int | None = None  # its hosts that may fail; None if unknown
+
+
+@dataclass(frozen=True, slots=True)
 class DatabaseReport:
     """The status of the database, as a gateway reports it.
 
     `replication`: GALERA, GROUP_REPLICATION, or "" for neither. `members`: none without a recent observation.
+    `shards`: none unless there are several; `members` are then those of the shard with the fewest replicas.
     """
 
     replication: str = ""
     members: tuple[DatabaseMember, ...] = ()
     backup: BackupReport = BackupReport()
+    shards: tuple[ShardReport, ...] = ()

@@ -6,7 +6,10 @@ import os
 import time
 from collections.abc import Callable
 from contextlib import closing
+from functools import partial
 from typing import Final
+
+import gevent
 
 from app.adapters.cluster.local import StateFileFollower
 from app.adapters.metadata.store import SqlStore
@@ -16,10 +19,12 @@ from app.core.cluster.database import (
     DatabaseMark,
     foreign_incarnation_reason,
     recorded_mark,
+    shard_title,
     wrong_database_reason,
 )
 from app.core.cluster.state import SPREAD_BUCKETS
-from app.core.errors import Missing, WrongDatabase
+from app.core.errors import Missing, WrongDatabase, result_or_error
+from app.core.partitions import UNSHARDED, Shard, parse_shards
 from app.operations.node.data_dir import DataDir
 from app.operations.options import StorageOptions
 from app.operations.storage import stores
@@ -73,27 +78,49 @@ def _spreads(setting: str, is_sharded: bool, state: ClusterState) -> bool:
 
 def refusal_reason(settings: StorageOptions) -> str:
     """Why a gateway with these settings refuses its database; "" when it does not. Changes nothing. Raises
-    StoreError."""
+    StoreError, also if one of several shards is unusable: nothing can be checked without it."""
     state = saved_state(settings)
     if not state.database_id:
         return ""
     expected = RememberedMark(settings).expected(state)
     store, database = open_verified(settings, lambda: state)
     with closing(store):
+        if len(database.shards()) > 1:
+            _require_shards(database)
+            return ""
         found = database.find()
         return foreign_incarnation_reason(found, state) or wrong_database_reason(found, expected)
+
+
+def _require_shards(database: ClusterDatabase) -> None:
+    checks = [gevent.spawn(result_or_error, partial(database.inspect, shard)) for shard in database.shards()]
+    if reasons := [str(error) for check in checks if (error := check.get())]:
+        raise WrongDatabase("; ".join(reasons))
+
+
+def open_for_check(settings: StorageOptions, *, is_in_use: bool) -> SqlStore:
+    """As `stores.read_metadata`. With several shards, the store raises WrongDatabase if one is replaced during the
+    check: the data of its buckets would look like garbage."""
+    state = saved_state(settings) if settings.metadata_url else ClusterState()
+    store = stores.read_metadata(settings, is_in_use=is_in_use)
+    if len(store.by_shard()) > 1:
+        expected = RememberedMark(settings).expected(state)
+        store.verify_against(lambda: expected, time.monotonic, 0, lambda: state)
+    return store
 
 
 def refuse_empty_database(settings: StorageOptions, override: str) -> None:
     """Before `zapfs migrate` with the data directory of a gateway: raises WrongDatabase instead of creating tables for
     a cluster that has a database. `override`: the flag that allows it. Raises StoreError."""
-    if _is_initialized(settings):
+    empty = _empty_shard(settings)
+    if empty is None:
         return
     state = saved_state(settings)
     if state.database_id and (state.managers or settings.metadata_url):  # a single server has no managers
+        lost = "all" if empty.is_whole else "its"
         raise WrongDatabase(
-            f"the metadata database is empty, but the cluster of {settings.data_dir} has database "
-            f"{state.database_id}. Restore that database. To abandon all objects instead, run `zapfs migrate "
+            f"{shard_title(empty)} is empty, but the cluster of {settings.data_dir} has database "
+            f"{state.database_id}. Restore that database. To abandon {lost} objects instead, run `zapfs migrate "
             f"{override}`, then `{ACCEPT_COMMAND}` on a gateway"
         )
 
@@ -106,9 +133,14 @@ def saved_state(settings: StorageOptions) -> ClusterState:
         return ClusterState()
 
 
-def _is_initialized(settings: StorageOptions) -> bool:
+def _empty_shard(settings: StorageOptions) -> Shard | None:
+    """The first without tables."""
     if not settings.metadata_url:
         database = DataDir(settings.data_dir).database
-        return database.exists() and database.stat().st_size > 0
-    with stores.shard_cursor(stores.shard_addresses(settings)[0]) as cursor:
-        return is_initialized_mysql(cursor)
+        return None if database.exists() and database.stat().st_size > 0 else UNSHARDED
+    addresses = stores.shard_addresses(settings)
+    for shard, address in zip(parse_shards(address.shard for address in addresses), addresses, strict=True):
+        with stores.shard_cursor(address) as cursor:
+            if not is_initialized_mysql(cursor):
+                return shard
+    return None

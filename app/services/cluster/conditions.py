@@ -7,7 +7,7 @@ from typing import Final
 from app.core import limits
 from app.core.health import codes
 from app.core.health.conditions import Condition
-from app.core.health.verdict import Verdict, kind_of
+from app.core.health.verdict import SHARDS, Verdict, kind_of
 from app.core.placement.cluster_map import DRAINING, IN, REPAIR, NodeHealth, Placement
 from app.services.cluster.redundancy_history import CRITICAL, LOST, REDUCED, UNKNOWN
 from app.services.cluster.rollout import Releases
@@ -19,7 +19,12 @@ _BY_LEVEL: Final = {
     REDUCED: codes.REDUNDANCY_REDUCED,
     UNKNOWN: codes.REDUNDANCY_UNKNOWN,
 }
-_KNOWN_TO_MANAGERS: Final = (codes.LAYOUT_DEGRADED, codes.MANAGERS_UNREACHABLE)
+_KNOWN_TO_MANAGERS: Final = (
+    codes.LAYOUT_DEGRADED,
+    codes.MANAGERS_UNREACHABLE,
+    codes.SHARD_UNAVAILABLE,
+    codes.DATABASE_UNKNOWN,
+)
 _OF_CENSUS: Final = (codes.OBJECTS_UNREADABLE, codes.CENSUS_INCOMPLETE, codes.CENSUS_RUNNING, codes.LOSS_ACKNOWLEDGED)
 
 
@@ -86,8 +91,8 @@ def for_heartbeat(verdict: Verdict, node_id: str) -> tuple[Condition, ...]:
     found = []
     for condition in verdict.conditions:
         kind = kind_of(condition)
-        if kind is codes.CHECK_FAILED and not verdict.ready:
-            continue  # managers report the cause, as `gateway_unready`
+        if kind is codes.CHECK_FAILED and (not verdict.ready or condition.subject == SHARDS):
+            continue  # managers report the cause, as `gateway_unready` or `shard_unavailable`
         if not kind.blocks and kind not in _KNOWN_TO_MANAGERS and (condition.subject or kind not in _OF_CENSUS):
             is_local = kind in (codes.CHECK_FAILED, codes.CLOCK_JUMPED)
             is_local |= kind in (codes.DATABASE_DISK_FULL, codes.DATABASE_DISK_NEARLY_FULL) and not condition.subject

@@ -30,7 +30,9 @@ from app.core.limits import (
     NODE_CONDITIONS_MAX,
     NODE_NAME_CHARS_MAX,
     PROFILES_MAX,
+    SHARD_LARGEST_BUCKETS,
 )
+from app.core.partitions import PARTITIONS
 from app.core.placement.cluster_map import (
     DRAINING,
     FIRST_RELEASE,
@@ -317,8 +319,14 @@ def _check_report_size(report: NodeReport) -> None:
     names += [database.replication, database.backup.destination, database.backup.error, database.backup.host]
     names += [text for one in database.members for text in (one.address, one.state, one.host, one.detail, one.zone)]
     names += [text for member in database.members for text in (member.symptom, member.machine)]
+    names += [text for shard in database.shards for text in (shard.name, shard.state, shard.host)]
+    largest = [shard.size.largest for shard in database.shards if shard.size]
+    names += [bucket.name for buckets in largest for bucket in buckets]
     if (
         len(database.members) > DATABASE_MEMBERS_MAX
+        or len(database.shards) > PARTITIONS
+        or any(len(shard.detail) > CONDITION_CHARS_MAX for shard in database.shards)
+        or any(len(buckets) > SHARD_LARGEST_BUCKETS for buckets in largest)
         or len(report.devices) > DEVICES_OF_NODE_MAX
         or len(report.ledger) > PROFILES_MAX
         or len(report.conditions) > NODE_CONDITIONS_MAX

@@ -17,6 +17,7 @@ from app.core.garbage_collection import RESTORED_DATABASE, Pause
 from app.ports.cluster import Cluster
 from app.ports.cluster_database import ClusterDatabase
 from app.services.cluster.serving_gateways import SETTLE_SECONDS, OtherGateways, SharedDatabaseCheck
+from app.services.cluster.shard_watch import ShardWatch
 from app.services.context import ClockAndIds
 
 _ACTIVITY_SECONDS: Final = 3 * limits.HEARTBEAT_SECONDS  # every gateway checks its readiness within this time
@@ -57,7 +58,7 @@ class DatabaseBinding:
         self._shared = SharedDatabaseCheck(database, hooks.other_gateways)
         self._refusal = ""
         self._refused_shards: set[str] = set()
-        self._has_other_shard = False  # one that passed its last check
+        self.shards = ShardWatch(database, hooks.monotonic)
         self._current = DatabaseMark()
         self._recorded = DatabaseMark()
         self._recorded_s = float("-inf")
@@ -84,7 +85,6 @@ class DatabaseBinding:
         for refusal in sorted(refusals - self._refused_shards):
             self._hooks.log("error", "database refused", refusal)
         self._refused_shards = refusals
-        self._has_other_shard = checked.has_passed
         if checked.mark.partitions:
             self._remember(checked.mark)
 
@@ -146,11 +146,13 @@ class DatabaseBinding:
             raise Unavailable("the cluster is not bound to this database yet")
 
     def unbound_reason(self) -> str:
-        """Why the database is not used; "" when it is, or when another shard than the first is."""
-        if self._has_other_shard:
-            return ""
+        """Why the database is not used; "" when it is, or when any of its shards is."""
         try:
-            self._database.verify()
+            if not self.shards.is_sharded:
+                self._database.verify()
+            elif not self.shards.has_usable():
+                names = ", ".join(shard.name for shard in self._database.shards())
+                return f"no shard of the metadata database can be used ({names}); `zapfs admin check` shows why"
         except WrongDatabase as error:
             return str(error)
         except StoreError as error:

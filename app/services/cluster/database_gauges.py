@@ -6,8 +6,7 @@ from collections.abc import Mapping
 
 from app.core.placement.database_report import MEMBER_STATES, BackupReport
 from app.services.cluster.metadata_status import COMPONENTS, MetadataStatus
-
-Labels = tuple[tuple[str, str], ...]
+from app.services.cluster.shard_status import Labels, shard_gauges
 
 
 def database_gauges(status: MetadataStatus, now_ms: int) -> dict[str, tuple[str, float | Mapping[Labels, float]]]:
@@ -46,4 +45,5 @@ def database_gauges(status: MetadataStatus, now_ms: int) -> dict[str, tuple[str,
             float(backup.interval_s),
         ),
         "zapfs_database_backup_failed": ("1 if the last database backup failed.", float(bool(backup.error))),
+        **shard_gauges(status.shards),
     }

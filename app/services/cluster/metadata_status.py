@@ -21,7 +21,9 @@ from app.core.placement.database_report import (
     BackupReport,
     DatabaseMember,
     DatabaseReport,
+    ShardReport,
 )
+from app.services.cluster.shard_status import shard_conditions, shard_risk, shards_of_cluster
 
 COMPONENTS: Final = ("database", "gateway", "manager", "backup")
 """What can be a single point of failure in a cluster."""
@@ -45,6 +47,7 @@ class MetadataStatus:
     - `backup`: None while no gateway reports on backups.
     - `warnings`: members and backups that need attention, although the database works.
     - `single_components`: the one of COMPONENTS that each of `single_points_of_failure` concerns.
+    - `shards`: as in DatabaseReport.
     """
 
     database: str
@@ -62,10 +65,12 @@ class MetadataStatus:
     single_components: tuple[str, ...] = ()
     standby_failure: str = ""
     replicas: int = 0
+    shards: tuple[ShardReport, ...] = ()
 
     def as_json(self) -> dict[str, Any]:
         """For the admin API."""
-        return {name: list(value) if isinstance(value, tuple) else value for name, value in asdict(self).items()}
+        fields = {name: value for name, value in asdict(self).items() if value or name != "shards"}
+        return {name: list(value) if isinstance(value, tuple) else value for name, value in fields.items()}
 
 
 def metadata_of_server(copies: MetadataCopies) -> MetadataStatus:
@@ -101,7 +106,9 @@ def metadata_of_cluster(state: ClusterState, health: Mapping[str, NodeHealth], n
     if known and not gateways:
         by_reason["no gateway is reachable"] = [report.node_id for _, report in known]
     manager_hosts = Counter(address.rpartition(":")[0] or node_id for node_id, address in state.managers.items())
-    risks = _database_risk(worst), _gateway_risk(gateways), _manager_risk(manager_hosts), _backup_risk(backup, observed)
+    shards = shards_of_cluster(gateways)
+    database_risk = shard_risk(shards) or _database_risk(worst)
+    risks = database_risk, _gateway_risk(gateways), _manager_risk(manager_hosts), _backup_risk(backup, observed)
     if known and not gateways:  # unknown is not safe
         risks = risks[0], "no gateway is reachable", risks[2], "no gateway reports the database's backups"
     singles = {component: risk for component, risk in zip(COMPONENTS, risks, strict=True) if risk}
@@ -117,6 +124,7 @@ def metadata_of_cluster(state: ClusterState, health: Mapping[str, NodeHealth], n
         warnings=tuple(map(line_of, _database_conditions(members, backup, now_ms))),
         single_components=tuple(singles),
         replicas=worst.database_replicas if worst else 0,
+        shards=shards,
     )
 
 
@@ -205,6 +213,7 @@ def cluster_metadata_conditions(status: MetadataStatus, now_ms: int) -> Iterator
         yield codes.NO_GATEWAY()
     elif not status.database:
         yield codes.DATABASE_UNKNOWN()
+    yield from shard_conditions(status.shards)
     yield from codes.GATEWAY_UNREADY.each(status.problems)
     yield from _database_conditions(status.members, status.backup, now_ms)
     for component, risk in zip(status.single_components, status.single_points_of_failure, strict=True):

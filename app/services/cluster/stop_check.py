@@ -7,10 +7,11 @@ from typing import Final, NamedTuple
 from app.core.cluster import ClusterState
 from app.core.errors import CommandRefused
 from app.core.placement.cluster_map import IN, NodeHealth, NodeReport, Profile, RedundancyCounts
-from app.core.placement.database_report import SYNCED, UNKNOWN, UNREACHABLE, DatabaseMember
+from app.core.placement.database_report import SYNCED, UNKNOWN, UNREACHABLE, UP, DatabaseMember, ShardReport
 from app.services.cluster.availability import drives_of
 from app.services.cluster.redundancy_levels import has_unreachable_group, sum_ledgers
 from app.services.cluster.rollout import Releases
+from app.services.cluster.shard_status import shards_of_cluster
 from app.services.cluster.zone_status import NodeZones, host_of
 from app.services.placement.fragments import member_devices
 
@@ -46,6 +47,7 @@ class StopCheck:
             for one in members
             if one.host or one.address not in addresses
         }
+        addresses |= {_shard_node(shard): [shard.host] for shard in self._shards()}
         addresses |= {name: [*addresses.get(name, ()), address] for name, address in self.state.managers.items()}
         hosts = {name: {host_of(one) for one in each} - {"", "0.0.0.0", "::"} for name, each in addresses.items()}  # noqa: S104 -- no bind
         found = set()
@@ -73,6 +75,7 @@ class StopCheck:
         for view in self._databases():
             servers = zones.of_members(member for member in view if member.address not in zones.gateways)  # not SQLite
             members |= {name: zone or members.get(name, "") for name, zone in servers.items()}
+        members |= {_shard_node(shard): "" for shard in self._shards()}
         return [*zones.file_hosts.items(), *zones.gateways.items(), *zones.managers.items(), *members.items()]
 
     def _nodes_of_zone(self, wanted: str) -> set[str]:
@@ -97,7 +100,7 @@ class StopCheck:
         return found
 
     def _obstacles(self, stopping: Set[str], *, is_host: bool) -> list[StopObstacle]:
-        database = self._database(stopping, is_host=is_host)
+        database = [*self._database(stopping, is_host=is_host), *self._shard_obstacles(stopping, is_host=is_host)]
         return list(
             dict.fromkeys([*self._data(stopping), *self._managers(stopping), *database, *self._gateway(stopping)])
         )
@@ -126,6 +129,19 @@ class StopCheck:
             if is_affected and 2 * synced <= len(members):
                 text = f"{synced} of {len(members)} database members would remain synced, which is not a majority"
                 yield StopObstacle("database", text, 2 * len(others) <= len(members))
+
+    def _shard_obstacles(self, stopping: Set[str], *, is_host: bool) -> Iterator[StopObstacle]:
+        """Gateways see only the primary of each shard."""
+        current = {shard.name: shard for shard in self._shards(only_confirmed=True)}
+        for known in self._shards():
+            shard = current.get(known.name)
+            if shard is None or (is_host and shard.state == UP and not shard.host):
+                yield StopObstacle("database", f"no gateway has a current observation of shard {known.name}")
+            elif shard.state != UP:
+                yield StopObstacle("database", f"shard {shard.name} is {shard.state}")
+            elif _shard_node(shard) in stopping:
+                text = f"the primary of shard {shard.name} would stop; make a replica the primary first"
+                yield StopObstacle("database", text, is_inherent=True)
 
     def _data(self, stopping: Set[str]) -> Iterator[StopObstacle]:
         placement, drives = self.state.placement, drives_of(self.state.placement, self.health)
@@ -177,6 +193,10 @@ class StopCheck:
     def _gateways(self) -> list[NodeReport]:
         return [one.report for one in self.health.values() if one.report and one.report.role == "metadata"]
 
+    def _shards(self, *, only_confirmed: bool = False) -> Sequence[ShardReport]:
+        names = self.confirmed if only_confirmed else {name for name, node in self.health.items() if node.up}
+        return shards_of_cluster([gateway for gateway in self._gateways() if gateway.node_id in names])
+
     def _databases(self, *, only_confirmed: bool = False) -> list[Sequence[DatabaseMember]]:
         """The members, as each gateway last saw them."""
         return [
@@ -186,3 +206,7 @@ class StopCheck:
             and one.database_report.members
             and (one.node_id in self.confirmed or not only_confirmed)
         ]
+
+
+def _shard_node(shard: ShardReport) -> str:
+    return f"shard {shard.name}"

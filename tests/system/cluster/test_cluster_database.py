@@ -1,17 +1,26 @@
-"""A cluster whose database is emptied, replaced by an older dump, and restored."""
+"""A cluster whose database is emptied, replaced by an older dump, and restored, and one whose shards fail."""
 
 import json
 import os
 import shutil
 import subprocess
+import sys
 import tomllib
+from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 
+import pytest
+
 from app.adapters.metadata import mysql
+from app.adapters.metadata.mysql import MysqlStore
 from tests.chaos.accidents import damage
+from tests.support import sql_server
 from tests.support.cluster.local_cluster import client, running
 from tests.support.server import ROOT, ZAPFS, clean_environment
-from tests.support.waiting import eventually
+from tests.support.shards import BreakableShards
+from tests.support.waiting import eventually, wait_until
 from tests.system.recovery_page import SCENARIOS, run_line
 
 SHAPE = ("--managers", "1", "--gateways", "1", "--hosts", "1", "--devices", "1", "--any-ports")
@@ -144,3 +153,104 @@ def test_gateway_records_the_position_of_its_last_write_at_shutdown(tmp_path: Pa
         process.terminate()
         assert process.wait(60) == 0
     assert positions() == [2]
+
+
+# Shards.
+
+LOW, HIGH = "-80", "80-"
+_WITH_URL = """
+import runpy
+from app.cli.serve import local_cluster
+local_cluster.settings_of_environment = lambda _: {{local_cluster.GATEWAY: {{"metadata_url": {url!r}}}}}
+runpy.run_module("app.cli", run_name="__main__")
+"""
+
+
+@pytest.fixture
+def database() -> Iterator[BreakableShards]:
+    server = sql_server.Mariadb()
+    server.start()
+    yield BreakableShards(server, "private_user")
+    server.end()
+
+
+def unusable_shards(operator: Operator) -> dict[str, str]:
+    """The message and next step for each, by the verdict of the managers."""
+    shown = operator.zapfs("admin", "check")
+    assert shown.stdout, shown.stderr
+    health = json.loads(shown.stdout)
+    found = [condition for condition in health["conditions"] if condition["code"] == "shard_unavailable"]
+    if found:
+        assert (health["state"], health["conditions"][0]) == ("critical", found[0])
+    return {condition["subject"]: f"{condition['message']}: {condition['remedy']}" for condition in found}
+
+
+def await_verdict(operator: Operator, causes: dict[str, str]) -> None:
+    def matches() -> bool:
+        found = unusable_shards(operator)
+        return found.keys() == causes.keys() and all(cause in found[shard] for shard, cause in causes.items())
+
+    wait_until(matches, describe=lambda: unusable_shards(operator))
+
+
+def assert_only_unusable(operator: Operator, root: Path, shard: str, cause: str) -> None:
+    await_verdict(operator, {shard: cause})
+    working, failing = ("high", "low") if shard == LOW else ("low", "high")
+    assert client(root).call("PUT", f"/{working}/more", os.urandom(100_000)).status == 200
+    assert client(root).call("GET", f"/{working}/first").status == 200
+    assert client(root).call("GET", f"/{failing}/first").status == 503
+    ready = operator.ready()
+    assert ready.endswith("200"), ready
+    assert "a shard of the metadata database cannot be used" in ready
+    assert "private_user" not in ready
+
+
+def create_unseen_bucket(url: str) -> None:
+    """Beside the bucket `high`, and without the gateway."""
+    with closing(MysqlStore(url, 1)) as store:
+        high = store.bucket_get("high")
+        bucket = store.bucket_place(replace(high, name="unseen", bucket_id=bytes(1) + os.urandom(15)), high.bucket_id)
+        store.bucket_create(bucket)
+
+
+def test_verdict_names_each_unusable_shard_while_the_other_serves(tmp_path: Path, database: BreakableShards) -> None:
+    root = tmp_path / "cluster"
+    with running(root, zapfs=(sys.executable, "-c", _WITH_URL.format(url=database.url))):
+        operator = Operator(root)
+        for bucket in ("high", "low"):
+            assert client(root).call("PUT", f"/{bucket}").status == 200
+            assert client(root).call("PUT", f"/{bucket}/first", os.urandom(100_000)).status == 200
+        create_unseen_bucket(database.url)
+        database.copy(HIGH, "older")
+        database.copy(HIGH, "empty", has_rows=False)
+
+        database.stop(LOW)
+        assert client(root).call("PUT", "/unseen/first", b"data").status == 200
+        assert_only_unusable(operator, root, LOW, "is unreachable")
+        assert f"shard {LOW}" in operator.zapfs("admin", "bucket", "list").stderr
+        database.start(LOW)
+
+        database.exchange(HIGH, "empty")
+        assert_only_unusable(operator, root, HIGH, "is empty")
+        checked = operator.zapfs("fsck")
+        assert (checked.returncode, checked.stdout, f"shard {HIGH}" in checked.stderr) == (1, "", True), checked.stderr
+        database.exchange(HIGH, "empty")
+
+        database.exchange(LOW, HIGH)
+        await_verdict(operator, {LOW: f"shard {LOW}", HIGH: "should have partitions 128 to 255"})
+        wait_until(lambda: operator.ready().endswith("503"))
+        database.exchange(LOW, HIGH)
+        await_verdict(operator, {})
+
+        database.exchange(HIGH, "older")
+        assert_only_unusable(operator, root, HIGH, "zapfs admin cluster accept-database")
+        assert json.loads(operator.zapfs("admin", "cluster", "accept-database").stdout)["accepted"]
+        await_verdict(operator, {})
+        assert [client(root).call("GET", f"/high/{key}").status for key in ("first", "more")] == [200, 404]
+        shards = json.loads(operator.zapfs("admin", "cluster", "status").stdout)["metadata"]["shards"]
+        assert [(shard["name"], shard["state"], shard["replicas"]) for shard in shards] == [
+            (LOW, "up", 0),
+            (HIGH, "up", 0),
+        ]
+        assert all(shard["size"]["bytes"] for shard in shards)
+    assert [path.name for path in root.rglob("*.log") if "Traceback" in path.read_text(errors="replace")] == []

@@ -91,6 +91,7 @@ CASES: Mapping[str, Case] = {
         {'zapfs_database_members{state="joining"}': "1+0x20"},
         {'zapfs_database_members{state="joining"}': "0+0x20", 'zapfs_database_members{state="synced"}': "3+0x20"},
     ),
+    "ZapfsShardUnavailable": condition("shard_unavailable", 2),
     "ZapfsDatabaseLag": Case(
         10, {"zapfs_database_lag_transactions": "1001+0x20"}, {"zapfs_database_lag_transactions": "999+0x20"}
     ),

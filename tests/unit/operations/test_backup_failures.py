@@ -20,6 +20,7 @@ from app.core.backup.destination import parse_destination
 from app.core.errors import Conflict, Missing, Unavailable
 from app.core.health import codes
 from app.core.health.verdict import joined, judge
+from app.core.partitions import UNSHARDED
 from app.operations.backup.destinations import DestinationAccess
 from app.operations.backup.schedule_state import ScheduleState
 from app.operations.backup.server_backups import ServerBackups, lock_holder
@@ -102,7 +103,7 @@ def test_status_and_readiness_name_why_the_database_cannot_be_written(tmp_path, 
         os, "statvfs", lambda _: SimpleNamespace(f_bavail=free_blocks, f_frsize=4096, f_files=0, f_blocks=1 << 20)
     )
     config: Any = SimpleNamespace(settings=Settings(data_dir=tmp_path), s3_port=0)
-    failing: Any = SimpleNamespace(lease_take=fail)
+    failing: Any = SimpleNamespace(lease_take=fail, by_shard=lambda: {UNSHARDED: failing})
     verdict = judge([*Readiness(config, failing, list).conditions(), codes.GC_PAUSED("paused")])
     status = server_status(verdict, {})
     assert cause in status["unready"]

@@ -9,6 +9,7 @@ import pytest
 from app.config.settings import Settings
 from app.core.errors import Corrupt, Unavailable
 from app.core.health import codes
+from app.core.partitions import UNSHARDED
 from app.operations.storage.database_status import ScrubReport, metadata_copies, write_report
 from app.services.health import HealthRegistry
 from roles.admin.readiness import Readiness
@@ -46,7 +47,8 @@ def test_precondition_that_fails_during_the_check_is_named_instead_of_the_databa
         raise Unavailable("the control state is outdated")
 
     config = SimpleNamespace(settings=Settings(data_dir=tmp_path), s3_port=0)
-    assert Readiness(config, SimpleNamespace(lease_take=lease_take), failed.copy).conditions() == failed
+    store = SimpleNamespace(lease_take=lease_take, by_shard=lambda: {UNSHARDED: store})
+    assert Readiness(config, store, failed.copy).conditions() == failed
 
 
 def test_damaged_state_of_a_takeover_is_a_failed_check():
