@@ -128,7 +128,7 @@ class ClusterSettings(ListenerSettings):
         (CLUSTER, (GATEWAY,)),
         form.one_of("auto", "always", "never"),
         "auto",
-        "",
+        "auto|always|never",
         "Whether new buckets are spread over the partitions of the metadata. `auto` spreads them on a sharded Vitess "
         "keyspace, and `always` prepares for one. Data is deduplicated only within a partition.",
         rare=True,
