@@ -232,6 +232,16 @@ class TestQueues:
         totals = site.store.chunk_totals()
         assert (totals.chunks, totals.chunk_bytes, totals.is_complete) == (4, 4 * MIB, True)
 
+    def test_a_reshard_does_not_separate_the_counters_of_the_totals(self, site: JobServer) -> None:
+        while site.store.totals_count_step(10):
+            pass
+        for name in ("near", "far"):
+            site.put("key", noise(MIB), bucket=name)
+        for number in (FIRST, SECOND):
+            with on_shard(shards.shared_url(), number) as cursor:
+                counters = query(cursor, "SELECT DISTINCT shard FROM bucket_usage WHERE bucket_id LIKE 'chunk totals%'")
+                assert counters == query(cursor, "SELECT shard FROM note WHERE name LIKE 'totals/position%'")
+
 
 def table_rows(url: str, number: int) -> dict[str, list]:
     with on_shard(url, number) as cursor:

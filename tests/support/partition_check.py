@@ -26,6 +26,7 @@ _JOINS = {
     "a queued blob apart from its chunk": "blob_gc g JOIN chunk c ON c.blob_id = g.blob_id WHERE c.shard <> g.shard",
 }
 _ID_BYTES = 16
+_TOTALS = b"chunk totals"
 
 
 def misplaced_rows(url: str) -> list[str]:
@@ -62,7 +63,9 @@ def _problems(cursor: Cursor, shard: Shard) -> Iterator[str]:
 
 
 def _has_ids(partition: int, *ids: bytes) -> bool:
-    """Delete markers have no content, and the chunk totals have a shorter id."""
+    """Delete markers have no content. The chunk totals are in the first partition of the shard that they count."""
+    if ids[0].startswith(_TOTALS):
+        return partition == next(iter(ids[0].removeprefix(_TOTALS)), 0)
     return all(partition_of(some_id) == partition for some_id in ids if len(some_id) == _ID_BYTES)
 
 

@@ -20,9 +20,12 @@ _ID: Final = b"chunk totals"  # shorter than the id of a bucket
 _NOTE: Final = "totals/position"  # one of these bytes, then the last primary key that was counted:
 _CHUNKS, _REFERENCES, _CONTENTS, _END = b"1", b"2", b"3", b"4"
 _NO_CHANGE: Final = (0, b"")
+# On MySQL, the counters are in the partition of their position. In that of the writer, a Reshard would separate the
+# two, and a gateway that has not noticed it yet would insert the same key on a second shard.
+_SHARD: Final = " /*! , shard */"
 ADD: Final = (
-    "INSERT INTO bucket_usage (bucket_id, slot, objects, bytes, part_bytes, snapshot_bytes) "
-    "SELECT ?, ?, ? * (document >= ?), ? * (document >= ?), ? * (document >= ?), ? * (document >= ?) "
+    f"INSERT INTO bucket_usage (bucket_id, slot, objects, bytes, part_bytes, snapshot_bytes{_SHARD}) "
+    f"SELECT ?, ?, ? * (document >= ?), ? * (document >= ?), ? * (document >= ?), ? * (document >= ?){_SHARD} "
     "FROM note WHERE name = ? "
     "ON CONFLICT (bucket_id, slot) DO UPDATE SET objects = objects + excluded.objects, bytes = bytes + excluded.bytes, "
     "part_bytes = part_bytes + excluded.part_bytes, snapshot_bytes = snapshot_bytes + excluded.snapshot_bytes"
