@@ -8,6 +8,7 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import gevent
+import gevent.event
 import pytest
 
 from app.adapters.metadata import mysql
@@ -299,6 +300,32 @@ class Faults:
             with suppress(StoreError):
                 zapfs.gc.run(hurry=True)
             zapfs.later(QUARANTINE_S + 1)
+
+
+@pytest.mark.parametrize(("arrivals", "checks"), [([0.0] * 8, 1), ([0.0, 0.05, 0.15, 0.2], 2)])
+def test_operations_that_arrive_together_share_a_slow_check(site: JobServer, monkeypatch, arrivals, checks) -> None:
+    now = 0.0
+    database = site.store.verify_against(lambda: DatabaseMark(ID), lambda: now, 0)
+    database.ensure_id(ID)
+    verify = database._verify
+    responds = gevent.event.Event()
+    begun = []
+
+    def verify_slowly(partition: int) -> None:
+        nonlocal now
+        begun.append(partition)
+        responds.wait()
+        verify(partition)
+        now += 1
+
+    monkeypatch.setattr(database, "_verify", verify_slowly)
+    operations = []
+    for now in arrivals:  # noqa: B007 -- the clock reads it
+        operations.append(gevent.spawn(database.run, 0, lambda _: None, str))
+        gevent.sleep(0)
+    responds.set()
+    gevent.joinall(operations, raise_error=True)
+    assert len(begun) == checks
 
 
 FAULTS: dict[str, Callable] = {

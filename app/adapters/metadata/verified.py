@@ -432,18 +432,21 @@ class VerifiedDatabase(_VerifiedPartition):
         return run(on_checked_connection)
 
     def _verify_once(self, partition: int, check: _ShardCheck) -> None:
-        """Callers that arrive together share a check. One that is slow or fails is of no use to the others."""
-        if check.running is not None:
-            check.running.wait(max(0.0, check.running_until - self._monotonic()))
-            if self._monotonic() >= check.valid_until:
+        """Callers that arrive together share a check, even a slow one: their own would slow a busy database further.
+        One that hangs or fails is of no use to the others."""
+        arrived = self._monotonic()
+        if check.running is not None and arrived < check.running_until:
+            check.running.wait(limits.SQL_PROBE_SECONDS_MAX)
+            if arrived >= check.valid_until:
                 self._verify(partition)
             return
         check.running = ended = Event()
-        check.running_until = self._monotonic() + limits.POSITION_CHECK_SECONDS
+        check.running_until = arrived + limits.POSITION_CHECK_SECONDS
         try:
             self._verify(partition)
         finally:
-            check.running = None
+            if check.running is ended:
+                check.running = None
             ended.set()
 
 
