@@ -14,6 +14,7 @@ from botocore.exceptions import ClientError
 from pymysql.cursors import SSCursor
 
 from app.adapters.metadata import mysql
+from app.adapters.metadata.mysql_connection import prepare_session
 from app.adapters.metadata.mysql_dump import query
 from app.adapters.metadata.mysql_errors import ShardedKeyspace
 from app.adapters.metadata.mysql_replicas import observe_database
@@ -41,6 +42,21 @@ def test_a_connection_that_addresses_no_shard_of_a_sharded_keyspace_is_rejected(
 def test_a_url_that_names_a_shard_or_a_replica_is_rejected(suffix: str) -> None:
     with pytest.raises(Unavailable, match=r"without a shard or tablet type|no healthy tablet"):
         mysql.MysqlStore(shards.shared_url() + suffix, 1)
+
+
+def test_the_shards_are_listed_while_other_sessions_set_their_variables() -> None:
+    address = mysql.parse_mysql_url(sql_server.shared().url())
+
+    def prepare_repeatedly() -> None:
+        with closing(mysql.connect(address)) as connection:
+            for _ in range(100):
+                prepare_session(connection, address)
+
+    def list_repeatedly() -> None:
+        for _ in range(50):
+            assert [shard.name for shard in mysql.list_shards(address)] == ["0"]
+
+    gevent.joinall([gevent.spawn(work) for work in [prepare_repeatedly, list_repeatedly] * 4], raise_error=True)
 
 
 def test_every_shard_is_migrated(monkeypatch, tmp_path: Path) -> None:

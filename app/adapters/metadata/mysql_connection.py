@@ -168,7 +168,10 @@ def prepare_session(connection: Connection, address: MysqlAddress) -> None:
             _prepare_for_partitions(connection)
         elif not greets_as_vitess(connection):
             require_unsharded(connection, address.database)
-        del server["collation_connection"]  # that of a pooled connection; the columns have their own collations
+            # This connection only inspects the keyspace. vtgate skips a SET that seems to change nothing, and may
+            # get that result from the identical query of another session.
+            server = {name: value for name, value in server.items() if name not in _SESSION_VARIABLES}
+        server.pop("collation_connection", None)  # that of a pooled connection; the columns have their own collations
     _check_server(server)
     connection.checked_variables = tuple(server)
     connection.is_mariadb = _is_mariadb(server)
