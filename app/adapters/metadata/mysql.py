@@ -181,6 +181,7 @@ class Pipeline:
         self._add(f"USE `{keyspace}`")
         listed = self._add(SHOW_SHARDS, SHOW_SHARDS)
         self._add(self._use_target())
+        self.send()  # a full pipeline has sent only the list, and the connection would then address no partition
         if self.shard.name not in shard_names(listed, keyspace):
             raise ShardUnreachable(f"Vitess has replaced shard {self.shard.name} of the metadata database")
 
