@@ -47,6 +47,7 @@ def start_binding(
     running.at_end(binding.remember_last)
     if database.shards()[0].name:  # Vitess can divide a single shard at any time
         running.run_every("shards", limits.POSITION_REMEMBER_SECONDS, binding.shards.check).run_now()
+        running.run_every("shard positions", limits.POSITION_REMEMBER_SECONDS, binding.check_others)
         running.at_end(binding.shards.close)
     return binding
 

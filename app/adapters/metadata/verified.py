@@ -371,6 +371,7 @@ class VerifiedDatabase(_VerifiedPartition):
         if not db.shard.first and (found.database_id != expected.database_id or not found.position):
             return
         if not db.shard.first and found.position < expected.position:
+            db.partition = 0
             db.execute("REPLACE INTO write_position (slot, changes) VALUES (?, ?)", (MISSED_SLOT, expected.position))
         else:
             for partition in partitions.lagging(expected, found.position)[:1]:

@@ -74,21 +74,6 @@ class DatabaseBinding:
             self._cluster.submit(BindDatabase(new_id().hex(), self._database.ensure_id(new_id().hex())))
         if not self._cluster.state().database_id:
             return
-        try:
-            self._check_first()
-        finally:  # their positions matter most while the first shard is down
-            self._check_others()
-
-    def _check_others(self) -> None:
-        checked = self._database.verify_others()
-        refusals = {str(error) for error in checked.errors.values() if isinstance(error, WrongDatabase)}
-        for refusal in sorted(refusals - self._refused_shards):
-            self._hooks.log("error", "database refused", refusal)
-        self._refused_shards = refusals
-        if checked.mark.partitions:
-            self._remember(checked.mark)
-
-    def _check_first(self) -> None:
         if self._database.is_acceptance_requested():
             self._accept_restored()
         try:
@@ -103,12 +88,22 @@ class DatabaseBinding:
         self._remember(mark)
         self._database.prepare_partitions()
 
+    def check_others(self) -> None:
+        """As `check`, for the shards other than the first, whose failure must not delay this. Raises StoreError."""
+        checked = self._database.verify_others()
+        refusals = {str(error) for error in checked.errors.values() if isinstance(error, WrongDatabase)}
+        for refusal in sorted(refusals - self._refused_shards):
+            self._hooks.log("error", "database refused", refusal)
+        self._refused_shards = refusals
+        if checked.mark.database_id and checked.mark.partitions:
+            self._remember(checked.mark)
+
     def remember_last(self) -> None:
         """At shutdown: remember the changes since the last `check`. Raises StoreError."""
         if self._current.database_id:
             with suppress(WrongDatabase):
                 self._remember(self._database.verify())
-            self._check_others()
+            self.check_others()
 
     def record(self) -> None:
         """Record a position that has advanced in the control state, unless any gateway did so within

@@ -18,7 +18,7 @@ THREE = parse_shards(["-80", "80-c0", "c0-"])
 
 
 class Keyspace:
-    """`faults`: by shard name, what happens before each operation."""
+    """Shards in memory. `faults`: by shard name, what happens before each operation."""
 
     def __init__(self) -> None:
         self.serving = TWO
