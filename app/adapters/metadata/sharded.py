@@ -13,6 +13,8 @@ from itertools import chain
 from operator import attrgetter
 from typing import Any, Final, Self, TypeVar
 
+import gevent
+
 from app.adapters.metadata import (
     background,
     bucket_names,
@@ -36,7 +38,7 @@ from app.core import limits
 from app.core.backup.holds import BLOB_QUEUE
 from app.core.cluster import ClusterState
 from app.core.cluster.database import DatabaseMark
-from app.core.errors import Missing, Unavailable
+from app.core.errors import Missing, StoreError, result_or_error
 from app.core.garbage_collection import ExpiredBlob
 from app.core.model import (
     BlobId,
@@ -216,12 +218,15 @@ class ShardedStore(SqlStore):
         return bucket
 
     def _look_up_bucket(self, name: str) -> Bucket:
-        try:
-            partition = self._database.read(bucket_names.find, name)
-        except Unavailable:  # the buckets of the other shards remain available
+        """While the first shard fails or is waited for, the buckets of the others remain available."""
+        lookup = gevent.spawn(result_or_error, lambda: self._database.read(bucket_names.find, name))
+        lookup.join(limits.SHARD_PROBE_WAIT_SECONDS)
+        if not lookup.ready() or isinstance(lookup.value, StoreError):
             for bucket in self._ask(buckets.get, name, scope=_beyond(self._partitions.shard_of(0))).results.values():
                 return bucket
-            raise
+        partition = lookup.get()
+        if isinstance(partition, StoreError):
+            raise partition
         if partition is None:
             raise Missing("the bucket does not exist")
         return self._in(partition).read(buckets.get, name)
