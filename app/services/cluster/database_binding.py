@@ -3,7 +3,7 @@
 Runs in the agent process of every gateway. The rules are in app/core/cluster/database.py. Manual: docs/database.md.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -124,15 +124,18 @@ class DatabaseBinding:
         """Make a refused database the cluster's, and pause garbage collection. Raises CommandRefused, StoreError."""
         if not self._cluster.state().database_id:
             raise CommandRefused("InvalidInput", "The cluster has no database yet; the first gateway binds its own.")
-        with suppress(WrongDatabase):
+        shards = self._database.shards()
+        errors = dict(self._database.verify_others().errors)
+        try:
             mark = self._database.verify()
-            errors = self._database.verify_others().errors.values()
-            if not any(isinstance(error, WrongDatabase) for error in errors):
-                for error in errors:
-                    raise error
-                return Acceptance(False, mark)
-            return Acceptance(True, self._accept("an empty or older shard was accepted"))
-        self._require_no_other_users()
+        except WrongDatabase as error:
+            errors[shards[0]] = error
+        for failure in errors.values():
+            if not isinstance(failure, WrongDatabase):
+                raise failure
+        if not errors:
+            return Acceptance(False, mark)
+        self._require_no_other_users([shard.name for shard in errors if not shard.is_whole])
         return Acceptance(True, self._accept("an empty, older or foreign database was accepted"))
 
     def require_bound(self) -> None:
@@ -170,14 +173,14 @@ class DatabaseBinding:
         else:
             self._accept(RESTORED_DATABASE)
 
-    def _require_no_other_users(self) -> None:
+    def _require_no_other_users(self, refused_shards: Collection[str]) -> None:
         """Without managers the other gateways are unknown, and the operator decides. Raises CommandRefused."""
         for remaining_s in range(int(SETTLE_SECONDS), -1, -1):
             others = self._hooks.other_gateways()
-            if others is None or not others.serving:
+            if others is None or not (users := others.users_of(refused_shards)):
                 break
             if others.is_settled or not remaining_s:
-                text = f"The cluster's current database is in use by {', '.join(others.serving)}."
+                text = f"The cluster's current database is in use by {', '.join(users)}."
                 raise CommandRefused("InvalidInput", f"{text} To replace it by this one, stop those gateways first.")
             self._hooks.sleep(1)
         if foreign_incarnation_reason(self._database.find(), self._cluster.state()):

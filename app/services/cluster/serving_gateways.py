@@ -1,12 +1,14 @@
 """Finds the other gateways that serve a database. A gateway on a copy of it must neither stop them nor delete data."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
+from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from app.core.cluster.database import ACCEPT_COMMAND
 from app.core.errors import Unavailable
 from app.core.limits import HEARTBEAT_SECONDS, HEARTBEAT_SECONDS_MAX, NODE_NAME_CHARS_MAX
 from app.core.placement.cluster_map import NodeHealth, NodeReport
+from app.core.placement.database_report import REFUSED
 from app.ports.cluster_database import ClusterDatabase
 
 SETTLE_SECONDS: Final = HEARTBEAT_SECONDS_MAX + 2 * HEARTBEAT_SECONDS
@@ -22,11 +24,19 @@ _COPY: Final = (
 class OtherGateways(NamedTuple):
     """The other gateways that use a database. `has_same_address`: one of them has this gateway's database address.
 
-    `is_settled`: the result has lasted too long to come from outdated or missing heartbeats."""
+    `is_settled`: the result has lasted too long to come from outdated or missing heartbeats. `refused_shards`: by
+    gateway, the shards that it refuses while it serves the others."""
 
     serving: tuple[str, ...]
     is_settled: bool
     has_same_address: bool = False
+    refused_shards: Mapping[str, frozenset[str]] = MappingProxyType({})
+
+    def users_of(self, shards: Collection[str]) -> list[str]:
+        """Those that may have a current copy of any of these shards; all of them if the database is not sharded."""
+        return [
+            name for name in self.serving if not shards or not self.refused_shards.get(name, frozenset()) >= {*shards}
+        ]
 
 
 class ServingGateways:
@@ -59,9 +69,7 @@ class ServingGateways:
             return None
         reports = (one.report for one in health.values() if one.up and one.report and not self._is_own(one.report))
         serving = {
-            one.node_id: one.database
-            for one in reports
-            if one.role == "metadata" and (one.uses_database or not one.unready)
+            one.node_id: one for one in reports if one.role == "metadata" and (one.uses_database or not one.unready)
         }
         now_s = self._monotonic()
         if bool(serving) != self._any_serving or now_s - self._last_s > HEARTBEAT_SECONDS_MAX:
@@ -69,8 +77,16 @@ class ServingGateways:
         self._last_s = now_s
         needed_s = SETTLE_SECONDS if serving else _QUIET_SECONDS
         return OtherGateways(
-            tuple(sorted(serving)), now_s - self._since_s >= needed_s, self._database in serving.values()
+            tuple(sorted(serving)),
+            is_settled=now_s - self._since_s >= needed_s,
+            has_same_address=any(report.database == self._database for report in serving.values()),
+            refused_shards={name: _refused_shards(report) for name, report in serving.items()},
         )
+
+
+def _refused_shards(report: NodeReport) -> frozenset[str]:
+    shards = report.database_report.shards if report.database_report else ()
+    return frozenset(shard.name for shard in shards if shard.state == REFUSED)
 
 
 class SharedDatabaseCheck:
