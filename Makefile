@@ -135,6 +135,7 @@ vitess: $(TEST) ## test on two Vitess shards, and across a Reshard; needs Go (bu
 	ZAPFS_TESTS_ON=vitess $(BIN)/python -m pytest -n 0 -k 'test_vitess or test_mysql_locks or shards' \
 		tests/contract/test_vitess.py tests/contract/test_mysql_locks.py tests/contract/test_metadata_*.py
 	ZAPFS_TESTS_ON=vitess ZAPFS_TESTS_SHARDED=1 $(BIN)/python -m pytest -n 0 tests/integration
+	$(BIN)/python -m tests.chaos.resharding
 
 s3-tests: $(TEST) ## run ceph/s3-tests against a temporary server: make s3-tests SUITE=path/to/checkout
 	$(BIN)/python -m tests.integration.s3_tests $(SUITE)

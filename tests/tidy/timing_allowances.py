@@ -13,6 +13,8 @@ FIXED_SLEEPS = {
     "tests/chaos/disk_pairs.py": 2,
     "tests/chaos/disks.py": 2,
     "tests/chaos/mounted_disks.py": 2,
+    "tests/chaos/resharding/clients.py": 3,
+    "tests/chaos/resharding/run.py": 3,
     "tests/chaos/sick/run.py": 3,
     "tests/chaos/sites/run.py": 1,
     "tests/chaos/test_chunk_kill.py": 1,

@@ -82,8 +82,15 @@ def rows(cluster: ClusterUnderTest) -> tuple[frozenset[bytes], Mapping[bytes, in
             return frozenset(row[0] for row in file.execute(live)), dict(file.execute(waiting))
         finally:
             file.close()
-    with mysql.cursor(mysql.parse_mysql_url(url)) as cursor:
-        cursor.execute(live)
-        living = frozenset(bytes(row[0]) for row in cursor.fetchall())
-        cursor.execute(waiting)
-        return living, {bytes(row[0]): row[1] for row in cursor.fetchall()}
+    address = mysql.parse_mysql_url(url)
+    living: set[bytes] = set()
+    due_ms: dict[bytes, int] = {}
+    for shard in mysql.list_shards(address):
+        with mysql.cursor(address.of_shard(shard)) as cursor:
+            if cursor.connection.is_vitess:
+                cursor.execute("SET workload = OLAP")  # no limit on the number of rows
+            cursor.execute(live)
+            living |= {bytes(row[0]) for row in cursor.fetchall()}
+            cursor.execute(waiting)
+            due_ms |= {bytes(row[0]): row[1] for row in cursor.fetchall()}
+    return frozenset(living), due_ms
