@@ -21,6 +21,7 @@ from app.services.s3.multipart import UploadTarget
 from app.services.s3.objects import ReadSelection
 from app.services.storage.storage_classes import SINGLE_MACHINE_OPTIONS, ContentOptions, ProfileSelector
 from tests.support.in_process_server import BytesBody
+from tests.support.metadata_values import version
 from tests.support.storage.chunk_stores import payload_of
 from tests.support.storage.memory_cluster import placed
 from tests.support.storage.profiles import COLD, LENGTH, Cluster, several
@@ -128,7 +129,9 @@ def test_on_a_single_machine_there_are_no_profiles() -> None:
         == SINGLE_MACHINE_OPTIONS
         == ContentOptions(0, limits.INLINE_BYTES_MAX)
     )
-    assert SINGLE_MACHINE_OPTIONS.is_satisfied_by([ChunkEntry(bytes(32), bytes(16), 1)])
+    source = version(b"key", bytes(16), 1, bucket.bucket_id)
+    assert SINGLE_MACHINE_OPTIONS.is_satisfied_by(source, [ChunkEntry(bytes(32), bytes(16), 1)])
+    assert not ContentOptions(partition=9).is_satisfied_by(source, [])
 
 
 def test_a_cluster_without_a_profile_for_standard_is_unavailable() -> None:
