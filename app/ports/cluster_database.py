@@ -83,5 +83,6 @@ class ClusterDatabase(Protocol):
         """In one transaction: pause garbage collection, give a database without an id the cluster's, and move it to an
         era above every position known here. A copy of a cluster also claims and isolates it. Returns its new mark.
 
-        Every shard must respond. Raises WrongDatabase if one has the partitions of another shard or database."""
+        Every shard must respond. Raises WrongDatabase if one has the partitions of another shard or database,
+        or if two have a bucket of the same name."""
         ...

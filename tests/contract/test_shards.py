@@ -386,6 +386,21 @@ class TestAcceptance:
         with pytest.raises(Conflict):
             new_bucket(site.store, "far")
 
+    def test_a_shard_is_not_accepted_while_another_has_a_bucket_of_the_same_name(self, site: JobServer) -> None:
+        faults = Faults(site)
+        newer = table_rows(faults.url, FIRST)
+        load_rows(faults.url, FIRST, {})
+        faults.mark = faults.database.accept(Pause("accepted", 1))
+        second = Bucket(in_partition(site.zapfs.sources.new_id(), 201), "near", OWNER.canonical_id, 1)
+        site.store.bucket_create(second)
+        load_rows(faults.url, FIRST, newer)
+        with pytest.raises(WrongDatabase, match="shards -40 and 40- each have a bucket named near"):
+            faults.database.accept(Pause("accepted", 1))
+        site.store._named.clear()
+        site.store.bucket_delete(site.store.bucket_get("near").bucket_id)
+        faults.mark = faults.database.accept(Pause("accepted", 1))
+        assert list(site.contents("near")) == ["new", "old"]
+
     def test_a_swapped_shard_is_not_accepted(self, site: JobServer) -> None:
         faults = Faults(site)
         with faults.replaced(FIRST, faults.older[SECOND]), pytest.raises(WrongDatabase, match="its own database"):

@@ -10,6 +10,7 @@ from typing import Final
 
 from app.adapters.metadata import background, buckets
 from app.adapters.metadata.database import FOR_UPDATE, SqlSession
+from app.adapters.metadata.row_sets import execute_for, rows_of
 from app.core.errors import Conflict
 from app.core.model import Bucket
 from app.core.partitions import FIRST_SPREAD, partition_of, spread_partition
@@ -61,6 +62,13 @@ def spread_buckets(db: SqlSession, after: bytes, limit: int) -> list[tuple[bytes
     result = db.execute(statement, (max(after, bytes([FIRST_SPREAD])), limit))
     db.require_shard()
     return result.fetchall()
+
+
+def in_use(db: SqlSession, names: Sequence[str]) -> list[str]:
+    """Those of these names that a bucket of the session's shard has."""
+    results = execute_for(db, "SELECT name FROM bucket WHERE name IN ({keys})", names)
+    db.require_shard()
+    return [name for (name,) in rows_of(results)]
 
 
 def restore(db: SqlSession, existing: Sequence[tuple[bytes, str]]) -> None:

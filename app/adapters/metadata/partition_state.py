@@ -88,7 +88,7 @@ def identify(db: SqlSession, identity: PartitionIdentity) -> None:
 
 
 def begin_era(db: SqlSession, identity: PartitionIdentity) -> None:
-    """Give the partitions of the session's shard a later era, from which their changes are counted anew."""
+    """Give the partitions of the session's shard a later era, from which their changes are counted again."""
     identify(db, identity)
     db.execute("DELETE FROM partition_position")
 

@@ -4,7 +4,9 @@ The first shard is always written last, so an interrupted procedure is repeated.
 Manual: docs/internals/sharding.md.
 """
 
+from collections import Counter
 from collections.abc import Callable
+from itertools import chain
 
 from app.adapters.metadata import bucket_names, partition_state
 from app.adapters.metadata.database import Partitions, SqlSession
@@ -42,16 +44,37 @@ def find_own_shards(partitions: Partitions, database_id: str) -> list[FoundShard
     return found
 
 
+def require_distinct_names(partitions: Partitions) -> None:
+    """Raises WrongDatabase if two shards have a bucket of one name, as when a name was used again while the shard that
+    had it was an older copy. Gateways would serve either, and backups could not be restored."""
+
+    def check(page: list[tuple[bytes, str]]) -> None:
+        names = [name for _, name in page]
+        asked = partitions.on_each(lambda shard: partitions.database(shard.first).read(bucket_names.in_use, names))
+        counts = Counter(chain(*asked.all()))
+        for name in (name for name, count in counts.items() if count > 1):
+            shards = " and ".join(shard.name for shard, found in asked.results.items() if name in found)
+            raise WrongDatabase(
+                f"the shards {shards} each have a bucket named {name}. Copy the objects of the one that is served now "
+                "to another bucket, and delete it"
+            )
+
+    _for_spread_buckets(partitions, check)
+
+
 def restore_names(partitions: Partitions) -> None:
     """Enter the names of all buckets in the first shard, which may be older than the others."""
+    _for_spread_buckets(partitions, lambda page: partitions.database(0).change(bucket_names.restore, page))
 
-    def restore(shard: Shard) -> None:
+
+def _for_spread_buckets(partitions: Partitions, handle: Callable[[list[tuple[bytes, str]]], object]) -> None:
+    def walk(shard: Shard) -> None:
         after = b""
         while page := partitions.database(shard.first).read(bucket_names.spread_buckets, after, SWEEP_ROWS):
-            partitions.database(0).change(bucket_names.restore, page)
+            handle(page)
             after = page[-1][0]
 
-    partitions.on_each(restore).all()
+    partitions.on_each(walk).all()
 
 
 def begin_era(partitions: Partitions, identity: PartitionIdentity) -> None:

@@ -4,7 +4,7 @@ The totals cover the rows up to a position, which `count_step` advances through 
 its changes only for rows that are covered. The totals are the slots of a reserved id in `bucket_usage`, so they need no
 schema migration. The caller begins and commits the transaction. Manual: docs/internals/background.md, Accounting.
 
-Each shard has a position and an id of its own, named after its partitions. A new shard therefore counts its rows anew.
+Each shard has a position and an id of its own, named after its partitions. A new shard therefore counts its rows again.
 """
 
 from itertools import zip_longest

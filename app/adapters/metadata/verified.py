@@ -274,6 +274,7 @@ class VerifiedDatabase(_VerifiedPartition):
         first = self.find()
         database_id = first.database_id or known.database_id
         eras = [found.era() for found in shard_identity.find_own_shards(self._partitions, database_id)]
+        shard_identity.require_distinct_names(self._partitions)
         era = next_era(max(known.position, first.position, first.missed, *eras))
         self._database.change(background.note_put, PAUSE_NOTE, pause.encode())  # before any shard is used again
         shard_identity.restore_names(self._partitions)
