@@ -166,8 +166,9 @@ def prepare_session(connection: Connection, address: MysqlAddress) -> None:
         if address.shard:
             connection.keyspace = address.keyspace
             _prepare_for_partitions(connection)
-        elif not greets_as_vitess(connection):
-            require_unsharded(connection, address.database)
+        else:
+            if not greets_as_vitess(connection):
+                require_unsharded(connection, address.database)
             # This connection only inspects the keyspace. vtgate skips a SET that seems to change nothing, and may
             # get that result from the identical query of another session.
             server = {name: value for name, value in server.items() if name not in _SESSION_VARIABLES}
