@@ -605,9 +605,10 @@ class MetadataStore(SnapshotStore, Protocol):
     def tasks_add(self, queue: str, tasks: Sequence[Task]) -> None:
         """Queue tasks, except those whose ids are queued."""
 
-    def tasks_due(self, queue: str, now_ms: int, limit: int) -> list[Task]:
-        """Due tasks, the longest waiting first. They stay queued until `tasks_done`. Events and moves to tiers are
-        returned even while a shard fails, if the others have any."""
+    def tasks_due(self, queue: str, now_ms: int, limit: int, *, is_hint: bool = False) -> list[Task]:
+        """Due tasks, the longest waiting first. They stay queued until `tasks_done`.
+
+        `is_hint`: nothing is concluded from the absence of a task, so a shard that fails is left out."""
 
     def tasks_get(self, queue: str, task_ids: Sequence[bytes]) -> list[Task]:
         """Those of these tasks that are queued."""
@@ -623,7 +624,8 @@ class MetadataStore(SnapshotStore, Protocol):
     ) -> tuple[set[str], set[str]]:
         """Those of these prefixes that start the name of a queue with a task, and the name of a note. One statement.
 
-        `is_hint`: the result only wakes jobs, so the database need not be verified as the cluster's."""
+        `is_hint`: the result only wakes jobs, so the database need not be verified as the cluster's, and a shard
+        that fails is left out."""
 
     def tasks_done(self, queue: str, task_ids: Sequence[bytes]) -> None: ...
 

@@ -229,7 +229,7 @@ class EventDelivery:
             now_ms = self._sources.now_ms()
             if now_ms < self._left_ms + _LEFT_MS:
                 break
-            due = self._store.tasks_due(EVENT_QUEUE, now_ms, limits.DELIVERY_PAGE)
+            due = self._store.tasks_due(EVENT_QUEUE, now_ms, limits.DELIVERY_PAGE, is_hint=True)
             if not due or not lease.take():
                 break
             delivered += self._deliver(due, now_ms)

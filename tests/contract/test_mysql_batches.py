@@ -160,7 +160,7 @@ def test_the_statements_of_a_batch_do_not_grow_with_its_size(store, sent):
             "duplicate": lambda key: store.commit(chunked(key, entry(str(key)), uploaded=False)),
             "deletion": lambda key: store.delete_current(BUCKET, key, marker(key)),
             "part": lambda key: store.part_commit(part(started.upload_id, int(key) + 1, entry(f"part {key}"))),
-            "look-up": lambda key: store.chunks_live([entry(str(key)).chunk_id]),
+            "look-up": lambda key: store.chunks_live([entry(str(key)).chunk_id], BUCKET),
         }
         for name, write in writes.items():
             sent.clear()

@@ -11,7 +11,7 @@ from app.adapters.cluster.state_file import StateCodec
 from app.adapters.metadata import mysql
 from app.core.cluster import ClusterState, Command, Outcome, apply
 from app.core.cluster.database import recorded_mark
-from app.core.errors import CommandRefused, WrongDatabase
+from app.core.errors import CommandRefused, Unavailable, WrongDatabase
 from app.core.partitions import partition_of
 from app.core.placement.cluster_map import NodeHealth, NodeReport
 from app.core.placement.database_report import REFUSED, UNREACHABLE, UP, DatabaseReport, ShardReport
@@ -96,6 +96,13 @@ def test_an_older_shard_is_accepted_only_if_the_other_gateways_refuse_it_too(gat
     assert gateway.binding.accept().accepted
     assert [found.name for found in gateway.store.buckets_scan("", "", "", 9)] == ["bucket", "first"]
     assert not gateway.binding.accept().accepted
+
+
+def test_a_shard_that_hangs_is_given_up_after_the_time_for_a_failover(gateway: Gateway, monkeypatch) -> None:
+    monkeypatch.setattr(mysql, "SQL_RETRY_SECONDS_MAX", 0.05)
+    monkeypatch.setattr(mysql.ConnectionPool, "take", lambda _: Event().wait())
+    with gevent.Timeout(60), pytest.raises(Unavailable, match="shard 40-: no response"):
+        gateway.store.current(BUCKET, b"key")
 
 
 def test_a_bucket_is_found_while_the_first_shard_hangs(gateway: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -20,6 +20,7 @@ from app.core.errors import Conflict, Missing, S3Error, StoreError, Unavailable,
 from app.core.garbage_collection import Pause
 from app.core.model import Bucket, FoundBlob, Task, make_id
 from app.core.partitions import in_partition, partition_of
+from app.core.s3.replication import Destination, queue_name
 from app.ports.metadata import EVENT_QUEUE
 from app.services.background.pauses import read_pause
 from migrations import run
@@ -355,6 +356,20 @@ def test_a_wrong_shard_is_named_stops_only_its_buckets_and_loses_no_blob(site: J
     faults.collect_for_weeks()
     assert (site.contents(affected), site.zapfs.blob_count()) == (expected, 6)
     site.zapfs.check()
+
+
+def test_objects_move_to_their_tier_while_another_shard_is_stopped(site: JobServer) -> None:
+    faults = Faults(site)
+    site.put("cold", noise(MIB), {"x-amz-storage-class": "COLD"}, "near")
+    with faults.stopped(SECOND):
+        site.tiers.worker.step()
+        site.tiers.worker.wait()
+        assert (site.version("cold", "near").attributes.is_here, site.tiers.failures) == (False, [])
+        with pytest.raises(Unavailable):
+            site.store.tasks_due(EVENT_QUEUE, 0, 1)
+        stopped_queue = queue_name(in_partition(bytes(16), PLACES["far"]), Destination("", "near"))
+        assert site.store.tasks_due(stopped_queue, 0, 1, is_hint=True) == []
+        assert site.store.prefixes_in_use(["tier", stopped_queue], [], is_hint=True) == ({"tier"}, set())
 
 
 class TestAcceptance:

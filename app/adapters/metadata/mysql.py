@@ -302,9 +302,15 @@ class MysqlDatabase:
                 pause_s = SQL_READ_ONLY_RETRY_SECONDS
             gevent.sleep(pause_s)
 
+    def _take_in_time(self) -> Connection:
+        """On a shard that hangs, each check of a connection would wait for its own timeout."""
+        with gevent.Timeout(SQL_RETRY_SECONDS_MAX, False):
+            return self._pool.take()
+        raise Unavailable(f"no response within {SQL_RETRY_SECONDS_MAX} s")
+
     def _run_once(self, partition: int, work: Callable[[Pipeline], T]) -> T:
         """Run `work` on a connection, which is dropped if a transaction stays open, as when the greenlet is killed."""
-        connection = self._pool.take()
+        connection = self._pool.take() if self._shard.is_whole else self._take_in_time()
         session = Pipeline(connection, self._shard, partition)
         sound = False
         try:

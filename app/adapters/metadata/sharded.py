@@ -55,15 +55,14 @@ from app.core.model import (
 )
 from app.core.partitions import PARTITIONS, Shard, in_partition, partition_of, shard_column
 from app.core.placement.savings import ChunkTotals
-from app.core.s3.tiers import MOVE_QUEUE, RESTORE_QUEUE
 from app.core.snapshot_model import DataHolder, HolderCursor, Snapshot
 from app.core.space.measurements import QueuedBlobs, ReleaseSample
-from app.ports.metadata import EVENT_QUEUE, EVERY_ROW, CountCursor
+from app.ports.metadata import EVERY_ROW, CountCursor
 from app.ports.snapshots import PastCursor
+from app.runtime.telemetry.tolerated import warn_on_error
 
 T = TypeVar("T")
 
-_WORK_QUEUES: Final = (EVENT_QUEUE, MOVE_QUEUE, RESTORE_QUEUE)  # no decision depends on seeing all their due tasks
 _NAME: Final = attrgetter("name")
 
 
@@ -143,6 +142,14 @@ class ShardedStore(SqlStore):
 
     def _is_whole(self) -> bool:
         return len(self._partitions.listed) == 1
+
+    def _of_responding(self, asked: ShardResults[T]) -> list[T]:
+        """For a worker that polls for work, so that a shard that is down does not stop the work of the others."""
+        if self._is_whole():
+            return asked.all()
+        with warn_on_error("work of a shard postponed", StoreError):
+            asked.all()
+        return list(asked.results.values())
 
     def _find(
         self,
@@ -502,11 +509,11 @@ class ShardedStore(SqlStore):
     def task_amend(self, queue: str, task_id: bytes, amend: Callable[[Task], Task]) -> Task:
         return self._in(task_partition(queue, task_id)).change(background.task_amend, queue, task_id, amend)
 
-    def tasks_due(self, queue: str, now_ms: int, limit: int) -> list[Task]:
-        if queue.startswith(_WORK_QUEUES):
-            pages = _any_available(self._ask(background.tasks_due, queue, now_ms, limit))
-        else:
-            pages = self._read_queue(queue, background.tasks_due, now_ms, limit)
+    def tasks_due(self, queue: str, now_ms: int, limit: int, *, is_hint: bool = False) -> list[Task]:
+        partition = task_partition(queue)
+        scope = range(partition, partition + 1) if queue_kind(queue) is QueueKind.SINGLE else None
+        asked = self._ask(background.tasks_due, queue, now_ms, limit, scope=scope)
+        pages = self._of_responding(asked) if is_hint else asked.all()
         return _first(pages, attrgetter("due_ms", "task_id"), limit)
 
     def tasks_get(self, queue: str, task_ids: Sequence[bytes]) -> list[Task]:
@@ -532,7 +539,9 @@ class ShardedStore(SqlStore):
             database = self._partitions.database(shard.first) if is_hint else self._in(shard.first)
             return database.read(_on_whole_shard, background.prefixes_in_use, queues, () if shard.first else notes)
 
-        found = self._partitions.on_each(ask, None if any(map(is_distributed, queues)) else range(1)).all()
+        asked = self._partitions.on_each(ask, None if any(map(is_distributed, queues)) else range(1))
+        has_notes = all(shard.first for shard in asked.errors)
+        found = self._of_responding(asked) if is_hint and has_notes else asked.all()
         return set[str]().union(*(in_use for in_use, _ in found)), found[0][1]
 
     def lease_take(self, name: str, holder: str, now_ms: int, ttl_ms: int) -> bool:

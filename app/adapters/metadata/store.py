@@ -534,7 +534,7 @@ class SqlStore:
     def tasks_add(self, queue: str, tasks: Sequence[Task]) -> None:
         self._database.change(background.tasks_add, queue, tasks)
 
-    def tasks_due(self, queue: str, now_ms: int, limit: int) -> list[Task]:
+    def tasks_due(self, queue: str, now_ms: int, limit: int, *, is_hint: bool = False) -> list[Task]:
         return self._database.read(background.tasks_due, queue, now_ms, limit)
 
     def tasks_get(self, queue: str, task_ids: Sequence[bytes]) -> list[Task]:

@@ -13,6 +13,8 @@ Labels = tuple[tuple[str, str], ...]
 
 _RANKS: Final = {REFUSED: 0, UNREACHABLE: 1, UP: 2}  # worst first; any result counts more than none
 
+_CHECK_VTGATE = "no shard responds, so check vtgate and the network to it before any failover; see docs/sharding.md"
+
 
 def shards_of_cluster(gateways: Sequence[NodeReport]) -> tuple[ShardReport, ...]:
     """Each shard in the worst state that a gateway reports, with its newest measurement.
@@ -39,6 +41,7 @@ def _combined(reports: Sequence[ShardReport]) -> ShardReport:
 
 def shard_conditions(shards: Sequence[ShardReport]) -> Iterator[Condition]:
     """One for each shard that is not known to be usable."""
+    remedy = _CHECK_VTGATE if all(shard.state == UNREACHABLE for shard in shards) else ""
     for shard in shards:
         title = f"shard {shard.name} of the metadata database"
         detail = shard.detail.removeprefix(f"shard {shard.name}: ").removeprefix(f"{title}: ")
@@ -49,7 +52,7 @@ def shard_conditions(shards: Sequence[ShardReport]) -> Iterator[Condition]:
             message = cause if cause.startswith(title) else f"{title} is refused: {cause}"
             yield codes.SHARD_UNAVAILABLE(message, subject=shard.name, remedy=step[:1].lower() + step[1:])
         elif shard.state != UP:
-            yield codes.SHARD_UNAVAILABLE(f"{title} is {shard.state}: {detail}", subject=shard.name)
+            yield codes.SHARD_UNAVAILABLE(f"{title} is {shard.state}: {detail}", subject=shard.name, remedy=remedy)
 
 
 def shard_risk(shards: Sequence[ShardReport]) -> str:

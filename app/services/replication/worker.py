@@ -92,7 +92,8 @@ class Replicator:
         """Start the lane of every remote that has due tasks."""
         by_remote: dict[str, list[Route]] = {}
         store = self._deps.store
-        for route in routes(store) if store.has_tasks(QUEUE_PREFIX) else ():
+        has_tasks, _ = store.prefixes_in_use((QUEUE_PREFIX,), (), is_hint=True)
+        for route in routes(store) if has_tasks else ():
             by_remote.setdefault(route.destination.remote, []).append(route)
         for remote, own in by_remote.items():
             lane = self._lanes.get(remote)
@@ -214,7 +215,7 @@ class _Lane:
 
     def _due_tasks(self, route: Route, limit: int) -> list[Task]:
         queue = queue_name(route.bucket_id, route.destination)
-        return self._deps.store.tasks_due(queue, self._deps.sources.now_ms(), limit)
+        return self._deps.store.tasks_due(queue, self._deps.sources.now_ms(), limit, is_hint=True)
 
     def _due_loads(self) -> list[_Load]:
         """Due versions by key, from all buckets in turn."""

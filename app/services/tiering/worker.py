@@ -30,6 +30,7 @@ from app.core.errors import (
     describe_error,
 )
 from app.core.model import FOR_GOOD, Bucket, BucketId, Task, TierState, Version
+from app.core.partitions import partition_of
 from app.core.s3.headers import STANDARD
 from app.core.s3.lifecycle import LifecycleClock
 from app.core.s3.tiers import (
@@ -215,7 +216,7 @@ class TierWorker:
         return [
             (kind + storage_class, task, work)
             for kind, work in works
-            for task in self._store.tasks_due(kind + storage_class, now_ms, limit)
+            for task in self._store.tasks_due(kind + storage_class, now_ms, limit, is_hint=True)
         ]
 
     def _leave_to_others(self) -> None:
@@ -464,7 +465,10 @@ class TierWorker:
     def _bucket(self, version: Version) -> Bucket:
         """Raises Missing."""
         if version.bucket_id not in self._buckets:
-            self._buckets = {bucket.bucket_id: bucket.name for bucket in all_buckets(self._store)}
+            partition = partition_of(version.bucket_id)
+            own = next(store for shard, store in self._store.by_shard().items() if partition in shard.partitions)
+            elsewhere = {known: name for known, name in self._buckets.items() if partition_of(known) != partition}
+            self._buckets = elsewhere | {bucket.bucket_id: bucket.name for bucket in all_buckets(own)}
         name = self._buckets.get(version.bucket_id)
         if name is None:
             raise Missing("the bucket was deleted")

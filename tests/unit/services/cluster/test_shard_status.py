@@ -172,6 +172,13 @@ def test_text_shows_each_shard_and_only_root_gets_the_names_of_buckets():
     assert "photos" not in repr(visible_status(summary, shows_buckets=False))
 
 
+def test_the_next_step_names_vtgate_only_if_no_shard_responds():
+    assert ["vtgate" in found.remedy for found in shard_conditions([FIRST, STOPPED])] == [False]
+    assert ["vtgate" in found.remedy for found in shard_conditions([replace(STOPPED, name="-80"), STOPPED])] == [
+        True
+    ] * 2
+
+
 def test_unsharded_status_has_no_shards():
     assert "shards" not in status(gateway("a")).as_json()
     assert not [name for name in database_gauges(status(gateway("a")), 0) if "shard" in name]
