@@ -31,11 +31,12 @@ from app.api.admin.probes import MetricsAccess, Probes
 from app.core.auth import sigv4
 from app.core.callbacks import do_nothing
 from app.core.cluster import find_access_key_holder
-from app.core.errors import CommandRefused, Conflict, Full, Missing, S3Error, StoreError
+from app.core.errors import CommandRefused, Conflict, Full, Missing, RemoteUnavailable, S3Error, StoreError, Unavailable
 from app.core.limits import ADMIN_BODY_BYTES_MAX
 from app.core.policy.evaluation import Effect
 from app.core.typed_text import decode_text, parse_json
 from app.ports.cluster import Cluster
+from app.runtime.telemetry.tolerated import warn
 from app.services.auth.authentication import BEARER_PREFIX, BearerTokens, CredentialStore, LoginThrottle
 from app.services.auth.authorization import AuthorizationRequest, evaluate, require_allowed, with_entity_keys
 from app.services.context import Caller, ClockAndIds, RequestContext, RequestFacts, RequestTrace
@@ -48,6 +49,7 @@ _FAILED_LOGIN_CODES: Final = frozenset(
 )
 _BEARER: Final = "bearer "
 _BEARER_THROTTLE_KEY: Final = "bearer tokens"  # all bearer tokens share one throttle; no access key has this name
+_UNAVAILABLE: Final = "the database or another service is unavailable; the server log has the cause"
 _OPERATORS_ONLY: Final = "This operation requires the operator's account."
 
 
@@ -107,7 +109,7 @@ class AdminAuthenticator:
             call = AdminRequest(context, account, path_parameters, request.args, body, content)
             note_parameters(context.stages, endpoint, call)
             require_permissions(context, endpoint, account_id, path_parameters, body)
-            result = endpoint.handler(call)
+            result = _run_handler(endpoint, call)
             note_result(context.stages, endpoint, result)
             response = _to_response(endpoint, result)
             status, error = response.status_code, ""
@@ -414,6 +416,18 @@ def _no_such_path() -> Response:
 
 
 _STORE_ERROR_STATUS: Final = {Missing: 404, Conflict: 409, Full: 507}
+
+
+def _run_handler(endpoint: Endpoint, call: AdminRequest) -> object:
+    """The text of an outage names hosts, databases and shards, so it is only for those who operate the system."""
+    try:
+        return endpoint.handler(call)
+    except Unavailable as error:
+        if call.call.caller.root or endpoint.scope == SYSTEM_SCOPE or isinstance(error, RemoteUnavailable):
+            raise
+        warn("admin request failed", error)
+        error.args = (_UNAVAILABLE,)
+        raise
 
 
 def _add_error_handlers(blueprint: Blueprint, report: Callable[[BaseException], None]) -> None:
