@@ -56,7 +56,7 @@ def require_distinct_names(partitions: Partitions) -> None:
             shards = " and ".join(shard.name for shard, found in asked.results.items() if name in found)
             raise WrongDatabase(
                 f"the shards {shards} each have a bucket named {name}. Copy the objects of the one that is served now "
-                "to another bucket, and delete it"
+                "to another existing bucket, and delete it"
             )
 
     _for_spread_buckets(partitions, check)
