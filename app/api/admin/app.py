@@ -418,7 +418,7 @@ def _no_such_path() -> Response:
 _STORE_ERROR_STATUS: Final = {Missing: 404, Conflict: 409, Full: 507}
 
 
-def _run_handler(endpoint: Endpoint, call: AdminRequest) -> object:
+def _run_handler(endpoint: Endpoint, call: AdminRequest) -> BaseModel | RawResponse | None:
     """The text of an outage names hosts, databases and shards, so it is only for those who operate the system."""
     try:
         return endpoint.handler(call)
