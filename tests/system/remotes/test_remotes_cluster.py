@@ -205,7 +205,8 @@ def test_snapshots_wait_for_every_gateway_and_are_served_by_each(site: Site) -> 
 
     late = schedules_document([Schedule(3_600_000, 3_600_000, since_ms=now_ms - 3_600_000)])
     site.database(
-        "INSERT INTO bucket_config SELECT bucket_id, %s, '', %s FROM bucket WHERE name = 'undone'",
+        "INSERT INTO bucket_config (bucket_id, kind, name, document) "
+        "SELECT bucket_id, %s, '', %s FROM bucket WHERE name = 'undone'",
         SCHEDULES_CONFIG,
         late,
     )
