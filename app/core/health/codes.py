@@ -330,6 +330,34 @@ BACKUP_OUTDATED: Final = ConditionKind(
     "the newest complete backup is old",
     "run `zapfs backup create DESTINATION`, or set server_backup_to",
 )
+BACKUP_MISSING: Final = ConditionKind(
+    "backup_missing",
+    WARNING,
+    "the destination lacks the newest backup that this installation made",
+    "find out who deleted it, or whether the destination is mounted; then run `zapfs backup create`",
+    is_private=True,
+)
+BACKUP_SHRUNK: Final = ConditionKind(
+    "backup_shrunk",
+    WARNING,
+    "most data vanished or was replaced between two backups, so the previous backup is kept for a time",
+    "if that was not intended, restore from the kept backup before it is pruned; see docs/backup.md",
+    is_private=True,
+)
+BACKUP_LOCK_EXPIRING: Final = ConditionKind(
+    "backup_lock_expiring",
+    WARNING,
+    "Object Lock at the backup destination could not be renewed, and ends soon",
+    "fix the cause that `zapfs backup status` shows, then run `zapfs backup create`",
+    is_private=True,
+)
+BACKUP_PARTIAL: Final = ConditionKind(
+    "backup_partial",
+    WARNING,
+    "some data in tiers or remote sources is in no backup",
+    "include it in the backups, or protect it where it is stored; see docs/backup.md",
+    is_private=True,
+)
 BACKUP_HOLD_ENDED: Final = ConditionKind(
     "backup_hold_ended",
     WARNING,
@@ -420,6 +448,13 @@ DIRECTORY_UNCHECKED: Final = ConditionKind(
     "LDAP users cannot be checked against the directory, so leavers keep their access",
     "find the cause with `zapfs admin test-sign-in --ldap-user NAME`; until then, remove leavers with "
     "`zapfs admin user disable NAME`",
+    is_private=True,
+)
+IDENTITY_UNVERIFIED: Final = ConditionKind(
+    "identity_unverified",
+    WARNING,
+    "the directory does not show an account's state, or a policy or mapping names a group that does not exist",
+    "let the lookup account read that state, or correct the group's name; see docs/external-identity.md",
     is_private=True,
 )
 POLICY_KEY_ABSENT: Final = ConditionKind(
