@@ -393,6 +393,7 @@ groups:
           or max by (job) (
           zapfs_condition{code=~"checkpoint_failed|control_backup_failed|key_deletion_waiting|repair_paused"}
           or zapfs_condition{code=~"backup_hold_ended|recovery_file_outdated|rule_stopped|directory_unchecked"}
+          or zapfs_condition{code="directory_dn_missing"}
           or zapfs_condition{code=~"backup_not_scheduled|backup_outdated|managers_disagree|identity_unverified"}
           or zapfs_condition{code=~"backup_missing|backup_shrunk|backup_lock_expiring|backup_partial"}
           or zapfs_condition{code=~"move_blocked|conversion_incomplete|duplicate_host|foreign_device|state_rolled_back"}

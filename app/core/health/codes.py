@@ -457,6 +457,13 @@ IDENTITY_UNVERIFIED: Final = ConditionKind(
     "let the lookup account read that state, or correct the group's name; see docs/external-identity.md",
     is_private=True,
 )
+DIRECTORY_DN_MISSING: Final = ConditionKind(
+    "directory_dn_missing",
+    WARNING,
+    "a policy or mapping names an LDAP group or user that the directory does not have",
+    "replace the DN with the one that `zapfs admin test-sign-in --ldap-user NAME` shows, or remove it",
+    is_private=True,
+)
 POLICY_KEY_ABSENT: Final = ConditionKind(
     "policy_key_absent",
     INFO,
