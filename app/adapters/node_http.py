@@ -10,13 +10,11 @@ from typing import Any, Final
 from app.adapters.certificate_trust import trust_only
 from app.adapters.client_tls import client_context, context_with
 from app.core.errors import Unavailable
-from app.core.limits import KIB, REMOTE_REQUESTS_MAX
 from app.ports.nodes import HttpResponse, NodeAddress, Readable
 
 _CONNECT_SECONDS_MAX: Final = 5
 _SILENT_SECONDS_MAX: Final = 120  # copying a large object takes a while
 _NODES_KEPT: Final = 64
-_CONNECTIONS_KEPT: Final = REMOTE_REQUESTS_MAX
 
 
 def _context(address: NodeAddress) -> ssl.SSLContext:
@@ -28,8 +26,15 @@ def _context(address: NodeAddress) -> ssl.SSLContext:
 class KeptConnections:
     """app.ports.nodes.NodeHttp, on urllib3. Any number of greenlets may share one."""
 
-    def __init__(self, connect_s: float = _CONNECT_SECONDS_MAX, silent_s: float = _SILENT_SECONDS_MAX) -> None:
-        """The timeouts, in seconds, for connecting and for each read."""
+    def __init__(
+        self,
+        connect_s: float = _CONNECT_SECONDS_MAX,
+        silent_s: float = _SILENT_SECONDS_MAX,
+        *,
+        uses_proxy: bool = False,
+    ) -> None:
+        """The timeouts, in seconds, for connecting and for each read or write. `uses_proxy`: HTTPS_PROXY applies."""
+        self._uses_proxy = uses_proxy
         self._connect_s = connect_s
         self._silent_s = silent_s
         self._pools: OrderedDict[NodeAddress, Any] = OrderedDict()
@@ -57,17 +62,14 @@ class KeptConnections:
         return response
 
     def _pool(self, address: NodeAddress) -> Any:
-        import urllib3
+        from app.adapters import http_pools
 
         pool = self._pools.get(address)
         if pool is None:
-            more: dict[str, Any] = {}
-            if address.url.startswith("https:"):
-                more["ssl_context"] = _context(address)
-                more["assert_hostname"] = False if address.certificate else None
-            pool = urllib3.connectionpool.connection_from_url(
-                address.url, maxsize=_CONNECTIONS_KEPT, blocksize=256 * KIB, **more
-            )
+            context = _context(address) if address.url.startswith("https:") else None
+            proxy = http_pools.proxy_for(address.url) if self._uses_proxy else ""
+            options = {"assert_hostname": False} if context and address.certificate else {}
+            pool = http_pools.new_pool(address.url, self._silent_s, context, proxy, **options)
             self._pools[address] = pool
             while len(self._pools) > _NODES_KEPT:
                 self._pools.popitem(last=False)[1].close()

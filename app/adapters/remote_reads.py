@@ -11,15 +11,19 @@ from app.core.limits import XML_BYTES_MAX
 from app.ports.nodes import NodeAddress, NodeHttp
 from app.ports.remotes import RemoteRefusal
 
-_BUSY_STATUSES: Final = (408, 429, 500, 502, 503, 504)
+_BUSY_STATUSES: Final = (408, 429, 500, 502, 503, 504, 509)
 _BUSY_CODES: Final = ("RequestTimeout", "SlowDown", "InternalError", "OperationAborted", "ConditionalRequestConflict")
+_RATE_LIMIT_CODES: Final = (  # some providers send these with status 400 or 403
+    *("RequestRateLimitExceeded", "RequestLimitExceeded", "BandwidthLimitExceeded", "RequestThrottled"),
+    *("Throttling", "ThrottlingException", "TooManyRequests", "TooManyRequestsException"),
+)
 _CODE: Final = re.compile(rb"<Code>([^<]{1,128})</Code>")
 _MESSAGE: Final = re.compile(rb"<Message>([^<]{1,1024})</Message>")
 
 
 def is_transient(status: int, code: str) -> bool:
     """Whether an error response asks for a retry, as the AWS SDKs understand it."""
-    return status in _BUSY_STATUSES or code in _BUSY_CODES
+    return status in _BUSY_STATUSES or code in _BUSY_CODES or code in _RATE_LIMIT_CODES
 
 
 class ObjectGetter:

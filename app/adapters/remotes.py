@@ -11,6 +11,7 @@ from io import UnsupportedOperation
 from typing import Any, Final
 
 import gevent.local
+from gevent.lock import Semaphore
 
 from app.adapters.node_http import KeptConnections
 from app.adapters.remote_reads import ObjectGetter, is_transient
@@ -19,9 +20,11 @@ from app.core.auth.sigv4 import Credentials
 from app.core.cluster import ClusterState
 from app.core.cluster.remotes import Remote, rate_at
 from app.core.errors import Missing, Unavailable
+from app.core.limits import MIB
 from app.ports.nodes import NodeAddress, Readable
 from app.ports.remotes import NO_HEADERS, RemoteRefusal
 from app.runtime.tasks import Throttle
+from app.runtime.transfer_activity import report_activity
 
 _ATTEMPTS: Final = 4
 _FIRST_WAIT_S: Final = 0.25  # before the second attempt; each further wait is twice as long
@@ -52,12 +55,17 @@ class RemoteClients:
     """app.ports.remotes.Remotes."""
 
     def __init__(
-        self, state: Callable[[], ClusterState], unseal: Callable[[str, bytes], str], clocks: RemoteClocks
+        self,
+        state: Callable[[], ClusterState],
+        unseal: Callable[[str, bytes], str],
+        clocks: RemoteClocks,
+        *,
+        uses_proxy: bool = False,
     ) -> None:
         self._state = state
         self._unseal = unseal
         self._clocks = clocks
-        self._http = KeptConnections()
+        self._http = KeptConnections(uses_proxy=uses_proxy)
         self._clients = S3Clients(self._http, "us-east-1", signs_bodies=False)
         self._stores: dict[str, RemoteClient] = {}
 
@@ -94,7 +102,26 @@ class RemoteClient:
         self._getter = getter
         self._connect = connect
         self._pause = clocks.pause
-        self._throttle = Throttle(lambda: rate_at(remote.rates, clocks.minute()), clocks.monotonic, clocks.pause)
+        self._minute = clocks.minute
+        self._throttle = Throttle(lambda: rate_at(remote.rates, clocks.minute()), clocks.monotonic, self._pace)
+        self._large_body_turn = Semaphore()
+
+    def _pace(self, seconds: float) -> None:
+        """Waiting for the remote's rate limit is not a hang."""
+        report_activity()
+        self._pause(seconds)
+
+    def _await_rate(self, length: int) -> None:
+        """Large bodies take turns, because they would otherwise all wait for their sum and then be sent at once."""
+        if length <= MIB or not rate_at(self.remote.rates, self._minute()):
+            self._throttle.spend(length)
+            return
+        while not self._large_body_turn.acquire(timeout=1):
+            report_activity()
+        try:
+            self._throttle.spend(length)
+        finally:
+            self._large_body_turn.release()
 
     @cached_property
     def _client(self) -> Any:
@@ -108,7 +135,7 @@ class RemoteClient:
         body = parameters.get("Body")
         can_repeat = body is None or isinstance(body, bytes | bytearray)
         if isinstance(body, bytes | bytearray):
-            self._throttle.spend(len(body))
+            self._await_rate(len(body))
         elif body is not None:
             parameters["Body"] = _PacedBody(body, self._throttle)
         return self._repeat(lambda: self._send(operation, headers, parameters), _ATTEMPTS if can_repeat else 1)
@@ -202,6 +229,7 @@ class _ResponseBody:
     def read(self, size: int = -1, /) -> bytes:
         with _translating_errors(self._remote):
             data: bytes = self._body.read(None if size < 0 else size)
+        report_activity()
         self._throttle.spend(len(data))
         return data
 

@@ -134,6 +134,14 @@ class BackupSettings:
     backup_secret_key: str = setting(
         _CREDENTIALS, form.secret, "", "text", "Secret key for backup_access_key.", secret=True
     )
+    backup_region: str = setting(
+        _CREDENTIALS,
+        form.region,
+        "",
+        "text",
+        "Region for which requests with backup_access_key are signed, such as auto. The default is the setting region.",
+        rare=True,
+    )
     backup_interval_s: int = setting(
         (BACKUPS, ADMIN_ROLES),
         form.whole_number(1, 2_678_400),

@@ -10,6 +10,7 @@ from app.core.backup.destination import WAITING
 from app.core.callbacks import always_false, do_nothing
 from app.core.errors import DestinationOutage, StoreError, Unavailable
 from app.core.limits import BACKUP_LOCK_SECONDS
+from app.runtime.transfer_activity import on_activity
 
 T = TypeVar("T")
 OUTAGE_SECONDS_MAX: Final = BACKUP_LOCK_SECONDS // 2  # a lock is renewed with two thirds left, so it outlasts the wait
@@ -35,16 +36,25 @@ class OutageRetries:
         self._is_cancelled = is_cancelled
         self._is_known = is_known
         self._has_given_up = False
+        self._waiting_calls = 0
 
     def call(self, function: Callable[..., T], *arguments: Any) -> T:
         """Call an idempotent function until it does not raise DestinationOutage. Raises what it raises."""
         began_s, pause_s, has_waited = monotonic(), _PAUSE_SECONDS[0], False
+
+        def note_activity() -> None:
+            nonlocal began_s
+            if not has_waited:  # a slow first attempt is no outage, but retries that are always cut off must end
+                began_s = monotonic()
+
         try:
             while True:
                 try:
-                    result = function(*arguments)
+                    with on_activity(note_activity):
+                        result = function(*arguments)
                 except DestinationOutage as error:
                     self._require_patience(error, monotonic() - began_s)
+                    self._waiting_calls += not has_waited
                     has_waited = True
                     self._on_wait(f"{WAITING} ({error})")
                     self._pause(pause_s)
@@ -56,7 +66,8 @@ class OutageRetries:
             self._has_given_up |= isinstance(error, DestinationOutage) or not isinstance(error, StoreError)
             raise
         finally:
-            if has_waited:
+            self._waiting_calls -= has_waited
+            if has_waited and not self._waiting_calls:
                 self._on_wait("")
 
     def _require_patience(self, error: DestinationOutage, waited_s: float) -> None:

@@ -175,9 +175,8 @@ def backup_targets(settings: Settings) -> list[BackupTarget]:
     if settings.backup_dir is not None:
         found.append(DirectoryTarget(settings.backup_dir))
     if settings.backup_bucket:
-        address = BucketAddress(
-            settings.backup_bucket, settings.region, settings.backup_access_key, settings.backup_secret_key
-        )
+        region = settings.backup_region or settings.region
+        address = BucketAddress(settings.backup_bucket, region, settings.backup_access_key, settings.backup_secret_key)
         found.append(BucketTarget(address))
     return found
 

@@ -85,7 +85,7 @@ class BlockLookup:
         catalog, self.is_settled = self._blocks.catalog, False
         try:
             known, last = catalog.count_packs(), catalog.last_pack()
-            self._blocks.load(self._progress)
+            self._blocks.load(self._progress, only_reads=True)
             remaining = catalog.count_packs() - sum(1 for _ in catalog.packs(last)) if known else catalog.count_packs()
         except (StoreError, sqlite3.Error) as error:
             return error

@@ -6,24 +6,29 @@ complete as soon as it exists, and an interrupted backup loses only the packs th
 
 import re
 import struct
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from typing import Any, Final
+from functools import partial
+from typing import Final, NamedTuple, TypeVar
 
-import gevent
 import zstandard
 from blake3 import blake3
 
+from app.adapters.backup import combined_indexes
 from app.adapters.backup.catalog import Block, Catalog, NumberSet
+from app.adapters.backup.combined_indexes import CombinedIndexes, pack_path, read_if_intact
 from app.adapters.backup.encryption import PackEncoding, RepositoryFiles
+from app.adapters.backup.transfers import ConcurrentRequests
 from app.adapters.cluster.local import RunBlocking
 from app.core import limits
 from app.core.backup.manifests import KEY_BYTES, KeyTree
 from app.core.backup.progress import Progress
 from app.core.callbacks import do_nothing
-from app.core.errors import Corrupt, Missing, StoreError
+from app.core.errors import Corrupt, Missing, Unavailable
 from app.core.partitions import is_digest_of
+from app.runtime.telemetry.tolerated import warn_on_error
 
+Item = TypeVar("Item")
 PACK_PATH: Final = re.compile(r"packs/[0-9a-f]{2}/([0-9a-f]{32})-([1-9]\d{0,8})\.pack")
 _ENTRY: Final = struct.Struct(f">{KEY_BYTES}sII")  # key, stored length, length
 _SALT_BYTES: Final = 16  # two packs with the same blocks get different names
@@ -42,11 +47,24 @@ def encode_block(data: bytes) -> tuple[bytes, bytes, int]:
     return key_of(data), compressed if len(compressed) < len(data) else data, len(data)
 
 
+class _Span(NamedTuple):
+    """Blocks of one pack, in their order, that are read by one request."""
+
+    path: str
+    blocks: Sequence[Block]
+
+    @property
+    def size(self) -> int:
+        """Without the overhead of the last block."""
+        return self.blocks[-1].start + self.blocks[-1].stored - self.blocks[0].start if self.blocks else 0
+
+
 class BlockStore:
     """The blocks of one destination, for one run. Methods raise StoreError and sqlite3.Error.
 
     `damaged`: keys of blocks that failed verification in this run, by pack. `unreadable_packs`: those without a valid
-    index. `before_write` is called before each pack is written. `removed`: the numbers of the deleted packs."""
+    index. `before_write` is called before each pack is written, and during long transfers. `removed`: the numbers of
+    the deleted packs."""
 
     def __init__(
         self, files: RepositoryFiles, catalog: Catalog, run: RunBlocking, random: Callable[[int], bytes]
@@ -65,24 +83,31 @@ class BlockStore:
         self._blocks: dict[bytes, Block] = {}
         self._pieces: list[bytes] = []
         self._size = 0
-        self._upload: Any = None
+        self._progress = Progress()
+        self._transfers = ConcurrentRequests(files.name, self._on_transfer)
 
-    def load(self, progress: Progress, *, rereads_all: bool = False) -> None:
+    def _on_transfer(self) -> None:
+        self.before_write()
+        self._progress.advance(0)
+
+    def load(self, progress: Progress, *, rereads_all: bool = False, only_reads: bool = False) -> None:
         """Make the catalog match the packs of the destination, and the damage that verifications recorded. Of the
-        indexes that it has already, only a sample is read unless `rereads_all`."""
-        catalog, present = self.catalog, NumberSet()
-        cached = catalog.count_packs()
-        for path, size in self._files.scan("packs"):
-            if PACK_PATH.fullmatch(path):
-                number, known_size = catalog.find_pack(path)
-                is_cached = number and size == known_size and not rereads_all
-                try:
-                    if not is_cached or int.from_bytes(self._random(4)) % max(1, cached) < _REREAD_PACKS:
-                        number = self._load_pack(path, size)
-                    present.add(number)
-                except (Corrupt, Missing):
-                    self.unreadable_packs += 1
-                progress.advance(size)
+        indexes that it has already, only a sample is read unless `rereads_all`. `progress` also learns of the activity
+        of later transfers.
+
+        `only_reads`: the caller does not vouch for the packs, so copies of their indexes are sufficient."""
+        self._progress = progress
+        catalog = self.catalog
+        present = self._list_packs(rereads_all=rereads_all)
+        if only_reads:
+            with warn_on_error("combined indexes not read; reading those of the packs", Unavailable):
+                self._load_combined(present)
+        for path, size, stored in self._stored_indexes(catalog.take_unread()):
+            if number := self._load_pack(path, size, stored):
+                present.add(number)
+            else:
+                self.unreadable_packs += 1
+            progress.advance(size)
         for number, _ in catalog.packs():
             if number not in present:
                 catalog.forget_pack(number)
@@ -91,6 +116,34 @@ class BlockStore:
         for path, _ in self._files.scan(DAMAGE_FOLDER):
             self._load_damage(path.removeprefix(f"{DAMAGE_FOLDER}/"))
             progress.advance(0)
+
+    def _list_packs(self, *, rereads_all: bool) -> NumberSet:
+        """Queue the packs whose indexes must be read. Returns the numbers of the others."""
+        present = NumberSet()
+        cached = self.catalog.count_packs()
+        self.catalog.clear_unread()
+        for path, size in self._files.scan("packs"):
+            if PACK_PATH.fullmatch(path):
+                number, known_size = self.catalog.find_pack(path)
+                is_cached = number and size == known_size and not rereads_all
+                if is_cached and int.from_bytes(self._random(4)) % max(1, cached) >= _REREAD_PACKS:
+                    present.add(number)
+                    self._progress.advance(size)
+                else:
+                    self.catalog.add_unread(path, size)
+                    self._progress.advance(0)
+        return present
+
+    def _load_combined(self, present: NumberSet) -> None:
+        """Only packs that were listed count. A pack whose copy fails verification stays in the queue."""
+        for path, stored in self._combined().read(self.catalog.unread_size):
+            if (size := self.catalog.unread_size(path)) and (number := self._load_pack(path, size, stored)):
+                present.add(number)
+                self.catalog.remove_unread(path)
+                self._progress.advance(size)
+
+    def _combined(self) -> CombinedIndexes:
+        return CombinedIndexes(self._files, self._transfers, self._progress)
 
     def _load_damage(self, path: str) -> None:
         try:
@@ -106,19 +159,36 @@ class BlockStore:
         record = f"{DAMAGE_FOLDER}/{path}"
         return _split(self._encoding.decode_file(record, self._files.read(record)))
 
-    def _load_pack(self, path: str, size: int) -> int:
-        blocks, number = self._read_index(path, size), self.catalog.find_pack(path)[0]
+    def _load_pack(self, path: str, size: int, stored_index: bytes) -> int:
+        """Add a pack to the catalog, or compare it. Returns its number, or 0 if the index is not valid."""
+        try:
+            blocks = self._decode_index(path, size, stored_index)
+        except Corrupt:
+            return 0
+        number = self.catalog.find_pack(path)[0]
         if not number:
             return self.catalog.add_pack(path, size, blocks)
         self.catalog.require_index(number, blocks)
         return number
 
-    def _read_index(self, path: str, size: int) -> list[Block]:
-        match = PACK_PATH.fullmatch(path)
-        assert match is not None
-        digest, length = match[1], int(match[2]) + self._encoding.index_overhead
-        tail = self._files.read(path, size - length, length) if length <= size else b""
-        index = self._encoding.decode_index(path, size - length, tail)
+    def _stored_indexes(self, packs: Iterable[tuple[str, int]]) -> Iterator[tuple[str, int, bytes]]:
+        """Path, size and the unverified end of each pack."""
+
+        def fetch(pack: tuple[str, int]) -> bytes:
+            path, size = pack
+            length = _parse_path(path)[1] + self._encoding.index_overhead
+            return read_if_intact(self._files, path, size - length, length) if length <= size else b""
+
+        for (path, size), stored in self._transfers.read(fetch, packs):
+            self.before_write()
+            yield path, size, stored
+
+    def _decode_index(self, path: str, size: int, stored_index: bytes) -> list[Block]:
+        digest, length = _parse_path(path)
+        length += self._encoding.index_overhead
+        if not len(stored_index) == length <= size:
+            raise Corrupt(f"the index of {path} is incomplete")
+        index = self._encoding.decode_index(path, size - length, stored_index)
         if blake3(index).hexdigest(16) != digest:
             raise Corrupt(f"the index of {path} is damaged")
         blocks, start = [], 0
@@ -154,56 +224,91 @@ class BlockStore:
         """Make every block durable."""
         if self._blocks:
             self._seal()
-        self._await_upload()
+        self._transfers.flush()
 
     def close(self) -> None:
-        """Wait for a write in progress, whatever its result."""
-        if self._upload is not None:
-            self._upload.join()
+        """Wait for the writes in progress, whatever their results."""
+        self._transfers.close()
 
     def _seal(self) -> None:
         """Start writing the open pack; the next one is filled meanwhile."""
-        self._await_upload()
-        self.before_write()
         entries = (_ENTRY.pack(block.key, block.stored, block.length) for block in self._blocks.values())
         index = self._random(_SALT_BYTES) + b"".join(entries)
-        digest = blake3(index).hexdigest(16)
-        path = f"packs/{digest[:2]}/{digest}-{len(index)}.pack"
+        path = pack_path(blake3(index).hexdigest(16), len(index))
         size = self._size + len(index) + self._encoding.index_overhead
+        self.before_write()
+        self._transfers.write(partial(self._write, path, self._pieces, index))
         self.catalog.add_pack(path, size, self._blocks.values())
-        self._upload = gevent.spawn(self._write, path, self._pieces, index)
         self.written_bytes += size
         self._blocks, self._pieces, self._size = {}, [], 0
 
-    def _write(self, path: str, pieces: list[bytes], index: bytes) -> StoreError | None:
-        try:
-            pack = self._run(self._encoding.encode_pack, path, pieces, index)
-            pieces.clear()
-            self._files.write(path, pack)
-        except StoreError as error:
-            return error
-        return None
+    def _write(self, path: str, pieces: list[bytes], index: bytes) -> None:
+        pack = self._run(self._encoding.encode_pack, path, pieces, index)
+        pieces.clear()
+        self._files.write(path, pack)
 
-    def _await_upload(self) -> None:
-        if self._upload is not None:
-            error, self._upload = self._upload.get(), None
-            if error is not None:
-                raise error
+    def combine_indexes(self) -> list[str]:
+        """Copy the indexes that no combined file has, if there are many. Only adds files. Returns the paths of the
+        combined files that are obsolete. All blocks must be durable."""
+        combined = self._combined()
+        covered, obsolete = combined.survey(self._number_if_present)
+
+        def uncovered() -> Iterator[tuple[str, int]]:
+            for number, path in self.catalog.packs():
+                if number not in covered and number not in self.removed:
+                    yield path, self.catalog.find_pack(path)[1]
+
+        def verified() -> Iterator[tuple[str, bytes]]:
+            for path, size, stored in self._stored_indexes(uncovered()):
+                self._progress.advance(0)
+                if self._load_pack(path, size, stored):
+                    yield path, stored
+                else:
+                    self.unreadable_packs += 1
+
+        if sum(1 for _ in uncovered()) >= combined_indexes.PACKS_MIN:
+            combined.write(verified())
+        return obsolete
+
+    def _number_if_present(self, path: str) -> int:
+        number = self.catalog.find_pack(path)[0]
+        return 0 if number in self.removed else number
 
     def remove_pack(self, path: str) -> bool:
-        """Delete a pack and its record of damage, if its index confirms the catalog. Returns whether that freed its
-        space; `retained_bytes` counts the packs that the destination keeps as old versions."""
-        try:
-            self._load_pack(path, self.catalog.find_pack(path)[1])
-        except (Corrupt, Missing):
-            self.unreadable_packs += 1
-            return False
-        if is_retained := self._files.remove(path):
-            self.retained_bytes += self.catalog.find_pack(path)[1]
-        self.removed.add(self.catalog.find_pack(path)[0])
-        self.damaged.pop(path, None)
-        self._files.remove(f"{DAMAGE_FOLDER}/{path}")
-        return not is_retained
+        """As `remove_packs`. Returns whether that freed its space."""
+        return bool(self.remove_packs([(path, 1)], do_nothing))
+
+    def remove_packs(self, packs: Iterable[tuple[str, int]], confirm: Callable[[], object]) -> int:
+        """Delete packs and their records of damage, if their indexes confirm the catalog. `confirm` precedes each
+        deletion, and may raise. Each path comes with a number of bytes; returns their sum for the packs whose space was
+        freed. `retained_bytes` counts the packs that the destination keeps as old versions."""
+        gains: dict[str, int] = {}
+        freed = 0
+
+        def sized() -> Iterator[tuple[str, int]]:
+            for path, gain in packs:
+                gains[path] = gain
+                yield path, self.catalog.find_pack(path)[1]
+
+        def remove(path: str, number: int, size: int, gain: int) -> None:
+            nonlocal freed
+            confirm()
+            if self._files.remove(path):
+                self.retained_bytes += size
+            else:
+                freed += gain
+            self.removed.add(number)
+            self.damaged.pop(path, None)
+            self._files.remove(f"{DAMAGE_FOLDER}/{path}")
+
+        for path, size, stored in self._stored_indexes(sized()):
+            gain = gains.pop(path)
+            if number := self._load_pack(path, size, stored):
+                self._transfers.write(partial(remove, path, number, size, gain), is_large=False)
+            else:
+                self.unreadable_packs += 1
+        self._transfers.flush()
+        return freed
 
     def record_damage(self) -> None:
         """Record `damaged` at the destination, so that the next backup copies these blocks again."""
@@ -222,26 +327,70 @@ class BlockStore:
                 return data
         raise Corrupt(f"block {key.hex()} is missing or damaged")
 
+    def read_each(self, items: Iterable[Item], key_for: Callable[[Item], bytes]) -> Iterator[tuple[Item, bytes | None]]:
+        """Each item with its verified block, in order; None if no intact copy exists, or the key is empty."""
+
+        def located() -> Iterator[tuple[Item, list[_Span]]]:
+            for item in items:
+                copies = [_Span(path, [block]) for path, block in self.catalog.copies(key_for(item))]
+                yield item, copies or [_Span("", ())]
+
+        fetched = self._transfers.read(
+            lambda entry: self._fetch(entry[1][0]), located(), lambda entry: entry[1][0].size
+        )
+        for (item, (first, *others)), stored in fetched:
+            found = self._decode(first, stored)
+            for span in others:
+                found = found or self.read_from(*span)
+            yield item, found[0][1] if found else None
+
+    def read_all(self, keys: Iterable[bytes]) -> Iterator[tuple[bytes, bytes]]:
+        """Each key with its verified block, in order. Raises Corrupt if one has no intact copy."""
+        for key, data in self.read_each(keys, bytes):
+            if data is None:
+                raise Corrupt(f"block {key.hex()} is missing or damaged")
+            yield key, data
+
     def read_wanted(self) -> Iterator[list[tuple[bytes, bytes]]]:
         """Key and verified bytes of each block that the catalog wants, once, a pack at a time. Blocks without an intact
         copy are left out."""
-        for number, path in self.catalog.packs():
-            if blocks := self.catalog.wanted_in(number):
-                found = self.read_from(path, blocks)
-                self.catalog.mark_found(key for key, _ in found)
-                yield found
-                found.clear()  # the caller's loop variable must not keep one pack while the next is read
+        wanted = ((path, blocks) for number, path in self.catalog.packs() if (blocks := self.catalog.wanted_in(number)))
+        for _, _, found in self.read_packs(wanted):
+            found[:] = [(key, data) for key, data in found if not self.catalog.is_found(key)]  # by an earlier request
+            self.catalog.mark_found(key for key, _ in found)
+            yield found
+
+    def read_packs(
+        self, packs: Iterable[tuple[str, Sequence[Block]]]
+    ) -> Iterator[tuple[str, Sequence[Block], list[tuple[bytes, bytes]]]]:
+        """The arguments of `read_from`, each with its result, which is valid until the next one is requested."""
+        for span, stored in self._transfers.read(self._fetch, map(_Span._make, packs), lambda span: span.size):
+            found = self._decode(span, stored)
+            del stored
+            yield span.path, span.blocks, found
+            found.clear()  # the caller's loop variable must not keep one pack while the next is read
 
     def read_from(self, path: str, blocks: Sequence[Block]) -> list[tuple[bytes, bytes]]:
         """Key and bytes of those blocks that are intact, by one request. `blocks`: of one pack, in their order."""
-        start, end = blocks[0].start, blocks[-1].start + blocks[-1].stored + self._encoding.block_overhead
+        span = _Span(path, blocks)
+        return self._decode(span, self._fetch(span))
+
+    def _fetch(self, span: _Span) -> bytes | None:
+        """None if the pack does not exist."""
+        if not span.blocks:
+            return None
         try:
-            span = self._files.read(path, start, end - start)
+            return self._files.read(span.path, span.blocks[0].start, span.size + self._encoding.block_overhead)
         except Missing:
-            return []
+            return None
         except Corrupt:
-            span = b""
-        found: list[tuple[bytes, bytes]] = self._run(_decode_blocks, self._encoding, path, memoryview(span), blocks)
+            return b""
+
+    def _decode(self, span: _Span, stored: bytes | None) -> list[tuple[bytes, bytes]]:
+        if stored is None:
+            return []
+        path, blocks = span
+        found: list[tuple[bytes, bytes]] = self._run(_decode_blocks, self._encoding, path, memoryview(stored), blocks)
         if len(found) < len(blocks):
             self.damaged.setdefault(path, set()).update({block.key for block in blocks} - {key for key, _ in found})
         return found
@@ -249,14 +398,15 @@ class BlockStore:
     def walk(self, tree: KeyTree, on_node: Callable[[bytes], object] = do_nothing) -> Iterator[list[bytes]]:
         """The keys of a list in their order, some at a time. `on_node` gets the key of each block of the tree itself.
         Raises Corrupt."""
-        root = bytes.fromhex(tree.root)
-        on_node(root)
-        keys = _split(self.read(root)[1:])
-        if tree.depth == 1:
-            yield keys
-        else:
-            for key in keys:
-                yield from self.walk(KeyTree(key.hex(), tree.depth - 1), on_node)
+        return self._walk([bytes.fromhex(tree.root)], tree.depth, on_node)
+
+    def _walk(self, nodes: list[bytes], depth: int, on_node: Callable[[bytes], object]) -> Iterator[list[bytes]]:
+        for key, node in self.read_all(nodes):
+            on_node(key)
+            if depth == 1:
+                yield _split(node[1:])
+            else:
+                yield from self._walk(_split(node[1:]), depth - 1, on_node)
 
 
 class KeyTreeWriter:
@@ -290,6 +440,13 @@ class KeyTreeWriter:
         key = key_of(node)
         self._blocks.put(key, node, len(node))
         return key
+
+
+def _parse_path(path: str) -> tuple[str, int]:
+    """The hash and the length of a pack's index."""
+    match = PACK_PATH.fullmatch(path)
+    assert match is not None
+    return match[1], int(match[2])
 
 
 def _split(keys: bytes) -> list[bytes]:

@@ -24,6 +24,7 @@ CREATE INDEX IF NOT EXISTS {0}.block_by_pack ON block (pack, start);
 """
 _SCHEMA: Final = """
 CREATE TABLE damaged (id INTEGER PRIMARY KEY);
+CREATE TABLE unread (path TEXT PRIMARY KEY, size INTEGER) WITHOUT ROWID;
 CREATE TABLE wanted (key BLOB PRIMARY KEY, found INTEGER DEFAULT 0) WITHOUT ROWID;
 CREATE TABLE position (key BLOB, number INTEGER, PRIMARY KEY (key, number)) WITHOUT ROWID;
 CREATE TABLE pending (
@@ -128,6 +129,26 @@ class Catalog:
     def find_pack(self, path: str) -> tuple[int, int]:
         """Number and size of a pack; zeros for an unknown one."""
         return self._db.execute("SELECT number, size FROM pack WHERE path = ?", (path,)).fetchone() or (0, 0)
+
+    def add_unread(self, path: str, size: int) -> None:
+        """Queue a pack whose index is to be read."""
+        self._db.execute("INSERT OR REPLACE INTO unread VALUES (?, ?)", (path, size))
+
+    def unread_size(self, path: str) -> int:
+        """The size of a queued pack; 0 for any other."""
+        return int((self._db.execute("SELECT size FROM unread WHERE path = ?", (path,)).fetchone() or (0,))[0])
+
+    def remove_unread(self, path: str) -> None:
+        self._db.execute("DELETE FROM unread WHERE path = ?", (path,))
+
+    def clear_unread(self) -> None:
+        self._db.execute("DELETE FROM unread")
+
+    def take_unread(self) -> Iterator[tuple[str, int]]:
+        """Path and size of the queued packs, which leave the queue."""
+        while row := self._db.execute("SELECT path, size FROM unread ORDER BY path LIMIT 1").fetchone():
+            self.remove_unread(row[0])
+            yield row
 
     def forget_pack(self, number: int) -> None:
         """Only before any block is marked, because numbers are used again."""

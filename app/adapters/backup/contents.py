@@ -72,7 +72,7 @@ def assemble_file(blocks: BlockStore, tree: KeyTree, path: Path, progress: Progr
 
 def read_small_file(blocks: BlockStore, tree: KeyTree) -> bytes:
     """A stored file that fits into memory. Raises Corrupt."""
-    return b"".join(blocks.read(key) for keys in blocks.walk(tree) for key in keys)
+    return b"".join(data for keys in blocks.walk(tree) for _, data in blocks.read_all(keys))
 
 
 # --- verifying
@@ -177,7 +177,11 @@ def prune_backups(
             lock.confirm()
             repository.remove(backup)
     with _changing_packs(repository, blocks, lock, progress):
-        return PruneResult(len(backups) - len(kept), _remove_unused(blocks, lock, progress))
+        freed = _remove_unused(blocks, lock, progress)
+    for path in blocks.combine_indexes():
+        lock.confirm()
+        repository.files.remove(path)
+    return PruneResult(len(backups) - len(kept), freed)
 
 
 @contextmanager
@@ -205,18 +209,19 @@ def _kept(backups: Sequence[BackupManifest], retention: Retention) -> list[Backu
 
 def _remove_unused(blocks: BlockStore, lock: DestinationLock, progress: Progress) -> int:
     """Delete packs without wanted blocks first, which frees space for rewriting those that are less than half used."""
-    freed, sparse = 0, []
-    for number, path in blocks.catalog.packs():
-        used, size = (
-            sum(block.stored for block in blocks.catalog.kept_in(number)),
-            blocks.catalog.stored_bytes(number),
-        )
-        progress.advance(size)
-        if not used:
-            lock.confirm()
-            freed += size if blocks.remove_pack(path) else 0
-        elif used * 2 < size:
-            sparse.append((number, path, size - used))
+    sparse = []
+
+    def unused_packs() -> Iterator[tuple[str, int]]:
+        for number, path in blocks.catalog.packs():
+            used = sum(block.stored for block in blocks.catalog.kept_in(number))
+            size = blocks.catalog.stored_bytes(number)
+            progress.advance(size)
+            if not used:
+                yield path, size
+            elif used * 2 < size:
+                sparse.append((number, path, size - used))
+
+    freed = blocks.remove_packs(unused_packs(), lock.confirm)
     for start in range(0, len(sparse), REPACK_PACKS_AT_ONCE):
         progress.advance(0)
         freed += _rewrite(blocks, lock, sparse[start : start + REPACK_PACKS_AT_ONCE])
@@ -225,23 +230,20 @@ def _remove_unused(blocks: BlockStore, lock: DestinationLock, progress: Progress
 
 def _rewrite(blocks: BlockStore, lock: DestinationLock, packs: Sequence[tuple[int, str, int]]) -> int:
     """Move the wanted blocks of these packs into new ones, and read those back before the old ones are deleted."""
-    known = blocks.catalog.last_pack()
-    emptied = []
-    for number, path, unused in packs:
-        wanted = blocks.catalog.kept_in(number)
-        found = blocks.read_from(path, wanted)
+    catalog = blocks.catalog
+    known = catalog.last_pack()
+    emptied = set()
+    for path, wanted, found in blocks.read_packs((path, catalog.kept_in(number)) for number, path, _ in packs):
         if len(found) == len(wanted):
             for block, (key, data) in zip(wanted, found, strict=True):
                 blocks.put_copy(*(encode_block(data) if block.stored < block.length else (key, data, len(data))))
-            emptied.append((path, unused))
+            emptied.add(path)
     blocks.flush()
-    for number, path in blocks.catalog.packs(after=known):
-        if len(blocks.read_from(path, wanted := blocks.catalog.blocks_in(number))) != len(wanted):
+    written = ((path, catalog.blocks_in(number)) for number, path in catalog.packs(after=known))
+    for path, wanted, found in blocks.read_packs(written):
+        if len(found) != len(wanted):
             blocks.record_damage()
             raise Corrupt(f"checksum mismatch after writing {path}; the packs that it should replace were kept")
-    freed = 0
-    for path, unused in emptied:
-        lock.confirm()
-        freed += unused if blocks.remove_pack(path) else 0
+    freed = blocks.remove_packs([(path, unused) for _, path, unused in packs if path in emptied], lock.confirm)
     blocks.record_damage()
     return freed

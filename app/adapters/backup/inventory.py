@@ -5,13 +5,16 @@ Nothing is restored or deleted on the evidence of this list. Functions raise Sto
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from app.adapters.backup.blocks import DAMAGE_FOLDER, PACK_PATH, BlockStore
 from app.adapters.backup.encryption import ENCRYPTED_FORMAT, matches_checksums
 from app.adapters.backup.files import BackupFiles
+from app.adapters.backup.transfers import ConcurrentRequests
 from app.adapters.cluster.local import RunBlocking
+from app.core import limits
 from app.core.backup.manifests import decode_document, encode_document
 from app.core.backup.progress import Progress
 from app.core.errors import Corrupt, Missing, Unavailable
@@ -69,22 +72,33 @@ def check_packs(files: BackupFiles, run: RunBlocking, progress: Progress) -> Pac
         )
     missing, damaged, skipped = 0, [], 0
     progress.begin("verifying", sum(size for _, size in files.scan("packs")))
-    for path, known_damage in _listed(files, head):
-        if not (match := PACK_PATH.fullmatch(path)):
-            raise Corrupt(f"the inventory of {files.name} has an invalid entry; the next backup rewrites it")
-        try:
-            pack = files.read(path)
-        except Missing:
+    packs = ConcurrentRequests(files.name).read(
+        partial(_read_pack, files), _listed(files, head), lambda _: limits.PACK_BYTES
+    )
+    for (path, known_damage), pack in packs:
+        match = PACK_PATH.fullmatch(path)
+        assert match is not None
+        if pack is None:
             missing += 1
             continue
-        except Corrupt:
-            pack = b""
         if known_damage:
             skipped += 1
         elif not run(matches_checksums, path, pack, int(match[2])):
             damaged.append(path)
         progress.advance(len(pack))
     return PackCheck(missing, damaged, head["lacking"], skipped)
+
+
+def _read_pack(files: BackupFiles, entry: tuple[str, int]) -> bytes | None:
+    """None if the pack is missing."""
+    if not PACK_PATH.fullmatch(entry[0]):
+        raise Corrupt(f"the inventory of {files.name} has an invalid entry; the next backup rewrites it")
+    try:
+        return files.read(entry[0])
+    except Missing:
+        return None
+    except Corrupt:
+        return b""
 
 
 def report_packs(files: BackupFiles, paths: Sequence[str]) -> None:

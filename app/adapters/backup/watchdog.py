@@ -1,6 +1,7 @@
 """Bounds the wait for a backup destination that hangs or is unreachable."""
 
 from collections.abc import Callable, Iterator
+from contextvars import copy_context
 from functools import partial
 from hashlib import sha256
 from itertools import islice
@@ -12,6 +13,7 @@ from app.adapters.backup.files import BackupFiles
 from app.core.callbacks import always_false
 from app.core.errors import Unavailable
 from app.runtime.outage_retries import OutageRetries
+from app.runtime.transfer_activity import on_activity
 
 T = TypeVar("T")
 _POLL_SECONDS: Final = 0.2
@@ -19,7 +21,7 @@ _CANCELLED_SECONDS: Final = 2.0  # enough for a working destination to release i
 
 
 class CallWatchdog:
-    """Abandons a call after `seconds`, or sooner once `is_cancelled()`. All later calls then fail at once."""
+    """Abandons a call after `seconds` without progress, or soon after `is_cancelled()`. All later calls then fail."""
 
     def __init__(self, name: str, seconds: float, is_cancelled: Callable[[], bool] = always_false) -> None:
         self._name = name
@@ -37,11 +39,19 @@ class CallWatchdog:
         `function` must wait cooperatively. Raises what it raises, and Unavailable.
         """
         self._require_response()
-        waited_s, running = 0.0, gevent.spawn(_outcome, function, arguments)
+        waited_s = silent_s = 0.0
+
+        def note_activity() -> None:
+            nonlocal silent_s
+            silent_s = 0.0
+
+        with on_activity(note_activity):
+            running = gevent.spawn(copy_context().run, _outcome, function, arguments)
         try:
             while not gevent.wait([running], timeout=_POLL_SECONDS):
                 waited_s += _POLL_SECONDS
-                if waited_s > (_CANCELLED_SECONDS if self._is_cancelled() else self._seconds):
+                silent_s += _POLL_SECONDS
+                if waited_s > _CANCELLED_SECONDS if self._is_cancelled() else silent_s > self._seconds:
                     self._has_given_up = True
                 self._require_response()
         finally:

@@ -25,6 +25,7 @@ OBJECT_OPTIONS: Final = (
     "profile",
 )
 """With one of these, `list` and `restore` concern objects, and use the admin API."""
+_ACCESS_SETTINGS: Final = ("region", "backup_region", "backup_access_key")
 _JSON: Final = "print JSON"
 
 
@@ -74,7 +75,7 @@ def _add_backup(verbs: Any, connection: argparse.ArgumentParser, add_settings: A
     _add_promote(verbs, connection)
     recovery = _parser(verbs, "recovery-file", "write the file with the keys and credentials that a restore needs")
     recovery.add_argument("file", type=Path, metavar="FILE", help="the file to write; an existing one keeps its keys")
-    add_settings(recovery, ["data_dir", "iam_master_key_file", "region", "backup_access_key"])
+    add_settings(recovery, ["data_dir", "iam_master_key_file", *_ACCESS_SETTINGS])
     for parser in (create, listing, verify, drill, prune, restore, recovery):
         parser.add_argument(
             "destination", nargs="?", metavar="DESTINATION", help=f"{FORMS} (default: server_backup_to)"
@@ -91,7 +92,7 @@ def _add_backup(verbs: Any, connection: argparse.ArgumentParser, add_settings: A
         )
         _add_key_file(parser, "the master key file of the server that was backed up")
         parser.add_argument("--ca-file", metavar="FILE", help="additional certificates (PEM) to trust for a URL")
-        add_settings(parser, ["data_dir", *(["devices"] if parser is restore else []), "region", "backup_access_key"])
+        add_settings(parser, ["data_dir", *(["devices"] if parser is restore else []), *_ACCESS_SETTINGS])
 
 
 def _add_promote(verbs: Any, connection: argparse.ArgumentParser) -> None:
@@ -170,7 +171,7 @@ def add_database_verbs(verbs: Any, add_settings: AddSettings) -> None:
             parser.add_argument("--ca-file", metavar="FILE", help="additional certificates (PEM) to trust for a URL")
         if parser is not verify:
             parser.add_argument("--json", action="store_true", help=_JSON)
-        add_settings(parser, ["data_dir", "iam_master_key_file", "region", "backup_access_key"])
+        add_settings(parser, ["data_dir", "iam_master_key_file", *_ACCESS_SETTINGS])
 
 
 def _add_key_file(parser: argparse.ArgumentParser, text: str) -> None:

@@ -20,7 +20,7 @@ from app.config.recorded import recorded_settings, schedule_settings
 from app.config.settings import Settings
 from app.core.backup.destination import BackupDestination, parse_destination
 from app.core.backup.recovery_file import RecoveryFile
-from app.core.errors import Missing
+from app.core.errors import DestinationOutage, Missing, Unavailable
 from app.core.limits import MIB
 from app.core.typed_text import decode_text
 from app.operations.backup import destination_keys, destinations, master_keys, stored_checkpoints
@@ -56,8 +56,10 @@ def open_destination(given: argparse.Namespace, settings: Settings, offload: Thr
         access = replace(access, authorities=decode_text(Path(given.ca_file).read_bytes()))
     if getattr(given, "backup_access_key", None):
         access = replace(access, access_key="")
+    if getattr(given, "backup_region", None):
+        access = replace(access, region="")
     keys = (*access.master_keys, *(master_keys.read_key_file(given.master_key_file) if given.master_key_file else ()))
-    repository = _open(access, settings, offload)
+    access, repository = _open_with_any_key(access, settings, offload)
     if not destination_keys.unlock_with_keys(repository, keys):
         destination_keys.unlock_with_keys(repository, master_keys.available_keys(_in_use(settings)))
     if keys or given.verb == "restore":
@@ -167,10 +169,28 @@ def _destination(given: argparse.Namespace, default: str) -> BackupDestination:
 
 
 def _with_access(file: RecoveryFile, settings: Settings) -> Settings:
-    access = replace(settings, region=file.region or settings.region)
+    access = replace(settings, backup_region=file.region or settings.backup_region)
     if file.access_key:
         access = replace(access, backup_access_key=file.access_key, backup_secret_key=file.secret_key)
     return access
+
+
+def _open_with_any_key(file: RecoveryFile, settings: Settings, offload: ThreadPool) -> tuple[RecoveryFile, Repository]:
+    """The configured access key is tried second, because it may belong to another destination than the file's."""
+    try:
+        return file, _open(file, settings, offload)
+    except Unavailable as error:
+        if isinstance(error, DestinationOutage) or not (file.access_key and parse_destination(file.destination).url):
+            raise
+        configured = settings.backup_access_key, settings.backup_secret_key
+        if not all(configured) or configured == (file.access_key, file.secret_key):
+            raise Unavailable(
+                f"{error}. If the access key in the recovery file was replaced, set ZAPFS_BACKUP_ACCESS_KEY and "
+                "ZAPFS_BACKUP_SECRET_KEY"
+            ) from error
+        print_error(f"the access key in the recovery file was refused ({error}); using backup_access_key instead")
+    file = replace(file, access_key="")
+    return file, _open(file, settings, offload)
 
 
 def _open(file: RecoveryFile, settings: Settings, offload: ThreadPool) -> Repository:

@@ -56,6 +56,8 @@ class BackupWriter:
         control = contents.store_file(self._blocks, io.BytesIO(self._copy.control), self._offload.call, Progress())
         self._blocks.flush()  # metadata expires sooner than object data, so it gets packs of its own
         counts = self._copy_chunks(counts, queued_bytes)
+        self._progress.begin("combining the indexes")
+        self._blocks.combine_indexes()
         return BackupManifest(
             name=copy_name(created_ms, sequence),
             sequence=sequence,

@@ -55,7 +55,8 @@ class RecoverySource(NamedTuple):
             return file
         if destination.url:
             access_key, secret = settings.backup_access_key, settings.backup_secret_key
-            return replace(file, region=settings.region, access_key=access_key, secret_key=secret)
+            region = settings.backup_region or settings.region
+            return replace(file, region=region, access_key=access_key, secret_key=secret)
         if (remote := state.remotes.get(destination.remote)) is None:
             raise Missing(f"there is no remote {destination.remote}; `zapfs admin remote list` shows the names")
         return replace(

@@ -121,7 +121,7 @@ def open_backup(
         closing(BlockStore(request.repository.files, catalog, offload.call, os.urandom)) as blocks,
     ):
         request.progress.begin("reading the destination")
-        blocks.load(request.progress)
+        blocks.load(request.progress, only_reads=True)
         document = contents.read_small_file(blocks, request.manifest.control_blocks)
         keys = [*request.keys, *master_keys.available_keys(settings)]
         state, keys = master_keys.decrypt_state(document, keys, request.manifest.master_keys)

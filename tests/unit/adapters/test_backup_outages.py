@@ -8,6 +8,7 @@ from app.adapters.backup.watchdog import WatchedFiles
 from app.core.errors import DestinationOutage, Full, Unavailable
 from app.runtime import outage_retries
 from app.runtime.outage_retries import OUTAGE_SECONDS_MAX, OutageRetries
+from app.runtime.transfer_activity import report_activity
 from app.services.cluster.backups import BackupSchedule, ScheduledBackups
 
 OUTAGE = DestinationOutage("503")
@@ -57,3 +58,16 @@ def test_a_control_state_backup_waits_out_an_outage():
     backups = ScheduledBackups(target, lambda: (1, b"state"), BackupSchedule(1, 1, 0), lambda: 10_000)
     backups.step()
     assert (target.put.call_count, backups.status().failures, backups.status().reason) == (11, 0, "")
+
+
+def test_a_long_transfer_that_is_cut_off_is_retried_but_not_forever(pauses):
+    def transfer():
+        attempts.append(True)
+        pauses.append(2 * OUTAGE_SECONDS_MAX)
+        report_activity()
+        raise OUTAGE
+
+    attempts: list[bool] = []
+    with pytest.raises(DestinationOutage, match="gave up"):
+        OutageRetries(is_known=True).call(transfer)
+    assert len(attempts) == 2
