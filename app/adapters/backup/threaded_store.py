@@ -5,13 +5,21 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any
 
+from gevent import monkey
 from gevent.threadpool import ThreadPool
 
 from app.adapters.backup.transfers import REQUESTS_AT_ONCE
+from app.adapters.remotes import RemoteClient
 from app.ports.remotes import NO_HEADERS, RemoteStore
 
 
-class ThreadedStore:
+def cooperative(store: RemoteStore) -> RemoteStore:
+    """A store that lets other greenlets run while it waits, in any process."""
+    is_blocking = isinstance(store, RemoteClient) and not monkey.is_module_patched("socket")
+    return _ThreadedStore(store) if is_blocking else store
+
+
+class _ThreadedStore:
     """RemoteStore that waits in native threads, so that other greenlets continue. Request bodies must be in memory.
     The process does not wait for these threads when it exits."""
 
