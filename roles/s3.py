@@ -71,6 +71,7 @@ from roles.control.sealing import build_sealer, viewer_seal
 from roles.jobs import background
 from roles.jobs.read_through import CopierDeps, reading_through
 from roles.jobs.transfers import build_reader, report_reads
+from roles.node.clock import clock_guard
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
 from roles.storage import declared_buckets
@@ -101,6 +102,7 @@ def build_application(running: WorkerProcess, deps: S3Deps) -> Application:
     """The S3 application of this process."""
     settings = running.config.settings
     cluster, store = deps.cluster, deps.store
+    clock_guard(running, store, saves=False)
     declared_buckets.start(running, store, cluster)
     sealer = build_sealer(running, cluster.refresh)
     tokens = SessionTokens(sealer)

@@ -80,28 +80,3 @@ def are_too_many_orphans(orphans: QuarantineTotals, chunks: int, stored_bytes: i
         or (blobs >= limits.ORPHAN_ALARM_SMALL_BLOBS_MIN and blobs > total * limits.ORPHAN_ALARM_SMALL_SHARE)
         or (blobs > chunks and orphans.oldest_write_ms < first_bucket_ms)
     )
-
-
-class ClockReading(NamedTuple):
-    """A simultaneous reading of the date and the uptime.
-
-    `uptime_ms`: since the boot `boot_id`, time in suspend included. Setting the date does not change it.
-    """
-
-    date_ms: int
-    boot_id: str
-    uptime_ms: int
-
-    def is_same_boot(self, earlier: "ClockReading") -> bool:
-        """Whether the time that really passed since `earlier` is known."""
-        return self.boot_id == earlier.boot_id and self.uptime_ms >= earlier.uptime_ms
-
-    def earliest_date_ms(self, earlier: "ClockReading") -> int:
-        """The earliest date that is possible now if `earlier` was right."""
-        return earlier.date_ms + (self.uptime_ms - earlier.uptime_ms if self.is_same_boot(earlier) else 0)
-
-    def jump_ms(self, earlier: "ClockReading") -> int:
-        """By how much the date has jumped forward since `earlier`; 0 when suspend or downtime explains it."""
-        ahead_ms = self.date_ms - self.earliest_date_ms(earlier)
-        allowed_ms = limits.CLOCK_JUMP_MS_MAX if self.is_same_boot(earlier) else limits.CLOCK_DOWNTIME_MS_MAX
-        return ahead_ms if ahead_ms > allowed_ms else 0

@@ -20,6 +20,7 @@ from app.core.errors import CommandRefused, S3Error
 from app.core.model import Body, Bucket, VersionRef
 from app.core.policy.document import ANONYMOUS, SERVICE, Principal, account_root
 from app.core.policy.evaluation import Decision, Effect
+from app.core.trusted_date import TrustedDate
 from app.ports.cluster import Cluster
 from app.ports.version_reader import VersionReader
 
@@ -58,6 +59,15 @@ class ClockAndIds:
 
     now_ms: Callable[[], int]
     new_id: Callable[[], bytes]
+    guarded_date: Callable[[], TrustedDate] | None = None
+
+    def date(self) -> TrustedDate:
+        """The date for everything that is stamped, locked or deleted."""
+        return TrustedDate.exact(self.now_ms()) if self.guarded_date is None else self.guarded_date()
+
+    def call(self, caller: "Caller", request_id: str = "") -> "RequestContext":
+        """The context of a change that background work makes now."""
+        return RequestContext(caller, request_id, 0, RequestTrace()).at(self.date())
 
 
 class Caller(NamedTuple):
@@ -199,6 +209,16 @@ class RequestContext(NamedTuple):
     stages: RequestTrace
     facts: RequestFacts = NO_FACTS
     minio: bool = False
+    guarded_date: TrustedDate | None = None
+
+    @property
+    def date(self) -> TrustedDate:
+        """The date by which locks are set and checked."""
+        return self.guarded_date or TrustedDate.exact(self.now_ms)
+
+    def at(self, date: TrustedDate) -> "RequestContext":
+        """The call with the date that it needs to change data."""
+        return self._replace(now_ms=date.now_ms, guarded_date=date)
 
     def with_headers(self, headers: Mapping[str, str]) -> "RequestContext":
         """The call as policy conditions would see it with these headers instead of its own."""
@@ -223,12 +243,13 @@ class CommandSubmitter:
     def __init__(self, cluster: Cluster, sources: ClockAndIds, identities: CredentialGenerator) -> None:
         self.cluster = cluster
         self.now_ms = sources.now_ms
+        self.date = sources.date
         self.identities = identities
         self._new_id = sources.new_id
 
     def with_cluster(self, cluster: Cluster) -> "CommandSubmitter":
         """Submits to another cluster."""
-        return CommandSubmitter(cluster, ClockAndIds(self.now_ms, self._new_id), self.identities)
+        return CommandSubmitter(cluster, ClockAndIds(self.now_ms, self._new_id, self.date), self.identities)
 
     def submit(self, make: Callable[[str], Command]) -> None:
         """Submit the command that `make` builds with a new id. Durable on return, and effective in every worker

@@ -174,6 +174,8 @@ class KmsKeys:
         """Validate the arguments of `schedule_deletion`, and return the key."""
         if not KMS_DELETION_DAYS_MIN <= days <= KMS_DELETION_DAYS_MAX:
             raise CommandRefused("InvalidInput", f"days must be {KMS_DELETION_DAYS_MIN}..{KMS_DELETION_DAYS_MAX}")
+        if doubt := self._commands.date().doubt:
+            raise CommandRefused("ClockJumped", f"A deletion cannot be scheduled now: {doubt}.")
         return self._removable(name)
 
     def find(self, name: str) -> KmsKey:

@@ -273,9 +273,10 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The clock of {{ $labels.instance }} jumped {{ $value | humanizeDuration }} ahead"
+          summary: "The clock of {{ $labels.instance }} jumped by {{ $value | humanizeDuration }}"
           description: >-
-            Lifecycle rules are paused. Correct the clock, or confirm it with `zapfs admin gc resume --clock`.
+            Nothing expires, and uploads with retention fail. Correct the clock, or confirm it with
+            `zapfs admin gc resume --clock`.
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsSnapshotOverdue

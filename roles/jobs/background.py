@@ -8,14 +8,12 @@ from typing import TYPE_CHECKING, Final
 import gevent
 
 from app.adapters.events.brokers import EventSender
-from app.adapters.standby.link import boot_id
 from app.api.s3.buckets import RuleConfigDeps
 from app.api.s3.request import RequestRecord
 from app.config.settings import Settings
 from app.core import limits
 from app.core.cluster.restrictions import Restrictions
 from app.core.daily_window import parse_window
-from app.core.garbage_collection import ClockReading
 from app.core.model import Bucket
 from app.core.s3.access_log import AccessLogEntry
 from app.core.s3.headers import STANDARD
@@ -32,7 +30,6 @@ from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import Authorizer
 from app.services.background import pending_work
 from app.services.background.access_logs import AccessLogWriter, log_stop_reasons
-from app.services.background.clock_guard import ClockGuard
 from app.services.background.garbage_collection import GarbageCollector, GcSettings
 from app.services.background.inventory import InventoryWriter
 from app.services.background.key_deletion import KeyDestroyer
@@ -54,6 +51,7 @@ from app.services.storage.storage_classes import ProfileSelector, TransitionClas
 from roles.jobs.extensions import minio_extensions
 from roles.jobs.notification_targets import event_targets
 from roles.jobs.transfers import BackgroundDeps, build_transfers
+from roles.node.clock import clock_guard
 from roles.node.components import Component
 from roles.node.process import WorkerProcess
 
@@ -128,7 +126,7 @@ def start(running: WorkerProcess, deps: BackgroundDeps, is_muted: Callable[[], b
     checks = {"replication": stopped_routes, "inventory": inventories.stop_reasons, "notification": stopped_events}
     tiering = tiers.start(running, deps, transfers, transitions, lease_holder(settings), pending)
     moving = migration.start(running, deps, lease_holder(settings), [*event_targets(settings)], pending)
-    jobs = DurableJobs(running, deps, transfers, snapshot_service(settings, deps), lease_holder(settings), pending)
+    jobs = DurableJobs(running, deps, transfers, snapshot_service(running, deps), lease_holder(settings), pending)
     return [
         Component(
             "lifecycle", lifecycle_endpoints(LifecycleStatus(store, lifecycle)), partial(lifecycle_gauges, lifecycle)
@@ -191,7 +189,7 @@ def _start_key_deletion(running: WorkerProcess, deps: BackgroundDeps) -> None:
     def log(key_id: str) -> None:
         running.log.write("warning", "KMS key destroyed", reason=f"the waiting period of {key_id} has ended")
 
-    guard = clock_guard(running.config.settings, deps.store)
+    guard = clock_guard(running, deps.store)
     destroyer = KeyDestroyer(deps.store, deps.cluster, guard, CLOCK_AND_IDS.new_id, log)
     running.run_job("key deletion", limits.KMS_DELETION_CHECK_SECONDS, destroyer.run)
 
@@ -209,25 +207,15 @@ def garbage_collector(
         return parse_window(settings.scrub_window).includes(*time.localtime()[3:5])
 
     grace_ms, quarantine_ms = settings.gc_grace_s * 1000, settings.gc_quarantine_days * DAY_MS
-    chosen = GcSettings(lease_holder(settings), grace_ms, quarantine_ms, clock_guard(settings, store), warn, is_window)
+    chosen = GcSettings(lease_holder(settings), grace_ms, quarantine_ms, clock_guard(running, store), warn, is_window)
     return GarbageCollector(store, chunks, reads, CLOCK_AND_IDS, chosen)
 
 
-def clock_guard(settings: Settings, store: MetadataStore) -> ClockGuard:
-    """A guard for one kind of work on this node."""
-    boot = boot_id()
-
-    def read_clock() -> ClockReading:
-        return ClockReading(now_ms(), boot, time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000)
-
-    return ClockGuard(store, lease_holder(settings), read_clock)
-
-
-def snapshot_service(settings: Settings, deps: BackgroundDeps) -> "Snapshots":
+def snapshot_service(running: WorkerProcess, deps: BackgroundDeps) -> "Snapshots":
     """Takes and deletes snapshots."""
     from app.services.snapshots.admin import Snapshots  # here, because S3 workers need this module without it
 
-    return Snapshots(deps.store, deps.cluster.state, CLOCK_AND_IDS, clock_guard(settings, deps.store).jump_ms)
+    return Snapshots(deps.store, deps.cluster.state, CLOCK_AND_IDS, clock_guard(running, deps.store).jump_ms)
 
 
 def garbage_collection_gauges(gc: GarbageCollector) -> Mapping[str, tuple[str, float]]:
@@ -248,7 +236,7 @@ def garbage_collection_gauges(gc: GarbageCollector) -> Mapping[str, tuple[str, f
             "Chunk references that belong to no object, a sign of a damaged database.",
             safety.references_without_owner,
         ),
-        "zapfs_clock_jump_seconds": ("Unconfirmed forward jump of the clock.", safety.clock_jump_s),
+        "zapfs_clock_jump_seconds": ("Unconfirmed jump of the clock, in either direction.", abs(safety.clock_jump_s)),
         "zapfs_lifecycle_paused": ("1 while lifecycle rules are paused.", int(safety.lifecycle_paused)),
         "zapfs_gc_waiting_intents": ("Uploads not committed yet.", status.waiting.intents),
         "zapfs_gc_waiting_contents": (
@@ -356,7 +344,7 @@ def _lifecycle(running: WorkerProcess, deps: BackgroundDeps, transitions: Storag
     settings, store = running.config.settings, deps.store
     expiring = LifecycleActions(store, CLOCK_AND_IDS, transitions, events.system_event_tasks)
     clock = LifecycleClock(settings.lifecycle_day_s * 1000)
-    jump_ms = clock_guard(settings, store).jump_ms
+    jump_ms = clock_guard(running, store).jump_ms
     failed = running.failure_reporter("lifecycle", "lifecycle failed")
     bytes_min = settings.lifecycle_transition_bytes_min
     pace = LifecycleSettings(lease_holder(settings), clock, bytes_min, _pause, jump_ms, failed)

@@ -28,6 +28,7 @@ from app.services.snapshots.schedules import Schedules
 from app.services.snapshots.worker import SnapshotWorker, WorkerSettings
 from roles.jobs import background
 from roles.jobs.transfers import BackgroundDeps
+from roles.node.clock import clock_guard
 from roles.node.components import Component
 from roles.node.process import WorkerProcess
 
@@ -36,7 +37,7 @@ _SECONDS: Final = 20.0  # well below the shortest interval of a schedule
 
 def start(running: WorkerProcess, deps: BackgroundDeps, sealer: Sealer) -> Component:
     """Start taking scheduled snapshots and deleting expired ones."""
-    store, snapshots = deps.store, background.snapshot_service(running.config.settings, deps)
+    store, snapshots = deps.store, background.snapshot_service(running, deps)
     worker = _worker(running, deps, snapshots)
     taking = running.run_job("snapshot schedules", _SECONDS, worker.take_due)
     running.run_every_until_idle("snapshot expiry", _SECONDS, worker.expire)
@@ -61,7 +62,7 @@ def _worker(running: WorkerProcess, deps: BackgroundDeps, snapshots: Snapshots) 
     own = WorkerSettings(
         background.lease_holder(settings),
         now_ms,
-        background.clock_guard(settings, deps.store).jump_ms,
+        clock_guard(running, deps.store).jump_ms,
         lambda: read_pause(deps.store) is not None,
         log,
         running.failure_reporter("snapshot schedules", "scheduled snapshot failed"),

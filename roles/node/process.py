@@ -28,6 +28,7 @@ from roles.node import server_address, tls
 from roles.node.inherited_config import InheritedConfig
 
 if TYPE_CHECKING:
+    from app.services.background.clock_guard import ClockGuard
     from app.services.background.pending_work import WorkSignal
 
 _HAS_MORE: Final = object()  # returned by the step of a task that has more to do
@@ -54,6 +55,7 @@ class WorkerProcess:
         self.readings: list[Callable[[], metrics.Readings]] = []  # further metrics of this process
         self.is_stopping: Callable[[], bool] = always_false  # true from the signal to stop, while requests still run
         self.lacks_disks: Callable[[], bool] = always_false
+        self.clock_guard: ClockGuard | None = None  # see roles/node/clock.py
         self._periodic: list[PeriodicTask] = []
         self._begun: dict[str, float] = {}  # task -> when it began the work that it has not finished
         self._at_end: list[Callable[[], object]] = []

@@ -14,9 +14,9 @@ from app.core.checksums import NOTHING_DECLARED, DeclaredChecksums
 from app.core.cluster import Account, ClusterState, Command, Outcome
 from app.core.cluster.state import DEFAULT_KMS_ALIAS, SSE_S3_KEY, KmsKey, build_state
 from app.core.errors import Unavailable
-from app.core.garbage_collection import ClockReading
 from app.core.model import make_id
 from app.core.s3.headers import NO_WRITE_OPTIONS
+from app.core.trusted_date import ClockReading, TrustedDate
 from app.ports.remotes import Remotes
 from app.ports.storage import ReadTracker
 from app.runtime.buffers import BufferPool
@@ -26,7 +26,7 @@ from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import Authorizer
 from app.services.background.clock_guard import ClockGuard
 from app.services.background.garbage_collection import GarbageCollector, GcSettings
-from app.services.context import Caller, ClockAndIds, ObjectRef, RequestContext, RequestTrace, UploadBody
+from app.services.context import Caller, ClockAndIds, ObjectRef, RequestContext, UploadBody
 from app.services.fsck import ConsistencyCheck
 from app.services.kms import Keyring
 from app.services.s3.buckets import Buckets, Listing
@@ -107,7 +107,12 @@ class InProcessServer:
         ensure_database(root / "zapfs.db")
         self.now_ms = 1_800_000_000_000
         numbers = itertools.count(1)
-        self.sources = ClockAndIds(lambda: self.now_ms, lambda: make_id(self.now_ms, next(numbers).to_bytes(10, "big")))
+        self.clock: ClockGuard | None = None  # without it, every date is trusted
+        self.sources = ClockAndIds(
+            lambda: self.now_ms,
+            lambda: make_id(self.now_ms, next(numbers).to_bytes(10, "big")),
+            lambda: self.clock.date() if self.clock else TrustedDate.exact(self.now_ms),
+        )
         self.store = MysqlStore(self.url, 8) if self.url else SqliteStore(root / "zapfs.db")
         self.chunks = chunks or MemoryStore()
         self.offload = ThreadPool(4)
@@ -142,12 +147,16 @@ class InProcessServer:
     def new_collector(self, sources: ClockAndIds, reads: ReadTracker | None = None) -> GarbageCollector:
         """As after a restart."""
         settings = GcSettings(
-            "test", 300_000, QUARANTINE_S * 1000, self.new_clock_guard(), lambda event, *_: self.warnings.append(event)
+            "test",
+            300_000,
+            QUARANTINE_S * 1000,
+            self.clock or self.new_clock_guard(),
+            lambda event, *_: self.warnings.append(event),
         )
         return GarbageCollector(self.store, self.chunks, reads or self.reading.reads, sources, settings)
 
     def call(self, caller: Caller = OWNER) -> RequestContext:
-        return RequestContext(caller, "REQUEST", self.now_ms, RequestTrace())
+        return self.sources.call(caller, "REQUEST")
 
     def put(self, key: bytes, data: bytes, integrity: DeclaredChecksums = NOTHING_DECLARED) -> str:
         incoming = UploadBody(BytesBody(data), integrity)

@@ -266,6 +266,8 @@ class S3Application:
             raise parse_error
         effective = _with_checked_headers(effective)
         call = self._request_context(state, effective, secure)
+        if request.method not in ("GET", "HEAD", "OPTIONS"):
+            call = call.at(self._sources.date())
         if operation.name == operations.LISTEN and operation.name not in self._handler_table.handlers:
             Extensions.OFF.require("Watching for events", "NotImplemented")
         state.headers = effective.headers

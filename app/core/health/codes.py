@@ -425,7 +425,7 @@ STATE_ROLLED_BACK: Final = ConditionKind(
     "revoke the keys again with `zapfs admin key delete`, or delete the named file to accept the rollback",
 )
 CLOCK_JUMPED: Final = ConditionKind(
-    "clock_jumped", WARNING, "the clock has jumped ahead", "correct the clock; see docs/garbage-collection.md"
+    "clock_jumped", WARNING, "the clock has jumped", "correct the clock; see docs/garbage-collection.md"
 )
 SNAPSHOTS_OVERDUE: Final = ConditionKind(
     "snapshots_overdue",
@@ -573,6 +573,12 @@ SINGLE_POINT_OF_FAILURE: Final = ConditionKind(
     "a component has no redundancy",
     "add redundancy, or keep backups on another machine; see docs/layouts.md",
     has_field=True,
+)
+CLOCK_UNCONFIRMED: Final = ConditionKind(
+    "clock_unconfirmed",
+    INFO,
+    "after downtime or a step of the clock, locks end and data expires late",
+    "if the date is correct, wait, or run `zapfs admin gc resume --clock`",
 )
 NO_BACKUP: Final = ConditionKind(
     "no_backup",

@@ -2,6 +2,7 @@
 
 - A version with an unreadable lock cannot be removed.
 - Dates are rounded up to whole seconds, the unit of every response, so that no version is unlocked before its date.
+- While the date is in doubt, no retention is set, and none ends.
 
 https://docs.aws.amazon.com/AmazonS3/latest/userguide/object-lock.html
 """
@@ -14,6 +15,7 @@ from app.core import limits
 from app.core.errors import S3Error
 from app.core.model import NO_LOCK, Bucket, ObjectLock, Version, iso_time
 from app.core.s3.xml import Choice, Field, Grammar, Record, Writer, XmlNode, unimplemented_element, word_leaf
+from app.core.trusted_date import CONFIRM_DATE, TrustedDate
 
 OBJECT_LOCK_CONFIG: Final = "object-lock"
 GOVERNANCE: Final = "GOVERNANCE"
@@ -77,6 +79,20 @@ def lock_of_new_version(bucket: Bucket, requested: ObjectLock, now_ms: int) -> O
     return requested._replace(mode=default.mode, until_ms=default.until_ms(now_ms))
 
 
+def settable_lock(bucket: Bucket, requested: ObjectLock, date: TrustedDate) -> ObjectLock:
+    """As `lock_of_new_version`, for a version that will be stored. Also raises ServiceUnavailable."""
+    lock = lock_of_new_version(bucket, requested, date.now_ms)
+    check_settable(lock, date)
+    return lock
+
+
+def check_settable(lock: ObjectLock, date: TrustedDate) -> None:
+    """Raises ServiceUnavailable for a retention while the date is in doubt. It could end at once or last for years,
+    also if the client has chosen it: the signature shows that the client uses the same date."""
+    if lock.mode and not date.is_trusted:
+        raise S3Error("ServiceUnavailable", f"Retention cannot be set now: {date.doubt}.", reason=date.doubt)
+
+
 def check_lockable(bucket: Bucket) -> None:
     """Raises InvalidRequest when the bucket has no object lock."""
     if not bucket.object_lock:
@@ -86,7 +102,7 @@ def check_lockable(bucket: Bucket) -> None:
 # What a lock forbids.
 
 
-def check_removal(version: Version, now_ms: int, bypass: bool) -> None:
+def check_removal(version: Version, date: TrustedDate, bypass: bool) -> None:
     """Raises AccessDenied while a version is under legal hold or retention, or its lock is unreadable.
 
     `bypass`: governance retention does not count; the caller has the permission.
@@ -94,25 +110,35 @@ def check_removal(version: Version, now_ms: int, bypass: bool) -> None:
     lock = version.attributes.lock
     if lock == NO_LOCK or version.delete_marker:
         return
-    if not _is_known(lock) or lock.legal_hold or not _may_shorten(lock, now_ms, bypass):
+    if not _is_known(lock) or lock.legal_hold:
         raise _protected()
+    _check_shortening(version, date, bypass)
 
 
-def check_retention_change(old: ObjectLock, new: ObjectLock, now_ms: int, bypass: bool) -> None:
-    """Raises AccessDenied unless the retention `old` may become `new` (mode "": none). Legal holds are independent.
+def check_retention_change(version: Version, new: ObjectLock, date: TrustedDate, bypass: bool) -> None:
+    """Raises AccessDenied unless the version's retention may become `new` (mode "": none), and what `check_settable`
+    raises. Legal holds are independent.
 
     Extending it in the same mode is always allowed. Any other change needs an expired retention, or governance mode
     and `bypass`.
     """
+    old = version.attributes.lock
     if not _is_known(old):
         raise _protected()
-    longer = new.mode == old.mode and new.until_ms >= old.until_ms
-    if not longer and not _may_shorten(old, now_ms, bypass):
+    if new.mode != old.mode or new.until_ms < old.until_ms:
+        _check_shortening(version, date, bypass)
+    check_settable(new, date)
+
+
+def _check_shortening(version: Version, date: TrustedDate, bypass: bool) -> None:
+    lock = version.attributes.lock
+    if not lock.mode or (bypass and lock.mode == GOVERNANCE):
+        return
+    if lock.until_ms > date.now_ms:
         raise _protected()
-
-
-def _may_shorten(lock: ObjectLock, now_ms: int, bypass: bool) -> bool:
-    return not lock.mode or lock.until_ms <= now_ms or (bypass and lock.mode == GOVERNANCE)
+    if lock.until_ms > date.reached_since(version.modified_ms):
+        cause = date.doubt or f"the date is unconfirmed after downtime or a step of the clock; {CONFIRM_DATE}"
+        raise S3Error("AccessDenied", f"{_protected().message} Its retention cannot end yet: {cause}.")
 
 
 def _is_known(lock: ObjectLock) -> bool:

@@ -137,7 +137,7 @@ class AccessLogWriter:
                 )
                 return False
             caller = Caller(account, target.owner, "", "", root=True, principal=_DELIVERY)
-            call = RequestContext(caller, "", now_ms, RequestTrace())
+            call = self._sources.call(caller)
             options = _write_options(rule, target)
             body = UploadBody(BytesBody(data), NOTHING_DECLARED)
             self._objects.put(call, ObjectRef(target.name, key), options, body, same_bucket(call, target))

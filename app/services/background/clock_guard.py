@@ -1,87 +1,216 @@
-"""Detects large forward jumps of the clock, after which nothing may expire until an operator confirms the date.
+"""Compares the clock with the uptime and with the last trusted date, and derives the TrustedDate of a process.
 
-The last trusted reading is kept in memory and in a note that all nodes share. A clock that goes back does not move it,
-so correcting such a clock is no jump. Manual: docs/garbage-collection.md.
+Two readings are kept, in memory and in notes that all nodes share. The *trusted* one is the latest plausible date. It
+never moves back, so correcting a clock that was behind is no jump. The *reached* one is the date that counts as passed.
+Manual: docs/garbage-collection.md.
 """
 
 import json
 from collections.abc import Callable
-from typing import Final
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from gevent.lock import RLock
 
 from app.core import limits
-from app.core.errors import Missing
-from app.core.garbage_collection import ClockReading
+from app.core.errors import Missing, StoreError
 from app.core.s3.lifecycle import DAY_MS
+from app.core.trusted_date import ClockReading, EstimatedPeriod, TrustedDate
 from app.ports.metadata import MetadataStore
 
 _NOTE: Final = "gc/clock"
+_REACHED_NOTE: Final = "gc/clock-reached"
 _JUMP_NOTE_PREFIX: Final = "gc/clock-jump/"
+_BEHIND_NOTE_PREFIX: Final = "gc/clock-behind/"
+_PERIODS_MAX: Final = 32  # for each node; beyond that, the two oldest are merged
+
+
+class _Saved(NamedTuple):
+    """A note with a reading."""
+
+    reading: ClockReading | None = None
+    confirmed_ms: int = 0  # the last confirmation before it
 
 
 class ClockGuard:
-    """The guard of one node, named `holder`. `confirmed_ms`: the date that an operator last confirmed, as of the last
-    `jump_ms`; 0 for none. All methods raise StoreError."""
+    """The guard of one process on the node `holder`. Only one process of a node `saves`; its S3 workers only read.
 
-    def __init__(self, store: MetadataStore, holder: str, read_clock: Callable[[], ClockReading]) -> None:
+    `confirmed_ms`: the date that an operator last confirmed, as of the last `jump_ms`; 0 for none.
+    """
+
+    def __init__(
+        self, store: MetadataStore, holder: str, read_clock: Callable[[], ClockReading], *, saves: bool = True
+    ) -> None:
         self._store = store
         self._jump_note = _JUMP_NOTE_PREFIX + holder
+        self._behind_note = _BEHIND_NOTE_PREFIX + holder
         self.read_clock = read_clock
-        self._trusted: ClockReading | None = None
+        self._saves = saves
+        self._lock = RLock()
         self.confirmed_ms = 0
+        self._is_loaded = False
+        self._trusted: ClockReading | None = None
+        self._reached: ClockReading | None = None
+        self._lag_ms = 0  # as of `_reached`
+        self._recorded: tuple[int, int] | None = None  # the date at which this node noticed a forward jump; its size
+        self._last: ClockReading | None = None
+        self._steady_since_ms = 0
         self._saved_uptime_ms: int | None = None
+        self._has_unsaved_lag = False
+        self._was_behind: bool | None = None  # according to this node's note
+
+    def date(self) -> TrustedDate:
+        """The date now. Once the notes have been read, it does not use the database. Until then it is in doubt."""
+        if not self._is_loaded:
+            with suppress(StoreError):  # the date stays in doubt, and `refresh` reports the error
+                self.jump_ms()
+        now = self.read_clock()
+        return self._advance(now) if self._is_loaded else TrustedDate(now.date_ms, 0)
+
+    def refresh(self) -> None:
+        """Read the notes if a confirmation would change the date. Raises StoreError."""
+        is_unsettled = not self._is_loaded or self._was_behind or self._recorded
+        if is_unsettled or (date := self.date()).reached_ms != date.now_ms:
+            self.jump_ms()
 
     def jump_ms(self) -> int:
-        """By how much the clock is ahead now; 0 when it is plausible. Dates read before this call are covered by it."""
-        saved, confirmed_ms = self._load()
-        if confirmed_ms != self.confirmed_ms:
-            self._trusted, self.confirmed_ms = None, confirmed_ms
-        trusted, recorded = self._trusted or saved, self._recorded_jump()
-        now = self.read_clock()
-        jump_ms = 0 if trusted is None else now.jump_ms(trusted)
-        if recorded is not None and not jump_ms:  # a reboot does not turn a jump into downtime
-            seen_ms, recorded_ms = recorded
-            jump_ms = recorded_ms if now.date_ms > seen_ms - recorded_ms // 2 else 0
-        if bool(jump_ms) != (recorded is not None):
-            self._store.note_put(self._jump_note, json.dumps([now.date_ms, jump_ms]).encode() if jump_ms else None)
-        if not jump_ms:
-            self._trust(now, trusted, saved)
-        return jump_ms
+        """By how much the clock is ahead now, or behind if negative; 0 when it is plausible. Dates read before this
+        call are covered by it. Reads and updates the notes. Raises StoreError."""
+        with self._lock:
+            saved = self._load(_NOTE)
+            reached = self._load(_REACHED_NOTE)
+            self._recorded = self._recorded_jump()
+            if reached.confirmed_ms != saved.confirmed_ms:
+                reached = _Saved()
+            if saved.confirmed_ms != self.confirmed_ms:
+                self._trusted = self._reached = None
+                self._lag_ms = 0
+                self.confirmed_ms = saved.confirmed_ms
+            self._trusted = self._trusted or saved.reading
+            self._reached = self._reached or reached.reading or saved.reading
+            self._is_loaded = True
+            now = self.read_clock()
+            date = self._advance(now)
+            if self._saves:
+                self._record_jump(now, date, reached.reading or saved.reading)
+                if date.is_trusted and not self._is_settling(now):
+                    self._save(now, saved.reading, has_reached=reached.reading is not None)
+            return date.jump_ms
 
     def confirm(self) -> None:
-        """Declare the present date to be right, for every node whose clock agrees."""
-        now = self.read_clock()
-        self._store.note_put(_NOTE, json.dumps([*now, now.date_ms]).encode())
-        while page := self._store.notes_scan(_JUMP_NOTE_PREFIX, "", limits.SWEEP_ROWS):
-            for name, _ in page:
-                self._store.note_put(name, None)
+        """Declare the present date to be right, for every node whose clock agrees. Raises StoreError."""
+        with self._lock:
+            now = self.read_clock()
+            self._store.note_put(_NOTE, json.dumps([*now, now.date_ms]).encode())
+            while page := self._store.notes_scan(_JUMP_NOTE_PREFIX, "", limits.SWEEP_ROWS):
+                for name, _ in page:
+                    self._store.note_put(name, None)
+            self.jump_ms()
 
-    def _trust(self, now: ClockReading, trusted: ClockReading | None, saved: ClockReading | None) -> None:
-        if trusted is not None:
-            if not now.is_same_boot(trusted) and now.uptime_ms < limits.CLOCK_SETTLE_MS:
-                return  # a machine without a hardware clock gets the date soon after its boot: that is downtime
-            now = now._replace(date_ms=max(now.date_ms, now.earliest_date_ms(trusted)))
-        self._trusted = now
-        is_of_today = saved is not None and saved.date_ms // DAY_MS == now.date_ms // DAY_MS
-        if saved is not None and is_of_today and (now.is_same_boot(saved) or self._saved_uptime_ms is not None):
-            return  # the tolerances are days, and a commit would wake idle disks
-        if self._saved_uptime_ms is None or abs(now.uptime_ms - self._saved_uptime_ms) >= limits.CLOCK_SAVE_MS:
-            self._store.note_put(_NOTE, json.dumps([*now, self.confirmed_ms]).encode())
+    def _advance(self, now: ClockReading) -> TrustedDate:
+        """Judge a reading, and move both readings to it if it is plausible. Uses only memory."""
+        if self._last is None or abs(now.date_ms - now.earliest_date_ms(self._last)) > limits.CLOCK_STEP_MS_MAX:
+            self._steady_since_ms = now.date_ms
+        self._last = now
+        reached = self._reached or now
+        if behind_ms := now.behind_ms(reached):
+            self._reached = now._replace(date_ms=now.earliest_date_ms(reached))  # so that estimates advance
+            return TrustedDate(self._reached.date_ms, 0, -behind_ms)
+        reached_ms = now.reached_ms(reached, self._lag_ms)
+        if ahead_ms := self._ahead_ms(now, reached_ms):
+            return TrustedDate(now.date_ms, 0, ahead_ms)
+        if not self._is_settling(now):
+            self._trusted = now._replace(date_ms=max(now.date_ms, now.earliest_date_ms(self._trusted or now)))
+            self._reached = now._replace(date_ms=reached_ms)
+            self._lag_ms = now.date_ms - reached_ms
+        return TrustedDate(now.date_ms, reached_ms, 0, self._steady_since_ms)
+
+    def _ahead_ms(self, now: ClockReading, reached_ms: int) -> int:
+        if jump_ms := now.jump_ms(self._trusted or now):
+            return jump_ms
+        if self._recorded is not None:  # a reboot does not turn a jump into downtime
+            seen_ms, recorded_ms = self._recorded
+            if now.date_ms > seen_ms - recorded_ms // 2:
+                return recorded_ms
+        lag_ms = now.date_ms - reached_ms  # the sum of gaps that were each tolerated
+        return lag_ms if lag_ms > limits.CLOCK_DOWNTIME_MS_MAX else 0
+
+    def _is_settling(self, now: ClockReading) -> bool:
+        """A machine without a hardware clock gets the date soon after its boot: that is downtime."""
+        return not now.is_same_boot(self._trusted or now) and now.uptime_ms < limits.CLOCK_SETTLE_MS
+
+    def _save(self, now: ClockReading, saved: ClockReading | None, *, has_reached: bool) -> None:
+        """Once a day and after a boot, unless there is a lag: a commit would wake idle disks."""
+        trusted = self._trusted or now
+        reached = self._reached or now
+        confirmed_ms = self.confirmed_ms
+        last_ms = self._saved_uptime_ms
+        is_current = (
+            saved is not None
+            and saved.date_ms // DAY_MS == trusted.date_ms // DAY_MS
+            and (now.is_same_boot(saved) or last_ms is not None)
+            and not (self._lag_ms or self._has_unsaved_lag)
+        )
+        is_due = not is_current and (last_ms is None or abs(now.uptime_ms - last_ms) >= limits.CLOCK_SAVE_MS)
+        if is_due or not has_reached:  # first, because without it the trusted reading counts as reached
+            self._store.note_put(_REACHED_NOTE, json.dumps([*reached, confirmed_ms]).encode())
+        if is_due:
+            self._store.note_put(_NOTE, json.dumps([*trusted, confirmed_ms]).encode())
             self._saved_uptime_ms = now.uptime_ms
+            self._has_unsaved_lag = bool(self._lag_ms)
 
-    def _load(self) -> tuple[ClockReading | None, int]:
-        """The saved reading, and when a date was last confirmed. A damaged note reads as 1970, which is a jump."""
+    def _record_jump(self, now: ClockReading, date: TrustedDate, saved: ClockReading | None) -> None:
+        """Note the beginning and the end of a jump. No estimated stamp is before the `saved` date."""
+        if (date.jump_ms > 0) != (self._recorded is not None):
+            self._recorded = (now.date_ms, date.jump_ms) if date.jump_ms > 0 else None
+            self._store.note_put(self._jump_note, self._recorded and json.dumps(self._recorded).encode())
+        is_behind = date.jump_ms < 0
+        if is_behind == self._was_behind or date.jump_ms > 0:
+            return
+        periods = self._own_periods()
+        is_open = bool(periods) and not periods[-1].end_ms
+        if is_behind and not is_open:
+            periods.append(EstimatedPeriod(min(date.now_ms, saved.date_ms) if saved else date.now_ms))
+        elif is_open and not is_behind:
+            periods[-1] = periods[-1]._replace(end_ms=now.date_ms)
+        if is_behind != is_open:
+            if len(periods) > _PERIODS_MAX:
+                periods[:2] = [EstimatedPeriod(periods[0].first_ms, periods[1].end_ms)]
+            self._store.note_put(self._behind_note, json.dumps(periods).encode())
+        self._was_behind = is_behind
+
+    def _own_periods(self) -> list[EstimatedPeriod]:
         try:
-            date_ms, boot_id, uptime_ms, confirmed_ms = json.loads(self._store.note_get(_NOTE))
-            return ClockReading(int(date_ms), str(boot_id), int(uptime_ms)), int(confirmed_ms)
+            return _parse_periods(self._store.note_get(self._behind_note))
         except Missing:
-            return None, 0
+            return []
+
+    def _load(self, note: str) -> _Saved:
+        """A damaged note reads as 1970, which is a jump."""
+        try:
+            date_ms, boot_id, uptime_ms, confirmed_ms = json.loads(self._store.note_get(note))
+            return _Saved(ClockReading(int(date_ms), str(boot_id), int(uptime_ms)), int(confirmed_ms))
+        except Missing:
+            return _Saved()
         except (ValueError, TypeError):
-            return ClockReading(0, "", 0), self.confirmed_ms
+            return _Saved(ClockReading(0, "", 0), self.confirmed_ms)
 
     def _recorded_jump(self) -> tuple[int, int] | None:
-        """The date at which this node noticed a jump, and its size."""
         try:
             seen_ms, jump_ms = json.loads(self._store.note_get(self._jump_note))
             return int(seen_ms), int(jump_ms)
         except (Missing, ValueError, TypeError):
             return None
+
+
+def estimated_periods(store: MetadataStore) -> list[EstimatedPeriod]:
+    """The periods in which any node stamped data with an estimated date. Raises StoreError."""
+    notes = store.notes_scan(_BEHIND_NOTE_PREFIX, "", limits.SWEEP_ROWS)
+    return [period for _, document in notes for period in _parse_periods(document)]
+
+
+def _parse_periods(document: bytes) -> list[EstimatedPeriod]:
+    try:
+        return [EstimatedPeriod(int(first_ms), int(end_ms)) for first_ms, end_ms in json.loads(document)]
+    except (ValueError, TypeError):
+        return []

@@ -22,6 +22,7 @@ from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.health.verdict import joined, line_of
 from app.core.model import FoundBlob, GcCounts
+from app.core.trusted_date import CONFIRM_DATE, describe_jump
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore, ChunkStoreStats, ReadTracker
 from app.services.background.blob_removal import BlobRemover
@@ -84,7 +85,8 @@ class GcReport:
 @dataclass(frozen=True, slots=True)
 class GcSafety:
     """What holds deletions back. `paused`: nothing is deleted. `too_many_orphans`: no quarantined blob is deleted.
-    `clock_jump_s`: the same, and lifecycle rules do not act. `references_without_owner`: found by this process."""
+    `clock_jump_s`: the same, and lifecycle rules do not act; negative if the clock went back.
+    `references_without_owner`: found by this process."""
 
     paused: bool
     pause_reason: str
@@ -108,11 +110,8 @@ class GcSafety:
                 remedy="restore the right database, or if this is the right one, run zapfs admin gc resume --orphans",
             )
         if self.clock_jump_s:
-            days = self.clock_jump_s // 86400
-            yield codes.CLOCK_JUMPED(
-                f"the clock jumped {days} days ahead, so lifecycle rules and quarantine are paused",
-                remedy="correct the clock, or if it is correct, run zapfs admin gc resume --clock",
-            )
+            jump = describe_jump(self.clock_jump_s * 1000)
+            yield codes.CLOCK_JUMPED(f"{jump}, so nothing expires, and locks are not set or ended", remedy=CONFIRM_DATE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -261,7 +260,8 @@ class GarbageCollector:
 
     def conditions(self) -> Iterator[Condition]:
         """Report the pauses, and a hold that ended early. Raises StoreError."""
-        return iter([*self.safety().conditions(), *held_data(self._store).conditions()])
+        found = [*self.safety().conditions(), *held_data(self._store).conditions()]
+        return iter([*found, *self._settings.clock.date().lag_conditions()])
 
     def pause(self, reason: str, *, lifecycle: bool = False) -> None:
         """Pause on all nodes. A batch of deletions that has begun is finished. Raises StoreError."""
@@ -348,7 +348,8 @@ class GarbageCollector:
 
         with self._scanning:
             has_advanced = self._scan.run(now_ms, admit, hurry=hurry)
-        if not (has_advanced or hurry or self._quarantine.is_due(now_ms, self._settings.quarantine_ms)):
+        duration_ms = self._settings.quarantine_ms + self._settings.clock.date().lag_ms
+        if not (has_advanced or hurry or self._quarantine.is_due(now_ms, duration_ms)):
             return report
         incomplete = [blob for _, blobs in pages for blob in blobs]
         report = replace(report, orphans_quarantined=sum(count for count, _ in pages))
@@ -356,7 +357,7 @@ class GarbageCollector:
             return report
         queued = self._queue_orphans(incomplete, now_ms) + self._run_until_done(
             steps_max,
-            lambda: self._queue_orphans(self._quarantine.expired(now_ms, self._settings.quarantine_ms), now_ms),
+            lambda: self._queue_orphans(self._quarantine.expired(now_ms, duration_ms), now_ms),
         )
         if queued:
             self._settings.warn("orphaned blobs queued for deletion", queued, "")

@@ -26,7 +26,7 @@ from app.ports.metadata import MetadataStore
 from app.services.auth.authorization import RequestedAction
 from app.services.background.access_logs import BytesBody, ServiceWrite, same_bucket
 from app.services.backoff import Backoff
-from app.services.context import Caller, ClockAndIds, ObjectRef, RequestContext, RequestTrace, UploadBody
+from app.services.context import Caller, ClockAndIds, ObjectRef, UploadBody
 from app.services.deferred.principals import RuleDenied, RulePrincipal, RulePrincipals
 from app.services.leases import Lease
 from app.services.lookups import IdleGate, configured_buckets
@@ -223,7 +223,7 @@ class InventoryWriter:
         self._authorize_write(bucket, destination, key)
         target = destination.bucket
         caller = Caller("", target.owner, "", "", root=True, principal=S3_SERVICE)
-        call = RequestContext(caller, "", self._sources.now_ms(), RequestTrace())
+        call = self._sources.call(caller)
         incoming = UploadBody(BytesBody(data), NOTHING_DECLARED)
         options = WriteOptions(encryption=config.encryption)
         self._objects.put(call, ObjectRef(target.name, key.encode()), options, incoming, same_bucket(call, target))

@@ -17,8 +17,8 @@ from app.core import limits
 from app.core.cluster.commands import DestroyKmsKey, SuspendKmsKeyDestruction
 from app.core.cluster.state import PENDING_DESTRUCTION, KmsKey
 from app.core.errors import Missing
-from app.core.garbage_collection import ClockReading
 from app.core.snapshot_model import HolderCursor
+from app.core.trusted_date import ClockReading
 from app.ports.cluster import Cluster
 from app.ports.metadata import MetadataStore
 from app.runtime.tasks import take_turn
@@ -28,6 +28,7 @@ from app.services.key_harm import needs_key
 _NOTE_PREFIX: Final = "kms/deletion/"
 _FIRST_SCAN: Final = "/first"
 _LAST_SCAN: Final = "/last"
+_EARLIER_CONFIRMATION: Final = "/confirmed"
 _UNUSED: Final = b"unused"  # the note of a finished scan; until then it has the cursor
 _SCAN_PAGES: Final = 100  # for each key and run, which is about 5,000 versions per second
 _SHORTEST_WAIT_MS: Final = limits.KMS_DELETION_DAYS_MIN * 86_400_000
@@ -69,7 +70,7 @@ class KeyDestroyer:
             f"{_NOTE_PREFIX}{key.key_id}/{key.deletion_ms}": key for key in keys if key.state == PENDING_DESTRUCTION
         }
         for note in self._progress.keys() - pending.keys():
-            for suffix in ("", _FIRST_SCAN, _LAST_SCAN):
+            for suffix in ("", _FIRST_SCAN, _LAST_SCAN, _EARLIER_CONFIRMATION):
                 self._store.note_put(note + suffix, None)
             del self._progress[note]
         if not pending:
@@ -115,11 +116,16 @@ class KeyDestroyer:
         known = self._progress.get(note)
         if known is None:
             saved_ms = self._load(note)
+            if not saved_ms and self._guard.confirmed_ms > key.deletion_ms - _SHORTEST_WAIT_MS:
+                # A manager whose clock is behind has scheduled it, so only a later confirmation shortens the wait.
+                self._store.note_put(note + _EARLIER_CONFIRMATION, b"%d" % self._guard.confirmed_ms)
             # A deletion that is seen for the first time waits at least the shortest period, whatever the clock says.
             known = _Progress(
                 saved_ms or min(now.date_ms, key.deletion_ms - _SHORTEST_WAIT_MS), now.uptime_ms, saved_ms
             )
-        reached_ms = max(known.reached_ms + max(0, now.uptime_ms - known.uptime_ms), self._guard.confirmed_ms)
+        reached_ms = known.reached_ms + max(0, now.uptime_ms - known.uptime_ms)
+        if reached_ms < self._guard.confirmed_ms != self._load(note + _EARLIER_CONFIRMATION):
+            reached_ms = self._guard.confirmed_ms
         saved_ms = known.saved_ms
         if reached_ms - saved_ms >= limits.CLOCK_SAVE_MS:
             reached_ms = saved_ms = max(reached_ms, self._load(note))  # another node may have been up for longer

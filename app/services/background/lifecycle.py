@@ -42,6 +42,7 @@ from app.core.s3.versions import (
     least_seq,
     version_ref_of,
 )
+from app.core.trusted_date import EstimatedPeriod, TrustedDate, latest_write_ms
 from app.ports.metadata import (
     AbortUpload,
     Announce,
@@ -50,6 +51,7 @@ from app.ports.metadata import (
     MetadataStore,
     VersionCheck,
 )
+from app.services.background.clock_guard import estimated_periods
 from app.services.background.pauses import read_pause
 from app.services.backoff import Backoff
 from app.services.context import ClockAndIds
@@ -306,7 +308,8 @@ class LifecycleActions:
         return outcomes
 
     def _current_delete(self, bucket: Bucket, version: Version) -> DeleteCurrent:
-        now_ms, version_id = self._sources.now_ms(), self._sources.new_id()
+        now_ms = self._sources.date().now_ms
+        version_id = self._sources.new_id()
         marker = Version(
             bucket_id=bucket.bucket_id,
             key=version.key,
@@ -320,7 +323,7 @@ class LifecycleActions:
             attributes=Attributes(replication=LOCAL_ONLY if active_rules(bucket) else NOT_REPLICATED),
             delete_marker=True,
         )
-        unlocked = None if bucket.versioning is Versioning.OFF else self._unlocked(now_ms)
+        unlocked = None if bucket.versioning is Versioning.OFF else self._unlocked()
         announce = self._make_announcement(bucket, "LifecycleExpiration:DeleteMarkerCreated", now_ms)
         return DeleteCurrent(marker, _check_unchanged(bucket, version), unlocked, announce)
 
@@ -328,7 +331,7 @@ class LifecycleActions:
         """Delete one version permanently. With `noncurrent` the store checks that it is still noncurrent: it is the
         current one again when the versions after it were deleted meanwhile."""
         now_ms = self._sources.now_ms()
-        unchanged, unlocked = _check_unchanged(bucket, version), self._unlocked(now_ms)
+        unchanged, unlocked = _check_unchanged(bucket, version), self._unlocked()
 
         def check(found: Version | None) -> None:
             unchanged(found)
@@ -337,10 +340,12 @@ class LifecycleActions:
         announce = self._make_announcement(bucket, "LifecycleExpiration:Delete", now_ms)
         return DeleteVersion(version.key, version_ref_of(version), check, announce, noncurrent)
 
-    def _unlocked(self, now_ms: int) -> VersionCheck:
+    def _unlocked(self) -> VersionCheck:
+        date = self._sources.date()
+
         def check(found: Version | None) -> None:
             if found is not None:
-                object_lock.check_removal(found, now_ms, False)
+                object_lock.check_removal(found, date, False)
 
         return check
 
@@ -383,15 +388,24 @@ class PlannedPage(NamedTuple):
     actions: tuple[PlannedAction, ...]
 
 
-def _keeps_locked(version: Version, action: DueAction, now_ms: int) -> bool:
+def _keeps_locked(version: Version, action: DueAction, date: TrustedDate) -> bool:
     """Whether the action would be skipped because the version is locked."""
     if action.kind != lifecycle.EXPIRE_NONCURRENT:
         return False
     try:
-        object_lock.check_removal(version, now_ms, False)
+        object_lock.check_removal(version, date, False)
     except S3Error:
         return True
     return False
+
+
+def _with_latest_dates(facts: VersionFacts, periods: Sequence[EstimatedPeriod]) -> VersionFacts:
+    replaced_ms = facts.noncurrent_since_ms and latest_write_ms(facts.noncurrent_since_ms, periods)
+    return facts._replace(since_ms=latest_write_ms(facts.since_ms, periods), noncurrent_since_ms=replaced_ms)
+
+
+def _next_abort(evaluator: LifecycleEvaluator, upload: Upload, periods: Sequence[EstimatedPeriod]) -> DueAction | None:
+    return evaluator.next_abort(upload.key, latest_write_ms(upload.initiated_ms, periods))
 
 
 @dataclass(frozen=True, slots=True)
@@ -476,7 +490,10 @@ class LifecycleSweeper:
     def plan(self, bucket: Bucket, prefix: bytes = b"") -> Iterator[PlannedPage]:
         """What a pass would do now with keys that begin with `prefix`, page by page. Nothing is changed. Raises Corrupt
         for rules that cannot be read."""
-        evaluator, now_ms = self._evaluator(bucket), self._sources.now_ms()
+        evaluator = self._evaluator(bucket)
+        now_ms = self._sources.date().now_ms
+        date = TrustedDate.exact(now_ms)  # a preview shows what a confirmation of the date would delete
+        periods = estimated_periods(self._store)
         stop = end_of_prefix(prefix)
         place, ended = ScanPosition(prefix), False
         expiring: dict[bytes, DueAction] = {}  # the last key that loses all versions
@@ -493,14 +510,14 @@ class LifecycleSweeper:
             return due
 
         while not ended:
-            found, ended = self._page(bucket, place, stop)
+            found, ended = self._page(bucket, place, periods, stop)
             yield PlannedPage(
                 len(found),
                 tuple(
                     PlannedAction(action, each.version.key, each.version.seq, each.version.size)
                     for each in found
                     for action in actions(each.facts)
-                    if not _keeps_locked(each.version, action, now_ms)
+                    if not _keeps_locked(each.version, action, date)
                     and not awaits_replication(self._store, bucket, each.version)
                 ),
             )
@@ -508,7 +525,7 @@ class LifecycleSweeper:
         key, after, ended = prefix, b"", not any(rule.abort_days is not None for rule in evaluator.rules)
         while not ended:
             page = self._store.uploads_scan(bucket.bucket_id, key, after, stop, limits.SWEEP_STEP_ROWS)
-            due = ((upload, evaluator.next_abort(upload.key, upload.initiated_ms)) for upload in page)
+            due = ((upload, _next_abort(evaluator, upload, periods)) for upload in page)
             yield PlannedPage(
                 len(page),
                 tuple(
@@ -586,14 +603,15 @@ class LifecycleSweeper:
         if not self._claim(bucket):
             return None
         begun_ms = self._sources.now_ms()
+        reached_ms = self._sources.date().reached_ms
         state = LifecyclePass.read(self._store, bucket)  # again, because the previous holder may have advanced it
         evaluator = self._evaluator(bucket)  # raises Corrupt: nothing is deleted by rules that cannot be read
         if not state.resume(bucket, begun_ms):
             return None
-        if self._is_paused():  # after the clock was read: `begun_ms` alone decides what is due
+        if self._is_paused() or not reached_ms:  # after the clock was read: `reached_ms` alone decides what is due
             return None
         act = self._versions if state.phase == PHASE_VERSIONS else self._uploads
-        rows, ended = act(bucket, evaluator, state, begun_ms)
+        rows, ended = act(bucket, evaluator, state, reached_ms)
         if ended:
             state.next_phase(begun_ms, self._next_ms(begun_ms))
         state.write(self._store, bucket)
@@ -613,16 +631,19 @@ class LifecycleSweeper:
         return 0 if self._settings.clock.day_ms else (now_ms // DAY_MS + 1) * DAY_MS
 
     def _page(
-        self, bucket: Bucket, place: ScanPosition, stop: bytes | None = None
+        self, bucket: Bucket, place: ScanPosition, periods: Sequence[EstimatedPeriod], stop: bytes | None = None
     ) -> tuple[list[ScannedVersion], bool]:
         rows = self._store.versions_scan(bucket.bucket_id, place.key, place.seq, stop, limits.SWEEP_STEP_ROWS)
         ended = len(rows) < limits.SWEEP_STEP_ROWS
-        return describe_versions(rows, place, ended, bucket.versioning is not Versioning.OFF), ended
+        found = describe_versions(rows, place, ended, bucket.versioning is not Versioning.OFF)
+        if periods:
+            found = [scanned._replace(facts=_with_latest_dates(scanned.facts, periods)) for scanned in found]
+        return found, ended
 
     def _versions(
         self, bucket: Bucket, evaluator: LifecycleEvaluator, state: LifecyclePass, now_ms: int
     ) -> tuple[int, bool]:
-        found, ended = self._page(bucket, state.place)
+        found, ended = self._page(bucket, state.place, estimated_periods(self._store))
         deletes: list[tuple[Version, DueAction]] = []
         emptied = None  # the key whose versions were just deleted
         for each in found:
@@ -679,9 +700,10 @@ class LifecycleSweeper:
     ) -> tuple[int, bool]:
         key, after = state.upload_place
         page = self._store.uploads_scan(bucket.bucket_id, key, after, None, limits.SWEEP_STEP_ROWS)
+        periods = estimated_periods(self._store)
         due = []
         for upload in page:
-            action = evaluator.next_abort(upload.key, upload.initiated_ms)
+            action = _next_abort(evaluator, upload, periods)
             if action is not None and action.due_ms <= now_ms:
                 state.count(action.rule_id, "matched")
                 due.append((upload, action.rule_id))

@@ -48,7 +48,7 @@ from app.services.bucket_migration.source import (
     is_md5,
     part_count,
 )
-from app.services.context import SYSTEM, ClockAndIds, ObjectRef, RequestContext, RequestTrace, UploadBody
+from app.services.context import SYSTEM, ClockAndIds, ObjectRef, RequestContext, UploadBody
 from app.services.events import write_tasks
 from app.services.lookups import has_note
 from app.services.s3.multipart import MultipartUploads, UploadTarget
@@ -173,13 +173,13 @@ class VersionCopier:
                 raise SourceFault(_reason(error)) from error
         if self.was_removed(bucket, version):
             with suppress(Conflict):
-                self.remove(bucket, version.key, VersionRef(seq, version.stored_id), self.now_ms())
+                self.remove(bucket, version.key, VersionRef(seq, version.stored_id))
         return version.size
 
-    def remove(self, bucket: Bucket, key: bytes, copy: VersionRef, now_ms: int) -> None:
+    def remove(self, bucket: Bucket, key: bytes, copy: VersionRef) -> None:
         """Delete a copy. Raises AccessDenied if it is locked, and Conflict if it is gone or was replaced: the id of a
         null version also names the object that a client has written over it."""
-        unlocked = removal_check(RequestContext(SYSTEM, "", now_ms, RequestTrace()))
+        unlocked = removal_check(self._call())
 
         def check(found: Version | None) -> None:
             if found is None or found.seq != copy.seq:
@@ -385,7 +385,7 @@ class VersionCopier:
         """Raises SourceFault if the copy would lose its protection."""
         if bucket.object_lock:
             return found.lock
-        if found.lock.legal_hold or found.lock.until_ms > self._sources.now_ms():
+        if found.lock.legal_hold or found.lock.until_ms > self._sources.date().reached_ms:
             raise SourceFault(
                 "it is locked at the source, but the local bucket has no Object Lock; enable Object Lock, or grant the "
                 "remote's access key s3:GetBucketObjectLockConfiguration"
@@ -393,7 +393,7 @@ class VersionCopier:
         return NO_LOCK
 
     def _call(self) -> RequestContext:
-        return RequestContext(SYSTEM, "", self._sources.now_ms(), RequestTrace())
+        return self._sources.call(SYSTEM)
 
 
 def is_copy(upload: Upload) -> bool:

@@ -106,7 +106,7 @@ class BucketPass:
         self._salvage = False
         self._down: Unavailable | Full | None = None
 
-    def run(self, now_ms: int, *, salvage: bool = False) -> None:
+    def run(self, *, salvage: bool = False) -> None:
         """Continue from the saved position to the end. Raises Unavailable, Full, RemoteRefusal, and what `save`
         raises. `salvage`: see VersionCopier.salvage_key."""
         progress, self._salvage = self._progress, salvage
@@ -132,7 +132,7 @@ class BucketPass:
             progress.complete_to = None
         progress.marker = SourceMarker()
         if self._may_have_deletions:
-            self._follow_deletions(now_ms)
+            self._follow_deletions()
         else:
             self._store_peak(_Peak())
         progress.passes += 1
@@ -216,7 +216,7 @@ class BucketPass:
             return False
         return True
 
-    def _follow_deletions(self, now_ms: int) -> None:
+    def _follow_deletions(self) -> None:
         """Delete the copies that the source confirms to be deleted, unless it may have lost them."""
         progress, unlisted, newest_ms = self._progress, 0, 0
         found: dict[bytes, None] = {}
@@ -243,7 +243,7 @@ class BucketPass:
             elif self._went_back:
                 note_failure(progress, Failure(copies[0].key, "", _KEPT_AFTER_RESTORE))
             else:
-                self._delete(copies, now_ms)
+                self._delete(copies)
 
     def _is_loss(self, deleted: int, newest_ms: int) -> bool:
         """Whether the source has lost most of the bucket. `newest_ms`: the time of the newest unlisted copy."""
@@ -299,12 +299,10 @@ class BucketPass:
             note_failure(self._progress, Failure(key, "", reason))
             return []
 
-    def _delete(self, copies: Sequence[Version], now_ms: int) -> None:
+    def _delete(self, copies: Sequence[Version]) -> None:
         for version in reversed(copies):  # oldest first, so that none of them becomes current
             try:
-                self._copier.remove(
-                    self._place.bucket, version.key, VersionRef(version.seq, version.version_id), now_ms
-                )
+                self._copier.remove(self._place.bucket, version.key, VersionRef(version.seq, version.version_id))
                 self._progress.removed += 1
             except Conflict:
                 continue

@@ -247,9 +247,7 @@ class MigrationJob:
         """Run a pass. Returns why the bucket does not match its source, "" if it does. Listings do not show changed
         tags and locks, so the last pass, and one after a comparison that found differences, requests every version."""
         salvage = migration.state == "finishing" and migration.forced and place.source.is_volume
-        BucketPass(self._store, self._copier, place, progress, requests, save).run(
-            self._sources.now_ms(), salvage=salvage
-        )
+        BucketPass(self._store, self._copier, place, progress, requests, save).run(salvage=salvage)
         found, recheck = BucketComparison(place.bucket.name), recheck_note(migration.name, place.bucket.name)
         is_last = migration.state == "finishing" and (migration.forced or not progress.open)
         if is_last or self._copier.has_note(recheck):

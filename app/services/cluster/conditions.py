@@ -94,7 +94,7 @@ def for_heartbeat(verdict: Verdict, node_id: str) -> tuple[Condition, ...]:
         if kind is codes.CHECK_FAILED and (not verdict.ready or condition.subject == SHARDS):
             continue  # managers report the cause, as `gateway_unready` or `shard_unavailable`
         if not kind.blocks and kind not in _KNOWN_TO_MANAGERS and (condition.subject or kind not in _OF_CENSUS):
-            is_local = kind in (codes.CHECK_FAILED, codes.CLOCK_JUMPED)
+            is_local = kind in (codes.CHECK_FAILED, codes.CLOCK_JUMPED, codes.CLOCK_UNCONFIRMED)
             is_local |= kind in (codes.DATABASE_DISK_FULL, codes.DATABASE_DISK_NEARLY_FULL) and not condition.subject
             named = replace(condition, subject=node_id, message=f"on {node_id}, {condition.message}")
             found.append(

@@ -70,7 +70,7 @@ class _Deleting:
             return KeyOutcome(DELETED)
         if self._request.restorable:
             refuse_removal(removed)
-        check_removal(removed, call.now_ms, bypass=False)
+        check_removal(removed, call.date, bypass=False)
         if removed.delete_marker or (self._request.keep_undo_ms and removed is found):
             return KeyOutcome(DELETED)
         return KeyOutcome(

@@ -17,7 +17,7 @@ from app.core.model import NO_LOCK, Attributes, Bucket, Version, Versioning
 from app.core.s3 import acl
 from app.core.s3.headers import STANDARD
 from app.core.s3.inheritance import SNAPSHOT_RESTORE, inherit
-from app.core.s3.object_lock import lock_of_new_version
+from app.core.s3.object_lock import settable_lock
 from app.core.s3.versions import version_ref_of
 from app.core.snapshot_model import Snapshot, is_same_in_snapshots
 from app.core.snapshot_rules import without_grants
@@ -289,7 +289,7 @@ def restored_attributes(
     new = Attributes(
         storage_class=STANDARD if old.tier is not None and tier is None else old.storage_class,
         acl=old.acl if is_allowed else "",
-        lock=lock_of_new_version(bucket, NO_LOCK, call.now_ms),
+        lock=settable_lock(bucket, NO_LOCK, call.date),
         encryption=old.encryption,
         tier=tier,
     )

@@ -247,7 +247,7 @@ class _Attempt:
         self._finish(INCOMPLETE if self._status.problem_count else SUCCEEDED)
         if unused is not None:
             with suppress(Missing, SnapshotLocked):
-                self._runner.services.store.snapshot_delete(unused, self._now_ms())
+                self._runner.services.store.snapshot_delete(unused, self._runner.sources.date().reached_ms)
 
     def _unused_undo(self) -> Snapshot | None:
         """The temporary undo snapshot of a job that changed nothing. Earlier attempts may have uncounted changes."""
@@ -270,7 +270,7 @@ class _Attempt:
             self._caller = state, current_caller(self._job.submitter, state)
         require_unexpired(self._caller[1], now_ms)
         call = RequestContext(self._caller[1], self._job_id, now_ms, RequestTrace(), self._facts)
-        return call._replace(minio=self._runner.settings.minio)
+        return call._replace(minio=self._runner.settings.minio).at(self._runner.sources.date())
 
     def _count_page(self, plan: Plan) -> None:
         status = self._status

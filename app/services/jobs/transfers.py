@@ -208,7 +208,7 @@ class Transfer:
         if old.encryption is not None and old.encryption.scheme == SSE_C:
             raise S3Error("InvalidRequest", "The object is encrypted with a customer-provided key (SSE-C).")
         if not self._request.defaults:
-            retention = old.lock if old.lock.until_ms > call.now_ms else NO_LOCK
+            retention = old.lock if old.lock.until_ms > call.date.reached_since(source.modified_ms) else NO_LOCK
             lock = ObjectLock(retention.mode, retention.until_ms, old.lock.legal_hold)
             attributes = replace(attributes, storage_class=old.storage_class, lock=lock, encryption=old.encryption)
             grants = grants_of(source, bucket)
@@ -239,7 +239,8 @@ class Transfer:
         check(self._fetch(bucket, key))
         services.new_objects.quotas.check(call, bucket, source.size, 1)
         with services.duplicator.transfers:
-            call, version_id = call._replace(now_ms=services.sources.now_ms()), services.sources.new_id()
+            call = call.at(services.sources.date())
+            version_id = services.sources.new_id()
             version = source._replace(
                 bucket_id=bucket.bucket_id,
                 key=key,

@@ -14,7 +14,7 @@ from app.core.model import Attributes, Bucket, Version, Versioning
 from app.core.policy.document import S3_SERVICE
 from app.core.s3.acl import BUCKET_OWNER_ENFORCED, ownership_of, public_access_block_of, without_public_grants
 from app.core.s3.headers import WriteOptions
-from app.core.s3.object_lock import lock_of_new_version
+from app.core.s3.object_lock import settable_lock
 from app.core.s3.replication import ReplicaFacts, merged
 from app.core.s3.versions import SHARED_CONFIG, version_ref_text
 from app.ports.metadata import MetadataStore
@@ -67,7 +67,7 @@ class Replicas:
             replication=more.replication,
         )
         origin = facts.origin._replace(owner=owner)
-        lock = lock_of_new_version(bucket, more.lock, call.now_ms)  # as on AWS, the default retention covers replicas
+        lock = settable_lock(bucket, more.lock, call.date)  # as on AWS, the default retention covers replicas
         return _as_server(call, bucket), options._replace(attributes=attributes, lock=lock, origin=origin, acl=None)
 
     def place_marker(self, call: RequestContext, target: ObjectRef, facts: ReplicaFacts) -> Version:

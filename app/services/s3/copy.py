@@ -35,7 +35,7 @@ from app.core.s3.encryption import SSE_S3
 from app.core.s3.headers import NO_WRITE_OPTIONS, RENAME_CLIENT_HEADER, WriteOptions, write_tagging_header
 from app.core.s3.headers import TAGGING_HEADER as TAGGING
 from app.core.s3.inheritance import APPEND, COPY, RENAME, inherit
-from app.core.s3.object_lock import lock_of_new_version
+from app.core.s3.object_lock import settable_lock
 from app.core.s3.versions import least_seq, written_version_id
 from app.core.s3.write_headers import kept_headers
 from app.core.snapshot_rules import ALIAS_SUFFIX
@@ -451,7 +451,7 @@ class ObjectRenamer:
         sealed = self._sealing.for_renamed_object(source, authorization.bucket, request.target.key)
         with self._content(call, source, sealed, authorization.bucket, request.target.key) as pending:
             new = Attributes(
-                lock=lock_of_new_version(authorization.bucket, NO_LOCK, call.now_ms),
+                lock=settable_lock(authorization.bucket, NO_LOCK, call.date),
                 encryption=None if sealed is None else sealed.encryption,
                 tier=self._objects.tier(source.attributes.storage_class),
             )

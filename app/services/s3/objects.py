@@ -113,7 +113,7 @@ class NewObjectBuilder:
         if attributes.tags:
             self._guard.require_permission(call, bucket, "s3:PutObjectTagging", key)
         keeps_lock = options.origin is not None and bucket.object_lock
-        lock = options.lock if keeps_lock else object_lock.lock_of_new_version(bucket, options.lock, call.now_ms)
+        lock = options.lock if keeps_lock else object_lock.settable_lock(bucket, options.lock, call.date)
         if lock != NO_LOCK:
             self._require_lock(call, bucket, key, options.lock)
             attributes = replace(attributes, lock=lock)
@@ -540,11 +540,11 @@ def read_delete_marker_error(marker: Version) -> S3Error:
 def removal_check(call: RequestContext, bypass: bool = False) -> VersionCheck:
     """A check that raises AccessDenied for a locked version. `bypass`: governance mode does not count; see
     `may_bypass`."""
-    now_ms = call.now_ms
+    date = call.date
 
     def check(version: Version | None) -> None:
         if version is not None:
-            object_lock.check_removal(version, now_ms, bypass)
+            object_lock.check_removal(version, date, bypass)
 
     return check
 

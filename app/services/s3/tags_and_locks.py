@@ -81,7 +81,7 @@ def _version_ref(target: TaggingTarget) -> VersionRef | None:
 
 # Object lock: https://docs.aws.amazon.com/AmazonS3/latest/userguide/object-lock.html
 
-ChangeLock = Callable[[ObjectLock], ObjectLock]
+ChangeLock = Callable[[Version], ObjectLock]
 
 
 class ObjectLocks:
@@ -146,9 +146,9 @@ class ObjectLocks:
         authorization = self._authorize(call, target, "s3:PutObjectRetention")
         bypass = may_bypass(self._guard, call, authorization.bucket, target.key, bypass_requested)
 
-        def change(old: ObjectLock) -> ObjectLock:
-            rules.check_retention_change(old, new, call.now_ms, bypass)
-            return old._replace(mode=new.mode, until_ms=new.until_ms)
+        def change(version: Version) -> ObjectLock:
+            rules.check_retention_change(version, new, call.date, bypass)
+            return version.attributes.lock._replace(mode=new.mode, until_ms=new.until_ms)
 
         self._amend(call, authorization, target, change)
 
@@ -156,7 +156,11 @@ class ObjectLocks:
         """Set or remove the legal hold, and keep the retention; durable on return. Raises as `get_retention`."""
         call = _with_requested_headers(call, {rules.LEGAL_HOLD_HEADER: "ON" if on else "OFF"})
         authorization = self._authorize(call, target, "s3:PutObjectLegalHold")
-        self._amend(call, authorization, target, lambda old: old._replace(legal_hold=on, hold_off=not on))
+
+        def change(version: Version) -> ObjectLock:
+            return version.attributes.lock._replace(legal_hold=on, hold_off=not on)
+
+        self._amend(call, authorization, target, change)
 
     def _authorize(self, call: RequestContext, target: ObjectRef, action: str) -> Authorization:
         authorization = self._guard.authorize(call, target.bucket, action, target.key, target.expected_owner)
@@ -170,7 +174,7 @@ class ObjectLocks:
     def _amend(self, call: RequestContext, authorization: Authorization, target: ObjectRef, change: ChangeLock) -> None:
         def amend(version: Version) -> Attributes:
             authorization.check_object(version)
-            return replace(version.attributes, lock=change(version.attributes.lock))
+            return replace(version.attributes, lock=change(version))
 
         bucket = authorization.bucket
         announce = event_tasks(call, bucket, "ObjectLock:Put")  # no event of S3, but replicated

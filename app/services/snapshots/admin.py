@@ -18,6 +18,7 @@ from app.core.snapshot_model import (
     TooManySnapshots,
 )
 from app.core.snapshot_rules import check_name
+from app.core.trusted_date import CONFIRM_DATE, TrustedDate
 from app.ports.metadata import MetadataStore
 from app.services.context import ClockAndIds
 from app.services.snapshots.gate import require_upgraded
@@ -27,7 +28,7 @@ from app.services.snapshots.schedules import schedules_of
 class Snapshots:
     """Creates, locks and deletes bucket snapshots.
 
-    `jump_ms`: by how much the clock is ahead without confirmation; see ClockGuard. Every change is durable on
+    `jump_ms`: the unconfirmed jump of the clock; see ClockGuard. Every change is durable on
     return. All methods raise CommandRefused and StoreError.
     """
 
@@ -42,6 +43,7 @@ class Snapshots:
         self._state = state
         self._sources = sources
         self._jump_ms = jump_ms
+        self.date = sources.date
 
     def create(
         self, bucket: Bucket, name: str, keep_ms: int = 0, lock_ms: int = 0, origin: str = ORIGIN_MANUAL
@@ -53,7 +55,7 @@ class Snapshots:
             self._leave_room_for_schedules(bucket)
         require_upgraded(self._store, self._state())
         needs_clock = lock_ms or (keep_ms and origin != ORIGIN_RESTORE)  # a late expiry is better than no restore
-        now_ms = self._trusted_now_ms() if needs_clock else self._sources.now_ms()
+        now_ms = (self._trusted_date() if needs_clock else self.date()).now_ms
         until_ms, expires_ms = lock_ms and now_ms + lock_ms, keep_ms and now_ms + keep_ms
         new = Snapshot(
             bucket.bucket_id,
@@ -94,7 +96,7 @@ class Snapshots:
         """Lock a snapshot for `lock_ms` from now, unless that would shorten its lock."""
         snapshot = self.find(bucket, name)
         try:
-            return self._store.snapshot_lock(snapshot, self._trusted_now_ms() + lock_ms)
+            return self._store.snapshot_lock(snapshot, self._trusted_date().now_ms + lock_ms)
         except Missing:
             raise no_such_entity(bucket.name, name) from None
         except SnapshotLocked:
@@ -103,28 +105,28 @@ class Snapshots:
     def delete(self, bucket: Bucket, name: str) -> None:
         """Garbage collection then releases the data that only this snapshot held."""
         snapshot = self.find(bucket, name)
-        now_ms = self._trusted_now_ms() if snapshot.locked_until_ms else self._sources.now_ms()
+        date = self._trusted_date() if snapshot.locked_until_ms else self.date()
         try:
-            self._store.snapshot_delete(snapshot, now_ms)
+            self._store.snapshot_delete(snapshot, date.reached_since(snapshot.created_ms))
         except Missing:
             raise no_such_entity(bucket.name, name) from None
         except SnapshotLocked:
+            if date.lag_ms and snapshot.locked_until_ms <= date.now_ms:
+                raise self._locked(bucket, name, f"The date is unconfirmed after downtime; {CONFIRM_DATE}.") from None
             raise self._locked(bucket, name, "It cannot be deleted before then.") from None
 
     def _locked(self, bucket: Bucket, name: str, consequence: str) -> CommandRefused:
         until = iso_time(self.find(bucket, name).locked_until_ms)
         return CommandRefused("SnapshotLocked", f"The snapshot {name} is locked until {until}. {consequence}")
 
-    def _trusted_now_ms(self) -> int:
-        """A clock that is ahead would end locks early, and set new ones that last for years."""
-        now_ms = self._sources.now_ms()
-        if self._jump_ms():
-            raise CommandRefused(
-                "ClockJumped",
-                "The clock has jumped ahead, so locks and expiry dates cannot be set or checked. Correct the clock, "
-                "or if it is correct, run zapfs admin gc resume --clock.",
-            )
-        return now_ms
+    def _trusted_date(self) -> TrustedDate:
+        """A wrong clock would end locks early, or set new ones that last for years."""
+        date = self.date()
+        if jump_ms := self._jump_ms():
+            date = TrustedDate(date.now_ms, 0, jump_ms)
+        if not date.is_trusted:
+            raise CommandRefused("ClockJumped", f"Locks and expiry dates cannot be set or checked: {date.doubt}.")
+        return date
 
     def _leave_room_for_schedules(self, bucket: Bucket) -> None:
         """A flood of other snapshots must not stop the scheduled ones."""

@@ -24,7 +24,7 @@ from app.services.snapshots.schedules import schedules_of
 LEASE: Final = "snapshots"
 LEASE_MS: Final = 120_000
 _EXPIRED_PER_STEP: Final = 100
-_CLOCK_JUMPED: Final = "the clock has jumped ahead; see zapfs admin gc status"
+_CLOCK_JUMPED: Final = "the clock has jumped; see zapfs admin gc status"
 
 
 class WorkerSettings(NamedTuple):
@@ -97,7 +97,8 @@ class SnapshotWorker:
 
     def expire(self) -> bool:
         """Delete some expired snapshots; returns whether more may be waiting. Raises StoreError."""
-        settings, now_ms = self._settings, self._settings.now_ms()
+        settings = self._settings
+        now_ms = self._snapshots.date().reached_ms
         found = self._store.snapshots_expired(now_ms, _EXPIRED_PER_STEP)
         if not found or settings.is_paused() or settings.jump_ms() or not self._lease.take():
             return False

@@ -111,7 +111,7 @@ class Move:
         place = MovingPlace(self.bucket, self.moving, SourceBucket(self.there, NAME, versioned=self.there.versioned))
         note = progress_note("m", NAME)
         save = lambda: self.zapfs.store.note_put(note, self.progress.document())  # noqa: E731
-        BucketPass(self.zapfs.store, self.copier, place, self.progress, Pool(4), save).run(self.zapfs.now_ms)
+        BucketPass(self.zapfs.store, self.copier, place, self.progress, Pool(4), save).run()
         save()
         return self.progress
 

@@ -7,8 +7,10 @@ import pytest
 from app.core.errors import Corrupt, S3Error
 from app.core.model import NO_LOCK, Attributes, Bucket, ObjectLock, Version
 from app.core.s3 import object_lock as s3_object_lock
+from app.core.trusted_date import TrustedDate
 
 NOW_MS = 1_800_000_000_000  # 2027-01-15T08:00:00Z
+NOW = TrustedDate.exact(NOW_MS)
 LATER, PAST = NOW_MS + 1000, NOW_MS - 1000
 GOVERNED, COMPLIANT = ObjectLock("GOVERNANCE", LATER), ObjectLock("COMPLIANCE", LATER)
 
@@ -106,13 +108,13 @@ def test_headers_that_make_no_lock_are_refused(asked):
 )
 def test_a_lock_keeps_its_version(held, bypass, removable):
     if removable:
-        s3_object_lock.check_removal(version(held), NOW_MS, bypass)
+        s3_object_lock.check_removal(version(held), NOW, bypass)
     else:
-        assert code_of(s3_object_lock.check_removal, version(held), NOW_MS, bypass) == "AccessDenied"
+        assert code_of(s3_object_lock.check_removal, version(held), NOW, bypass) == "AccessDenied"
 
 
 def test_a_delete_marker_is_never_locked():
-    s3_object_lock.check_removal(version(COMPLIANT, delete_marker=True), NOW_MS, False)
+    s3_object_lock.check_removal(version(COMPLIANT, delete_marker=True), NOW, False)
 
 
 @pytest.mark.parametrize(
@@ -137,9 +139,9 @@ def test_a_delete_marker_is_never_locked():
 def test_a_retention_is_lengthened_by_anybody_and_shortened_by_few(old, new, without, with_bypass):
     for bypass, allowed in ((False, without), (True, with_bypass)):
         if allowed:
-            s3_object_lock.check_retention_change(old, new, NOW_MS, bypass)
+            s3_object_lock.check_retention_change(version(old), new, NOW, bypass)
         else:
-            assert code_of(s3_object_lock.check_retention_change, old, new, NOW_MS, bypass) == "AccessDenied"
+            assert code_of(s3_object_lock.check_retention_change, version(old), new, NOW, bypass) == "AccessDenied"
 
 
 def test_no_chain_of_allowed_changes_frees_a_compliant_version():
@@ -147,7 +149,7 @@ def test_no_chain_of_allowed_changes_frees_a_compliant_version():
     for mode, until_ms, bypass in itertools.product(("", "GOVERNANCE", "COMPLIANCE"), range(-3, 4), (False, True)):
         new = ObjectLock(mode, LATER + until_ms)
         try:
-            s3_object_lock.check_retention_change(COMPLIANT, new, NOW_MS, bypass)
+            s3_object_lock.check_retention_change(version(COMPLIANT), new, NOW, bypass)
         except S3Error:
             continue
         assert new.mode == "COMPLIANCE"

@@ -88,6 +88,25 @@ def test_material_is_destroyed_in_every_file_after_the_waiting_period(server):
     assert server.warning() == ""
 
 
+def test_an_earlier_confirmation_does_not_end_a_wait_that_a_wrong_clock_dated(server):
+    server.guard.confirm()
+    server.zapfs.later(-1_100 * DAY_S)  # the manager's clock
+    server.keys.schedule_deletion("invoices", 7)
+    server.zapfs.later(1_100 * DAY_S)
+    assert server.state_after(1) == "PendingDestruction"
+    server.restart()
+    assert server.state_after(1) == "PendingDestruction"
+    assert server.state_after(6) == "Deleted"
+
+
+def test_no_deletion_is_scheduled_while_the_date_is_in_doubt(server):
+    server.zapfs.clock = server.guard
+    server.guard.jump_ms()
+    server.state_after(jump_days=-1_100)
+    with pytest.raises(CommandRefused, match="1100 days back"):
+        server.keys.schedule_deletion("invoices", 30)
+
+
 def test_a_deleted_key_cannot_be_used_restored_or_replaced(server):
     server.keys.schedule_deletion("invoices", 7)
     assert server.state_after(8) == "Deleted"

@@ -1,0 +1,124 @@
+"""The date by which data is stamped, locked and deleted. Manual: docs/garbage-collection.md."""
+
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
+
+from app.core import limits
+from app.core.health import codes
+from app.core.health.conditions import Condition
+
+_HOUR_MS: Final = 3_600_000
+_DAY_MS: Final = 24 * _HOUR_MS
+CONFIRM_DATE: Final = "correct the clock, or if it is correct, run zapfs admin gc resume --clock"
+
+
+class ClockReading(NamedTuple):
+    """A simultaneous reading of the date and the uptime.
+
+    `uptime_ms`: since the boot `boot_id`, time in suspend included. Setting the date does not change it.
+    """
+
+    date_ms: int
+    boot_id: str
+    uptime_ms: int
+
+    def is_same_boot(self, earlier: "ClockReading") -> bool:
+        """Whether the time that really passed since `earlier` is known."""
+        return self.boot_id == earlier.boot_id and self.uptime_ms >= earlier.uptime_ms
+
+    def earliest_date_ms(self, earlier: "ClockReading") -> int:
+        """The earliest date that is possible now if `earlier` was right."""
+        return earlier.date_ms + (self.uptime_ms - earlier.uptime_ms if self.is_same_boot(earlier) else 0)
+
+    def jump_ms(self, earlier: "ClockReading") -> int:
+        """By how much the date has jumped forward since `earlier`; 0 when suspend or downtime explains it."""
+        ahead_ms = self.date_ms - self.earliest_date_ms(earlier)
+        allowed_ms = limits.CLOCK_JUMP_MS_MAX if self.is_same_boot(earlier) else limits.CLOCK_DOWNTIME_MS_MAX
+        return ahead_ms if ahead_ms > allowed_ms else 0
+
+    def behind_ms(self, earlier: "ClockReading") -> int:
+        """By how much the date has gone back since `earlier`; 0 within the tolerance."""
+        behind_ms = self.earliest_date_ms(earlier) - self.date_ms
+        allowed_ms = limits.CLOCK_DIFFERENCE_MS_MAX if self.is_same_boot(earlier) else limits.CLOCK_REBOOT_MS_MAX
+        return behind_ms if behind_ms > allowed_ms else 0
+
+    def reached_ms(self, reached: "ClockReading", lag_ms: int) -> int:
+        """The date that counts as passed now, if `reached` did while the clock was `lag_ms` ahead of it.
+
+        A wrong date looks like downtime. So time that the uptime did not measure counts only gradually: one day for
+        each day that the clock runs without being corrected.
+        """
+        earliest_ms = self.earliest_date_ms(reached)
+        if not self.is_same_boot(reached):
+            return min(self.date_ms, earliest_ms + limits.CLOCK_REBOOT_MS_MAX)
+        earliest_ms += min(lag_ms, self.uptime_ms - reached.uptime_ms)
+        return self.date_ms if self.date_ms - earliest_ms <= limits.CLOCK_STEP_MS_MAX else earliest_ms
+
+
+class TrustedDate(NamedTuple):
+    """What one process knows about the date. Each uncertainty is resolved toward keeping data."""
+
+    now_ms: int  # for stamps: the clock, or while that is behind, the last trusted date plus the uptime since
+    reached_ms: int  # for deletions and the end of locks; 0 while the date is in doubt
+    jump_ms: int = 0  # an unconfirmed jump of the clock; negative if it went back
+    steady_since_ms: int = 0  # the uptime has measured all time since the clock showed this date
+
+    @classmethod
+    def exact(cls, now_ms: int) -> "TrustedDate":
+        """A date that nothing calls into doubt."""
+        return cls(now_ms, now_ms)
+
+    @property
+    def is_trusted(self) -> bool:
+        """Whether locks may be set and data may expire."""
+        return bool(self.reached_ms)
+
+    @property
+    def lag_ms(self) -> int:
+        """The unmeasured time that does not count as passed yet."""
+        return self.now_ms - self.reached_ms if self.is_trusted else 0
+
+    @property
+    def doubt(self) -> str:
+        """Why the date is in doubt, and the next step; "" if it is trusted."""
+        if self.is_trusted:
+            return ""
+        if not self.jump_ms:
+            return "the last trusted date cannot be read from the database; try again"
+        return f"{describe_jump(self.jump_ms)}; {CONFIRM_DATE}"
+
+    def reached_since(self, stamp_ms: int) -> int:
+        """As `reached_ms`, for data with this stamp. A gap before it was written does not delay it."""
+        is_measured = self.is_trusted and self.steady_since_ms <= stamp_ms <= self.now_ms
+        return self.now_ms if is_measured else self.reached_ms
+
+    def lag_conditions(self) -> Iterator[Condition]:
+        """Report a delay that an operator may notice."""
+        if self.lag_ms > _DAY_MS:
+            yield codes.CLOCK_UNCONFIRMED(
+                f"after downtime or a step of the clock, locks end and data expires {_span(self.lag_ms)} late"
+            )
+
+
+class EstimatedPeriod(NamedTuple):
+    """While a clock was behind, data got estimated stamps from `first_ms` on. Unknown downtime makes them too early,
+    but the data was certainly written before `end_ms`, which is 0 while the clock is still behind."""
+
+    first_ms: int
+    end_ms: int = 0
+
+
+def latest_write_ms(stamp_ms: int, periods: Iterable[EstimatedPeriod]) -> int:
+    """The latest date at which data with this stamp can have been written."""
+    return max((end_ms for first_ms, end_ms in periods if first_ms <= stamp_ms < end_ms), default=stamp_ms)
+
+
+def describe_jump(jump_ms: int) -> str:
+    """A jump in either direction, as the beginning of a message."""
+    return f"the clock jumped {_span(abs(jump_ms))} {'ahead' if jump_ms > 0 else 'back'}"
+
+
+def _span(span_ms: int) -> str:
+    if span_ms >= 2 * _DAY_MS:
+        return f"{round(span_ms / _DAY_MS)} days"
+    return f"{round(span_ms / _HOUR_MS)} hours" if span_ms >= 2 * _HOUR_MS else f"{span_ms // 60_000} minutes"

@@ -1,0 +1,232 @@
+"""Wrong dates against locks, lifecycle rules and snapshots, with the real services and guard."""
+
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from app.core.callbacks import always_false, do_nothing
+from app.core.cluster.state import FORMATS
+from app.core.errors import CommandRefused, S3Error, Unavailable
+from app.core.model import NO_LOCK, ObjectLock, Version, Versioning
+from app.core.s3.lifecycle import DAY_MS, LifecycleClock
+from app.core.s3.versions import version_ref_of
+from app.services.background.lifecycle import (
+    LifecycleActions,
+    LifecycleSettings,
+    LifecycleSweeper,
+    StorageClassTransitions,
+)
+from app.services.context import ObjectRef, UploadBody
+from app.services.events import system_event_tasks
+from app.services.s3.buckets import NewBucket
+from app.services.s3.objects import DeleteRequest
+from app.services.s3.tags_and_locks import ObjectLocks
+from app.services.snapshots.admin import Snapshots
+from app.services.snapshots.worker import SnapshotWorker, WorkerSettings
+from tests.support.in_process_server import NO_WRITE_OPTIONS, NOTHING_DECLARED, BytesBody, InProcessServer
+
+LOCKED = (
+    b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention>"
+    b"<Mode>COMPLIANCE</Mode><Days>30</Days></DefaultRetention></Rule></ObjectLockConfiguration>"
+)
+RULES = (
+    b"<LifecycleConfiguration><Rule><ID>r</ID><Prefix></Prefix><Status>Enabled</Status>"
+    b"<Expiration><Days>20</Days></Expiration>"
+    b"<NoncurrentVersionExpiration><NoncurrentDays>10</NoncurrentDays></NoncurrentVersionExpiration>"
+    b"<AbortIncompleteMultipartUpload><DaysAfterInitiation>10</DaysAfterInitiation></AbortIncompleteMultipartUpload>"
+    b"</Rule></LifecycleConfiguration>"
+)
+
+
+class Machine(InProcessServer):
+    """A server with the buckets `locked` and `ruled`."""
+
+    def __init__(self, root: Path) -> None:
+        super().__init__(root)
+        for name, configs in ("locked", {"object-lock": LOCKED}), ("ruled", {"lifecycle": RULES}):
+            self.buckets.create(self.call(), name, NewBucket())
+            changes = {"versioning": Versioning.ENABLED, "object_lock": name == "locked", "configs": configs}
+            self.store.bucket_amend(self.store.bucket_get(name).bucket_id, lambda old, new=changes: replace(old, **new))
+        self.start()
+
+    def start(self) -> None:
+        self.clock = self.new_clock_guard()
+        self.gc = self.new_collector(self.sources)
+        self.snapshots = Snapshots(self.store, lambda: Mock(written_formats=FORMATS), self.sources, self.clock.jump_ms)
+        self.clock.jump_ms()
+
+    def set_clock(self, days: float) -> None:
+        self.now_ms += int(days * DAY_MS)
+        self.clock_error_ms += int(days * DAY_MS)
+
+    def reboot(self, days: float) -> None:
+        """To the guard, downtime and a wrong date look the same."""
+        self.set_clock(days)
+        self.boot_id += "'"
+        self.start()
+
+    def run_for(self, days: int) -> None:
+        """Also runs lifecycle rules and expires snapshots."""
+        actions = LifecycleActions(
+            self.store, self.sources, StorageClassTransitions(self.store, ()), system_event_tasks
+        )
+        settings = LifecycleSettings("test", LifecycleClock(), 0, do_nothing, self.clock.jump_ms, pytest.fail)
+        expiry = WorkerSettings("test", self.sources.now_ms, self.clock.jump_ms, always_false, do_nothing, pytest.fail)
+        for _ in range(days):
+            self.clock.refresh()
+            self.later(86_400)
+            LifecycleSweeper(self.store, self.sources, actions, settings).run()
+            SnapshotWorker(self.store, self.snapshots, expiry).expire()
+
+    def write(self, bucket: str, key: bytes = b"k", lock: ObjectLock = NO_LOCK) -> Version:
+        body = UploadBody(BytesBody(b"data"), NOTHING_DECLARED)
+        return self.objects.put(self.call(), ObjectRef(bucket, key), NO_WRITE_OPTIONS._replace(lock=lock), body).version
+
+    def remove(self, version: Version) -> None:
+        self.deleting.delete(self.call(), DeleteRequest(ObjectRef("locked", version.key, version_ref_of(version))))
+
+    def retain(self, version: Version, lock: ObjectLock) -> None:
+        target = ObjectRef("locked", version.key, version_ref_of(version))
+        ObjectLocks(self.store, self.guard).put_retention(self.call(), target, lock, False)
+
+    def ruled(self) -> tuple[int, int, int]:
+        """The numbers of versions, delete markers and uploads."""
+        bucket_id = self.store.bucket_get("ruled").bucket_id
+        rows = self.store.versions_scan(bucket_id, b"", None, None, 100)
+        markers = sum(row.delete_marker for row in rows)
+        return len(rows) - markers, markers, len(self.store.uploads_scan(bucket_id, b"", b"", None, 100))
+
+    def codes(self) -> list[str]:
+        return [condition.code for condition in self.gc.conditions()]
+
+
+@pytest.fixture
+def machine(tmp_path: Path) -> Iterator[Machine]:
+    machine = Machine(tmp_path)
+    yield machine
+    machine.close()
+
+
+@pytest.mark.parametrize("change", [Machine.set_clock, Machine.reboot])
+@pytest.mark.parametrize("days", [1_100, -1_100])
+def test_retention_is_neither_set_nor_ended_during_a_jump(machine, change, days):
+    version = machine.write("locked")
+    change(machine, days)
+    assert machine.codes() == ["clock_jumped"]
+    explicit = ObjectLock("COMPLIANCE", max(machine.now_ms, version.modified_ms) + 40 * DAY_MS)
+    for code, refused in (
+        ("AccessDenied", lambda: machine.remove(version)),
+        ("AccessDenied", lambda: machine.retain(version, NO_LOCK)),
+        ("ServiceUnavailable", lambda: machine.retain(version, explicit)),
+        ("ServiceUnavailable", lambda: machine.write("locked")),
+        ("ServiceUnavailable", lambda: machine.write("locked", lock=explicit)),
+    ):
+        with pytest.raises(S3Error, match=code):
+            refused()
+    change(machine, -days)
+    assert machine.codes() == []
+    assert machine.write("locked").attributes.lock.until_ms == version.attributes.lock.until_ms
+    machine.run_for(30)
+    machine.remove(version)
+
+
+@pytest.mark.parametrize(("change", "days", "left_days"), [(Machine.reboot, 50, 28), (Machine.set_clock, 2.9, 2)])
+def test_date_that_could_be_downtime_ends_no_lock_and_expires_nothing(machine, change, days, left_days):
+    version = machine.write("locked")
+    machine.snapshots.create(machine.store.bucket_get("locked"), "s", 30 * DAY_MS, 30 * DAY_MS)
+    machine.run_for(30 - left_days)
+    machine.write("ruled")
+    change(machine, days)
+    machine.start()
+    assert machine.codes() == ["clock_unconfirmed"]
+    with pytest.raises(S3Error, match="gc resume --clock"):
+        machine.remove(version)
+    with pytest.raises(CommandRefused, match="gc resume --clock"):
+        machine.snapshots.delete(machine.store.bucket_get("locked"), "s")
+    machine.run_for(left_days // 4)
+    assert machine.ruled() == (1, 0, 0)
+    assert machine.snapshots.find(machine.store.bucket_get("locked"), "s")
+
+
+def test_downtime_of_weeks_needs_no_command(machine):
+    version = machine.write("locked")
+    machine.write("ruled")
+    machine.reboot(35)
+    short = machine.write("locked", b"new", ObjectLock("COMPLIANCE", machine.now_ms + 5_000))
+    machine.later(5)
+    machine.remove(short)
+    machine.run_for(35)
+    assert machine.codes() == []
+    assert machine.ruled() == (0, 0, 0)
+    machine.remove(version)
+
+
+def test_downtime_of_months_needs_one_command(machine):
+    version = machine.write("locked")
+    machine.write("ruled")
+    machine.reboot(200)
+    worker = machine.new_clock_guard()
+    assert not worker.date().is_trusted
+    machine.gc.resume(clock=True)
+    worker.refresh()
+    assert worker.date().reached_ms == machine.now_ms
+    machine.remove(version)
+    machine.write("locked")
+    machine.run_for(1)
+    assert (machine.codes(), machine.ruled()) == ([], (1, 1, 0))
+
+
+def test_tolerated_gaps_add_up_to_a_jump(machine):
+    machine.reboot(50)
+    machine.reboot(50)
+    assert machine.codes() == ["clock_jumped"]
+
+
+@pytest.mark.parametrize("downtime_days", [0, 40, 200])
+def test_data_written_while_the_clock_is_behind_gets_its_full_time(machine, downtime_days):
+    before_ms = machine.write("ruled").modified_ms
+    machine.reboot(-1_100)
+    machine.later(60)
+    assert machine.write("ruled").modified_ms == before_ms + 60_000
+    machine.multipart.create(machine.call(), ObjectRef("ruled", b"big"), NO_WRITE_OPTIONS, "", "")
+    machine.reboot(1_100 + downtime_days)
+    if downtime_days:
+        machine.gc.resume(clock=True)
+    machine.run_for(9)
+    assert machine.ruled() == (2, 0, 1)
+    machine.run_for(3)
+    assert machine.ruled() == (1, 0, 0)
+    machine.run_for(10)
+    assert machine.ruled() == (1, 1, 0)
+
+
+def test_confirmation_accepts_a_clock_that_was_corrected_backward(machine):
+    machine.set_clock(-10)
+    machine.gc.resume(clock=True)
+    assert machine.write("locked").modified_ms == machine.now_ms
+    machine.start()
+    assert machine.codes() == []
+
+
+def test_gateway_with_a_wrong_date_does_not_affect_the_others(machine):
+    for days in (1_100, 50, -1_100):
+        machine.set_clock(days)
+        machine.boot_id = f"wrong by {days}"
+        machine.new_clock_guard("wrong").jump_ms()
+        machine.set_clock(-days)
+        machine.boot_id = "first"
+        assert machine.new_clock_guard("right").date().reached_ms == machine.now_ms
+
+
+def test_date_needs_the_database_only_once_and_is_in_doubt_until_then(machine, monkeypatch):
+    fresh = machine.new_clock_guard()
+    monkeypatch.setattr(machine.store, "note_get", Mock(side_effect=Unavailable("down")))
+    assert not fresh.date().is_trusted
+    machine.store.note_get.side_effect = AssertionError
+    machine.clock.refresh()
+    assert machine.clock.date().is_trusted
+    machine.set_clock(10)
+    assert not machine.clock.date().is_trusted
