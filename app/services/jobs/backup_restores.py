@@ -25,7 +25,7 @@ from app.core.model import NO_LOCK, NULL_VERSION_REF, Attributes, Bucket, Object
 from app.core.s3 import acl
 from app.core.s3.buckets import check_bucket_name
 from app.core.s3.inheritance import SNAPSHOT_RESTORE
-from app.core.s3.object_lock import lock_of_new_version
+from app.core.s3.object_lock import settable_lock
 from app.core.s3.versions import parse_version_id, version_ref_of
 from app.core.snapshot_model import Snapshot
 from app.core.snapshot_rules import without_grants
@@ -261,14 +261,14 @@ class BackupRestoration:
         """An object is private in any bucket but its own."""
         is_private = target.bucket_id != version.bucket_id
         owner, attributes = restored_attributes(self._services, call, target, version, is_private=is_private)
-        lock = _active_lock(version, call.now_ms) if target.object_lock else NO_LOCK
+        lock = _active_lock(version, call.date.reached_ms) if target.object_lock else NO_LOCK
         grants = acl.decode(attributes.acl, owner) if attributes.acl else ()
         condition = {"if-match": f'"{expected.etag}"'} if expected else {"if-none-match": "*"}
         call = with_headers(call, write_headers(replace(attributes, lock=lock), grants) | condition)
         needed = {"": True, "Tagging": attributes.tags, "Retention": lock.mode, "LegalHold": lock.legal_hold}
         for name in filter(needed.get, needed):
             self._services.guard.require_permission(call, target, f"s3:PutObject{name}", version.key)
-        attributes = replace(attributes, lock=lock_of_new_version(target, lock, call.now_ms))
+        attributes = replace(attributes, lock=settable_lock(target, lock, call.date))
         check = restore_check(Item(version.key, version, expected), version, attributes)
         return Duplicate(target, version.key, owner, attributes, SNAPSHOT_RESTORE, check)
 
@@ -281,7 +281,7 @@ class BackupRestoration:
         yield from access_harm(target, written, replaced)
         yield from encryption_harm(target, version, replaced)
         yield from expiry_harm(target, written, call.now_ms)
-        if not target.object_lock and _active_lock(version, call.now_ms) != NO_LOCK:
+        if not target.object_lock and _active_lock(version, call.date.reached_ms) != NO_LOCK:
             text = "locked objects that are restored into a bucket without object lock"
             yield Harm(harm.UNLOCKED, text, allowed=target.name != saved.name)
 
