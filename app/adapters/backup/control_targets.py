@@ -86,7 +86,7 @@ class _SingleUseConnections:
         """See NodeHttp."""
         import urllib3
 
-        connections = KeptConnections(connect_s=BACKUP_SECONDS_MAX, silent_s=BACKUP_SECONDS_MAX)
+        connections = KeptConnections(connect_s=BACKUP_SECONDS_MAX, silent_s=BACKUP_SECONDS_MAX, uses_proxy=True)
         with closing(connections.send(address, method, target, {**headers, "connection": "close"}, body)) as response:
             try:
                 content = response.read(_RESPONSE_BYTES_MAX + 1)

@@ -129,6 +129,17 @@ def _find_problems(
     return problems, blocks.record_damage
 
 
+def _refuse_empty_backup(manifest: BackupManifest, backups: Sequence[BackupManifest], *, is_named: bool) -> None:
+    """A backup that was chosen by name is restored for its accounts and buckets, as is one without an alternative."""
+    other = next((backup for backup in backups if backup.database.objects), None)
+    text = f"backup {manifest.name} has no objects"
+    if other is not None:
+        text += f"; the newest backup with objects is {other.name}, which has {other.database.objects}"
+        if not is_named:
+            raise Missing(f"nothing was restored: {text}. Choose a backup with --name")
+    print_error(f"warning: {text}")
+
+
 def _restore(
     given: argparse.Namespace,
     settings: Settings,
@@ -146,6 +157,8 @@ def _restore(
     manifest = _named(listing, name) if name else next((each for each in listing.backups if each.is_complete), None)
     if manifest is None:
         raise Missing(f"{repository.name} has no complete backup; an incomplete one can be chosen with --name")
+    if not manifest.database.objects:
+        _refuse_empty_backup(manifest, listing.backups, is_named=bool(name))
     if not name and manifest != listing.backups[0]:
         print_error(f"{listing.backups[0].name} is newer but incomplete; --name restores it")
     elif manifest != listing.backups[0]:

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 from app.adapters.backup.file_process import FileProcesses
 from app.adapters.backup.files import BackupFiles, BucketFiles, DirectoryFiles
 from app.adapters.backup.repository import Repository
+from app.adapters.backup.threaded_store import cooperative
 from app.adapters.backup.watchdog import CallWatchdog, WatchedFiles
 from app.adapters.cluster.local import RunBlocking
 from app.adapters.remotes import RemoteClients
@@ -39,7 +40,8 @@ class BucketLogin(NamedTuple):
     @classmethod
     def of(cls, settings: DestinationOptions, authorities: str = "") -> "BucketLogin":
         """The configured one."""
-        return cls(settings.region, settings.backup_access_key, settings.backup_secret_key, authorities)
+        region = settings.backup_region or settings.region
+        return cls(region, settings.backup_access_key, settings.backup_secret_key, authorities)
 
 
 def open_repository(
@@ -69,7 +71,7 @@ def _open_files(
     if destination.directory:
         return DirectoryFiles(Path(destination.directory), run, settings.disk_reserve_bytes)
     store = remotes().get(destination.remote) if destination.remote else _store_at(destination.url, login)
-    return BucketFiles(store, destination, run)
+    return BucketFiles(cooperative(store), destination, run)
 
 
 def _store_at(url: str, login: BucketLogin) -> RemoteStore:
@@ -79,7 +81,7 @@ def _store_at(url: str, login: BucketLogin) -> RemoteStore:
             "ZAPFS_BACKUP_ACCESS_KEY and ZAPFS_BACKUP_SECRET_KEY"
         )
     remote = Remote(url, url, login.region, login.access_key, b"", 0, login.authorities)
-    return RemoteClients(ClusterState, lambda *_: login.secret_key, CLOCKS).of(remote)
+    return RemoteClients(ClusterState, lambda *_: login.secret_key, CLOCKS, uses_proxy=True).of(remote)
 
 
 class DestinationAccess:
