@@ -27,7 +27,7 @@ _FAILURES: Final = {UNANSWERED: _KEYS_TASK, REFUSED: _KEYS_TASK, NOT_RENEWED: _T
 
 def build_key_services(running: WorkerProcess, state: Callable[[], ClusterState]) -> ConfiguredKeyServices:
     """A process has one of these. `state`: returns the newest control state here."""
-    services = _services(running.config.settings)
+    services = configured_services(running.config.settings)
     found = ConfiguredKeyServices(services, time.monotonic, partial(_report, running))
     if services:
         renewing = running.run_every(_KEYS_TASK, KEY_FRESH_SECONDS, lambda: found.renew(held_materials(state())))
@@ -60,7 +60,8 @@ def background_encryption(
     return ObjectEncryption(keyring, os.urandom, over_http=False)
 
 
-def _services(settings: Settings) -> dict[str, KeyService]:
+def configured_services(settings: Settings) -> dict[str, KeyService]:
+    """The clients of `kms_services`, by name."""
     found: dict[str, KeyService] = {}
     for text in settings.kms_services:
         name, url, file = text.split(" ")

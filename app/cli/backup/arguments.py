@@ -17,6 +17,8 @@ OBJECT_OPTIONS: Final = (
     "prefix",
     "key",
     "to_bucket",
+    "to_directory",
+    "to_file",
     "versions",
     "version_id",
     "repair",
@@ -24,7 +26,7 @@ OBJECT_OPTIONS: Final = (
     "endpoint",
     "profile",
 )
-"""With one of these, `list` and `restore` concern objects, and use the admin API."""
+"""With one of these, `list` and `restore` concern objects."""
 _ACCESS_SETTINGS: Final = ("region", "backup_region", "backup_access_key")
 _JSON: Final = "print JSON"
 
@@ -106,17 +108,19 @@ def _add_promote(verbs: Any, connection: argparse.ArgumentParser) -> None:
 
 
 def _add_object_options(listing: argparse.ArgumentParser, restore: argparse.ArgumentParser) -> None:
-    listing.add_argument(
-        "--buckets", dest="lists_buckets", action="store_true", help="list the buckets in a backup; the server must run"
-    )
-    listing.add_argument("--bucket", help="list the objects of this bucket in a backup; the server must run")
+    listing.add_argument("--buckets", dest="lists_buckets", action="store_true", help="list the buckets in a backup")
+    listing.add_argument("--bucket", help="list the objects of this bucket in a backup")
     listing.add_argument("--prefix", help="only keys that begin with this")
     listing.add_argument("--versions", action="store_true", help="also list old versions and delete markers")
     listing.add_argument("--name", help="the backup whose contents to list (default: the newest)")
-    restore.add_argument("--bucket", help="restore only objects of this bucket, into the running installation")
+    restore.add_argument(
+        "--bucket", help="restore only objects of this bucket, into the running installation or to files"
+    )
     restore.add_argument("--prefix", action="append", help="only keys that begin with this; can be repeated")
     restore.add_argument("--key", action="append", help="only this key; can be repeated")
     restore.add_argument("--to-bucket", metavar="BUCKET", help="restore into this bucket, and create it if necessary")
+    restore.add_argument("--to-directory", metavar="DIRECTORY", help="write the objects as files; needs no server")
+    restore.add_argument("--to-file", metavar="FILE", help="write the one --key to this new file; needs no server")
     restore.add_argument("--versions", action="store_true", help="add all missing versions, with their IDs and dates")
     restore.add_argument("--version-id", metavar="ID", help="make this version of the key the current object")
     restore.add_argument(

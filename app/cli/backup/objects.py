@@ -1,9 +1,13 @@
-"""The forms of `zapfs backup list` and `restore` that concern single objects. A running installation executes them."""
+"""The forms of `zapfs backup list` and `restore` that concern single objects.
+
+A running installation executes them, unless the command has the keys or writes files (direct.py).
+"""
 
 import argparse
 import json
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -18,22 +22,44 @@ from app.core.backup.destination import INDEXING, parse_destination
 _PATH: Final = "/v1/server-backups"
 _COLUMNS: Final = ("key", "size_bytes", "modified_ms")
 _NOT_FOR_REPAIR: Final = ("name", "to_bucket", "versions", "version_id", "allow")
+_KEY_FILES: Final = ("master_key_file", "recovery_file")
+_ONLY_FOR_SERVER: Final = ("to_bucket", "repair", "no_wait", "dry_run", "allow", "json", "endpoint", "profile")
+Contents = Callable[[dict[str, Any]], Any]
 
 
 def run(given: argparse.Namespace, settings: Settings) -> int:
-    """Returns the exit code. Raises CannotStart, OSError, ValueError."""
+    """Returns the exit code. Raises CannotStart, StoreError, OSError, ValueError, sqlite3.Error."""
     _check(vars(given))
+    if _is_direct(vars(given)):
+        return _run_directly(given, settings)
     named = given.destination is not None
     body = {"destination": str(parse_destination(given.destination, str(Path.cwd()))) if named else ""}
     body["bucket"] = given.bucket or ""
     try:
-        return (_list if given.verb == "list" else _restore)(admin.connect(given, settings), given, body)
+        client = admin.connect(given, settings)
+        if given.verb == "list":
+            return _list(partial(_post, client, "contents"), given, body)
+        return _restore(client, given, body)
     except RequestRefused as error:
         print_error(str(error))
         return 3 if isinstance(error, ServerUnavailable) else 1
     except KeyboardInterrupt as interrupt:
         print_error(str(interrupt) or "interrupted; `zapfs admin job list` shows whether a job was started")
         return EXIT_INTERRUPTED
+
+
+def _is_direct(given: dict[str, Any]) -> bool:
+    options = (*_KEY_FILES, "as_of") if given["verb"] == "list" else ("to_directory", "to_file")
+    return any(given.get(name) for name in options)
+
+
+def _run_directly(given: argparse.Namespace, settings: Settings) -> int:
+    from app.cli.backup import direct
+
+    if given.verb == "restore":
+        return direct.restore(given, settings)
+    with direct.listing(given, settings) as contents:
+        return _list(contents, given, {"destination": "", "bucket": given.bucket or ""})
 
 
 def _check(given: dict[str, Any]) -> None:
@@ -43,11 +69,22 @@ def _check(given: dict[str, Any]) -> None:
             raise ValueError(f"--{name.replace('_', '-')} must not be empty")
     if not (given["bucket"] or given.get("lists_buckets") or given.get("repair")):
         raise ValueError(f"these options require --bucket or {'--buckets' if given['verb'] == 'list' else '--repair'}")
-    for name in ("master_key_file", "recovery_file", *(_NOT_FOR_REPAIR if given.get("repair") else ())):
+    if given.get("repair"):
+        _refuse(given, (*_KEY_FILES, *_NOT_FOR_REPAIR, "to_directory", "to_file"), "with --repair")
+    elif given.get("to_directory"):
+        _refuse(given, (*_ONLY_FOR_SERVER, "to_file"), "with --to-directory")
+    elif given.get("to_file"):
+        _refuse(given, _ONLY_FOR_SERVER, "with --to-file")
+    elif _is_direct(given):
+        _refuse(given, ("endpoint", "profile"), "when the command reads the destination itself")
+    else:
+        _refuse(given, _KEY_FILES, "with --bucket, unless --to-directory or --to-file is specified")
+
+
+def _refuse(given: dict[str, Any], names: tuple[str, ...], context: str) -> None:
+    for name in names:
         if given.get(name):
-            raise ValueError(
-                f"--{name.replace('_', '-')} cannot be used with --{'repair' if given.get('repair') else 'bucket'}"
-            )
+            raise ValueError(f"--{name.replace('_', '-')} cannot be used {context}")
 
 
 def _post(client: AdminClient, verb: str, body: dict[str, Any]) -> Any:
@@ -62,21 +99,21 @@ def _post(client: AdminClient, verb: str, body: dict[str, Any]) -> Any:
             time.sleep(1)
 
 
-def _pages(client: AdminClient, body: dict[str, Any]) -> Iterator[Any]:
-    yield (page := _post(client, "contents", body))
+def _pages(contents: Contents, body: dict[str, Any]) -> Iterator[Any]:
+    yield (page := contents(body))
     while page["next"]:
-        yield (page := _post(client, "contents", body | {"name": page["name"], "after": page["next"]}))
+        yield (page := contents(body | {"name": page["name"], "after": page["next"]}))
 
 
-def _list(client: AdminClient, given: argparse.Namespace, body: dict[str, Any]) -> int:
+def _list(contents: Contents, given: argparse.Namespace, body: dict[str, Any]) -> int:
     body |= {"name": given.name or "", "prefix": given.prefix or "", "versions": given.versions}
     kind = "objects" if given.bucket else "buckets"
     if given.json:
-        pages = list(_pages(client, body))
+        pages = list(_pages(contents, body))
         print_lines([json.dumps(pages[-1] | {kind: [row for page in pages for row in page[kind]]}, indent=1)])
         return 0
     columns = (*_COLUMNS, "version_id", "delete_marker") if given.versions else _COLUMNS
-    for number, page in enumerate(_pages(client, body)):
+    for number, page in enumerate(_pages(contents, body)):
         lines = format_table(page[kind], columns if given.bucket else ())
         print_lines(lines[1:] if number else [f"backup {page['name']} of {format_time(page['created_ms'])}", *lines])
     return 0

@@ -61,13 +61,18 @@ def open_destination(given: argparse.Namespace, settings: Settings, offload: Thr
     keys = (*access.master_keys, *(master_keys.read_key_file(given.master_key_file) if given.master_key_file else ()))
     access, repository = _open_with_any_key(access, settings, offload)
     if not destination_keys.unlock_with_keys(repository, keys):
-        destination_keys.unlock_with_keys(repository, master_keys.available_keys(_in_use(settings)))
+        destination_keys.unlock_with_keys(repository, own_keys(settings))
     if keys or given.verb == "restore":
         repository.require_unlocked()
     for path in repository.damaged_markers:
         print_error(f"{repository.name}/{path} is missing or damaged; its other copy is used")
     login = BucketLogin.of(_with_access(access, settings), access.authorities) if destination.url else None
     return OpenedDestination(destination, repository, keys, file, login)
+
+
+def own_keys(settings: Settings) -> list[bytes]:
+    """The master keys of this node, if it has any."""
+    return master_keys.available_keys(_in_use(settings))
 
 
 def report_differences(file: RecoveryFile | None, settings: Settings) -> None:

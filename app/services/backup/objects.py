@@ -82,9 +82,16 @@ def data_key_of(sealing: ObjectEncryption, version: Version) -> DataKey | None:
 
 class ContentCheck:
     """Decrypts the stored bytes of a content, in pieces of any size, and compares them with its checksum. It can check
-    nothing with SSE-C."""
+    nothing with SSE-C. `on_plaintext` gets each piece before the checksum is known."""
 
-    def __init__(self, version: Version, content: StoredContent, key: DataKey | None) -> None:
+    def __init__(
+        self,
+        version: Version,
+        content: StoredContent,
+        key: DataKey | None,
+        on_plaintext: Callable[[memoryview], object] = do_nothing,
+    ) -> None:
+        self._on_plaintext = on_plaintext
         size, checksum = content.size, content.checksum
         self._decryptor = FrameDecryptor(key, content.ref_id, size, 0, size) if key and size else None
         is_readable = self._decryptor is not None or version.attributes.encryption is None
@@ -96,6 +103,7 @@ class ContentCheck:
         """Raises Corrupt, at the latest for the last piece."""
         self._left -= len(piece)
         for plain in [memoryview(piece)] if self._decryptor is None else self._decryptor.feed(piece):
+            self._on_plaintext(plain)
             if self._expected is not None:
                 self._expected[1].update(plain)
         if self._expected is not None and not self._left:

@@ -14,6 +14,7 @@ from app.core.s3.acl import ACL_CONFIG, POLICY_CONFIG
 from app.core.s3.listing import end_of_prefix
 from app.core.s3.versions import version_text
 from app.ports.backups import BackupLibrary, StoredBackup, StoredBackups
+from app.ports.metadata import MetadataStore
 from app.services.auth.authorization import AuthorizationRequest, Authorizer, require_allowed
 from app.services.backup.objects import LiveStores
 from app.services.context import RequestContext
@@ -123,25 +124,34 @@ class BackupAccess:
     def _buckets(self, call: RequestContext, backup: StoredBackup, query: ContentsQuery) -> dict[str, Any]:
         require_allowed(call, AuthorizationRequest("s3:ListAllMyBuckets", "arn:aws:s3:::*", call.caller.account_id))
         owner = "" if call.caller.root else call.caller.canonical_id
-        found = list(islice(all_buckets(backup.store, owner, query.prefix, query.after), query.limit))
-        usages = {each.name: backup.store.bucket_usage(each.bucket_id) for each in found}
-        rows = [{"name": name, "versions": used.objects, "size_bytes": used.bytes} for name, used in usages.items()]
-        return {"buckets": rows, "next": found[-1].name if len(found) == query.limit else ""}
+        return bucket_page(backup.store, owner, query)
 
     def _objects(self, call: RequestContext, backup: StoredBackup, query: ContentsQuery) -> dict[str, Any]:
-        saved, prefix = self.bucket(call, backup, query.bucket), query.prefix.encode()
+        saved = self.bucket(call, backup, query.bucket)
         self.require_listing(call, saved, query.prefix, versions=query.versions)
-        (start, seq), stop = _parse_position(query.after, prefix), end_of_prefix(prefix)
-        if query.versions:
-            found = backup.store.versions_scan(saved.bucket_id, start, seq, stop, query.limit)
-            rows = [
-                _row(each) | {"version_id": version_text(each), "delete_marker": each.delete_marker} for each in found
-            ]
-            following = f"{found[-1].key.hex()}.{found[-1].seq}" if found else ""
-        else:
-            listed = backup.store.currents_scan(saved.bucket_id, start, seq is None, stop, query.limit)
-            rows, following = list(map(_row, listed)), f"{listed[-1].key.hex()}.0" if listed else ""
-        return {"objects": rows, "next": following if len(rows) == query.limit else ""}
+        return object_page(backup.store, saved, query)
+
+
+def bucket_page(store: MetadataStore, owner: str, query: ContentsQuery) -> dict[str, Any]:
+    """A page of the buckets of one owner, or of all for ""."""
+    found = list(islice(all_buckets(store, owner, query.prefix, query.after), query.limit))
+    usages = {each.name: store.bucket_usage(each.bucket_id) for each in found}
+    rows = [{"name": name, "versions": used.objects, "size_bytes": used.bytes} for name, used in usages.items()]
+    return {"buckets": rows, "next": found[-1].name if len(found) == query.limit else ""}
+
+
+def object_page(store: MetadataStore, saved: Bucket, query: ContentsQuery) -> dict[str, Any]:
+    """A page of the keys or versions of a bucket."""
+    prefix = query.prefix.encode()
+    (start, seq), stop = _parse_position(query.after, prefix), end_of_prefix(prefix)
+    if query.versions:
+        found = store.versions_scan(saved.bucket_id, start, seq, stop, query.limit)
+        rows = [_row(each) | {"version_id": version_text(each), "delete_marker": each.delete_marker} for each in found]
+        following = f"{found[-1].key.hex()}.{found[-1].seq}" if found else ""
+    else:
+        listed = store.currents_scan(saved.bucket_id, start, seq is None, stop, query.limit)
+        rows, following = list(map(_row, listed)), f"{listed[-1].key.hex()}.0" if listed else ""
+    return {"objects": rows, "next": following if len(rows) == query.limit else ""}
 
 
 def _parse_position(after: str, prefix: bytes) -> tuple[bytes, int | None]:

@@ -7,6 +7,7 @@ deletion. As in a restore from a snapshot, a key is replaced only while it is as
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from typing import Final, NamedTuple, NoReturn
 
 from app.core import harm, limits
@@ -21,26 +22,27 @@ from app.core.errors import (
     S3Error,
 )
 from app.core.harm import Harm
-from app.core.model import NO_LOCK, NULL_VERSION_REF, Attributes, Bucket, ObjectLock, Version, Versioning, VersionRef
+from app.core.model import NO_LOCK, NULL_VERSION_REF, Attributes, Bucket, ObjectLock, Version, Versioning
 from app.core.s3 import acl
 from app.core.s3.buckets import check_bucket_name
 from app.core.s3.inheritance import SNAPSHOT_RESTORE
 from app.core.s3.object_lock import settable_lock
-from app.core.s3.versions import parse_version_id, version_ref_of
+from app.core.s3.versions import version_ref_of
 from app.core.snapshot_model import Snapshot
 from app.core.snapshot_rules import without_grants
-from app.ports.backups import StoredBackup
-from app.ports.metadata import MetadataStore
+from app.ports.backups import StoredBackup, StoredBackups
 from app.services.backup.objects import backup_reader, verify_object
 from app.services.context import RequestContext
 from app.services.events import write_tasks
+from app.services.jobs.backup_access import BackupAccess
+from app.services.jobs.backup_selection import SelectedObjects, advice_on_other_backups, find_version
 from app.services.jobs.backup_targets import bucket_harm, new_target, public_harm, require_usable_target
 from app.services.jobs.duplicates import Duplicate
 from app.services.jobs.guards import access_harm, encryption_harm, expiry_harm, lifecycle_rules, require_allowed_harm
 from app.services.jobs.operations import KeyOutcome, is_same_object, with_headers
-from app.services.jobs.records import UNCHANGED, AlreadyDone, JobDefinition, JobFailed, JobRequest, KeySkipped, Position
+from app.services.jobs.records import UNCHANGED, AlreadyDone, JobDefinition, JobFailed, JobRequest, KeySkipped
 from app.services.jobs.restores import is_restored, restore_check, restored_attributes
-from app.services.jobs.sources import Item, ItemPage, KeySelection, SelectedRange, after_key, require_same_bucket
+from app.services.jobs.sources import Item, ItemPage, SelectedRange, require_same_bucket
 from app.services.jobs.transfers import ObjectServices, write_headers
 from app.services.s3.buckets import Buckets
 from app.services.storage.reader import ObjectReader
@@ -58,13 +60,7 @@ def prepare_restore(
     access, request = services.backups(), job.request
     with access.for_request(call, request.destination, _ACTION) as backups:
         backup = backups.backup(request.backup)
-        saved = access.bucket(call, backup, request.bucket)
-        for keys in KeySelection(request.keys, request.prefixes).ranges:
-            access.require_listing(call, saved, keys.start.decode(), versions=_names_versions(request))
-            if keys.start and not _scan(backup.store, saved, request, keys, 0, 1).items:
-                named = f"{'the key' if keys.prefix is None else 'a key that begins with'} {keys.start.decode()}"
-                named += f" with the version {request.version_id}" if request.version_id else ""
-                raise S3Error("NoSuchKey", f"The backup {backup.manifest.name} does not contain {named}.")
+        saved = _find_selected(call, access, backups, backup, request)
     existing = access.live_bucket(request.target_bucket)
     owner = saved.owner if saved.owner in accounts else call.caller.canonical_id
     target = existing or new_target(request, saved, owner, services.sources.new_id(), call.now_ms)
@@ -95,30 +91,39 @@ def _create(call: RequestContext, services: ObjectServices, bucket: Bucket, *, d
     return bucket
 
 
-def _names_versions(request: JobRequest) -> bool:
-    return request.versions or bool(request.version_id)
+def _selected(request: JobRequest) -> SelectedObjects:
+    return SelectedObjects(tuple(request.keys), tuple(request.prefixes), request.versions, request.version_id)
 
 
-def _scan(
-    store: MetadataStore, saved: Bucket, request: JobRequest, keys: SelectedRange, seq: int, limit: int
-) -> ItemPage:
-    """The versions of a key come newest first, so that an old one is never current in between."""
-    if request.version_id:
-        named = _find(store, saved, keys.start, parse_version_id(request.version_id))
-        return ItemPage([Item(named.key, named)] if named and not named.delete_marker else [], None)
-    if request.versions:
-        found = store.versions_scan(saved.bucket_id, keys.start, seq or None, keys.stop, limit)
-        last = found[-1] if len(found) == limit else None
-        return ItemPage([Item(each.key, each) for each in found], last and Position(last.key, last.seq))
-    items = [Item(each.key) for each in store.currents_scan(saved.bucket_id, keys.start, True, keys.stop, limit)]
-    return ItemPage(items, after_key(items[-1].key) if len(items) == limit else None)
+def _find_selected(
+    call: RequestContext, access: BackupAccess, backups: StoredBackups, backup: StoredBackup, request: JobRequest
+) -> Bucket:
+    """The bucket in the backup. Raises NoSuchBucket or NoSuchKey unless each key and prefix selects something."""
+    selected = _selected(request)
+    name = backup.manifest.name
 
+    def is_in(ranges: list[SelectedRange], candidate: StoredBackup) -> bool:
+        saved = access.bucket(call, candidate, request.bucket)
+        for keys in ranges:
+            access.require_listing(call, saved, keys.start.decode(), versions=selected.names_versions)
+        return not any(selected.is_empty(candidate.store, saved, keys) for keys in ranges)
 
-def _find(store: MetadataStore, bucket: Bucket, key: bytes, place: VersionRef | None = None) -> Version | None:
-    """A version or delete marker; the newest one without `place`."""
-    with suppress(Missing):
-        return store.version(bucket.bucket_id, key, place) if place else store.newest(bucket.bucket_id, key)
-    return None
+    def is_visible_in(ranges: list[SelectedRange], candidate: StoredBackup) -> bool:
+        with suppress(S3Error):  # the caller must not learn about keys that it cannot list
+            return is_in(ranges, candidate)
+        return False
+
+    try:
+        saved = access.bucket(call, backup, request.bucket)
+    except S3Error:
+        advice = advice_on_other_backups(backups, name, partial(is_visible_in, selected.ranges))
+        text = f"The backup {name} does not contain the bucket {request.bucket}. {advice}"
+        raise S3Error("NoSuchBucket", text, fields={"BucketName": request.bucket}) from None
+    for keys in selected.ranges:
+        if not is_in([keys], backup):
+            advice = advice_on_other_backups(backups, name, partial(is_visible_in, [keys]))
+            raise S3Error("NoSuchKey", f"The backup {name} does not contain {selected.describe(keys)}. {advice}")
+    return saved
 
 
 class _Source(NamedTuple):
@@ -154,16 +159,16 @@ class BackupRestoration:
     def scan(self, call: RequestContext, keys: SelectedRange, seq: int, limit: int) -> ItemPage:
         with self._open(call) as source:
             prefix = (keys.start if keys.prefix is None else keys.prefix).decode()
-            self._access.require_listing(call, source.bucket, prefix, versions=_names_versions(self._request))
-            return _scan(source.backup.store, source.bucket, self._request, keys, seq, limit)
+            self._access.require_listing(call, source.bucket, prefix, versions=_selected(self._request).names_versions)
+            return _selected(self._request).scan(source.backup.store, source.bucket, keys, seq, limit)
 
     def apply(self, call: RequestContext, item: Item) -> KeyOutcome:
         with self._open(call) as source:
             version = item.version or source.backup.store.current(source.bucket.bucket_id, item.key)
-            action = "s3:GetObjectVersion" if _names_versions(self._request) else "s3:GetObject"
+            action = "s3:GetObjectVersion" if _selected(self._request).names_versions else "s3:GetObject"
             for each in (action, f"{action}Tagging") if version.attributes.tags else (action,):
                 self._access.require(call, source.bucket, each, without_grants(version))
-            live = _find(self._store, source.bucket, version.key, version_ref_of(version))
+            live = find_version(self._store, source.bucket, version.key, version_ref_of(version))
             if live and live.etag == version.etag and live.attributes.tags != version.attributes.tags:
                 self._access.require(call, source.bucket, action, without_grants(live))  # a newer tag may deny it
             restore = self._add_version if self._request.versions else self._make_current
@@ -184,8 +189,8 @@ class BackupRestoration:
             return KeyOutcome(UNCHANGED)
         harms = [_REPLACED] if expected else []
         if target.versioning is Versioning.SUSPENDED:
-            null = _find(self._store, target, version.key, NULL_VERSION_REF)
-            if null and not null.delete_marker and null != _find(self._store, target, version.key):
+            null = find_version(self._store, target, version.key, NULL_VERSION_REF)
+            if null and not null.delete_marker and null != find_version(self._store, target, version.key):
                 harms.append(Harm(harm.DELETED, "noncurrent null versions that are replaced permanently"))
         harms += self._harm(call, source.bucket, version._replace(modified_ms=call.now_ms), wanted, expected)
         return self._write(call, source, version, wanted, harms)
@@ -200,7 +205,7 @@ class BackupRestoration:
 
     def _add_version(self, call: RequestContext, source: _Source, version: Version, target: Bucket) -> KeyOutcome:
         """Put a missing version at its former place in the key's history, under its former id."""
-        top = _find(self._store, target, version.key)
+        top = find_version(self._store, target, version.key)
         head = top if top and not top.delete_marker else None
         if version.delete_marker:
             self._services.guard.require_permission(call, target, "s3:DeleteObject", version.key)
@@ -226,7 +231,7 @@ class BackupRestoration:
     def _has_version(self, target: Bucket, version: Version) -> bool:
         """Raises KeySkipped if another version has its id or place, or if it is damaged."""
         key = version.key
-        found = _find(self._store, target, key, version_ref_of(version))
+        found = find_version(self._store, target, key, version_ref_of(version))
         if found is None:
             below = self._store.versions_scan(target.bucket_id, key, version.seq + 1, key + b"\0", 1)
             if below and below[0].seq == version.seq:
@@ -244,7 +249,7 @@ class BackupRestoration:
             yield Harm(harm.DELETED, "objects that a restored delete marker hides")
         elif top is not None and top.modified_ms > version.modified_ms:
             yield Harm(harm.OUTDATED, "versions that become current in place of newer ones")
-        elif not self._request.dry_run and _find(source.backup.store, source.bucket, version.key) != version:
+        elif not self._request.dry_run and find_version(source.backup.store, source.bucket, version.key) != version:
             yield Harm(harm.OUTDATED, "old versions that become current because a newer one was not restored")
 
     def _add_marker(self, call: RequestContext, marker: Version, wanted: Duplicate, harms: list[Harm]) -> KeyOutcome:
@@ -311,7 +316,7 @@ def _noncurrent_expiry(source: _Source, version: Version, target: Bucket, *, is_
     """A version keeps its date, so the rule that deleted it would do so again."""
     rules = [rule for rule in lifecycle_rules(target) if rule.noncurrent_days is not None]
     is_covered = any(rule.covers(version.key, version.size, version.attributes.tags) for rule in rules)
-    if is_covered and not (is_top and _find(source.backup.store, source.bucket, version.key) == version):
+    if is_covered and not (is_top and find_version(source.backup.store, source.bucket, version.key) == version):
         yield Harm(harm.EXPIRED, "noncurrent versions that a lifecycle rule of the bucket may expire at once")
 
 
