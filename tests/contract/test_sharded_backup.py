@@ -197,6 +197,16 @@ def zapfs(site, tmp_path, monkeypatch, capsys):
     return run
 
 
+def test_files_of_every_partition_are_written_without_a_server(site, tmp_path, monkeypatch):
+    monkeypatch.setenv("ZAPFS_DATA_DIR", str(tmp_path / "absent"))
+    monkeypatch.setenv("ZAPFS_IAM_MASTER_KEY", base64.b64encode(bytes(32)).decode())
+    site.server.back_up()
+    for name in {name for name, _ in site.objects}:
+        options = "--bucket", name, "--to-directory", str(tmp_path / name)
+        assert main(["backup", "restore", str(site.server.destination), *options]) == 0
+    assert {(name, key): (tmp_path / name / key.decode()).read_bytes() for name, key in site.objects} == site.objects
+
+
 def test_database_backup_restores_into_one_and_three_shards(site, zapfs):
     assert json.loads(zapfs(site.url, "backup", "--json"))["versions"] == len(site.objects)
     assert [hold.gap[0] for hold in read_holds(site.store)] == [blob_written_ms(site.newest_blob)]

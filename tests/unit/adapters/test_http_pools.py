@@ -2,6 +2,7 @@
 
 import os
 import socket
+import ssl
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
 
@@ -13,6 +14,7 @@ from app.core.errors import Unavailable
 from app.core.limits import MIB
 from app.ports.nodes import NodeAddress
 from app.runtime.transfer_activity import on_activity
+from tests.support.certificates import Authority
 
 
 @pytest.fixture(autouse=True)
@@ -65,6 +67,35 @@ def test_proxy_applies_to_https_outside_no_proxy(monkeypatch, url, is_proxied):
     monkeypatch.setenv("HTTPS_PROXY", "http://proxy:3128")
     monkeypatch.setenv("no_proxy", ".internal.example, 10.0.0.0/8")
     assert bool(proxy_for(url)) == is_proxied
+
+
+def test_certificate_of_the_bucket_is_verified_through_the_proxy(monkeypatch, tmp_path):
+    def tunnel():
+        listener.settimeout(30)
+        with listener.accept()[0] as connection:
+            with connection.makefile("rb") as stream:
+                list(iter(stream.readline, b"\r\n"))
+            connection.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
+            with context.wrap_socket(connection, server_side=True) as inner, inner.makefile("rb") as stream:
+                list(iter(stream.readline, b"\r\n"))
+                body = stream.read(MIB)
+                inner.sendall(b"HTTP/1.1 204 OK\r\n\r\n")
+        return body
+
+    def put(host):
+        address = NodeAddress(f"https://{host}", authorities=authority.pem.decode())
+        return KeptConnections(connect_s=30, uses_proxy=True).send(address, "PUT", "/", {}, bytes(MIB))
+
+    authority = Authority(tmp_path)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(*authority.write(tmp_path, "bucket", "s3.invalid"))
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(1) as threads:
+        monkeypatch.setenv("HTTPS_PROXY", f"http://127.0.0.1:{listener.getsockname()[1]}")
+        received = threads.submit(tunnel)
+        assert (put("s3.invalid").status, received.result()) == (204, bytes(MIB))
+        threads.submit(tunnel)
+        with pytest.raises(Unavailable, match="CERTIFICATE_VERIFY_FAILED"):
+            put("other.invalid")
 
 
 def test_proxy_gets_its_password_and_errors_do_not_show_it(monkeypatch):

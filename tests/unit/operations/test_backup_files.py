@@ -17,7 +17,6 @@ from app.core.s3.versions import version_text
 from app.operations.backup import direct_reading
 from tests.support.backup.backed_up_server import BackedUpServer
 from tests.support.backup.backups import flip_bit
-from tests.support.identity.identities import MASTER_KEY
 from tests.support.job_server import SSE_C, SSE_KMS, SSE_S3
 
 LARGE = os.urandom(5 * MIB + 7)
@@ -33,7 +32,8 @@ def server(tmp_path):
 def command(server, tmp_path, capsys):
     """Runs `zapfs backup VERB` with only the master key, and returns its output."""
     key_file = tmp_path / "master.key"
-    key_file.write_bytes(b64encode(MASTER_KEY))
+    key_file.write_bytes(b64encode(bytes(32)))
+    key_file.chmod(0o600)
 
     def run(verb, *words, code=0):
         access = server.destination, "--master-key-file", key_file, "--data-dir", tmp_path / "absent"
