@@ -1,6 +1,6 @@
 """A backup to a distant bucket and its restore, compared with release 0.4.0 in one run, and a backup over a slow link.
 
-python -m tests.bench.backup_distant [--mib 384] [--connection-mbit 32] [--directory DIR]
+python -m tests.bench.backup_distant [--mib 384] [--connection-mbit 32] [--slow-mib 20] [--directory DIR]
 
 The bucket is a stand-in on this machine that delays each request by 50 ms and limits the rate of each connection. The
 times are those of the whole commands. `zapfs fsck` verifies each restore. The slow link has 2 Mbit/s for all
@@ -11,12 +11,15 @@ import argparse
 import json
 import os
 import subprocess
+import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
+from app.core.callbacks import do_nothing
 from roles.node.inherited_config import MANAGER
 from tests.bench.backup import anonymous_mib
 from tests.bench.backup_speed import agent_of
@@ -28,8 +31,21 @@ MIB = 1 << 20
 BYTES_PER_MBIT = 125_000
 DELAY_S = 0.05
 SLOW_LINK_MBIT = 2
-SLOW_LINK_MIB = 20  # more than one pack
 SPEEDUP_MIN = 4
+
+
+class SlowLink:
+    """All connections share it, in the order of their pieces."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._free_s = 0.0
+
+    def carry(self, length: int) -> None:
+        with self._lock:
+            now_s = time.monotonic()
+            self._free_s = done_s = max(now_s, self._free_s) + length / SLOW_LINK_MBIT / BYTES_PER_MBIT
+        time.sleep(done_s - now_s)
 
 
 def run(*command: object, watched: int = 0) -> dict[str, float]:
@@ -65,8 +81,8 @@ def measure(root: Path, program: Sequence[str], mib: int, connection_mbit: int) 
     root.mkdir()
     recovery = root / "recovery.toml"
     with distant_bucket(root / "bucket") as bucket:
-        bucket.delay_s = DELAY_S
-        bucket.connection_bytes_per_s = connection_mbit * BYTES_PER_MBIT
+        bucket.before_request = partial(time.sleep, DELAY_S)
+        bucket.pace = lambda length: time.sleep(length / connection_mbit / BYTES_PER_MBIT)
         with filled_server(root, program, mib) as server:
             backup = back_up(server, bucket)
             run(*program, "backup", "recovery-file", recovery, bucket.url, "--data-dir", server.data_dir)
@@ -75,21 +91,22 @@ def measure(root: Path, program: Sequence[str], mib: int, connection_mbit: int) 
     return {"backup": backup, "restore": restore}
 
 
-def measure_slow_link(root: Path) -> dict[str, float]:
+def measure_slow_link(root: Path, mib: int) -> dict[str, float]:
     root.mkdir()
-    with distant_bucket(root / "bucket") as bucket, filled_server(root, ZAPFS, SLOW_LINK_MIB) as server:
-        bucket.delay_s = DELAY_S
-        bucket.link_bytes_per_s = SLOW_LINK_MBIT * BYTES_PER_MBIT
+    with distant_bucket(root / "bucket") as bucket, filled_server(root, ZAPFS, mib) as server:
+        bucket.before_request = partial(time.sleep, DELAY_S)
+        bucket.pace = SlowLink().carry
         backup = back_up(server, bucket)
-        bucket.link_bytes_per_s = 0
+        bucket.pace = do_nothing
         run(*ZAPFS, "backup", "verify", bucket.url, "--data-dir", server.data_dir)
-    return backup | {"seconds_of_the_link": round(SLOW_LINK_MIB * MIB / SLOW_LINK_MBIT / BYTES_PER_MBIT, 1)}
+    return backup | {"seconds_of_the_link": round(mib * MIB / SLOW_LINK_MBIT / BYTES_PER_MBIT, 1)}
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--mib", type=int, default=384, help="of object data")
     parser.add_argument("--connection-mbit", type=int, default=32, help="the rate of each connection, per second")
+    parser.add_argument("--slow-mib", type=int, default=20, help="of object data for the slow link")
     parser.add_argument("--directory", help="needs six times the object data of free space")
     options = parser.parse_args()
     with temporary_directory(options.directory) as root:
@@ -104,7 +121,7 @@ def main() -> int:
             for step in ("backup", "restore")
         }
         print(json.dumps({"speedup": speedups}), flush=True)
-        print(json.dumps({f"{SLOW_LINK_MBIT} Mbit/s": measure_slow_link(root / "slow")}))
+        print(json.dumps({f"{SLOW_LINK_MBIT} Mbit/s": measure_slow_link(root / "slow", options.slow_mib)}))
     return int(min(speedups.values()) < SPEEDUP_MIN)
 
 

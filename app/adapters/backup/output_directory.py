@@ -48,7 +48,8 @@ class OutputDirectory:
     """Creates `root` if necessary. Only the owner can access new files and directories. `names`: from `names_of`.
     Methods raise NotWritten, and Full or Unavailable for a failure of the file system."""
 
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, random: Callable[[int], bytes]) -> None:
+        self._random = random
         self._root = root
         self._unsynced: tuple[Sequence[bytes], int] | None = None  # the directory of the last file
         with translating_os_errors(root):
@@ -81,7 +82,7 @@ class OutputDirectory:
     @contextmanager
     def new_file(self, names: Sequence[bytes], modified_ms: int) -> Iterator[Callable[[memoryview], object]]:
         """A function that appends data. The file gets its name if the block succeeds."""
-        partial = f".zapfs-partial-{os.urandom(8).hex()}".encode()
+        partial = f".zapfs-partial-{self._random(8).hex()}".encode()
         with self._translating_errors(), self._entered(names[:-1], create=True) as parent:
             descriptor = os.open(partial, _NEW_FILE, 0o600, dir_fd=parent)
             try:

@@ -83,7 +83,7 @@ def restore(given: argparse.Namespace, settings: Settings) -> int:
         _require_objects(backups, backup, saved, selected)
         sealing = _sealing(backups, backup, [*opened.keys, *recovery.own_keys(settings)], settings)
         progress.begin("writing files")
-        with closing(OutputDirectory(root)) as directory:
+        with closing(OutputDirectory(root, os.urandom)) as directory:
             objects = _with_paths(backup, saved, selected, given.to_file)
             extraction = Extraction(backup, backups.blocks, sealing, directory, progress)
             counts = extraction.run(objects, partial(_report_failure, saved, selected))

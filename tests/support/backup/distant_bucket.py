@@ -1,12 +1,13 @@
-"""A stand-in for a bucket at a distant provider: the requests of backups, over a link with delay and limited rates."""
+"""A stand-in for a bucket at a distant provider, which supports the requests of backups."""
 
 import threading
-import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from urllib.parse import parse_qs, unquote, urlsplit
+
+from app.core.callbacks import do_nothing
 
 ACCESS_KEY = "AKIADISTANT"
 LOGIN = {"ZAPFS_BACKUP_ACCESS_KEY": ACCESS_KEY, "ZAPFS_BACKUP_SECRET_KEY": "distant-secret"}
@@ -25,25 +26,16 @@ class DistantBucket(ThreadingHTTPServer):
         self.url = f"http://127.0.0.1:{self.server_port}/bucket"
         self.access_key = ACCESS_KEY
         self.region = "us-east-1"
-        self.delay_s = 0.0  # of each request
-        self.connection_bytes_per_s = 0  # 0 for no limit
-        self.link_bytes_per_s = 0  # of all connections together
+        self.before_request: Callable[[], object] = do_nothing
+        self.pace: Callable[[int], object] = do_nothing  # gets the length of each piece that is transferred
         self.rate_limited_writes = 0  # this many writes of packs are refused
         self.meeting: threading.Barrier | None = None  # large transfers wait here until two have met
-        self._link = threading.Lock()
 
     def meet(self, length: int) -> None:
         if (meeting := self.meeting) and length > 1 << 20:
             with suppress(threading.BrokenBarrierError):  # the test finds `meeting` still set
                 meeting.wait()
                 self.meeting = None
-
-    def pace(self, length: int) -> None:
-        if self.connection_bytes_per_s:
-            time.sleep(length / self.connection_bytes_per_s)
-        if self.link_bytes_per_s:
-            with self._link:
-                time.sleep(length / self.link_bytes_per_s)
 
     def handle_error(self, *_: object) -> None:
         """Clients disconnect when their servers stop."""
@@ -66,7 +58,7 @@ class _Handler(BaseHTTPRequestHandler):
 
     def _handle(self) -> None:
         bucket = self.server
-        time.sleep(bucket.delay_s)
+        bucket.before_request()
         body = self._receive()
         target = urlsplit(self.path)
         key = unquote(target.path).removeprefix("/bucket").lstrip("/")
