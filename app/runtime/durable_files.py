@@ -3,6 +3,7 @@
 import ctypes
 import errno
 import os
+import threading
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -118,8 +119,8 @@ def write_durably(
 
 
 def write_shared(path: Path, data: bytes) -> None:
-    """As `write_durably`, for a file that several processes may replace at the same time."""
-    write_durably(path, data, suffix=f".{os.getpid()}.new")
+    """As `write_durably`, for a file that several processes or threads may replace at the same time."""
+    write_durably(path, data, suffix=f".{threading.get_native_id()}.new")
 
 
 def write_volatile(path: Path, text: str) -> None:

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Final
 
 import gevent
+from gevent import monkey
 
 from app.adapters.cluster.local import StateFileFollower
 from app.adapters.metadata.store import SqlStore
@@ -41,6 +42,7 @@ class RememberedMark:
 
     def __init__(self, settings: StorageOptions) -> None:
         self._path = DataDir(settings.data_dir).cluster / _MARK_FILE
+        self._writing = monkey.get_original("_thread", "allocate_lock")()
 
     def read(self) -> DatabaseMark:
         """An empty mark when the file is missing or damaged: the control state has an earlier one."""
@@ -55,11 +57,14 @@ class RememberedMark:
         return recorded_mark(state).at_least(self.read())
 
     def write(self, mark: DatabaseMark) -> None:
-        """Store a mark that is ahead, or of another database, durably. Raises StoreError."""
-        before = self.read()
-        database_id, position, partitions = after = mark.at_least(before)
-        if after != before:
-            write_shared(self._path, json.dumps([database_id, position, *partitions]).encode())
+        """Store a mark that is ahead, or of another database, durably. Raises OSError.
+
+        The checks of the first shard and of the others call it from different threads, each with its own positions."""
+        with self._writing:
+            before = self.read()
+            database_id, position, partitions = after = mark.at_least(before)
+            if after != before:
+                write_shared(self._path, json.dumps([database_id, position, *partitions]).encode())
 
 
 def open_verified(settings: StorageOptions, state: Callable[[], ClusterState]) -> tuple[SqlStore, ClusterDatabase]:

@@ -116,7 +116,8 @@ def test_gateway_refuses_a_wrong_database_until_the_right_one_returns_or_it_is_a
         operator.follow(SCENARIOS["cluster"])
         assert operator.get("second") == (200, second)
         assert eventually(lambda: "gc resume" not in operator.ready())
-    assert [path.name for path in root.rglob("*.log") if "Traceback" in path.read_text(errors="replace")] == []
+    lines = [line for path in root.rglob("*.log") for line in path.read_text(errors="replace").splitlines()]
+    assert not (failures := "\n".join(line for line in lines if "Traceback" in line)), failures
 
 
 def test_gateway_that_starts_without_its_sqlite_database_serves_nothing(tmp_path: Path) -> None:
@@ -253,4 +254,5 @@ def test_verdict_names_each_unusable_shard_while_the_other_serves(tmp_path: Path
             (HIGH, "up", 0),
         ]
         assert all(shard["size"]["bytes"] for shard in shards)
-    assert [path.name for path in root.rglob("*.log") if "Traceback" in path.read_text(errors="replace")] == []
+    lines = [line for path in root.rglob("*.log") for line in path.read_text(errors="replace").splitlines()]
+    assert not (failures := "\n".join(line for line in lines if "Traceback" in line)), failures
