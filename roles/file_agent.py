@@ -16,12 +16,12 @@ from app.core.cluster.commands import RegisterNode
 from app.core.errors import StoreError, Unavailable
 from app.core.health import codes
 from app.core.health.conditions import Condition
-from app.core.health.verdict import DEVICES
+from app.core.health.verdict import DEVICES, judge
 from app.core.placement.cluster_map import Device, NodeReport, Placement
 from app.operations.clock import new_id, now_ms
 from app.operations.storage import local_devices
 from app.services.cluster.catch_up import CatchUp
-from app.services.cluster.conditions import disk_down
+from app.services.cluster.conditions import disk_down, for_heartbeat
 from app.services.cluster.succession import SuccessionStep, succession_steps
 from app.services.healing.redundancy import ClusterDeps
 from roles.admin import node_health
@@ -184,7 +184,9 @@ class FileHost:
 
     def _report(self) -> NodeReport:
         conditions = (*self.devices.conditions(self._settings.node_id), *self._foreign_conditions())
-        conditions = (*conditions, *self._replaced.conditions)[: limits.NODE_CONDITIONS_MAX]
+        conditions = (*conditions, *self._replaced.conditions)
+        own = for_heartbeat(judge(node_health.own_conditions(self._running)), self._settings.node_id)
+        conditions = (*conditions, *own)[: limits.NODE_CONDITIONS_MAX]
         return replace(self.devices.report(self._address()), node_tls=self._settings.node_tls, conditions=conditions)
 
     def _address(self) -> str:

@@ -74,6 +74,11 @@ class TrustedDate(NamedTuple):
         return bool(self.reached_ms)
 
     @property
+    def trusted_ms(self) -> int:
+        """The date, or 0 while it is in doubt, so that a wrong clock rejects no client's date as past."""
+        return self.now_ms if self.is_trusted else 0
+
+    @property
     def lag_ms(self) -> int:
         """The unmeasured time that does not count as passed yet."""
         return self.now_ms - self.reached_ms if self.is_trusted else 0

@@ -5,7 +5,7 @@ therefore delivered at least once, in no guaranteed order. A target that fails o
 docs/internals/background.md.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cache
 from typing import Final, NamedTuple
@@ -16,6 +16,8 @@ from gevent.pool import Pool
 from app.core import limits
 from app.core.callbacks import do_nothing
 from app.core.errors import Corrupt, Missing, StoreError, describe_error
+from app.core.health import codes
+from app.core.health.conditions import Condition
 from app.core.model import Bucket, Task, Version
 from app.core.s3 import notifications, replication
 from app.core.s3.inheritance import RENAME, Write
@@ -29,6 +31,8 @@ LEASE: Final = "notifications"
 LEASE_MS: Final = 120_000
 _UNKNOWN_TARGET_MS: Final = 60_000  # between two times when records for an unknown target are left to other nodes
 _LEFT_MS: Final = 2_000  # for which nothing is delivered then
+_LATE_MS: Final = 900_000  # the wait of a record from which its target is reported
+_LATE_SHOWN_MS: Final = 2 * limits.DELIVERY_BACKOFF_MS_MAX  # after the last failed attempt
 _RECORD_MS: Final = 1000 * limits.DELIVERY_WAIT_SECONDS / limits.DELIVERY_PAGE  # of a busy target, until it is known
 _DELETE_MARKER_CREATED: Final = ":DeleteMarkerCreated"
 """Ending of the event of a deletion by key. It becomes ":Delete" if a version was removed instead."""
@@ -216,9 +220,17 @@ class EventDelivery:
         self._record_ms: dict[str, float] = {}  # by ARN: how long the target took for a record lately
         self._planned_ms: dict[str, int] = {}  # by ARN: when the target will have sent what is planned for it
         self._failed: set[str] = set()  # ARNs of targets that took nothing since they failed
+        self._late: dict[str, tuple[int, str]] = {}  # by ARN: when a record that had waited long last failed, and why
         self._met_unknown = False  # whether a record was for a target that only another node's settings may have
         self._left_ms = 0  # when the lease was given up for that last
         self.counts = DeliveryCounts()
+
+    def conditions(self) -> Iterator[Condition]:
+        """Report the targets that keep failing, while this process attempts them."""
+        now_ms = self._sources.now_ms()
+        self._late = {arn: late for arn, late in self._late.items() if now_ms - late[0] < _LATE_SHOWN_MS}
+        if late := [f"{arn}: {reason}" for arn, (_, reason) in sorted(self._late.items())]:
+            yield codes.EVENTS_UNDELIVERED(f"events wait for their target: {'; '.join(late[:3])}")
 
     def run(self, holder: str) -> int:
         """Attempt every due record once. Returns the number delivered. Targets that take longer than
@@ -319,6 +331,7 @@ class EventDelivery:
                     self._send(target, self._settings.message(delivery))
                     self.counts = self.counts._replace(delivered=self.counts.delivered + 1)
                     self._failed.discard(arn)
+                    self._late.pop(arn, None)
                     return _Outcome(task, None)
                 except Exception as error:  # noqa: BLE001 -- a broker's library may raise anything; other targets continue
                     reasons[0] = str(error) if isinstance(error, StoreError) else describe_error(error)
@@ -327,6 +340,8 @@ class EventDelivery:
                         self._failing(f"{arn}: {reasons[0]}")
                     self.counts = self.counts._replace(failed=self.counts.failed + 1)
                     self._next_attempt_ms[arn] = self._sources.now_ms() + _retry_delay_ms(delivery)
+            if (now_ms := self._sources.now_ms()) - delivery.first_ms >= _LATE_MS:
+                self._late[arn] = now_ms, reasons[0]
             return _Outcome(task, self._retry_task(task, delivery, reasons[0]))
 
         begun_ms = self._sources.now_ms()

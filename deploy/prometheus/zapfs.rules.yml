@@ -25,6 +25,7 @@ groups:
             sum by (job) (rate(zapfs_requests_total{status="5xx", operation!~"blob .*"}[5m]))
             - sum by (job) (rate(zapfs_requests_limited_total{of="requests"}[5m]))
           ) / sum by (job) (rate(zapfs_requests_total{operation!~"blob .*"}[5m])) > 0.01
+          or on (job) max by (job) (zapfs_condition{code="requests_failing"})
         for: 10m
         labels: {severity: critical}
         annotations:
@@ -32,6 +33,16 @@ groups:
           description: >-
             These requests return 5xx. Requests rejected by a rate limit are not counted. Search the log for "status": 5
             to find the error code and reason of each.
+          runbook_url: docs/monitoring.md#clients-are-affected
+
+      - alert: ZapfsCertificateExpired
+        expr: max by (job, subject) (zapfs_condition{code="certificate_expired"})
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "A TLS certificate of {{ $labels.job }} has expired"
+          description: >-
+            Clients reject it. `zapfs admin check` names the file. Renew it; the server reloads it automatically.
           runbook_url: docs/monitoring.md#clients-are-affected
 
       - alert: ZapfsWritesUnavailable
@@ -399,7 +410,9 @@ groups:
           or zapfs_condition{code=~"backup_missing|backup_shrunk|backup_lock_expiring|backup_partial"}
           or zapfs_condition{code=~"move_blocked|conversion_incomplete|duplicate_host|foreign_device|state_rolled_back"}
           or zapfs_condition{code=~"layout_degraded|mixed_releases|node_tls_mismatch|settings_differ|gateway_down|database_disk_nearly_full"}
-          or zapfs_condition{code="zone_tolerance_low"}
+          or zapfs_condition{code=~"zone_tolerance_low|key_destruction_pending|replica_differs|replication_behind"}
+          or zapfs_condition{code=~"replication_failed|tier_failing|events_undelivered|migration_stalled|task_stalled"}
+          or zapfs_condition{code=~"audit_incomplete|certificate_expiring|key_token_expiring|database_lagging"}
           or zapfs_condition{code=~"disk_full|disk_nearly_full|maintenance_paused|takeover_stalled|scrub_late|files_set_aside"})
         for: 1h
         labels: {severity: warning}

@@ -1,18 +1,24 @@
 """Connects the components of a process to its health registry, /ready and /metrics."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from time import monotonic
+from typing import Final
 
 from app.api.admin.probes import Probes
+from app.core.health.conditions import Condition
 from app.core.health.verdict import SHARDS
 from app.operations.clock import now_ms
 from app.ports.cluster import Cluster
+from app.runtime.telemetry import metrics
 from app.services.cluster.silences import active_silences
 from app.services.health import HealthRegistry, Publisher
+from app.services.process_health import SAMPLE_SECONDS, CounterWatch, NodeCounts, task_conditions
 from roles.admin import node_metrics
 from roles.node.components import Component
 from roles.node.process import WorkerProcess
+
+_RECENT_MS: Final = 7_200_000  # for which the failure of a task counts
 
 
 def registry(running: WorkerProcess, cluster: Cluster, readiness: Publisher) -> HealthRegistry:
@@ -25,8 +31,21 @@ def registry(running: WorkerProcess, cluster: Cluster, readiness: Publisher) -> 
     )
 
 
+def own_conditions(running: WorkerProcess) -> Iterator[Condition]:
+    """Of the node's certificates, counters and background tasks. Never waits."""
+    for conditions in running.conditions:
+        yield from conditions()
+    for name, seconds in running.unfinished_tasks().items():
+        task = running.tasks[name]
+        yield from task_conditions(name, seconds, task.last_error if now_ms() - task.failed_ms < _RECENT_MS else "")
+
+
 def publish(running: WorkerProcess, health: HealthRegistry, components: Sequence[Component]) -> Probes:
     """Register the conditions and metrics of all components."""
+    counters = CounterWatch(lambda: NodeCounts(*running.offload.call(metrics.node_totals)))
+    running.run_every("counters", SAMPLE_SECONDS, counters.sample)
+    running.conditions.append(counters.conditions)
+    health.add("node", partial(own_conditions, running))
     for component in components:
         if component.conditions is not None:
             health.add(component.name, component.conditions, is_costly=component.is_costly)

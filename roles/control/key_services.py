@@ -11,6 +11,7 @@ from app.adapters.kms.services import NOT_RENEWED, REFUSED, UNANSWERED, Configur
 from app.config.settings import Settings
 from app.core.cluster import ClusterState
 from app.core.cluster.restrictions import Restrictions
+from app.core.health import codes
 from app.core.key_services import VAULT, parse_service_url
 from app.core.limits import KEY_ACCESS_SECONDS, KEY_FRESH_SECONDS
 from app.ports.key_services import KeyService
@@ -34,6 +35,7 @@ def build_key_services(running: WorkerProcess, state: Callable[[], ClusterState]
         renewing.run_now()
         running.run_every(_TOKENS_TASK, KEY_ACCESS_SECONDS, found.keep_access).run_now()
         running.readings.append(partial(_readings, found))
+        running.conditions.append(lambda: codes.KEY_TOKEN_EXPIRING.each(list(found.token_warnings.values())))
     return found
 
 

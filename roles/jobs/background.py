@@ -174,7 +174,8 @@ def _start_notifications(
             deliveries.run(lease_holder(settings))
 
     running.run_on_signal("notifications", _DELIVERY_SECONDS, deliver, pending.signal([EVENT_QUEUE]))
-    return Component("notifications", gauges=partial(notification_gauges, deliveries)), access.stop_reasons
+    gauges = partial(notification_gauges, deliveries)
+    return Component("notifications", gauges=gauges, conditions=deliveries.conditions), access.stop_reasons
 
 
 def _search_endpoints(deps: BackgroundDeps) -> list["Endpoint"]:

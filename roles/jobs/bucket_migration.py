@@ -62,7 +62,10 @@ def start(
     parts = MigrationParts(deps.store, cluster.state, remotes, adopter, comparer, CLOCK_AND_IDS, holder)
     migrations = Migrations(parts)
     endpoints = [*migration_endpoints(migrations), *remote_bucket_endpoints(deps.remotes)]
-    conditions = partial(_conditions, deps.store)
+
+    def conditions() -> list[Condition]:
+        return [*_conditions(deps.store), *_stalled(migrations)]
+
     return Component("migrations", endpoints, partial(_gauges, migrations), conditions, is_costly=True)
 
 
@@ -89,6 +92,20 @@ def _conditions(store: MetadataStore) -> list[Condition]:
         buckets = found.buckets if found and found.remote == VOLUME_REMOTE and found.is_active else ()
         if any(read_progress(store, TAKEOVER, name).obstacle for name in buckets):
             return [codes.TAKEOVER_STALLED()]
+    return []
+
+
+def _stalled(migrations: Migrations) -> list[Condition]:
+    """Of the other migrations."""
+    with suppress(Unavailable):  # readiness reports it
+        names = [
+            migration.name
+            for migration, progress, *_ in migrations.list_migrations()
+            if migration.is_active and migration.remote != VOLUME_REMOTE
+            if any(bucket.obstacle for bucket in progress.values())
+        ]
+        if names:
+            return [codes.MIGRATION_STALLED(f"bucket migrations make no progress: {', '.join(names)}")]
     return []
 
 

@@ -111,7 +111,7 @@ def start(
     running.run_every("replication owners", limits.COUNT_SECONDS, replicator.bind_earlier_rules).run_now()
 
     status = ReplicationStatus(deps.store, CLOCK_AND_IDS, deps.own_store, access)
-    running.run_every("replication backlog", limits.COUNT_SECONDS, status.measure)
+    running.run_every("replication backlog", limits.COUNT_SECONDS, status.measure).run_now()
 
     def gauges() -> Mapping[str, tuple[str, float]]:
         counts, backlog = replicator.counts, status.backlog
@@ -125,4 +125,6 @@ def start(
             "zapfs_replication_failed_total": ("Versions that a destination rejected.", counts.failed),
         }
 
-    return Component("replication", replication_endpoints(status), gauges), status.stop_reasons
+    return Component(
+        "replication", replication_endpoints(status), gauges, lambda: status.conditions
+    ), status.stop_reasons

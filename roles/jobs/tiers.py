@@ -16,6 +16,7 @@ from app.services.background.lifecycle import StorageClassTransitions
 from app.services.background.pending_work import PendingWork
 from app.services.tiering.admin import TierAdmin
 from app.services.tiering.remote_objects import TierObjects
+from app.services.tiering.watch import CHECK_SECONDS, TierWatch
 from app.services.tiering.worker import TierSettings as WorkerSettings
 from app.services.tiering.worker import TierStores, TierWorker
 from roles.jobs.transfers import BackgroundDeps, Transfers
@@ -54,7 +55,9 @@ def start(
     running.run_every("tier counts", _COUNT_SECONDS, worker.count)
     submitter = credentials.command_submitter(deps.cluster, CLOCK_AND_IDS)
     settings = TierAdmin(submitter, deps.store, transfers.remotes)
-    return Component("tiers", tier_endpoints(settings), partial(_gauges, worker))
+    watch = TierWatch(deps.store, deps.profiles.tiers, transfers.remotes, CLOCK_AND_IDS.now_ms)
+    running.run_every("tier checks", CHECK_SECONDS, watch.run)
+    return Component("tiers", tier_endpoints(settings), partial(_gauges, worker), lambda: watch.conditions)
 
 
 def _gauges(worker: TierWorker) -> Mapping[str, tuple[str, float]]:

@@ -15,6 +15,7 @@ from app.api.wsgi import TrustedProxies
 from app.core import limits
 from app.core.callbacks import always_false, do_nothing
 from app.core.errors import Full, S3Error, StoreError, Unavailable
+from app.core.health.conditions import Condition
 from app.operations.clock import now_ms
 from app.operations.node.data_dir import DataDir
 from app.runtime.crash_log import record_crashes
@@ -53,6 +54,7 @@ class WorkerProcess:
         self.offload = ThreadPool(threads)
         self.tasks: dict[str, TaskRecord] = {}
         self.readings: list[Callable[[], metrics.Readings]] = []  # further metrics of this process
+        self.conditions: list[Callable[[], Iterable[Condition]]] = []  # of the node itself; they never wait
         self.is_stopping: Callable[[], bool] = always_false  # true from the signal to stop, while requests still run
         self.lacks_disks: Callable[[], bool] = always_false
         self.clock_guard: ClockGuard | None = None  # see roles/node/clock.py
@@ -79,6 +81,7 @@ class WorkerProcess:
         changed = partial(server_address.replace_certificate, directory) if tls.is_admin(role) else do_nothing
         watch = tls.CertificateWatch(settings, role, self.log, changed)
         self.run_every("certificates", limits.CERTIFICATE_CHECK_SECONDS, watch.step)
+        self.conditions.append(watch.conditions)
 
     def run_every(self, name: str, interval_s: float, step: Callable[[], object]) -> PeriodicTask:
         """Start a periodic task. A failure is logged and counted, and the task runs again at its next turn."""

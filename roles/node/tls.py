@@ -10,7 +10,9 @@ from time import time
 from typing import TYPE_CHECKING, Final
 
 from app.config.settings import Settings
-from app.core.limits import CERTIFICATE_WARNING_INTERVAL_SECONDS
+from app.core.health import codes
+from app.core.health.conditions import Condition
+from app.core.limits import CERTIFICATE_WARNING_INTERVAL_SECONDS, CERTIFICATE_WARNING_SECONDS
 from app.operations.node.data_dir import InvalidSetting
 from roles.node import inherited_config
 
@@ -107,6 +109,16 @@ class CertificateWatch:
             self._warned = now
             for text in self._certificates.warnings(now):
                 self._log.write("warning", "certificate needs attention", reason=text)
+
+    def conditions(self) -> Iterator[Condition]:
+        """A short-lived certificate is reported only in the last sixth of its life, when its renewal is overdue."""
+        now = time()
+        for certificate in self._certificates.certificates:
+            notice_s = min(CERTIFICATE_WARNING_SECONDS, (certificate.expires - certificate.begins) / 6)
+            if not certificate.begins <= now < certificate.expires:
+                yield codes.CERTIFICATE_EXPIRED(certificate.warning(now))
+            elif now >= certificate.expires - notice_s:
+                yield codes.CERTIFICATE_EXPIRING(certificate.warning(now))
 
     def _log_change(self, change: "CertificateChange") -> None:
         if change.error:

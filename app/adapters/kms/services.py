@@ -51,6 +51,7 @@ class ConfiguredKeyServices:
         self._refused: set[HeldMaterial] = set()
         self._silent: dict[str, tuple[float, str]] = {}  # service -> when it did not respond, and why
         self._expiry: dict[str, float] = {}  # service -> when its token expires
+        self.token_warnings: dict[str, str] = {}  # by service, as of the last `keep_access`
 
     def create(self, service: str, key: str) -> HeldMaterial:
         """See KeyServices."""
@@ -89,14 +90,17 @@ class ConfiguredKeyServices:
             except (KeyRefused, Unavailable) as error:
                 if isinstance(error, CredentialsRefused):
                     self._expiry[name] = self._monotonic()
+                    self.token_warnings[name] = f"the key service {name} rejects the credentials"
                 self._report(NOT_RENEWED, f"{name}: {error}")
                 continue
             before = self._expiry.pop(name, None)
+            self.token_warnings.pop(name, None)
             if seconds is None:
                 continue
             self._expiry[name] = expiry = self._monotonic() + seconds
             is_extended = before is None or expiry > before + limits.KEY_ACCESS_SECONDS / 2
             if seconds < (limits.KEY_ACCESS_SECONDS * 2 if is_extended else limits.KEY_TOKEN_WARNING_SECONDS):
+                self.token_warnings[name] = f"the token for the key service {name} expires in {int(seconds)} s"
                 self._report("key service token expires", f"{name}: in {int(seconds)} s; replace the token in its file")
 
     def token_seconds(self) -> dict[str, float]:

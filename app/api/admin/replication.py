@@ -10,7 +10,8 @@ class RouteShape(Shape):
     not sent yet, counted up to 100,000. `lag_s`: seconds since the oldest of them was written. `completed`, `failed`:
     total versions. `failed_since_resync`: the failures that no resync has retried. `resyncing`: existing versions are
     being queued. `error`: the last error. `stopped`: the destination belongs to a different account than the one to
-    which the rule is bound."""
+    which the rule is bound. `diverged`: keys whose current version was deleted permanently since the last resync, so
+    that the destination serves another version; a lower bound."""
 
     bucket: str
     destination: str
@@ -24,6 +25,7 @@ class RouteShape(Shape):
     error: str
     error_at: str
     stopped: bool = False
+    diverged: int = 0
 
 
 class ReplicationShape(Shape):

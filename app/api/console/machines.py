@@ -181,7 +181,9 @@ def headline(health: Row, redundancy: Row, unit: str, *, is_cluster: bool) -> He
     may_fail, data = redundancy[f"{unit}_may_fail"], redundancy[f"data_{unit}_may_fail"]
     if verdict.problems:
         general = "unready" if not verdict.ready else "cluster_warnings" if is_cluster else "warnings"
-        kind, level = "bad" if verdict.state == CRITICAL else "warn", _TITLES.get(kind_of(verdict.problems[0]), general)
+        worst = min(verdict.problems, key=lambda problem: problem.severity != verdict.state)
+        kind = "bad" if verdict.state == CRITICAL else "warn"
+        level = _TITLES.get(kind_of(worst), general)
     elif verdict.state != HEALTHY:
         kind, level = "plain", _TITLES.get(kind_of(verdict.conditions[0]), "unreported")
     else:

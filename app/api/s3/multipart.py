@@ -43,7 +43,7 @@ class MultipartHandlers:
         headers = request.headers
         algorithm, kind = checksums.parse_multipart_checksum(headers)
         upload = self._multipart.create(
-            request.call, request.target(), parse_write_options(headers, request.call.now_ms), algorithm, kind
+            request.call, request.target(), parse_write_options(headers, request.call.date.trusted_ms), algorithm, kind
         )
         writer = Writer("InitiateMultipartUploadResult")
         _write_bucket_and_key(writer, request)

@@ -78,7 +78,7 @@ class ObjectHandlers:
     def put_object(self, request: S3Request) -> Response:
         """https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutObject.html"""
         headers = request.headers
-        options, check = parse_write_options(headers, request.call.now_ms), request.rules.write_check(headers)
+        options, check = parse_write_options(headers, request.call.date.trusted_ms), request.rules.write_check(headers)
         upload = request.upload_body(self._guard)
         if "x-amz-write-offset-bytes" in headers:
             return self._append(request, options, upload, check)
@@ -144,7 +144,7 @@ class ObjectHandlers:
             source=parse_copy_source(request),
             selection=copy_source_selection(request),
             target=request.target(),
-            wanted=parse_write_options(headers, request.call.now_ms),
+            wanted=parse_write_options(headers, request.call.date.trusted_ms),
             replaces_metadata=_is_replace_directive(request, "x-amz-metadata-directive"),
             replaces_tags=_is_replace_directive(request, "x-amz-tagging-directive"),
             names_class="x-amz-storage-class" in headers,
@@ -432,7 +432,7 @@ class LockHandlers:
 
     def put_object_retention(self, request: S3Request) -> Response:
         """https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutObjectRetention.html"""
-        retention = object_lock.parse_retention(request.document(limits.XML_BYTES_MAX), request.call.now_ms)
+        retention = object_lock.parse_retention(request.document(limits.XML_BYTES_MAX), request.call.date.trusted_ms)
         self._locks.put_retention(
             request.call, request.target(), retention, object_lock.is_bypass_requested(request.headers)
         )

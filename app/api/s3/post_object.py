@@ -65,7 +65,7 @@ class PostHandlers:
         call.stages.posted, call.stages.parameters = (call.caller, key), headers
         target = ObjectRef(request.operation.bucket, key, None, request.expected_owner)
         upload = UploadBody(form.file, checksums.parse_checksum_headers(headers))
-        stored = self._objects.put(call, target, parse_write_options(headers, call.now_ms), upload)
+        stored = self._objects.put(call, target, parse_write_options(headers, call.date.trusted_ms), upload)
         return _response(request, fields, stored)
 
 

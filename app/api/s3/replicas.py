@@ -63,13 +63,13 @@ class ReplicaHandlers:
         return handle
 
     def _put(self, request: S3Request, target: ObjectRef, facts: ReplicaFacts) -> Response:
-        options = parse_write_options(request.headers, request.call.now_ms)
+        options = parse_write_options(request.headers, request.call.date.trusted_ms)
         call, options = self._replicas.receive(request.call, target, options, facts)
         version, version_id = self._objects.put(call, target, options, request.upload_body(self._guard))
         return Response(200, [("ETag", f'"{version.etag}"'), *version_header(version_id)])
 
     def _create_upload(self, request: S3Request, target: ObjectRef, facts: ReplicaFacts) -> Response:
-        options = parse_write_options(request.headers, request.call.now_ms)
+        options = parse_write_options(request.headers, request.call.date.trusted_ms)
         call, options = self._replicas.receive(request.call, target, options, facts)
         upload = self._multipart.create(call, target, options, *checksums.parse_multipart_checksum(request.headers))
         writer = Writer("InitiateMultipartUploadResult")
@@ -79,7 +79,7 @@ class ReplicaHandlers:
         return xml_response(writer)
 
     def _complete_upload(self, request: S3Request, target: ObjectRef, facts: ReplicaFacts) -> Response:
-        options = parse_write_options({}, request.call.now_ms)
+        options = parse_write_options({}, request.call.date.trusted_ms)
         call, options = self._replicas.receive(request.call, target, options, facts)
         document = request.document(limits.XML_COMPLETE_BYTES_MAX, checksum_is_of_body=False)
         requested = self._multipart.parse_requested_parts(document)

@@ -17,6 +17,12 @@ _EFFECTS: Final = {
 }
 _ACTIONS: Final = ("list", "read", "write", "delete")
 
+_BACKUPS: Final = (
+    "backups are not checked: once the key is destroyed, the objects that it encrypts in a backup cannot be restored "
+    "into this installation. Only a whole restore of a backup from before the destruction brings them back, and such "
+    "backups are pruned as usual"
+)
+
 
 def lifecycle_rules(given: Mapping[str, Any]) -> Mapping[str, Any]:
     """The rules in the named file, JSON or XML. Raises OSError, ValueError."""
@@ -92,8 +98,9 @@ def format_key_deletion(response: Mapping[str, Any]) -> list[str]:
             "found it unused; `zapfs admin check` reports a deletion that waits"
         )
     if response.get("dry_run"):
-        return ["dry run, nothing was changed", *(harm or ["no object is encrypted with the key"])]
-    return [*format_fields({name: value for name, value in response.items() if name not in ("dry_run", "harm")}), *harm]
+        return ["dry run, nothing was changed", *(harm or ["no object is encrypted with the key"]), _BACKUPS]
+    fields = {name: value for name, value in response.items() if name not in ("dry_run", "harm")}
+    return [*format_fields(fields), *harm, _BACKUPS]
 
 
 def refused_harm(response: Mapping[str, Any]) -> str:

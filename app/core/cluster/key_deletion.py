@@ -24,6 +24,7 @@ from app.core.cluster.state import (
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.limits import KMS_DELETION_OVERDUE_MS
+from app.core.model import iso_time
 
 _CHECKED_OVERDUE_MS: Final = 86_400_000  # the last scan for objects takes hours in a large store
 
@@ -90,6 +91,19 @@ def with_unconfirmed_deletions(state: ClusterState) -> ClusterState:
 
 
 def key_deletion_conditions(state: ClusterState, now_ms: int) -> Iterator[Condition]:
+    """Report the keys that can still be saved, and the deletions that wait for an operator."""
+    for key_id, key in sorted(state.kms_keys.items()):
+        if key.state == PENDING_DESTRUCTION:
+            loss = "backups that need it" if key.only_if_unused else "its objects, and backups that need it,"
+            yield codes.KEY_DESTRUCTION_PENDING(
+                f"the KMS key {key_id} will be destroyed after {iso_time(key.deletion_ms)}; {loss} are affected",
+                subject=key_id,
+                remedy=f"to keep it, run `zapfs admin kms enable {key_id}`; otherwise wait",
+            )
+    yield from waiting_deletion_conditions(state, now_ms)
+
+
+def waiting_deletion_conditions(state: ClusterState, now_ms: int) -> Iterator[Condition]:
     """Report the deletions that wait for an operator."""
     keys = sorted(state.kms_keys.items())
     unconfirmed = ", ".join(key_id for key_id, key in keys if key.state == PENDING_DELETION and not key.only_if_unused)

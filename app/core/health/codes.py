@@ -148,6 +148,20 @@ INTEGRITY_CHECK_FAILED: Final = ConditionKind(
 DATABASE_DISK_FULL: Final = ConditionKind(
     "database_disk_full", CRITICAL, "the disk of the database is full", "free some space on that disk", is_private=True
 )
+CERTIFICATE_EXPIRED: Final = ConditionKind(
+    "certificate_expired",
+    CRITICAL,
+    "a TLS certificate has expired or is not valid yet, so clients reject it",
+    "renew it; the file is reloaded automatically. Also check the clock",
+    is_private=True,
+)
+REQUESTS_FAILING: Final = ConditionKind(
+    "requests_failing",
+    CRITICAL,
+    "requests keep failing with 5xx",
+    'search the log for "status": 5 to find the reason',
+    is_private=True,
+)
 TOO_MANY_ORPHANS: Final = ConditionKind(
     "too_many_orphans",
     CRITICAL,
@@ -288,6 +302,13 @@ DATABASE_MEMBER_DOWN: Final = ConditionKind(
     WARNING,
     "a database member is not synced",
     "run `zapfs database members`; start or replace the member, and do not stop another one",
+    is_private=True,
+)
+DATABASE_LAGGING: Final = ConditionKind(
+    "database_lagging",
+    WARNING,
+    "a database member is far behind",
+    "check its disk and its CPU load",
     is_private=True,
 )
 MACHINE_EXCLUDED: Final = ConditionKind(
@@ -434,6 +455,71 @@ SNAPSHOTS_OVERDUE: Final = ConditionKind(
     "run `zapfs admin work` to see the error",
     is_private=True,
 )
+REPLICATION_BEHIND: Final = ConditionKind(
+    "replication_behind",
+    WARNING,
+    "a replication destination is unreachable or far behind",
+    "fix the cause that `zapfs admin replication status` shows; nothing is lost meanwhile",
+    is_private=True,
+)
+REPLICATION_FAILED: Final = ConditionKind(
+    "replication_failed",
+    WARNING,
+    "a replication destination has rejected versions",
+    "fix the cause that `zapfs admin replication status` shows, then run `zapfs admin replication resync BUCKET "
+    "--failed`",
+    is_private=True,
+)
+REPLICA_DIFFERS: Final = ConditionKind(
+    "replica_differs",
+    WARNING,
+    "current versions were deleted permanently, so a replica serves other data than its source",
+    "write or delete those keys again without a version id if the replica should follow, then run `zapfs admin "
+    "replication resync BUCKET --failed`; see docs/replication.md",
+    is_private=True,
+)
+TIER_FAILING: Final = ConditionKind(
+    "tier_failing",
+    WARNING,
+    "a tier is unreachable, or its transfers keep failing",
+    "check its remote and the access key; `zapfs admin tier list` shows the last error of transfers",
+    is_private=True,
+)
+EVENTS_UNDELIVERED: Final = ConditionKind(
+    "events_undelivered",
+    WARNING,
+    "events cannot be delivered to their target",
+    "repair the target before notification_retention_days have passed",
+    is_private=True,
+)
+MIGRATION_STALLED: Final = ConditionKind(
+    "migration_stalled",
+    WARNING,
+    "a bucket migration makes no progress",
+    "fix the cause that `zapfs admin migrate status` shows",
+    is_private=True,
+)
+TASK_STALLED: Final = ConditionKind(
+    "task_stalled",
+    WARNING,
+    "a background task does not finish",
+    "run `zapfs admin work` to see the error",
+    is_private=True,
+)
+AUDIT_INCOMPLETE: Final = ConditionKind(
+    "audit_incomplete",
+    WARNING,
+    "the audit log has dropped records within the last hour",
+    "check its file and its webhook",
+    is_private=True,
+)
+CERTIFICATE_EXPIRING: Final = ConditionKind(
+    "certificate_expiring",
+    WARNING,
+    "a TLS certificate expires soon",
+    "renew it; the file is reloaded automatically",
+    is_private=True,
+)
 RULE_STOPPED: Final = ConditionKind(
     "rule_stopped",
     WARNING,
@@ -469,6 +555,20 @@ POLICY_KEY_ABSENT: Final = ConditionKind(
     INFO,
     "a policy uses a condition key or variable that never has a value",
     "correct or remove the statement, and check the result with `zapfs admin simulate`",
+    is_private=True,
+)
+KEY_TOKEN_EXPIRING: Final = ConditionKind(
+    "key_token_expiring",
+    WARNING,
+    "the token for a key service expires soon, or is rejected",
+    "write a new token to its file",
+    is_private=True,
+)
+KEY_DESTRUCTION_PENDING: Final = ConditionKind(
+    "key_destruction_pending",
+    WARNING,
+    "a KMS key will be destroyed",
+    "to keep it, run `zapfs admin kms enable KEY`; otherwise wait",
     is_private=True,
 )
 KEY_DELETION_WAITING: Final = ConditionKind(

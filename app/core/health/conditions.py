@@ -9,7 +9,7 @@ UNKNOWN: Final = "unknown"
 WARNING: Final = "warning"
 INFO: Final = "info"
 SEVERITIES: Final = (CRITICAL, UNKNOWN, WARNING, INFO)
-"""Worst first. A missing observation can hide a critical fault, so it ranks above a warning."""
+"""The order of display. A missing observation can hide a critical fault, so it is shown before warnings."""
 
 SERVING: Final = "serving"
 READS: Final = "reads"

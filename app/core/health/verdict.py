@@ -5,7 +5,18 @@ from dataclasses import asdict, dataclass, fields, replace
 from typing import Any, Final
 
 from app.core.health.codes import CHECK_FAILED, KINDS
-from app.core.health.conditions import INFO, READS, SERVING, SEVERITIES, UNKNOWN, WRITES, Condition, ConditionKind
+from app.core.health.conditions import (
+    CRITICAL,
+    INFO,
+    READS,
+    SERVING,
+    SEVERITIES,
+    UNKNOWN,
+    WARNING,
+    WRITES,
+    Condition,
+    ConditionKind,
+)
 
 HEALTHY: Final = "healthy"
 STATES: Final = (*SEVERITIES[:-1], HEALTHY)
@@ -14,12 +25,14 @@ DEVICES: Final = "devices"
 """The component that checks whether reads and writes are possible."""
 SHARDS: Final = "shards"
 """The component that checks the shards of the database."""
+_PRECEDENCE: Final = (CRITICAL, WARNING, UNKNOWN)
+"""A verdict can be unknown for days, and must not hide a fault that is known."""
 _RANKS: Final = {code: rank for rank, code in enumerate(KINDS)}
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The health of a node or cluster. `state` is one of STATES, and `conditions` has the worst first."""
+    """The health of a node or cluster. `state` is one of STATES, and `conditions` is in the order of SEVERITIES."""
 
     state: str
     ready: bool
@@ -66,7 +79,8 @@ def judge(conditions: Iterable[Condition]) -> Verdict:
         dict.fromkeys(known), key=lambda one: (SEVERITIES.index(one.severity), _RANKS.get(one.code, len(_RANKS)))
     )
     blocked = {kind_of(each).blocks for each in ordered}
-    state = next((each.severity for each in ordered if each.severity != INFO), HEALTHY)
+    severities = {each.severity for each in ordered}
+    state = next((severity for severity in _PRECEDENCE if severity in severities), HEALTHY)
     if any((each.code, each.subject) == (CHECK_FAILED.code, DEVICES) for each in ordered):
         blocked |= {READS, WRITES}
     return Verdict(state, SERVING not in blocked, READS not in blocked, WRITES not in blocked, tuple(ordered))

@@ -244,6 +244,31 @@ def _knowing(rules: Iterable[ReplicationRule], version: Version) -> set[Destinat
     return {rule.destination for rule in rules if rule.destination.token in sent}
 
 
+DIVERGED_PREFIX: Final = "diverged "
+DIVERGED_KEYS_MAX: Final = 256  # the id of an entry is one byte
+
+
+def diverged_queue(bucket_id: BucketId, destination: Destination) -> str:
+    """A sample of the keys whose current version changed without the destination following. Nothing works on it."""
+    return f"{DIVERGED_PREFIX}{bucket_id.hex()} {destination.token}"
+
+
+def divergence_tasks(bucket: Bucket, removed: Version, newest: Sequence[Version]) -> Tasks:
+    """The records of a permanent deletion, which is not replicated. `newest`: the key's two newest versions before."""
+    if not newest or newest[0].seq != removed.seq or all(version.delete_marker for version in newest):
+        return {}
+    state = removed.attributes.replication
+    destinations = {
+        rule.destination
+        for rule in active_rules(bucket)
+        if (state.replica and rule.selects(removed))
+        or (outcome := outcome_at(removed, rule.destination)).startswith(COMPLETED)
+        or known_id(outcome)
+    }
+    task = Task(blake2b(removed.key, digest_size=1).digest(), 0, removed.key)
+    return {diverged_queue(bucket.bucket_id, destination): [task] for destination in destinations}
+
+
 # How far a version is on its way.
 
 PENDING: Final = "P"

@@ -247,6 +247,22 @@ def counters(values: Mapping[str, tuple[str, float]]) -> dict[str, tuple[str, fl
     return {**values, **{_COUNTER_NAMES.get(name, f"{name}_total"): value for name, value in values.items()}}
 
 
+def node_totals() -> tuple[float, float, float]:
+    """Of all processes: requests of clients, those with a 5xx that no rate limit caused, and dropped audit records."""
+    requests = failed = dropped = 0.0
+    paths = [str(path) for path in Path(os.environ["PROMETHEUS_MULTIPROC_DIR"]).glob("counter_*.db")]
+    for metric in MultiProcessCollector.merge(paths):  # type: ignore[no-untyped-call]
+        for name, labels, value, *_ in metric.samples:
+            if name == "zapfs_requests_total" and not labels["operation"].startswith("blob "):
+                requests += value
+                failed += value * (labels["status"] == "5xx")
+            elif name == "zapfs_requests_limited_total" and labels["of"] == "requests":
+                failed -= value
+            elif name == "zapfs_audit_dropped_total":
+                dropped += value
+    return requests, failed, dropped
+
+
 def exposition(gauges: Gauges) -> bytes:
     """Counters of all processes and the gauges, in Prometheus's text format:
     https://prometheus.io/docs/instrumenting/exposition_formats/"""

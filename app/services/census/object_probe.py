@@ -11,6 +11,7 @@ from app.core.key_services import held_material
 from app.core.model import ChunkEntry, Encryption, RefId, Version
 from app.core.s3.encryption import SSE_C, SSE_S3
 from app.services.census.register import LossRegister
+from app.services.census.suspects import tier_object_id
 from app.services.storage.encryption import ObjectEncryption
 from app.services.storage.reader import ObjectReader
 
@@ -66,8 +67,15 @@ class ObjectProbe:
     def problem(self, version: Version) -> str:
         """Why a version is unreadable; "" if nothing is known against it. The caller must check that it has not changed
         meanwhile."""
-        if (problem := self.key_problem(version)) or not version.attributes.is_here:
+        if problem := self.key_problem(version):
             return problem
+        if not version.attributes.is_here:
+            is_lost = self._register.is_lost_in_tier(tier_object_id(version))
+            return (
+                f"its object in the tier {version.attributes.storage_class} is missing or was replaced"
+                if is_lost
+                else ""
+            )
         try:
             return self._content_problem(version)
         except (Missing, Corrupt) as error:

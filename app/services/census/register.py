@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from app.core import limits
 from app.core.model import BlobId, BucketId, ChunkId, RefId, Task
 from app.ports.metadata import EVERY_ROW, MetadataStore
-from app.services.census.suspects import VersionAddress
+from app.services.census.suspects import TIER_LOSSES, VersionAddress
 
 UNREADABLE: Final = "census/unreadable"
 ACKNOWLEDGED: Final = "census/acknowledged"
@@ -108,6 +108,10 @@ class LossRegister:
                     waiting = set()
                 after = page[-1]
         self._mark(waiting, walk)
+
+    def is_lost_in_tier(self, object_id: bytes) -> bool:
+        """Whether a remote has confirmed that it lacks the object; see TierWatch."""
+        return bool(object_id and self._store.tasks_get(TIER_LOSSES, [object_id]))
 
     def has_marks(self) -> bool:
         return bool(self._store.tasks_count(_CONTENTS, 1))

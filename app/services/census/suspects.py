@@ -12,6 +12,9 @@ from app.core.snapshot_model import DataHolder
 from app.ports.metadata import MetadataStore
 
 SUSPECTS: Final = "census/suspects"
+TIER_SUSPECTS: Final = "census/tier-suspects"
+TIER_LOSSES: Final = "census/tier-losses"
+"""In both, the id is that of an object at a remote, and the body is the address of its version."""
 
 
 class VersionAddress(NamedTuple):
@@ -56,6 +59,12 @@ class Suspect(NamedTuple):
         return [self.chunk_id.hex(), self.version and self.version.as_json()]
 
 
+def tier_object_id(version: Version) -> bytes:
+    """The id of the remote object from which a version is read; b"" if its data is stored locally."""
+    tier = version.attributes.tier
+    return b"" if tier is None or tier.place is None or version.attributes.is_here else tier.place.object_id
+
+
 def queue_suspects(store: MetadataStore, suspects: Iterable[Suspect]) -> None:
     """Hand suspects to the census, durably. Raises StoreError."""
     tasks = [
@@ -72,11 +81,14 @@ class FailedReads:
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
         self._waiting: set[Suspect] = set()
+        self._in_tiers: dict[bytes, Task] = {}
 
     def note(self, version: Version | None, chunk_id: ChunkId) -> None:
         """Remember a failure; `chunk_id` is b"" if it concerns no chunk."""
         if len(self._waiting) < limits.SWEEP_ROWS and (version or chunk_id):
             self._waiting.add(Suspect(chunk_id, version and VersionAddress.of(version)))
+        if version and (object_id := tier_object_id(version)) and len(self._in_tiers) < limits.SWEEP_ROWS:
+            self._in_tiers[object_id] = Task(object_id, 0, json.dumps(VersionAddress.of(version).as_json()).encode())
 
     def flush(self) -> None:
         """Queue the failures. They are kept if this raises StoreError."""
@@ -84,3 +96,8 @@ class FailedReads:
             if self._store.tasks_count(SUSPECTS, limits.FINDINGS_MAX) < limits.FINDINGS_MAX:
                 queue_suspects(self._store, waiting)
             self._waiting -= waiting
+        if in_tiers := list(self._in_tiers.values()):
+            if self._store.tasks_count(TIER_SUSPECTS, limits.FINDINGS_MAX) < limits.FINDINGS_MAX:
+                self._store.tasks_put(TIER_SUSPECTS, in_tiers)
+            for task in in_tiers:
+                self._in_tiers.pop(task.task_id, None)

@@ -25,6 +25,17 @@ _KNOWN_TO_MANAGERS: Final = (
     codes.SHARD_UNAVAILABLE,
     codes.DATABASE_UNKNOWN,
 )
+_OF_ONE_NODE: Final = (
+    codes.CHECK_FAILED,
+    codes.CLOCK_JUMPED,
+    codes.CLOCK_UNCONFIRMED,
+    codes.CERTIFICATE_EXPIRED,
+    codes.CERTIFICATE_EXPIRING,
+    codes.KEY_TOKEN_EXPIRING,
+    codes.REQUESTS_FAILING,
+    codes.AUDIT_INCOMPLETE,
+    codes.TASK_STALLED,
+)
 _OF_CENSUS: Final = (codes.OBJECTS_UNREADABLE, codes.CENSUS_INCOMPLETE, codes.CENSUS_RUNNING, codes.LOSS_ACKNOWLEDGED)
 
 
@@ -94,10 +105,12 @@ def for_heartbeat(verdict: Verdict, node_id: str) -> tuple[Condition, ...]:
         if kind is codes.CHECK_FAILED and (not verdict.ready or condition.subject == SHARDS):
             continue  # managers report the cause, as `gateway_unready` or `shard_unavailable`
         if not kind.blocks and kind not in _KNOWN_TO_MANAGERS and (condition.subject or kind not in _OF_CENSUS):
-            is_local = kind in (codes.CHECK_FAILED, codes.CLOCK_JUMPED, codes.CLOCK_UNCONFIRMED)
+            is_local = kind in _OF_ONE_NODE
             is_local |= kind in (codes.DATABASE_DISK_FULL, codes.DATABASE_DISK_NEARLY_FULL) and not condition.subject
             named = replace(condition, subject=node_id, message=f"on {node_id}, {condition.message}")
             found.append(
                 Condition(*(text[: limits.CONDITION_CHARS_MAX] for text in astuple(named if is_local else condition)))
             )
+    first = {condition.code: condition for condition in reversed(found)}
+    found.sort(key=lambda condition: condition is not first[condition.code])  # many failed checks hide no other code
     return tuple(found[: limits.NODE_CONDITIONS_MAX])

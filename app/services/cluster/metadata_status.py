@@ -27,6 +27,7 @@ from app.services.cluster.shard_status import shard_conditions, shard_risk, shar
 
 COMPONENTS: Final = ("database", "gateway", "manager", "backup")
 """What can be a single point of failure in a cluster."""
+_LAG_MAX: Final = 1_000  # transactions, as in the alert rule
 _OVERDUE_MS_MIN: Final = 60_000  # beyond two intervals, for the delays of the schedule and the heartbeats
 
 
@@ -232,6 +233,9 @@ def _database_conditions(
                 f": {member.detail}" if member.detail else ""
             )
             yield codes.DATABASE_MEMBER_DOWN(f"database member {member.address} is {state}", subject=member.address)
+        elif (member.lag or 0) > _LAG_MAX:
+            message = f"database member {member.address} is {member.lag} transactions behind"
+            yield codes.DATABASE_LAGGING(message, subject=member.address)
     if backup is not None and backup.error.startswith(WAITING):
         yield codes.DATABASE_BACKUP_FAILED(f"the database backup is {backup.error}", remedy="check the destination")
     elif backup is not None and backup.error:

@@ -9,6 +9,7 @@ from app.core.errors import Missing, S3Error
 from app.core.harm import Harm
 from app.core.model import NULL_VERSION, NULL_VERSION_REF, Bucket, Version, Versioning
 from app.core.s3.object_lock import check_removal
+from app.core.s3.replication import LOCAL_ONLY, active_rules
 from app.core.s3.versions import version_ref_of
 from app.ports.metadata import VersionCheck
 from app.services.context import ObjectRef, RequestContext
@@ -23,6 +24,7 @@ from app.services.jobs.guards import (
 from app.services.jobs.operations import DELETED, KeyOutcome, delete_if_present, refuse_removal
 from app.services.jobs.readability import require_readable
 from app.services.jobs.records import ABSENT, JobDefinition, KeySkipped
+from app.services.jobs.restores import Restoration, RestoreSnapshots
 from app.services.jobs.sources import Item
 from app.services.jobs.transfers import ObjectServices
 
@@ -124,7 +126,8 @@ class VersionDeletion(_Deleting):
 
 
 class Undeletion(_Deleting):
-    """Removes the delete markers above the newest version of a key."""
+    """Removes the delete markers above the newest version of a key. That is not replicated, so if another bucket may
+    have one of the markers, the version is written again instead."""
 
     def apply(self, call: RequestContext, item: Item) -> KeyOutcome:
         versions = self._versions(item.key, limits.LIST_KEYS_MAX)
@@ -137,6 +140,9 @@ class Undeletion(_Deleting):
         for marker in markers:
             self._rehearse(call, Item(item.key, marker), check)
         bucket, hidden = self._services.guard.bucket_get(self._request.bucket), versions[len(markers)]
+        if _needs_new_version(bucket, markers, hidden):
+            restoration = Restoration(self._job, self._services, RestoreSnapshots(None, None))
+            return KeyOutcome("undeleted", restoration.apply(call, Item(item.key, hidden)).harms)
         harms = require_allowed_harm(
             self._job, chain(expiry_harm(bucket, hidden, call.now_ms), access_harm(bucket, hidden, None))
         )
@@ -150,3 +156,12 @@ class Undeletion(_Deleting):
         if not found.delete_marker:  # an upload has replaced the null version
             raise KeySkipped("The key was written after the job was submitted.")
         require_older(found, self._job, call.now_ms, "A delete marker")
+
+
+def _needs_new_version(bucket: Bucket, markers: list[Version], hidden: Version) -> bool:
+    """Whether a rule would replicate a copy of `hidden`, and a marker was sent, came from another bucket, or is of a
+    release that recorded neither."""
+    is_shared = any(marker.attributes.replication != LOCAL_ONLY for marker in markers)
+    is_received = any(marker.attributes.replication.replica for marker in markers)
+    rules = (rule for rule in active_rules(bucket) if rule.selects(hidden) and rule.copies(hidden))
+    return is_shared and any(rule.markers or is_received for rule in rules)

@@ -3,13 +3,25 @@
 import math
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from app.core import limits
 from app.core.errors import CommandRefused, Missing, S3Error, Unavailable
-from app.core.model import Bucket
+from app.core.health import codes
+from app.core.health.codes import KINDS
+from app.core.health.conditions import Condition
+from app.core.model import Bucket, iso_time
 from app.core.s3.buckets import REPLICATION
-from app.core.s3.replication import ACTIVE_CONFIG, QUEUE_PREFIX, Destination, active_rules, queue_name, rules_of
+from app.core.s3.replication import (
+    ACTIVE_CONFIG,
+    DIVERGED_KEYS_MAX,
+    QUEUE_PREFIX,
+    Destination,
+    active_rules,
+    diverged_queue,
+    queue_name,
+    rules_of,
+)
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import RemoteRefusal, RemoteStore
 from app.services.context import ClockAndIds
@@ -18,6 +30,10 @@ from app.services.replication.access import ReplicationAccess
 from app.services.replication.config import RESYNCS, ROUTES, Resync, Route, start_resync
 from app.services.replication.owners import stop_reason
 from app.services.replication.routes import RETRIED, STANDINGS, RouteStatistics, failed_since_resync, routes
+
+_BEHIND_MS: Final = 3_600_000  # the wait of a version that is reported
+_FAILING_MS: Final = 300_000  # the same while attempts fail
+_SHOWN_MAX: Final = 3  # routes in the message of one condition
 
 
 class Backlog(NamedTuple):
@@ -32,7 +48,8 @@ class RouteStatus(NamedTuple):
     """How the replication of a bucket to one destination does. `waiting`: versions, counted up to a limit. `lag_s`:
     since the oldest of them was written or changed. `resyncing`: older versions are being queued. `error`: the last
     one, at `error_ms`. `active`: a rule sends there now. `stopped`: another account owns the destination, or the
-    principal of the rules has lost its access."""
+    principal of the rules has lost its access. `diverged`: keys whose current version was deleted permanently since
+    the last resync, at least."""
 
     bucket: str
     destination: str
@@ -46,6 +63,7 @@ class RouteStatus(NamedTuple):
     error: str
     error_ms: int
     stopped: bool
+    diverged: int
 
 
 class ReplicationStatus:
@@ -64,23 +82,53 @@ class ReplicationStatus:
         self._own_store = own_store
         self._gate = IdleGate(store)
         self.backlog = Backlog()
+        self.conditions: list[Condition] = []
 
     def measure(self) -> None:
-        """Find out the backlog, for the metrics, and forget the routes of deleted buckets."""
+        """Update `backlog` and `conditions`, and forget the routes of deleted buckets."""
         is_unchanged, has_tasks = self._gate.is_idle(), self._store.has_tasks(QUEUE_PREFIX)
         if is_unchanged and not has_tasks:
             return
         now_ms, versions, oldest_ms = self._sources.now_ms(), 0, self._sources.now_ms()
+        found: list[Condition] = []
         for route in list(routes(self._store)):
             queue = queue_name(route.bucket_id, route.destination)
-            if self._source(route) is None and not self._store.tasks_count(queue, 1):
+            source = self._source(route)
+            if source is None and not self._store.tasks_count(queue, 1):
+                self._forget_divergence(route)
                 for note in map(route.note_below, (ROUTES, STANDINGS, RETRIED)):
                     self._store.note_put(note, None)
+            waiting_ms = now_ms
             for oldest in self._store.tasks_due(queue, now_ms, 1):
                 versions += self._store.tasks_count(queue, limits.REPLICATION_COUNT_MAX)
-                oldest_ms = min(oldest_ms, oldest.due_ms)
+                waiting_ms = oldest.due_ms
+            oldest_ms = min(oldest_ms, waiting_ms)
+            if source is not None and any(rule.destination == route.destination for rule in active_rules(source)):
+                found += self._route_conditions(route, waiting_ms, now_ms)
         self.backlog = Backlog(versions, (now_ms - oldest_ms) / 1000)
-        self._gate.rest(0 if has_tasks or versions else math.inf)
+        self.conditions = _summarized(found)
+        self._gate.rest(0 if has_tasks or versions or found else math.inf)
+
+    def _route_conditions(self, route: Route, waiting_ms: int, now_ms: int) -> Iterator[Condition]:
+        """The problems of one route, whose oldest version has waited since `waiting_ms`."""
+        name = f"{route.bucket} to {route.destination.arn}"
+        standing = RouteStatistics.read(self._store, route)
+        is_failing = standing.error_ms > now_ms - _FAILING_MS
+        if now_ms - waiting_ms > (_FAILING_MS if is_failing else _BEHIND_MS):
+            cause = f" ({standing.error})" if is_failing else ""
+            yield codes.REPLICATION_BEHIND(f"replication of {name} has waited since {iso_time(waiting_ms)}{cause}")
+        if failed := failed_since_resync(self._store, route, standing.failed):
+            yield codes.REPLICATION_FAILED(f"replication of {name} has failed for {failed} versions")
+        for task in self._store.tasks_scan(diverged_queue(route.bucket_id, route.destination), b"", 1):
+            yield codes.REPLICA_DIFFERS(
+                f"permanent deletions of current versions, such as that of {task.body.decode(errors='replace')!r}, "
+                f"are not replicated from {name}"
+            )
+
+    def _forget_divergence(self, route: Route) -> None:
+        queue = diverged_queue(route.bucket_id, route.destination)
+        if tasks := self._store.tasks_scan(queue, b"", DIVERGED_KEYS_MAX):
+            self._store.tasks_done(queue, [task.task_id for task in tasks])
 
     def _source(self, route: Route) -> Bucket | None:
         """The bucket that a route begins at, None once it was deleted."""
@@ -117,6 +165,7 @@ class ReplicationStatus:
                     error=stopped or standing.error,
                     error_ms=now_ms if stopped else standing.error_ms,
                     stopped=bool(stopped),
+                    diverged=store.tasks_count(diverged_queue(route.bucket_id, route.destination)),
                 )
             )
         return found
@@ -154,6 +203,7 @@ class ReplicationStatus:
         start_resync(self._store, bucket.bucket_id, Resync(only_failed, self._sources.now_ms()))
         for route, count in failed.items():
             self._store.note_put(route.note_below(RETRIED), b"%d" % count)
+            self._forget_divergence(route)
 
     def _require_own_destinations(self, bucket: Bucket) -> None:
         """Inactive rules were never authorized, and starting them as root would bind them to any owner."""
@@ -174,3 +224,13 @@ class ReplicationStatus:
             raise CommandRefused(
                 "InvalidInput", f"The replication configuration of {name} cannot be started: {error}"
             ) from error
+
+
+def _summarized(conditions: list[Condition]) -> list[Condition]:
+    """One condition for each code, because a heartbeat has room for only a few."""
+    summary = []
+    for code in dict.fromkeys(condition.code for condition in conditions):
+        messages = [condition.message for condition in conditions if condition.code == code]
+        more = [f"and {len(messages) - _SHOWN_MAX} more"] if len(messages) > _SHOWN_MAX else []
+        summary.append(KINDS[code]("; ".join([*messages[:_SHOWN_MAX], *more])))
+    return summary

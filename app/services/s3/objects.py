@@ -32,8 +32,9 @@ from app.core.model import (
 from app.core.s3 import object_lock
 from app.core.s3.headers import STANDARD, WriteOptions
 from app.core.s3.inheritance import MIGRATE, POST, PUT, REPLICATE, Write
+from app.core.s3.replication import active_rules, divergence_tasks
 from app.core.s3.versions import least_seq, response_version_id, version_ref_text, version_text, written_version_id
-from app.ports.metadata import Commit, MetadataStore, VersionCheck
+from app.ports.metadata import Announce, Commit, MetadataStore, VersionCheck
 from app.services.auth.acls import AclResolver, flush_visible_changes
 from app.services.auth.authorization import Authorization, Authorizer
 from app.services.context import ClockAndIds, ObjectRef, RequestContext, UploadBody
@@ -657,9 +658,17 @@ class ObjectDeleter:
                 allowed(version)
             unlocked(version)
 
-        announce = event_tasks(call, bucket, "ObjectRemoved:Delete")
+        announce = self._removal_tasks(call, bucket, target.key)
         removed = self._store.delete_version(bucket.bucket_id, target.key, target.version, check, announce)
         return DeleteResult(target, removed)
+
+    def _removal_tasks(self, call: RequestContext, bucket: Bucket, key: bytes) -> Announce | None:
+        """The event, and the record that a replica now serves another version than this bucket."""
+        events = event_tasks(call, bucket, "ObjectRemoved:Delete")
+        if not active_rules(bucket):
+            return events
+        newest = self._store.versions_scan(bucket.bucket_id, key, None, key + b"\0", 2)
+        return lambda removed: {**(events(removed) if events else {}), **divergence_tasks(bucket, removed, newest)}
 
     def delete_many(self, call: RequestContext, requests: Iterable[DeleteRequest]) -> list[DeleteResult]:
         """Delete each object by itself. Results are in the order of the requests; a failed deletion does not stop the

@@ -18,7 +18,17 @@ from app.core import limits
 from app.core.callbacks import do_nothing
 from app.core.content_checks import verify_chunk_list, verify_inline
 from app.core.encryption import DataKey, stored_size
-from app.core.errors import Corrupt, DataUnavailable, Missing, Overloaded, S3Error, StoreError, Unavailable
+from app.core.errors import (
+    ArchivedAtRemote,
+    Corrupt,
+    DataUnavailable,
+    Missing,
+    Overloaded,
+    RemoteUnavailable,
+    S3Error,
+    StoreError,
+    Unavailable,
+)
 from app.core.limits import SLICE_BYTES
 from app.core.model import (
     Attributes,
@@ -479,12 +489,12 @@ class ObjectReader:
                         if next_opened is None and is_ending and isinstance(upcoming, ChunkRange):
                             next_opened = run_beside(self._open, upcoming, spans)
                         yield piece
-        except (Missing, Corrupt, DataUnavailable) as error:
+        except (Missing, Corrupt, DataUnavailable, RemoteUnavailable) as error:
             if isinstance(current, ChunkRange):
                 if self._was_released(current):
                     raise Missing(_DELETED) from error
                 self._failed(version, current.entry.chunk_id)
-            elif isinstance(error, Corrupt):
+            elif isinstance(error, Corrupt | RemoteUnavailable) and not isinstance(error, ArchivedAtRemote):
                 self._failed(version, b"")
             raise
         finally:

@@ -51,6 +51,11 @@ def advance_clock(seconds: float) -> None:
     sitecustomize.cell(Path(os.environ["CHAOS_ELAPSED"]))[0] += int(seconds * 1e9)
 
 
+def set_clock_error(seconds: float) -> None:
+    """Make the date of every process of the sandbox wrong by so much; 0 corrects it. No time passes."""
+    sitecustomize.cell(Path(os.environ["CHAOS_ELAPSED"] + sitecustomize.ERROR_SUFFIX))[0] = int(seconds * 1e9)
+
+
 def call(*command: str | Path) -> None:
     """Run a command that must succeed."""
     done = subprocess.run(command, capture_output=True, text=True, timeout=120)

@@ -18,7 +18,7 @@ from tests.support.server import ROOT
 def main() -> int:
     """Run the seeds; 1 if one failed."""
     parser = argparse.ArgumentParser(prog="python -m tests.chaos.operators", description=__doc__)
-    parser.add_argument("seeds", nargs="*", type=int, default=range(1, 121), help="default: 1 to 120")
+    parser.add_argument("seeds", nargs="*", type=int, default=range(1, 141), help="default: 1 to 140")
     parser.add_argument("--jobs", type=int, default=4, help="seeds that run at the same time")
     parser.add_argument("--release", metavar="COMMIT", help="default: this tree")
     options = parser.parse_args()

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING
 
 from tests.chaos.accidents.sandbox import advance_clock
-from tests.chaos.operators.invariants import TRUTHFUL
+from tests.chaos.operators.invariants import GUARDED, TRUTHFUL
 from tests.chaos.operators.oracle import BUCKET, Ledger
 
 if TYPE_CHECKING:
@@ -25,6 +25,10 @@ class BackupSteps:
     def drill(self) -> None:
         if self.back_up():
             self._run.guarded(self._rehearse)
+
+    def mistaken_promotion(self) -> None:
+        if self.back_up():
+            self._run.guarded(self._promote_copy)
 
     def restore_objects(self) -> None:
         if not self.back_up():
@@ -63,6 +67,21 @@ class BackupSteps:
     def recover_managers(self) -> None:
         self._run.start()
         self._run.guarded(self._site.recover_control_state)
+
+    def _promote_copy(self) -> None:
+        """The operator empties a rehearsal, and then promotes it while the original makes backups."""
+        with self._site.rehearsed() as copy:
+            for key in self._ledger.hashes:
+                assert copy.s3().call("DELETE", f"/{BUCKET}/{key}").status == 204
+            self._ledger.write(1)
+            if not self.back_up():
+                return
+            for consent in ((), ("--allow", "deleted")):
+                is_promoted = copy.backup("promote", *consent)
+                self._run.require(not is_promoted, GUARDED, "a copy was promoted beside its running original")
+            is_continued = copy.backup("create", self._destination)
+            self._run.require(not is_continued, GUARDED, "an isolated copy wrote to the backups of its original")
+        self._run.require(self.back_up(), GUARDED, "the original cannot make backups after a refused promotion")
 
     def _rehearse(self) -> None:
         self._run.require(self._site.backup("drill", self._destination), TRUTHFUL, "a complete backup fails its drill")

@@ -9,11 +9,13 @@ from typing import Any
 
 from tests.chaos.accidents.sandbox import advance_clock, run_in_sandbox
 from tests.chaos.operators.backup_steps import BackupSteps
+from tests.chaos.operators.clock_steps import ClockSteps
 from tests.chaos.operators.installations import TIGHT_MIB, OperatedCluster, OperatedServer
 from tests.chaos.operators.invariants import COMPLETED, GUARDED, QUIET, RECOVERABLE, TRUTHFUL
 from tests.chaos.operators.oracle import BUCKET, Claims, Ledger, claims_of
 from tests.chaos.operators.plans import CLUSTER, OperatorPlan
 from tests.chaos.operators.remedies import RemedyFollower
+from tests.support.server import ROOT
 from tests.support.waiting import eventually, wait_until
 
 DETECTION_SECONDS = 30  # as docs/health.md states
@@ -60,7 +62,8 @@ class Scenario:
         for step in self.plan.steps:
             self.note(f"--- {step}")
             name = step.replace(" ", "_")
-            getattr(self if hasattr(self, name) else BackupSteps(self), name)()
+            owner = next(steps for steps in (self, BackupSteps(self), ClockSteps(self)) if hasattr(steps, name))
+            getattr(owner, name)()
             self.ledger.write(3)
             advance_clock(40)  # sweeps skip chunks that may still be being written
         self._recover()
@@ -212,9 +215,13 @@ class Scenario:
         stopped = [*self.stopped_units(), *self.site.stopped.intersection(self.site.managers)]
         self.note(f"unreadable: {len(self.unreadable)} of {len(self.ledger.hashes)}")
         if self.unreadable:
-            holds = claims.state in ("critical", "unknown") and not claims.is_whole
+            severities = {claims.state, *(condition["severity"] for condition in claims.conditions)}
+            holds = bool(severities & {"critical", "unknown"}) and not claims.is_whole
             self.require(holds, TRUTHFUL, f"{len(self.unreadable)} objects are unreadable, but: {claims}")
         self.require(not stopped or claims.state != "healthy", TRUTHFUL, f"healthy, but {stopped} are stopped")
+        if claims.state == "unknown" and self.site.release == ROOT:
+            has_warning = any(condition["severity"] == "warning" for condition in claims.conditions)
+            self.require(not has_warning, TRUTHFUL, f"unknown hides a warning: {claims}")
         self.require(not claims.up.intersection(stopped), TRUTHFUL, f"{stopped} are stopped, but {claims.up} are up")
 
     def _recover(self) -> None:
@@ -250,6 +257,10 @@ class Scenario:
         for row in self.site.get("/v1/losses?acknowledged=true", at_gateway=True)["objects"]:
             self.ledger.delete(row["key"])
 
+    def wait_for_code(self, code: str) -> bool:
+        """Whether the condition appears within the detection time."""
+        return self._wait_for(lambda claims: any(condition["code"] == code for condition in claims.conditions))
+
     def _wait_for(self, holds: Callable[[Claims], bool], seconds: int = DETECTION_SECONDS) -> bool:
         return eventually(lambda: holds(self._claims()), seconds, 2)
 
@@ -271,5 +282,5 @@ class Scenario:
 
 
 def _warns_of_full_disk(claims: Claims) -> bool:
-    """While data is moving, the state `unknown` takes precedence over a warning."""
+    """Up to 0.4.0, the state `unknown` takes precedence over a warning."""
     return claims.state not in ("healthy", "unknown") or any(each["code"] == "disk_full" for each in claims.conditions)

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 import pytest
 import yaml
 
+from app.core.health.codes import KINDS
 from deploy.grafana import generate
 from tests.tidy.source import ROOT
 
@@ -166,6 +167,7 @@ CASES: Mapping[str, Case] = {
         6, {"zapfs_control_unconfirmed_seconds": "0+60x9"}, {"zapfs_control_unconfirmed_seconds": "0+60x5 0"}
     ),
     "ZapfsWarning": Case(60, {"zapfs_cluster_warnings": "1+0x70"}, {"zapfs_cluster_warnings": "1+0x50 0"}),
+    "ZapfsCertificateExpired": condition("certificate_expired", 5),
     "ZapfsWritesUnavailable": condition("writes_unavailable", 5),
     "ZapfsHealthUnknown": condition("check_failed", 15),
     "ZapfsDataStillMoving": condition("converting", 1440),
@@ -261,6 +263,37 @@ def test_each_alert_has_a_test_and_a_runbook_entry() -> None:
         assert f"\n| `{rule['alert']}` |" in by_anchor[anchor]
         assert rule["labels"]["severity"] in {"critical", "warning"}
         assert rule["annotations"].keys() == {"summary", "description", "runbook_url"}
+
+
+CONDITIONS_OF_METRIC_RULES: Mapping[str, str] = {
+    "ZapfsMetadataSingleCopy": "single_point_of_failure",
+    "ZapfsSinglePointOfFailure": "single_point_of_failure",
+    "ZapfsDatabaseLag": "database_lagging",
+    "ZapfsDatabaseBackupOld": "database_backup_failed",
+    "ZapfsBackupOld": "control_backup_failed",
+    "ZapfsCheckpointOld": "checkpoint_failed",
+    "ZapfsSpaceLow": "disk_nearly_full",
+    "ZapfsDataDirFull": "database_disk_nearly_full",
+    "ZapfsCertificateExpires": "certificate_expiring",
+    "ZapfsKeyServiceTokenExpires": "key_token_expiring",
+    "ZapfsManagersUnreachable": "managers_unreachable",
+    "ZapfsTaskUnfinished": "task_stalled",
+    "ZapfsEventsNotDelivered": "events_undelivered",
+    "ZapfsReplicationLate": "replication_behind",
+    "ZapfsReplicationRefused": "replication_failed",
+    "ZapfsTierFailing": "tier_failing",
+    "ZapfsMigrationStalled": "migration_stalled",
+    "ZapfsAuditLinesLost": "audit_incomplete",
+}
+"""For each rule that uses only other metrics, the condition that reports the same fault."""
+
+
+def test_each_alert_has_a_condition() -> None:
+    """An operator who uses only `zapfs admin check` learns of the same faults."""
+    selected = {rule["alert"]: re.findall(r'zapfs_condition\{code=~?"(.*?)"', rule["expr"]) for rule in rules()}
+    assert {alert for alert, codes in selected.items() if not codes} == CONDITIONS_OF_METRIC_RULES.keys()
+    named = {code for selectors in selected.values() for selector in selectors for code in selector.split("|")}
+    assert named | set(CONDITIONS_OF_METRIC_RULES.values()) <= KINDS.keys()
 
 
 def test_the_dashboards_are_those_that_the_generator_writes() -> None:

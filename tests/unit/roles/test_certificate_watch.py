@@ -106,3 +106,22 @@ def greeted(files: tuple[Path, Path], trusted: str) -> bool:
     finally:
         theirs.close()
         thread.join(10)
+
+
+@pytest.mark.parametrize(
+    ("days", "expected"),
+    [
+        ((-70, 20), []),
+        ((-80, 10), ["certificate_expiring"]),
+        ((-0.5, 0.5), []),
+        ((-0.9, 0.1), ["certificate_expiring"]),
+        ((-90, -1), ["certificate_expired"]),
+        ((1, 90), ["certificate_expired"]),
+    ],
+)
+def test_condition_of_a_certificate_lasts_until_its_renewal(authority, tmp_path, days, expected):
+    watch, _, _ = watched(authority.write(tmp_path, "server", "localhost", days=days))
+    assert [condition.code for condition in watch.conditions()] == expected
+    authority.write(tmp_path, "server", "localhost")
+    watch.step()
+    assert list(watch.conditions()) == []

@@ -30,8 +30,14 @@ from tests.support.console_cluster import ConsoleCluster
 
 def test_verdict_is_the_worst_severity():
     found = [codes.SINGLE_POINT_OF_FAILURE(), codes.GC_PAUSED(), codes.CHECK_FAILED(), codes.OBJECTS_LOST()]
-    assert [judge(found[:n]).state for n in range(5)] == ["healthy", "healthy", "warning", "unknown", "critical"]
+    assert [judge(found[:n]).state for n in range(5)] == ["healthy", "healthy", "warning", "warning", "critical"]
+    assert judge(found[::2]).state == "unknown"
     assert judge(found + found).conditions == tuple(reversed(found))
+
+
+def test_failed_checks_do_not_crowd_a_warning_out_of_a_heartbeat():
+    found = [*(codes.CHECK_FAILED(f"check {number}") for number in range(20)), codes.GC_PAUSED()]
+    assert judge(for_heartbeat(judge(found), "gateway-1")).state == "warning"
 
 
 def test_condition_of_a_later_release_is_shown():
@@ -46,7 +52,7 @@ def test_failed_check_is_unknown_and_does_not_hide_other_conditions(error, is_bu
     health.add(DEVICES, Mock(side_effect=error))
     health.add("gc", lambda: [codes.GC_PAUSED()])
     verdict = health.verdict()
-    assert (verdict.state, verdict.codes, bool(bugs)) == ("unknown", ["check_failed", "gc_paused"], is_bug)
+    assert (verdict.state, verdict.codes, bool(bugs)) == ("warning", ["check_failed", "gc_paused"], is_bug)
     assert (verdict.ready, verdict.readable, verdict.writable) == (True, False, False)
     assert "user@db" not in str(verdict)
 
@@ -151,7 +157,8 @@ def test_census_from_before_a_removal_confirms_nothing(cluster):
     assert claims(cluster) == ("healthy", True, "full")
     cluster.writer.submit(SetDeviceState("out", (1,), OUT))
     cluster.settle()
-    assert claims(cluster) == ("unknown", False, "unknown")
+    assert claims(cluster) == ("warning", False, "unknown")
+    assert "census_incomplete" in cluster.status.verdict().codes
 
 
 @pytest.mark.parametrize(("lost", "expected"), [(2, ("healthy", True, "full")), (3, ("critical", False, "lost"))])

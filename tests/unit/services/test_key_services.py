@@ -358,6 +358,10 @@ def test_a_token_that_is_no_longer_extended_is_reported_before_it_expires():
         env.services.keep_access()
     assert env.reports == [("key service token expires", "corp: in 3000 s; replace the token in its file")]
     assert env.services.token_seconds() == {"corp": 3000}
+    assert env.services.token_warnings.keys() == {"corp"}
+    env.service.keep_access = lambda: 30 * 86_400
+    env.services.keep_access()
+    assert env.services.token_warnings == {}
 
 
 @pytest.mark.parametrize("error", ["permission denied", "2 errors occurred:\n\t* permission denied\n\t* invalid token"])

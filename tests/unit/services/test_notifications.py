@@ -236,6 +236,15 @@ def test_failing_target_is_probed_with_one_record_regardless_of_backlog(
     assert desk.deliveries.run("one") == 20
 
 
+def test_target_that_keeps_failing_is_a_condition_until_it_recovers(desk: Desk) -> None:
+    desk.deliveries._settings = desk.deliveries._settings._replace(keep_ms=86_400_000)
+    desk.queue(b"a")
+    for wait_ms, desk.sick, count in ((0, True, 0), (900_000, True, 1), (60_000, False, 0)):
+        desk.now_ms += wait_ms
+        desk.deliveries.run("one")
+        assert len(list(desk.deliveries.conditions())) == count
+
+
 def test_expired_undelivered_record_is_dropped_and_reported(desk: Desk) -> None:
     desk.sick = True
     desk.queue(b"a")

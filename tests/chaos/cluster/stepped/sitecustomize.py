@@ -5,7 +5,8 @@ in a file named by the session of the process, in the directory CHAOS_CLOCKS nam
 the seconds of a wait (time.monotonic) is left alone, as a step of the date leaves it alone.
 
 CHAOS_ELAPSED names one such file for all processes. Its offset also advances CLOCK_BOOTTIME, as if the machines had
-been suspended, so that ZapFS sees time that has passed and no jump of the date.
+been suspended, so that ZapFS sees time that has passed and no jump of the date. The file of that name with
+ERROR_SUFFIX has a further offset of the date alone.
 """
 
 import mmap
@@ -14,6 +15,7 @@ import time
 from pathlib import Path
 
 CELL_BYTES = 8
+ERROR_SUFFIX = ".error"
 
 
 def cell(path: Path) -> memoryview:
@@ -42,5 +44,6 @@ def install_elapsed(offset: memoryview) -> None:
 
 if "CHAOS_ELAPSED" in os.environ and __name__ == "sitecustomize":  # not again when a test imports it
     install_elapsed(cell(Path(os.environ["CHAOS_ELAPSED"])))
+    install(cell(Path(os.environ["CHAOS_ELAPSED"] + ERROR_SUFFIX)))
 elif "CHAOS_CLOCKS" in os.environ:
     install(cell(Path(os.environ["CHAOS_CLOCKS"]) / str(os.getsid(0))))

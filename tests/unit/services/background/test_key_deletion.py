@@ -14,7 +14,11 @@ from app.adapters.cluster.state_machine import ControlStateMachine
 from app.adapters.raft import RaftConfig, RaftNode, RaftRole, StartMode
 from app.core.cluster import CreateKmsKey, KmsKey, SetKmsKeyState
 from app.core.cluster.commands import DestroyKmsKey, ScheduleKmsKeyDestruction
-from app.core.cluster.key_deletion import key_deletion_conditions, with_unconfirmed_deletions
+from app.core.cluster.key_deletion import (
+    key_deletion_conditions,
+    waiting_deletion_conditions,
+    with_unconfirmed_deletions,
+)
 from app.core.cluster.state import CHECKED_KEY_DELETION, KEY_DESTRUCTION
 from app.core.errors import CommandRefused, S3Error
 from app.core.health.verdict import joined
@@ -59,7 +63,7 @@ class KeyServer:
         return self.keys.find("invoices").state
 
     def warning(self) -> str:
-        return joined(key_deletion_conditions(self.cluster.state(), self.zapfs.now_ms))
+        return joined(waiting_deletion_conditions(self.cluster.state(), self.zapfs.now_ms))
 
 
 @pytest.fixture
@@ -105,6 +109,14 @@ def test_no_deletion_is_scheduled_while_the_date_is_in_doubt(server):
     server.state_after(jump_days=-1_100)
     with pytest.raises(CommandRefused, match="1100 days back"):
         server.keys.schedule_deletion("invoices", 30)
+
+
+def test_a_key_that_awaits_destruction_is_a_warning_until_that_is_cancelled(server):
+    server.keys.schedule_deletion("invoices", 10)
+    (condition,) = key_deletion_conditions(server.cluster.state(), server.zapfs.now_ms)
+    assert (condition.code, condition.subject) == ("key_destruction_pending", "invoices")
+    server.keys.set_enabled("invoices", True)
+    assert list(key_deletion_conditions(server.cluster.state(), server.zapfs.now_ms)) == []
 
 
 def test_a_deleted_key_cannot_be_used_restored_or_replaced(server):
