@@ -45,8 +45,10 @@ from app.services.auth.principals import PrincipalTranslator
 from app.services.auth.snapshot_view import bucket_of_alias
 from app.services.background.access_logs import AccessLogWriter
 from app.services.iam.directory_login import DirectoryLogin
+from app.services.iam.directory_names import DirectoryNames
 from app.services.iam.external_users import ExternalUsers
 from app.services.iam.iam import Accounts, Iam
+from app.services.iam.policy_review import bucket_policies
 from app.services.iam.sts import SecurityTokenService, SessionIssuer
 from app.services.iam.web_login import WebIdentityLogin
 from app.services.kms import Keyring
@@ -126,7 +128,7 @@ def build_application(running: WorkerProcess, deps: S3Deps) -> Application:
     iam = app.iam_service(
         IamUseCases(Iam(submitter, naming), Accounts(submitter, sealer.seal), key_use.last_used(running, sealer))
     )
-    query = QueryApplication([iam, sts_actions(settings, cluster, tokens).service()], authenticator, deps.admit)
+    query = QueryApplication([iam, sts_actions(settings, cluster, tokens, store).service()], authenticator, deps.admit)
     application = S3Application(
         table,
         authenticator,
@@ -284,16 +286,17 @@ class RequestObserver:
 # --- temporary credentials (STS)
 
 
-def sts_actions(settings: Settings, cluster: Cluster, tokens: SessionTokens) -> StsActions:
+def sts_actions(settings: Settings, cluster: Cluster, tokens: SessionTokens, store: MetadataStore) -> StsActions:
     """The actions of STS."""
     made = credentials.generator()
     issuing = SessionIssuer(cluster, tokens.seal, CLOCK_AND_IDS, made)
     users = ExternalUsers(credentials.command_submitter(cluster, CLOCK_AND_IDS))
     throttle = LoginThrottle(CLOCK_AND_IDS.now_ms)
+    names = DirectoryNames(cluster.state, partial(bucket_policies, store))
     return StsActions(
         SecurityTokenService(cluster, issuing),
         WebIdentityLogin(users, issuing, cache(lambda: build_issuers(settings)), settings.oidc_policy_claim),
-        DirectoryLogin(users, issuing, build_directory(settings), directory_roles(settings), throttle),
+        DirectoryLogin(users, issuing, build_directory(settings), directory_roles(settings), throttle, names),
         minio=settings.minio_compatibility,
     )
 

@@ -3,10 +3,11 @@
 An account that may register a provider chooses which host is contacted, and anybody with a token chooses when. So keys
 of issuers are fetched under these rules:
 
-- Only GET over HTTPS, without credentials. Redirects are not followed.
-- Never to loopback, link-local or multicast addresses. Development mode allows loopback, and HTTP there.
+- Only GET over HTTPS, without credentials of ZapFS. Redirects are not followed.
+- Never to loopback, link-local or multicast addresses. Development mode allows loopback, and HTTP there. With
+  HTTPS_PROXY, the proxy resolves host names, and its rules decide which addresses they may have.
 - Size and time of a response are bounded, and an issuer is not asked again before a minimum interval.
-- No part of a response is shown to users.
+- No part of a response is shown to users, except the claims that UserInfo returns for the subject of a valid token.
 
 One issuer is the operator's own choice: the one at which people sign in to the web console (oidc_sign_in.py). It also
 gets POST requests with a secret, and users are shown the name of its error.
@@ -15,16 +16,20 @@ Sources: https://openid.net/specs/openid-connect-discovery-1_0.html, RFC 7515, 7
 docs/internals/identity.md.
 """
 
+import hashlib
 import http.client
 import ipaddress
+import re
 import socket
 import threading
+from base64 import b64encode, urlsafe_b64encode
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, Final, NamedTuple
-from urllib.parse import urlsplit
+from typing import Any, Final, NamedTuple, Protocol
+from urllib.parse import SplitResult, unquote, urlsplit
+from urllib.request import getproxies_environment, proxy_bypass
 
 import jwt
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
@@ -47,8 +52,12 @@ SIGNATURE_ALGORITHMS: Final = {
 _RSA_BITS_MIN: Final = 2048
 _CLOCK_LEEWAY_SECONDS: Final = 60
 
-FetchUrl = Callable[[str], bytes]
-"""Returns the body that a GET of a URL responds with status 200. Raises Unavailable."""
+_BEARER_TOKEN: Final = re.compile(r"[\x21-\x7e]+")
+
+
+class FetchUrl(Protocol):
+    def __call__(self, url: str, access_token: str = "", /) -> bytes:
+        """The body that a GET of a URL responds with status 200. Raises Unavailable."""
 
 
 class _IssuerKeys(NamedTuple):
@@ -57,6 +66,8 @@ class _IssuerKeys(NamedTuple):
     at_s: float
     keys: tuple[dict[str, Any], ...]
     failed: str = ""
+    userinfo_url: str = ""
+    is_pairwise: bool = False
 
 
 class _PendingFetch:
@@ -133,6 +144,28 @@ class OidcIssuers:
             raise _invalid("The token has a malformed claim.") from None
         self._check(claims, audiences)
         return claims
+
+    def user_info(self, issuer: str, claims: Mapping[str, object], access_token: str) -> Mapping[str, object]:
+        """See OidcTokenVerifier."""
+        is_usable = len(access_token) <= limits.OIDC_TOKEN_CHARS_MAX and _BEARER_TOKEN.fullmatch(access_token)
+        if not is_usable or ("at_hash" in claims and claims["at_hash"] not in _token_hashes(access_token)):
+            raise _invalid("The access token does not belong to the ID token.")
+        url = self._issuer_keys(issuer).userinfo_url
+        try:
+            if not url.startswith(self._schemes):
+                raise ValueError("the configuration has no usable userinfo_endpoint")
+            with self._reserve_fetch(issuer):
+                info = read_object(self._fetch(url, access_token))
+        except (Unavailable, ValueError) as error:
+            text = "The issuer's UserInfo endpoint could not be read."
+            raise IdentityRefused("IDPCommunicationError", text, str(error)) from None
+        if info.get("sub") != claims["sub"]:
+            raise _invalid("The access token does not belong to the ID token.")
+        return info
+
+    def has_pairwise_subjects(self, issuer: str) -> bool:
+        """See OidcTokenVerifier."""
+        return self._issuer_keys(issuer).is_pairwise
 
     def require_keys(self, issuer: str) -> None:
         """See OidcTokenVerifier."""
@@ -226,22 +259,35 @@ class OidcIssuers:
     def _fetch_keys(self, issuer: str) -> _IssuerKeys:
         before = self._cache.get(issuer)
         try:
-            url = read_configuration(self._fetch(discovery_url(issuer)), issuer).get("jwks_uri")
+            configuration = read_configuration(self._fetch(discovery_url(issuer)), issuer)
+            url = configuration.get("jwks_uri")
             if not isinstance(url, str) or not url.startswith(self._schemes):
                 raise ValueError("the configuration has no usable jwks_uri")
             jwks = read_object(self._fetch(url)).get("keys")
             jwks = jwks[: limits.OIDC_KEYS_MAX] if isinstance(jwks, list) else []
-            keys = _IssuerKeys(self._monotonic(), tuple(jwk for jwk in jwks if isinstance(jwk, dict)))
+            keys = _IssuerKeys(
+                self._monotonic(),
+                tuple(jwk for jwk in jwks if isinstance(jwk, dict)),
+                userinfo_url=str(configuration.get("userinfo_endpoint", "")),
+                is_pairwise=configuration.get("subject_types_supported") == ["pairwise"],
+            )
         except (Unavailable, ValueError) as error:
             # Known keys stay valid while the issuer cannot be reached.
-            old_keys = before.keys if before is not None else ()
-            failed = "" if old_keys else str(error)
-            keys = _IssuerKeys(self._monotonic(), old_keys, failed)
+            kept = before if before is not None and before.keys else _IssuerKeys(0, (), str(error))
+            keys = kept._replace(at_s=self._monotonic())
         self._cache[issuer] = keys
         self._cache.move_to_end(issuer)
         while len(self._cache) > limits.OIDC_ISSUERS_KEPT_MAX:
             self._cache.popitem(last=False)
         return keys
+
+
+def _token_hashes(access_token: str) -> list[str]:
+    """The values that `at_hash` has with the accepted algorithms: the first half of a digest."""
+    data = access_token.encode()
+    digests = [hashlib.new(name, data).digest() for name in ("sha256", "sha384", "sha512")]
+    digests.append(hashlib.shake_256(data).digest(114))  # Ed448
+    return [urlsafe_b64encode(digest[: len(digest) // 2]).rstrip(b"=").decode() for digest in digests]
 
 
 def _invalid(message: str) -> IdentityRefused:
@@ -266,9 +312,10 @@ class IssuerHttpClient:
         self._ca_file = ca_file
         self._own_machine = own_machine
 
-    def get(self, url: str) -> bytes:
+    def get(self, url: str, access_token: str = "") -> bytes:
         """The body of a response with status 200. Raises Unavailable for every other outcome."""
-        status, body = self.send("GET", url, {"Accept": "application/json"})
+        authorization = {"Authorization": f"Bearer {access_token}"} if access_token else {}
+        status, body = self.send("GET", url, {"Accept": "application/json", **authorization})
         if status != 200:
             raise Unavailable(f"the issuer returned status {status}")
         return body
@@ -287,8 +334,14 @@ class IssuerHttpClient:
             deadline = threading.Timer(OIDC_SECONDS_MAX, _shut_down, [connection])
             deadline.daemon = True
             try:
-                connection.sock = self._connect(parts.hostname, connection.port, secure)
+                proxy = self._proxy_for(parts.hostname, connection.port) if secure else None
+                if proxy is None:
+                    connection.sock = self._connect(parts.hostname, connection.port, secure)
+                else:
+                    connection.sock = _connect_proxy(proxy)
                 deadline.start()
+                if proxy is not None:
+                    _open_tunnel(connection, proxy)
                 if secure:
                     connection.sock = provider_context(self._ca_file).wrap_socket(
                         connection.sock, server_hostname=parts.hostname, do_handshake_on_connect=False
@@ -306,6 +359,23 @@ class IssuerHttpClient:
         except (OSError, http.client.HTTPException, ValueError) as error:
             raise Unavailable(f"the issuer cannot be reached: {connection_failure(error)}") from None
 
+    def _proxy_for(self, host: str, port: int) -> SplitResult | None:
+        """The proxy that HTTPS_PROXY and NO_PROXY choose; None for a direct connection, which checks the address."""
+        proxies = getproxies_environment()
+        if not proxies.get("https") or proxy_bypass(f"{host}:{port}"):
+            return None
+        if host.rstrip(".").rpartition(".")[2] == "localhost":
+            return None
+        with suppress(socket.gaierror):  # a name, which only the proxy may be able to resolve
+            literal = socket.getaddrinfo(host, port, flags=socket.AI_NUMERICHOST)[0][4][0]
+            if _address(str(literal)).is_loopback or not self._is_allowed_address(str(literal), True):
+                return None
+        url = proxies["https"].strip()
+        proxy = urlsplit(url if "://" in url else f"http://{url}")
+        if proxy.scheme != "http" or not proxy.hostname:
+            raise Unavailable("HTTPS_PROXY must have the form http://HOST:PORT")
+        return proxy
+
     def _connect(self, host: str, port: int, secure: bool) -> socket.socket:
         addresses = [str(info[4][0]) for info in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
         allowed = [address for address in addresses if self._is_allowed_address(address, secure)][:_ADDRESSES_MAX]
@@ -320,9 +390,7 @@ class IssuerHttpClient:
         return _connected(allowed[-1], port, timeout_s)
 
     def _is_allowed_address(self, text: str, secure: bool) -> bool:
-        address = ipaddress.ip_address(text.partition("%")[0])
-        mapped = getattr(address, "ipv4_mapped", None)
-        address = mapped or address
+        address = _address(text)
         if address.is_loopback:
             return self._own_machine
         # Private addresses are allowed, because an operator's own issuer often has one.
@@ -335,6 +403,34 @@ class IssuerHttpClient:
             if len(body) > OIDC_DOCUMENT_BYTES_MAX:
                 raise Unavailable(f"the issuer's response exceeds {OIDC_DOCUMENT_BYTES_MAX} bytes")
         return body
+
+
+def _address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
+    address = ipaddress.ip_address(text.partition("%")[0])
+    return getattr(address, "ipv4_mapped", None) or address
+
+
+def _connect_proxy(proxy: SplitResult) -> socket.socket:
+    try:
+        return _connected(proxy.hostname or "", proxy.port or 80, OIDC_SECONDS_MAX)
+    except OSError as error:
+        advice = "for a direct connection, add the issuer to NO_PROXY"
+        raise Unavailable(f"HTTPS_PROXY cannot be reached: {connection_failure(error)}; {advice}") from None
+
+
+def _open_tunnel(connection: http.client.HTTPConnection, proxy: SplitResult) -> None:
+    host = connection.host.encode("idna").decode()
+    target = f"[{host}]:{connection.port}" if ":" in host else f"{host}:{connection.port}"
+    lines = [f"CONNECT {target} HTTP/1.1", f"Host: {target}"]
+    if proxy.username:
+        pair = f"{unquote(proxy.username)}:{unquote(proxy.password or '')}"
+        lines.append(f"Proxy-Authorization: Basic {b64encode(pair.encode()).decode()}")
+    connection.sock.sendall("\r\n".join([*lines, "", ""]).encode())
+    with http.client.HTTPResponse(connection.sock, method="CONNECT") as response:
+        response.begin()
+    if response.status != 200:
+        advice = "allow the issuer there, or add it to NO_PROXY"
+        raise Unavailable(f"HTTPS_PROXY returned status {response.status}; {advice}")
 
 
 def _connected(address: str, port: int, timeout_s: float) -> socket.socket:

@@ -3,11 +3,11 @@
 import re
 import ssl
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 from urllib.parse import urlsplit
 from uuid import UUID
 
@@ -16,6 +16,7 @@ from ldap3.core.exceptions import LDAPException
 from ldap3.utils.conv import escape_bytes, escape_filter_chars
 
 from app.adapters.client_tls import connection_failure, provider_context
+from app.adapters.ldap_entries import AD_STATE, ATTRIBUTES, Entry
 from app.core import limits
 from app.core.errors import Unavailable
 from app.core.policy.claims import normal_ldap_value
@@ -26,7 +27,18 @@ _DN: Final = "{dn}"
 _PLACEHOLDER: Final = re.compile(r"\{user\}|\{dn\}")
 _NAME_TEST: Final = re.compile(r"\(([\w.-]+)=([^()*]*)\{user\}([^()*]*)\)")
 """A comparison with the login name in a filter: the attribute, and the text before and after the name."""
-_ATTRIBUTES: Final = ("entryUUID", "objectGUID", "userAccountControl", "pwdAccountLockedTime", "nsAccountLock")
+_USER_FILTER: Final = f"(uid={_USER})"
+_AD_CAPABILITY: Final = "1.2.840.113556.1.4.800"
+_AD_USER_FILTER: Final = (
+    f"(&(objectCategory=person)(objectClass=user)(|{_USER_FILTER}(sAMAccountName={_USER})(userPrincipalName={_USER})))"
+)
+"""Replaces the default filter. `uid` comes first, so that people whom that filter finds keep their login names."""
+_MEMBER_TEST: Final = re.compile(r"\(member(:1\.2\.840\.113556\.1\.4\.1941:)?=\{dn\}\)", re.IGNORECASE)
+_AD_RIGHTS: Final = (
+    'add ldap_bind_dn to the group "Pre-Windows 2000 Compatible Access", and do not use a global catalog'
+)
+_SPACED_SEPARATOR: Final = re.compile(r"(?<!\\) *(?<!\\)([,=+]) *")
+_NO_ENTRY_RESULTS: Final = (10, 32, 34)  # referral, no such object, invalid DN
 _GROUP_CLASSES: Final = ("group", "posixGroup", "groupOfNames", "groupOfUniqueNames", "groupOfMembers")
 _GROUP_FILTERS: Final = ("(member=*)", *(f"(objectClass={name})" for name in _GROUP_CLASSES))
 _SIZE_LIMIT_EXCEEDED: Final = 4
@@ -45,34 +57,11 @@ class LdapSettings:
     bind_dn: str
     bind_password: str = field(repr=False)
     user_base: str
-    user_filter: str = f"(uid={_USER})"
+    user_filter: str = _USER_FILTER
     group_base: str = ""
     group_filter: str = f"(member={_DN})"
     starttls: bool = True
     ca_file: Path | None = None
-
-
-class _Entry(NamedTuple):
-    dn: str
-    attributes: Mapping[str, list[bytes]]
-
-    def texts(self, name: str) -> list[str]:
-        return [value.decode("utf-8", "replace").lower() for value in self.attributes.get(name) or ()]
-
-    @property
-    def entry_id(self) -> str:
-        guids = (str(UUID(bytes_le=value)) for value in self.attributes.get("objectGUID") or () if len(value) == 16)
-        return next(iter((*self.texts("entryUUID"), *guids)), normal_ldap_value(self.dn))
-
-    @property
-    def is_disabled(self) -> bool:
-        """By an administrator of Active Directory, OpenLDAP or 389 Directory Server. A lockout after wrong passwords
-        does not count, because anyone can cause it."""
-        return (
-            any(flags.isdecimal() and int(flags) & 2 for flags in self.texts("userAccountControl"))
-            or "000001010000z" in self.texts("pwdAccountLockedTime")
-            or "true" in self.texts("nsAccountLock")
-        )
 
 
 class _SharedTls(ldap3.Tls):
@@ -101,7 +90,11 @@ class _Search:
     def __init__(self, connection: ldap3.Connection, settings: LdapSettings) -> None:
         self._connection = connection
         self._settings = settings
-        self._name_tests: list[tuple[str, str, str]] = _NAME_TEST.findall(settings.user_filter)
+        root = self._read("", "supportedCapabilities")
+        self._is_ad = root is not None and _AD_CAPABILITY in root.texts("supportedCapabilities")
+        is_default = settings.user_filter == _USER_FILTER
+        self._user_filter = _AD_USER_FILTER if self._is_ad and is_default else settings.user_filter
+        self._name_tests: list[tuple[str, str, str]] = _NAME_TEST.findall(self._user_filter)
 
     def find(self, username: str, entry_id: str = "") -> DirectoryUser | None:
         """See DirectorySearch."""
@@ -115,33 +108,59 @@ class _Search:
     def has_users(self) -> bool:
         """See DirectorySearch."""
         present = "".join(f"({attribute}=*)" for attribute, _, _ in self._name_tests)
-        return bool(self._users(f"(|{present})" if present else self._settings.user_filter.replace(_USER, "*")))
+        return bool(self._users(f"(|{present})" if present else self._user_filter.replace(_USER, "*")))
+
+    def has_dn(self, dn: str, *, is_group: bool) -> bool:
+        """See DirectorySearch."""
+        base = normal_ldap_value(self._settings.group_base if is_group else self._settings.user_base)
+        if not base or not f",{normal_ldap_value(dn)}".endswith(f",{base}"):
+            return False
+        return self._read(_SPACED_SEPARATOR.sub(r"\1", dn.strip()), ldap3.NO_ATTRIBUTES) is not None
 
     def _shows_no_groups(self) -> bool:
         base = self._settings.group_base
         return bool(base) and not any(self._search(base, each, 1, [ldap3.NO_ATTRIBUTES]) for each in _GROUP_FILTERS)
 
-    def named(self, username: str) -> list[_Entry]:
+    def named(self, username: str) -> list[Entry]:
         """Up to two entries that have a login name."""
-        return self._users(self._settings.user_filter.replace(_USER, escape_filter_chars(username)))
+        return self._users(self._user_filter.replace(_USER, escape_filter_chars(username)))
 
-    def user(self, entry: _Entry, typed_name: str) -> DirectoryUser:
+    def user(self, entry: Entry, typed_name: str) -> DirectoryUser:
         """The entry with all of its groups. A partial list is an error, because a policy may deny a missing group."""
-        username, groups = self._login_name(entry, typed_name), list[_Entry]()
-        if self._settings.group_base:
-            values = {_DN: entry.dn, _USER: username}
-            wanted = _PLACEHOLDER.sub(lambda found: escape_filter_chars(values[found[0]]), self._settings.group_filter)
-            groups = self._search(self._settings.group_base, wanted, limits.LDAP_GROUPS_MAX, [ldap3.NO_ATTRIBUTES])
-            if self._connection.result["result"]:
-                raise IncompleteEntry(
-                    f"the LDAP group search is incomplete ({self._connection.result['description']}); check "
-                    "ldap_group_base, narrow ldap_group_filter, or raise the directory's limits"
-                )
-        dns = tuple(group.dn for group in groups)
-        are_hidden = not dns and self._shows_no_groups()
-        return DirectoryUser(entry.dn, dns, username.lower(), entry.entry_id, entry.is_disabled, are_hidden)
+        username = self._login_name(entry, typed_name)
+        user = DirectoryUser(entry.dn, (), username.lower(), entry.entry_id, entry.is_disabled)
+        try:
+            user = user._replace(expires_ms=entry.expires_ms())
+        except ValueError as error:
+            return user._replace(unreadable=f"the account's expiry date is malformed ({error})")
+        hidden = [name for name in AD_STATE if self._is_ad and not entry.texts(name)]
+        sids: list[bytes] = []
+        if self._is_ad and self._settings.group_base and _MEMBER_TEST.search(self._settings.group_filter):
+            # This lists the nested groups, and always the primary one, which has no `member` value for the person.
+            own = self._read(entry.dn, "tokenGroups")
+            sids = (own.attributes.get("tokenGroups") if own else None) or []
+            hidden += [] if sids else ["tokenGroups"]
+        if hidden:
+            return user._replace(unreadable=f"Active Directory hides {', '.join(hidden)} of the entry; {_AD_RIGHTS}")
+        groups = self._groups(entry.dn, username, sids) if self._settings.group_base else ()
+        return user._replace(groups=groups, are_groups_hidden=not groups and self._shows_no_groups())
 
-    def _login_name(self, entry: _Entry, typed_name: str) -> str:
+    def _groups(self, dn: str, username: str, sids: list[bytes]) -> tuple[str, ...]:
+        template = self._settings.group_filter
+        if sids:
+            by_sid = "".join(f"(objectSid={escape_bytes(sid)})" for sid in sids)
+            template = _MEMBER_TEST.sub(lambda found: f"(|{found[0]}{by_sid})", template)
+        values = {_DN: dn, _USER: username}
+        wanted = _PLACEHOLDER.sub(lambda found: escape_filter_chars(values[found[0]]), template)
+        groups = self._search(self._settings.group_base, wanted, limits.LDAP_GROUPS_MAX, [ldap3.NO_ATTRIBUTES])
+        if self._connection.result["result"]:
+            raise IncompleteEntry(
+                f"the LDAP group search is incomplete ({self._connection.result['description']}); check "
+                "ldap_group_base, narrow ldap_group_filter, or raise the directory's limits"
+            )
+        return tuple(group.dn for group in groups)
+
+    def _login_name(self, entry: Entry, typed_name: str) -> str:
         """The same name for all spellings and aliases: that in the first attribute which the user filter compares. It
         keeps the directory's case, because memberUid is case-sensitive."""
         for attribute, before, after in self._name_tests:
@@ -151,7 +170,7 @@ class _Search:
                 return min(names, key=lambda name: (f"={name},".lower() not in entry.dn.lower(), name))
         return " ".join(typed_name.split())
 
-    def _renamed(self, entry_id: str) -> list[_Entry]:
+    def _renamed(self, entry_id: str) -> list[Entry]:
         """The entry with a UUID, if the user filter still accepts it under its present name."""
         try:
             uuid = UUID(entry_id)
@@ -161,18 +180,31 @@ class _Search:
         names = filter(None, (self._login_name(entry, "") for entry in found))
         return [entry for name in names for entry in self.named(name) if entry.entry_id == entry_id]
 
-    def _users(self, wanted: str) -> list[_Entry]:
-        attributes = [*_ATTRIBUTES, *(attribute for attribute, _, _ in self._name_tests)]
+    def _users(self, wanted: str) -> list[Entry]:
+        attributes = [*ATTRIBUTES, *(attribute for attribute, _, _ in self._name_tests)]
         entries, result = self._search(self._settings.user_base, wanted, 2, attributes), self._connection.result
         if result["result"] and not (result["result"] == _SIZE_LIMIT_EXCEEDED and len(entries) > 1):
             advice = "check ldap_user_base and the rights of ldap_bind_dn"
             raise Unavailable(f"the LDAP user search failed ({result['description']}); {advice}")
         return entries
 
-    def _search(self, base: str, wanted: str, limit: int, attributes: list[str]) -> list[_Entry]:
+    def _search(self, base: str, wanted: str, limit: int, attributes: list[str]) -> list[Entry]:
         self._connection.search(base, wanted, ldap3.SUBTREE, attributes=attributes, size_limit=limit)
+        return self._found()
+
+    def _read(self, dn: str, attribute: str) -> Entry | None:
+        """One entry; None if the directory does not show it."""
+        self._connection.search(dn, "(objectClass=*)", ldap3.BASE, attributes=[attribute])
+        result = self._connection.result
+        # Unlike Active Directory, other servers may forbid reading their root entry.
+        is_hidden_root = not dn and result["result"] not in _BUSY_RESULTS
+        if result["result"] and result["result"] not in _NO_ENTRY_RESULTS and not is_hidden_root:
+            raise Unavailable(f"the LDAP entry {dn!r} cannot be read ({result['description']})")
+        return next(iter(self._found()), None)
+
+    def _found(self) -> list[Entry]:
         found = (each for each in self._connection.response or () if each.get("type") == "searchResEntry")
-        return [_Entry(each["dn"], each["raw_attributes"]) for each in found]
+        return [Entry(each["dn"], each["raw_attributes"]) for each in found]
 
 
 class LdapDirectory:
@@ -225,6 +257,7 @@ class LdapDirectory:
             password.encode(errors="surrogatepass") or None,  # type: ignore[arg-type]
             authentication=ldap3.SIMPLE if dn else ldap3.ANONYMOUS,
             auto_referrals=False,
+            check_names=False,  # the directory judges the DNs of policies; ldap3 would raise for a malformed one
             receive_timeout=seconds,
             read_only=True,
         )

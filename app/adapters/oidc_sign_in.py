@@ -108,7 +108,8 @@ class OidcSignIn:
             raise IdentityRefused(
                 "InvalidIdentityToken", "The provider's response belongs to another sign-in. Try again."
             )
-        return ProvenIdentity(token, next((str(claims[name]) for name in _NAME_CLAIMS if claims.get(name)), ""))
+        name = next((str(claims[name]) for name in _NAME_CLAIMS if claims.get(name)), "")
+        return ProvenIdentity(token, name, str(_object(response[1]).get("access_token") or ""))
 
     def _wants_secret_in_form(self) -> bool:
         """Whether the provider accepts the secret only there. Without a word it accepts it in the header."""

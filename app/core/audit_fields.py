@@ -29,6 +29,7 @@ RECORDED: Final = _names(
     "reason region remote remote_class remove_tags replaced service service_key snapshot status storage_class subject "
     "tags target_bucket thumbprints time to trust url username version version_id by devices from_nodes job root_user "
     "add_external external issuer joined ldap_user left provider remove_external names address "
+    "login_client_id login_scopes optional_claims subject_claim "
     # IAM and STS
     "FallbackRoleArns "
     "AccessKeyId AssumeRolePolicyDocument ClientID ClientIDList DurationSeconds GroupName LDAPUsername "
@@ -46,6 +47,7 @@ RECORDED: Final = _names(
 )
 WITHHELD: Final = _names(
     "secret_key newSecretKey LDAPPassword WebIdentityToken token TokenCode SerialNumber ExternalId "
+    "WebIdentityAccessToken login_client_secret "
     "ContextProvider IdentityCenterInstanceArn MaxSigninSessionDuration ResetMaxSigninSessionDuration "  # unused
     "authorities "  # certificates, with which a private key is easily pasted
     "sealed token_id "  # of a join token

@@ -284,6 +284,7 @@ GROUP_INLINE_CHARS_MAX: Final = 5_120
 ROLE_INLINE_CHARS_MAX: Final = 10_240
 OIDC_PROVIDERS_MAX: Final = 100  # per account
 OIDC_CLIENTS_MAX: Final = 100  # audiences of one provider
+OIDC_OPTIONAL_CLAIMS_MAX: Final = 32  # of one provider; the token of a role session names each
 OIDC_THUMBPRINTS_MAX: Final = 5
 LIMITS_MAX: Final = 10_000  # accounts and buckets with limits of their own
 ENTITY_TAGS_MAX: Final = 50  # of one user or role

@@ -32,6 +32,12 @@ class OidcTokenVerifier(Protocol):
         else `aud`, and must be one of `audiences`. May take seconds when the issuer's keys must be fetched. Raises
         IdentityRefused."""
 
+    def user_info(self, issuer: str, claims: Mapping[str, object], access_token: str) -> Mapping[str, object]:
+        """The claims of the UserInfo endpoint about the subject of a verified token. Raises IdentityRefused."""
+
+    def has_pairwise_subjects(self, issuer: str) -> bool:
+        """Whether the issuer gives a person another `sub` in each client. Raises IdentityRefused."""
+
     def require_keys(self, issuer: str) -> None:
         """Raises IdentityRefused unless the issuer's signing keys are available."""
 
@@ -46,6 +52,16 @@ class DirectoryUser(NamedTuple):
     entry_id: str
     is_disabled: bool = False
     are_groups_hidden: bool = False  # the directory shows no group at all, as while it is being loaded
+    expires_ms: int | None = None  # when the account ends; None for never
+    unreadable: str = ""  # why the account's state or groups are unknown; "" if they are known
+
+    def refusal(self, now_ms: int) -> str | None:
+        """Why the directory gives this person no access; None if it does."""
+        if self.is_disabled:
+            return "the entry is disabled in the directory"
+        if self.expires_ms is not None and self.expires_ms <= now_ms:
+            return "the account has expired in the directory"
+        return self.unreadable or None
 
 
 class IncompleteEntry(Unavailable):
@@ -60,6 +76,9 @@ class DirectorySearch(Protocol):
 
     def has_users(self) -> bool:
         """Whether any entry with a login name is visible."""
+
+    def has_dn(self, dn: str, *, is_group: bool) -> bool:
+        """Whether an entry is visible below the base of groups, or below that of users."""
 
 
 class UserDirectory(Protocol):
@@ -89,11 +108,12 @@ class ProvenIdentity(NamedTuple):
     """The result of a sign-in at an OIDC provider.
 
     `token`: an id token of this sign-in; its signature is not verified yet. `name`: how the provider calls the
-    person.
+    person. `access_token`: for the provider's UserInfo endpoint.
     """
 
     token: str
     name: str
+    access_token: str = ""
 
 
 class SignInProvider(Protocol):

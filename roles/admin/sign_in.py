@@ -9,8 +9,11 @@ from app.core.cluster.people import ExternalIdentity
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node.credentials import command_submitter
 from app.ports.cluster import Cluster
+from app.ports.metadata import MetadataStore
 from app.services.iam.directory_check import DirectoryCheck
+from app.services.iam.directory_names import DirectoryNames
 from app.services.iam.external_users import ExternalUsers
+from app.services.iam.policy_review import bucket_policies
 from roles.admin.auditing import audit_log
 from roles.control.identity_providers import build_directory, build_issuers, directory_roles
 from roles.node.components import Component
@@ -20,10 +23,12 @@ if TYPE_CHECKING:
     from app.services.iam.sign_in_trial import SignInTest
 
 
-def start(running: WorkerProcess, cluster: Cluster) -> Component:
+def start(running: WorkerProcess, cluster: Cluster, store: MetadataStore) -> Component:
     """For the agent of a server or gateway. Every gateway checks, so that a removal depends on no single node."""
     settings = running.config.settings
     directory, audit = build_directory(settings), audit_log(running, cluster)
+    names = DirectoryNames(cluster.state, partial(bucket_policies, store))
+    roles = directory_roles(settings)
 
     def report(account: Account, user: User, identity: ExternalIdentity) -> None:
         old, new = (set(each.claims.get("groups", ())) for each in (user.external, identity))
@@ -37,8 +42,9 @@ def start(running: WorkerProcess, cluster: Cluster) -> Component:
         from app.services.iam.sign_in_trial import SignInTest  # most servers do not need it
 
         issuers = partial(build_issuers, settings)
-        return SignInTest(cluster, directory, directory_roles(settings), issuers, settings.oidc_policy_claim)
+        return SignInTest(cluster, directory, roles, issuers, settings.oidc_policy_claim, names)
 
-    check = DirectoryCheck(ExternalUsers(command_submitter(cluster, CLOCK_AND_IDS)), directory, now_ms, report)
+    users = ExternalUsers(command_submitter(cluster, CLOCK_AND_IDS))
+    check = DirectoryCheck(users, directory, now_ms, report, names, roles)
     running.run_every("LDAP users", settings.ldap_check_interval_s, check.run).run_now()
     return Component("sign-in", [sign_in_test_endpoint(build_test)], conditions=lambda: check.conditions)

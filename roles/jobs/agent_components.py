@@ -37,7 +37,7 @@ def start(
     return [
         *background.start(running, deps, is_muted),
         snapshots.start(running, deps, sealer),
-        sign_in.start(running, deps.cluster),
+        sign_in.start(running, deps.cluster, deps.store),
         Component("policies", conditions=lambda: review.conditions),
         Component("savings", [savings_endpoint(meter.current)], partial(savings.gauges, meter)),
         Component("diagnostics", admin_api.diagnostic_endpoints(running, deps.cluster, deps.store)),

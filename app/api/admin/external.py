@@ -87,7 +87,8 @@ def own_key_endpoints(keys_of: Callable[[RequestContext], "OwnKeys"]) -> list[En
 
 
 class SignInTestShape(Shape):
-    """The subject of a test: one of an LDAP login name, an OIDC token, and the URL of an issuer."""
+    """The subject of a test: one of an LDAP login name, an OIDC token, and the URL of an issuer. An access token for
+    UserInfo can follow the token after a space."""
 
     ldap_user: str = Field("", max_length=LDAP_NAME_CHARS_MAX)
     token: str = ""
@@ -98,10 +99,11 @@ class SignInOutcomeShape(Shape):
     """How a sign-in would end. `problem`: the cause of a failure, "" for success.
 
     `claims`: by condition key. `user`: "" before the first sign-in. `groups`, `policies`: those of the user. `roles`:
-    the ARNs of the roles that the person can assume.
+    the ARNs of the roles that the person can assume. `warning`: a risk of a provider that works.
     """
 
     problem: str
+    warning: str = ""
     provider: str
     subject: str
     name: str
@@ -128,6 +130,7 @@ def sign_in_test_endpoint(build_test: Callable[[], "SignInTest"]) -> Endpoint:
         identity = outcome.identity
         return SignInOutcomeShape(
             problem=outcome.problem,
+            warning=outcome.warning,
             **identity.person._asdict(),
             claims={key: list(values) for key, values in claim_keys(identity.provider, identity.claims).items()},
             user=outcome.user,

@@ -24,6 +24,7 @@ from app.api.admin.endpoints import (
     ViewShape,
     build_endpoints,
 )
+from app.api.admin.sign_in_rules import SignInRulesShape
 from app.core.cluster import (
     AccessKey,
     Account,
@@ -38,7 +39,7 @@ from app.core.cluster import (
     entity_arn,
 )
 from app.core.cluster.entity_transitions import arns_using_policy
-from app.core.cluster.people import claim_keys, member_rule
+from app.core.cluster.people import DEFAULT_RULES, claim_keys, member_rule
 from app.core.cluster.state import group_names, parent_user, why_not_admitted
 from app.core.errors import CommandRefused, S3Error
 from app.core.limits import ADMIN_PAGE, ADMIN_PAGE_MAX, BEARER_SECONDS
@@ -383,7 +384,8 @@ class PolicyShape(Shape):
 
 
 class OidcProviderShape(Shape):
-    """An OIDC provider. `client_ids`: audiences whose tokens are accepted."""
+    """An OIDC provider. `client_ids`: audiences whose tokens are accepted. The other fields are those of
+    SignInRulesShape."""
 
     name: str
     arn: str
@@ -391,6 +393,12 @@ class OidcProviderShape(Shape):
     client_ids: list[str]
     thumbprints: list[str]
     tags: dict[str, str]
+    subject_claim: str
+    optional_claims: list[str]
+    userinfo: bool
+    login_client_id: str
+    has_login_client_secret: bool
+    login_scopes: str
 
 
 class NewUserShape(Shape):
@@ -435,7 +443,7 @@ class NewPolicyShape(Shape):
     description: str = ""
 
 
-class NewOidcProviderShape(Shape):
+class NewOidcProviderShape(SignInRulesShape):
     """A new OIDC provider. `name`: the issuer's URL without https://."""
 
     name: str = Field(min_length=1)
@@ -584,6 +592,12 @@ def _oidc_provider_shape(account: Account, provider: OidcProvider) -> OidcProvid
         client_ids=list(provider.client_ids),
         thumbprints=list(provider.thumbprints),
         tags=dict(provider.tags),
+        subject_claim=provider.sign_in.subject_claim,
+        optional_claims=list(provider.sign_in.optional_claims),
+        userinfo=provider.sign_in.userinfo,
+        login_client_id=provider.sign_in.login_client_id,
+        has_login_client_secret=bool(provider.sign_in.login_client_secret),
+        login_scopes=provider.sign_in.login_scopes,
     )
 
 
@@ -629,10 +643,11 @@ class RoleChangeShape(Shape):
     description: str
 
 
-class OidcChangeShape(Shape):
-    """Audiences and thumbprints. They replace all existing ones."""
+class OidcChangeShape(SignInRulesShape):
+    """Audiences and thumbprints replace all existing ones. Without `client_ids`, the audiences are kept, and so are the
+    thumbprints unless they are given."""
 
-    client_ids: list[str]
+    client_ids: list[str] | None = None
     thumbprints: list[str] = Field(default_factory=list)
 
 
@@ -685,7 +700,10 @@ def _entity_endpoints(iam: Iam, kind: str) -> list[Endpoint]:
         return page
 
     def create(request: AdminRequest) -> Shape:
-        fields = request.body.model_dump()
+        fields = request.body.model_dump(exclude=set(SignInRulesShape.model_fields))
+        if isinstance(request.body, NewOidcProviderShape):
+            fields["sign_in"] = request.body.applied_to(DEFAULT_RULES)
+            fields["client_ids"] = request.body.with_login_client(request.body.client_ids)
         name = fields.pop(NAME_OF.get(kind, "name"))
         for policy_field in ("trust", "document"):
             if policy_field in fields:
@@ -796,7 +814,12 @@ def _change_endpoints(iam: Iam) -> list[Endpoint]:
 
     def change_oidc(request: AdminRequest) -> Shape:
         target = entity_of_path(request, "oidc-provider")
-        iam.set_oidc_trust(target, tuple(request.body.client_ids), tuple(request.body.thumbprints))
+        provider = iam.find(target)
+        assert isinstance(provider, OidcProvider)
+        body: OidcChangeShape = request.body
+        client_ids = body.with_login_client(provider.client_ids if body.client_ids is None else body.client_ids)
+        thumbprints = body.thumbprints or (provider.thumbprints if body.client_ids is None else ())
+        iam.change_provider(target, client_ids, tuple(thumbprints), body.applied_to(provider.sign_in))
         return entity_shape(iam, iam.account(request.account), iam.find(target))
 
     changes: tuple[tuple[str, str, str, Callable[[AdminRequest], Shape], type[Shape]], ...] = (
@@ -812,7 +835,7 @@ def _change_endpoints(iam: Iam) -> list[Endpoint]:
         (
             "oidc-provider",
             "UpdateOidcProvider",
-            "Replace the audiences and thumbprints of an OIDC provider.",
+            "Change the audiences, thumbprints or sign-in rules of an OIDC provider.",
             change_oidc,
             OidcChangeShape,
         ),

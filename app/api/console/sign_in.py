@@ -76,6 +76,7 @@ class SignIn:
         """The token of a new session for an ID token: as `arn`, or else as the person's user or the first role that
         trusts the person. Raises ApiError."""
         ask = partial(self._ask_sts, viewer, Action="AssumeRoleWithWebIdentity", WebIdentityToken=identity.token)
+        ask = partial(ask, WebIdentityAccessToken=identity.access_token)
         roles = (arn,) if arn else self._options.roles
         try:
             return ask(RoleArn=arn, FallbackRoleArns="" if arn else " ".join(roles))

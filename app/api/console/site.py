@@ -181,7 +181,7 @@ class _Site:
         try:
             identity, role, following = provider.finish(_cookie(provider_sign_in.COOKIE), request.args)
             if role == provider_sign_in.TEST:
-                response = self.show(Page("GET", "", providers.show_token_test), token=identity.token)
+                response = self.show(Page("GET", "", partial(providers.show_token_test, identity=identity)))
             else:
                 response = self._begin(provider.session(identity, role, viewer), following)
                 _set_cookie(response, SIGNED_OUT_COOKIE, "", 0)

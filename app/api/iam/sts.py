@@ -1,7 +1,7 @@
 """STS's actions: temporary credentials, and who the caller is.
 
 Names and errors are those of https://docs.aws.amazon.com/STS/latest/APIReference/API_Operations.html.
-AssumeRoleWithLDAPIdentity is MinIO's extension.
+AssumeRoleWithLDAPIdentity and WebIdentityAccessToken are MinIO's extensions. GetSignInOptions serves `zapfs login`.
 """
 
 import re
@@ -16,11 +16,12 @@ from app.core.s3.compatibility import setting_hint
 from app.services.context import RequestContext
 from app.services.iam.directory_login import DirectoryLogin
 from app.services.iam.sts import IssuedCredentials, SecurityTokenService, SessionOptions
+from app.services.iam.token_identity import Tokens
 from app.services.iam.web_login import WebIdentityLogin
 
 _VERSION: Final = "2011-06-15"
-_UNSIGNED: Final = frozenset({"AssumeRoleWithWebIdentity", "AssumeRoleWithLDAPIdentity"})
-"""The token or the password in the request authenticates these."""
+_UNSIGNED: Final = frozenset({"AssumeRoleWithWebIdentity", "AssumeRoleWithLDAPIdentity", "GetSignInOptions"})
+"""These are called before the caller has credentials."""
 _PRESIGNED: Final = frozenset({"GetCallerIdentity"})
 """A presigned URL of it proves its signer's identity to others."""
 _FALLBACKS_MAX: Final = 100  # each costs a signature check
@@ -50,6 +51,7 @@ class StsActions:
             "GetCallerIdentity": self.get_caller_identity,
             "GetFederationToken": self.get_federation_token,
             "GetSessionToken": self.get_session_token,
+            "GetSignInOptions": self.get_sign_in_options,
         }
         return QueryService(
             "sts", _VERSION, f"https://sts.amazonaws.com/doc/{_VERSION}/", actions, _UNSIGNED, _PRESIGNED
@@ -90,12 +92,12 @@ class StsActions:
 
     def assume_role_with_web_identity(self, call: RequestContext, form: QueryForm) -> ResultValues:
         """https://docs.aws.amazon.com/STS/latest/APIReference/API_AssumeRoleWithWebIdentity.html"""
-        token = _required(form, "WebIdentityToken").strip()
+        tokens = Tokens(_required(form, "WebIdentityToken").strip(), form.get("WebIdentityAccessToken", "").strip())
         options = _session_options(form, "RoleSessionName", required=False)
         fallbacks = form.get("FallbackRoleArns", "").split()  # the console's `oidc_roles`
         if len(fallbacks) > _FALLBACKS_MAX:
             raise CommandRefused("ValidationError", f"FallbackRoleArns can name up to {_FALLBACKS_MAX} roles.")
-        login = self._web.sign_in(call, form.get("RoleArn", ""), token, options, fallbacks)
+        login = self._web.sign_in(call, form.get("RoleArn", ""), tokens, options, fallbacks)
         subject = {"SubjectFromWebIdentityToken": login.subject, "Audience": login.audience, "Provider": login.provider}
         return {**_assumed_role_values(login.issued), **subject}
 
@@ -104,6 +106,20 @@ class StsActions:
         options = SessionOptions(policy=form.get("Policy", ""), seconds=_seconds(form))
         username, password = _required(form, "LDAPUsername"), _required(form, "LDAPPassword")
         return _assumed_role_values(self._directory.sign_in(call, username, password, options, form.get("RoleArn", "")))
+
+    def get_sign_in_options(self, _: RequestContext, form: QueryForm) -> ResultValues:
+        """How people can sign in from a terminal, for the account or role in RoleArn. All of it is public."""
+        providers: list[ResultValues] = [
+            {
+                "Name": provider.name,
+                "ClientId": provider.sign_in.login_client_id,
+                "ClientSecret": provider.sign_in.login_client_secret,
+                "Scopes": provider.sign_in.login_scopes,
+                "UserInfo": provider.sign_in.userinfo,
+            }
+            for provider in self._web.offered_providers(form.get("RoleArn", ""))
+        ]
+        return {"Ldap": self._directory.is_configured, "Providers": providers}
 
     def decode_authorization_message(self, _: RequestContext, __: QueryForm) -> ResultValues:
         """Always refused: error messages are never encoded here.

@@ -15,7 +15,30 @@ EXTERNAL_ARGUMENTS: Final = {
     "ldap_user": "login name of a user in the directory; no password is needed",
     "token_file": "file with an ID token, such as the output of `zapfs login --print-token`",
     "issuer": "URL of an OIDC issuer whose signing keys to fetch",
+    "login_client_id": "the client that `zapfs login` uses; it is added to the audiences",
+    "login_client_secret_file": "file with that client's secret, for Google; the server gives it to anyone who asks",
+    "login_scopes": "the scopes that `zapfs login` requests, separated by spaces",
+    "optional_claim": "a claim that is empty, and not unknown, when a token lacks it; can be repeated",
+    "subject_claim": "the claim that identifies a person; the default is oid for Entra ID, otherwise sub",
+    "userinfo": "true or false: also read claims from the issuer's UserInfo endpoint",
 }
+_TEXT_RULES: Final = ("login_client_id", "login_scopes", "subject_claim")
+RULE_OPTIONS: Final = (*_TEXT_RULES, "login_client_secret_file", "optional_claim*", "userinfo")
+
+
+def rule_fields(given: Arguments) -> RequestBody:
+    """The sign-in rules that were given; "" restores a default. Raises ValueError, OSError."""
+    fields = {name: given[name] for name in _TEXT_RULES if given.get(name) is not None}
+    if given.get("optional_claim"):
+        fields["optional_claims"] = given["optional_claim"]
+    if given.get("login_client_secret_file"):
+        fields["login_client_secret"] = read_file(given["login_client_secret_file"], parse_secret)
+    if given.get("userinfo") is not None:
+        answer = given["userinfo"].strip().lower()
+        if answer not in ("true", "false"):
+            raise ValueError("--userinfo must be true or false")
+        fields["userinfo"] = answer == "true"
+    return fields
 
 
 def _subject_of_test(given: Arguments) -> RequestBody:
@@ -28,10 +51,9 @@ def _subject_of_test(given: Arguments) -> RequestBody:
 
 def _outcome_lines(outcome: Mapping[str, Any]) -> list[str]:
     if not outcome["subject"]:
-        return (
-            [] if outcome["problem"] else [f"{outcome['provider']} is a provider, and its signing keys are available."]
-        )
-    claims = [f"{key}={value}" for key, values in outcome["claims"].items() for value in values]
+        success = f"{outcome['provider']} is a provider, and its signing keys are available."
+        return [] if outcome["problem"] else [success, *filter(None, [outcome.get("warning")])]
+    claims = [f"{key}={value}" for key, values in outcome["claims"].items() for value in values or [""]]
     rows = {name: [outcome[name] or "none yet"] for name in ("provider", "subject", "user")} | {"claims": claims}
     rows |= {name: outcome[name] or ["none"] for name in ("groups", "policies", "roles")}
     return [

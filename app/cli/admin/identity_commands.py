@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
-from app.cli.admin.external_commands import MAP_GROUP
+from app.cli.admin.external_commands import MAP_GROUP, RULE_OPTIONS, rule_fields
 from app.cli.admin.spec import (
     AdminCommand,
     Arguments,
@@ -162,13 +162,22 @@ def _trust(given: Arguments) -> RequestBody:
     return {**policy_document(given), **number_field(given, "session_seconds", "session_seconds_max")}
 
 
+_PROVIDER_COLUMNS: Final = ("name", "arn", "created", "client_ids", "thumbprints", "tags")
+
+
 def _provider(given: Arguments) -> RequestBody:
     lists = {"client_ids": given.get("client_id"), "thumbprints": given.get("thumbprint")}
-    return {**given_fields("name")(given), **{name: found for name, found in lists.items() if found}}
+    return {
+        **given_fields("name")(given),
+        **{name: found for name, found in lists.items() if found},
+        **rule_fields(given),
+    }
 
 
 def _audiences(given: Arguments) -> RequestBody:
-    return {"client_ids": given.get("client_id") or [], "thumbprints": given.get("thumbprint") or []}
+    rules = rule_fields(given)
+    client_ids = {} if rules and not given.get("client_id") else {"client_ids": given.get("client_id") or []}
+    return {**client_ids, "thumbprints": given.get("thumbprint") or [], **rules}
 
 
 def _policy_holder_commands(plural: str, one: str) -> dict[str, AdminCommand]:
@@ -322,17 +331,17 @@ IDENTITY_COMMANDS: Final[Mapping[str, Mapping[str, AdminCommand]]] = {
             "POST",
             _PROVIDERS,
             "name",
-            options=("client_id*", "thumbprint*"),
+            options=("client_id*", "thumbprint*", *RULE_OPTIONS),
             content=_provider,
         ),
-        "list": AdminCommand("list OIDC providers", "GET", _PROVIDERS, account=True),
+        "list": AdminCommand("list OIDC providers", "GET", _PROVIDERS, account=True, columns=_PROVIDER_COLUMNS),
         "show": account_command("show an OIDC provider", "GET", _PROVIDERS + "/{name}", "name"),
         "update": account_command(
-            "replace the audiences and thumbprints of an OIDC provider",
+            "replace the audiences and thumbprints of an OIDC provider, or change its options",
             "PATCH",
             _PROVIDERS + "/{name}",
             "name",
-            options=("client_id*", "thumbprint*"),
+            options=("client_id*", "thumbprint*", *RULE_OPTIONS),
             content=_audiences,
         ),
         "delete": account_command("remove an OIDC provider", "DELETE", _PROVIDERS + "/{name}", "name"),

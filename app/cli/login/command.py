@@ -4,10 +4,11 @@ import argparse
 import getpass
 import json
 import sys
+from contextlib import suppress
 from dataclasses import replace
 
 from app.cli.login import flows
-from app.cli.login.profiles import LoginFailed, SavedLogin, has_login, load_login, locked, save_login
+from app.cli.login.profiles import NO_OFFER, LoginFailed, SavedLogin, has_login, load_login, locked, save_login
 from app.cli.output import print_error, print_lines
 from app.core.typed_text import decode_text
 
@@ -20,7 +21,7 @@ def run(given: argparse.Namespace) -> int:
         elif given.logout:
             _log_out(given.profile)
         elif given.print_token:
-            print_lines([flows.IssuerSession(_options(given)).device_flow()["id_token"]])
+            _print_token(_options(given))
         else:
             _sign_in(given.profile, _options(given))
     except (LoginFailed, OSError) as error:
@@ -38,21 +39,54 @@ def _options(given: argparse.Namespace) -> SavedLogin:
     options = {name: vars(given)[name] for name in ("endpoint", "ldap_user", "issuer", "client_id", "scopes")}
     options["role"] = f"arn:aws:iam::{given.account}:root" if given.account else given.role
     options["ca_file"] = given.ca_file and str(given.ca_file.expanduser().absolute())
-    login = replace(saved, refresh_token="", **{name: value for name, value in options.items() if value})
-    if not (login.issuer and login.client_id) and (given.print_token or not login.ldap_user):
-        raise ValueError("give --issuer and --client-id" + ("" if given.print_token else ", or --ldap-user"))
-    if not (login.endpoint or given.print_token):
-        raise ValueError("give the server's S3 address with --endpoint")
-    return login
+    return replace(saved, refresh_token="", **{name: value for name, value in options.items() if value})
+
+
+def _with_provider(login: SavedLogin) -> SavedLogin:
+    """The options with the server's current offer. Raises ValueError."""
+    offered = flows.offered_sign_ins(login)
+    if login.issuer:
+        matching = [offer for offer in offered.providers if _name(offer.issuer) == _name(login.issuer)]
+        if not (matching or login.client_id):
+            raise ValueError("the server names no client for this issuer; give --client-id")
+        return replace(login, offer=matching[0] if matching else NO_OFFER)
+    if len(offered.providers) > 1:
+        raise ValueError(f"choose one with --issuer: {', '.join(offer.issuer for offer in offered.providers)}")
+    if offered.providers:
+        return replace(login, offer=offered.providers[0])
+    if not offered.has_directory:
+        raise ValueError(
+            "the server offers no sign-in; give --issuer and --client-id, or --ldap-user. An administrator can offer "
+            "one with `zapfs admin oidc-provider update --login-client-id`"
+        )
+    return replace(login, offer=NO_OFFER)
+
+
+def _name(issuer: str) -> str:
+    return issuer.partition("://")[2].rstrip("/")
+
+
+def _print_token(login: SavedLogin) -> None:
+    if login.endpoint and not (login.issuer and login.client_id):
+        login = _with_provider(login)
+    if not (login.client.issuer and login.client.client_id):
+        raise ValueError("give --issuer and --client-id, or the --endpoint of a server that has an OIDC provider")
+    tokens = flows.IssuerSession(login).device_flow()
+    print_lines([" ".join(filter(None, (tokens["id_token"], flows.access_token(login, tokens))))])
 
 
 def _sign_in(profile: str, login: SavedLogin) -> None:
+    if not login.endpoint:
+        raise ValueError("give the server's S3 address with --endpoint")
     flows.require_encrypted(login.endpoint)
-    if login.ldap_user:
-        login = flows.with_password(login, _password(login.ldap_user))
-    else:
+    if not login.ldap_user:
+        login = _with_provider(login)
+    if login.client.issuer:
         tokens = flows.IssuerSession(login).device_flow()
-        login = flows.with_token(replace(login, refresh_token=tokens.get("refresh_token") or ""), tokens["id_token"])
+        login = flows.with_tokens(replace(login, refresh_token=tokens.get("refresh_token") or ""), tokens)
+    else:
+        login = replace(login, ldap_user=login.ldap_user or _user_name())
+        login = flows.with_password(login, _password(login.ldap_user))
     is_new = not has_login(profile)
     with locked(profile):
         save_login(profile, login)
@@ -68,6 +102,13 @@ def _sign_in(profile: str, login: SavedLogin) -> None:
                 *([f"ca_bundle = {login.ca_file}"] if login.ca_file else []),
             ]
         )
+
+
+def _user_name() -> str:
+    with suppress(EOFError):
+        if sys.stdin.isatty() and (name := input("User name: ").strip()):
+            return name
+    raise ValueError("give your login name with --ldap-user")
 
 
 def _password(username: str) -> str:

@@ -13,13 +13,14 @@ from hashlib import sha256
 from http.client import HTTPException
 from ipaddress import ip_address
 from secrets import token_urlsafe
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from urllib.parse import urlencode, urlsplit
+from xml.etree.ElementTree import Element
 
 from defusedxml import ElementTree
 
 from app.adapters.certificate_trust import default_context
-from app.cli.login.profiles import LoginFailed, SavedLogin, load_login, locked, save_login
+from app.cli.login.profiles import LoginFailed, Offer, SavedLogin, load_login, locked, save_login
 from app.cli.output import print_error
 from app.core.auth.oidc_discovery import discovery_url, read_configuration, read_object
 from app.core.limits import OIDC_DOCUMENT_BYTES_MAX
@@ -27,10 +28,11 @@ from app.core.limits import OIDC_DOCUMENT_BYTES_MAX
 _SECONDS_MAX: Final = 30
 _POLL_SECONDS: Final = 5  # the default and the increment of RFC 8628
 _RENEWAL_SECONDS: Final = 1_200  # botocore asks again for every request in the last 15 minutes
+_SCOPES: Final = "openid profile email"
 _CREDENTIALS: Final = ("AccessKeyId", "SecretAccessKey", "SessionToken", "Expiration")
 _OUTAGE_ADVICE: Final = " An administrator can find the cause in the server's log, or with `zapfs admin test-sign-in`."
 _ADVICE: Final = dict.fromkeys(
-    ("invalid_client", "unauthorized_client"), "; --client-id must name a public client that allows the device flow"
+    ("invalid_client", "unauthorized_client"), "; the client must be a public client that allows the device flow"
 )
 
 
@@ -77,8 +79,14 @@ class IssuerSession:
 
     def __init__(self, login: SavedLogin) -> None:
         self._login = login
+        self._client = login.client
+        issuer = self._client.issuer
         try:
-            self._configuration = read_configuration(_send(login, discovery_url(login.issuer)), login.issuer)
+            document = _send(login, discovery_url(issuer))
+            # As on the server, a provider's name may lack the slash at the end.
+            named = read_object(document).get("issuer")
+            is_same = not login.issuer and isinstance(named, str) and named.rstrip("/") == issuer.rstrip("/")
+            self._configuration = read_configuration(document, str(named) if is_same else issuer)
         except ValueError as error:
             raise LoginFailed(f"the issuer {error}; check --issuer") from None
 
@@ -87,8 +95,19 @@ class IssuerSession:
         verifier = token_urlsafe(32)  # Keycloak can require PKCE in this flow too
         challenge = urlsafe_b64encode(sha256(verifier.encode()).digest()).rstrip(b"=").decode()
         pkce = {"code_challenge": challenge, "code_challenge_method": "S256"}
-        begun = _granted(self._post("device_authorization_endpoint", scope=self._login.scopes, **pkce), "device_code")
-        address = begun.get("verification_uri_complete") or begun.get("verification_uri")
+        scopes = self._client.scopes or self._default_scopes()
+        begun = self._post("device_authorization_endpoint", scope=scopes, **pkce)
+        if (
+            begun.get("error") == "invalid_scope" and not self._client.scopes
+        ):  # the issuer has them, but not this client
+            begun = self._post("device_authorization_endpoint", scope=_SCOPES, **pkce)
+        _granted(begun, "device_code")
+        # Google uses the name verification_url.
+        address = (
+            begun.get("verification_uri_complete") or begun.get("verification_uri") or begun.get("verification_url")
+        )
+        if not address:
+            raise LoginFailed("the issuer returned no address at which to confirm the sign-in")
         print_error(f"open {address} in a browser, and confirm the code {begun.get('user_code')}")
         interval, deadline = (
             float(begun.get("interval", _POLL_SECONDS)),
@@ -104,6 +123,14 @@ class IssuerSession:
                 return _granted(response, "id_token")
         raise LoginFailed("the code has expired; run the command again")
 
+    def _default_scopes(self) -> str:
+        """With the scopes for groups and for a refresh token, if the issuer has them."""
+        supported = self._configuration.get("scopes_supported")
+        # Keycloak renews without offline_access, and refuses that scope to people who lack the role of that name.
+        is_keycloak = "/protocol/openid-connect/" in str(self._configuration.get("token_endpoint"))
+        wanted = ("groups",) if is_keycloak else ("groups", "offline_access")
+        return " ".join([_SCOPES, *(scope for scope in wanted if isinstance(supported, list) and scope in supported)])
+
     def renew(self) -> Mapping[str, Any]:
         response = self._post("token_endpoint", grant_type="refresh_token", refresh_token=self._login.refresh_token)
         return _granted(response, "id_token")
@@ -112,8 +139,9 @@ class IssuerSession:
         url = self._configuration.get(endpoint)
         if not isinstance(url, str):
             raise LoginFailed(f"the issuer has no {endpoint}; sign in to the console and create an access key instead")
+        secret = {"client_secret": self._client.client_secret} if self._client.client_secret else {}
         try:
-            return read_object(_send(self._login, url, {"client_id": self._login.client_id, **form}))
+            return read_object(_send(self._login, url, {"client_id": self._client.client_id, **secret, **form}))
         except ValueError as error:
             raise LoginFailed(f"{url} {error}") from None
 
@@ -131,22 +159,70 @@ def with_password(login: SavedLogin, password: str) -> SavedLogin:
     return _exchange(login, Action="AssumeRoleWithLDAPIdentity", LDAPUsername=login.ldap_user, LDAPPassword=password)
 
 
-def with_token(login: SavedLogin, token: str) -> SavedLogin:
-    """Sign in with an ID token. Raises LoginFailed."""
-    return _exchange(login, Action="AssumeRoleWithWebIdentity", WebIdentityToken=token)
+def with_tokens(login: SavedLogin, tokens: Mapping[str, Any]) -> SavedLogin:
+    """Sign in with the response of an issuer. Raises LoginFailed."""
+    access = access_token(login, tokens)
+    more = {"WebIdentityAccessToken": access} if access else {}
+    return _exchange(login, Action="AssumeRoleWithWebIdentity", WebIdentityToken=tokens["id_token"], **more)
+
+
+def access_token(login: SavedLogin, tokens: Mapping[str, Any]) -> str:
+    """The access token if the server needs it, otherwise "". It may give access to more than claims."""
+    return str(tokens.get("access_token") or "") if login.client.userinfo else ""
+
+
+class OfferedSignIns(NamedTuple):
+    """How people can sign in at a server."""
+
+    has_directory: bool
+    providers: list[Offer]
+
+
+def offered_sign_ins(login: SavedLogin) -> OfferedSignIns:
+    """Ask the server. One of release 0.4.0 offers nothing. Raises LoginFailed."""
+    response = _ask_sts(login, Action="GetSignInOptions")
+    fields = _fields(response)
+    if "Ldap" not in fields and fields.get("Code") != "InvalidAction":
+        raise _refusal(login, fields)
+    members = (_fields(member) for member in response.iterfind(".//{*}member"))
+    providers = [
+        Offer(
+            f"https://{member.get('Name', '')}",
+            member.get("ClientId", ""),
+            member.get("ClientSecret", ""),
+            member.get("Scopes", ""),
+            member.get("UserInfo") == "true",
+        )
+        for member in members
+    ]
+    return OfferedSignIns(fields.get("Ldap") == "true", providers)
+
+
+def _ask_sts(login: SavedLogin, **form: str) -> Element:
+    body = _send(login, login.endpoint.rstrip("/") + "/", {"Version": "2011-06-15", "RoleArn": login.role, **form})
+    try:
+        response: Element = ElementTree.fromstring(body)
+    except (ElementTree.ParseError, ValueError):
+        raise _refusal(login, {}) from None
+    return response
+
+
+def _fields(element: Element) -> dict[str, str]:
+    return {each.tag.rpartition("}")[2]: each.text or "" for each in element.iter()}
+
+
+def _refusal(login: SavedLogin, fields: Mapping[str, str]) -> LoginFailed:
+    if "Code" not in fields:
+        return LoginFailed(f"{login.endpoint} is not an S3 endpoint; check the port in --endpoint")
+    advice = _OUTAGE_ADVICE if fields["Code"] == "ServiceUnavailable" else ""
+    return LoginFailed(f"{fields['Code']}: {fields.get('Message', '')}{advice}")
 
 
 def _exchange(login: SavedLogin, **form: str) -> SavedLogin:
-    body = _send(login, login.endpoint.rstrip("/") + "/", {"Version": "2011-06-15", "RoleArn": login.role, **form})
-    fields = {}
-    with suppress(ElementTree.ParseError, ValueError):
-        fields = {each.tag.rpartition("}")[2]: each.text or "" for each in ElementTree.fromstring(body).iter()}
-    if all(fields.get(name) for name in _CREDENTIALS):
-        return replace(login, arn=fields.get("Arn", ""), credentials={name: fields[name] for name in _CREDENTIALS})
-    if "Code" in fields:
-        advice = _OUTAGE_ADVICE if fields["Code"] == "ServiceUnavailable" else ""
-        raise LoginFailed(f"{fields['Code']}: {fields.get('Message', '')}{advice}")
-    raise LoginFailed(f"{login.endpoint} is not an S3 endpoint; check the port in --endpoint")
+    fields = _fields(_ask_sts(login, **form))
+    if not all(fields.get(name) for name in _CREDENTIALS):
+        raise _refusal(login, fields)
+    return replace(login, arn=fields.get("Arn", ""), credentials={name: fields[name] for name in _CREDENTIALS})
 
 
 def current_credentials(profile: str) -> Mapping[str, str]:
@@ -158,7 +234,7 @@ def current_credentials(profile: str) -> Mapping[str, str]:
                 tokens = IssuerSession(login).renew()
                 login = replace(login, refresh_token=tokens.get("refresh_token") or login.refresh_token)
                 save_login(profile, login)  # the old token is spent, even if the server is unreachable
-                login = with_token(login, tokens["id_token"])
+                login = with_tokens(login, tokens)
                 save_login(profile, login)
             except LoginFailed as error:
                 cause = f" and cannot be renewed: {error}"

@@ -19,6 +19,20 @@ class LoginFailed(Exception):
 
 
 @dataclass(frozen=True, slots=True)
+class Offer:
+    """The OIDC client that a server names for `zapfs login`. `userinfo`: the server needs the access token too."""
+
+    issuer: str = ""
+    client_id: str = ""
+    client_secret: str = field(default="", repr=False)
+    scopes: str = ""
+    userinfo: bool = False
+
+
+NO_OFFER: Final = Offer()
+
+
+@dataclass(frozen=True, slots=True)
 class SavedLogin:
     """The options of a sign-in and its result. `credentials`: by their names in STS. No password is saved."""
 
@@ -26,12 +40,21 @@ class SavedLogin:
     ldap_user: str = ""
     issuer: str = ""
     client_id: str = ""
-    scopes: str = "openid profile email"
+    scopes: str = ""
     role: str = ""
     ca_file: str = ""
     arn: str = ""
     credentials: dict[str, str] = field(default_factory=dict, repr=False)
     refresh_token: str = field(default="", repr=False)
+    offer: Offer = NO_OFFER
+
+    @property
+    def client(self) -> Offer:
+        """The server's offer, with the options that the person gave in its place."""
+        client_id = self.client_id or self.offer.client_id
+        secret = self.offer.client_secret if client_id == self.offer.client_id else ""
+        scopes = self.scopes or self.offer.scopes
+        return Offer(self.issuer or self.offer.issuer, client_id, secret, scopes, self.offer.userinfo)
 
 
 def _path(profile: str) -> Path:
@@ -48,7 +71,8 @@ def has_login(profile: str) -> bool:
 def load_login(profile: str) -> SavedLogin:
     """An empty sign-in if none is saved. Raises OSError, LoginFailed."""
     try:
-        return SavedLogin(**json.loads(_path(profile).read_bytes()))
+        fields = {**json.loads(_path(profile).read_bytes())}
+        return SavedLogin(**{**fields, "offer": Offer(**fields.get("offer", {}))})
     except FileNotFoundError:
         return SavedLogin()
     except (ValueError, TypeError):

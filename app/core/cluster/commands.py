@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from app.core.cluster.machines import MachineReport, Roster
 from app.core.cluster.origin import NO_ORIGIN, Origin
+from app.core.cluster.people import SignInRules
 from app.core.cluster.remotes import Remote, Tier
 from app.core.cluster.state import (
     NO_LIMITS,
@@ -515,6 +516,15 @@ class SetOidcTrust:
 
 
 @dataclass(frozen=True, slots=True)
+class SetSignInRules:
+    """Replaces the rules of an OIDC provider. Needs SIGN_IN_RULES."""
+
+    command_id: str
+    who: Who
+    rules: SignInRules
+
+
+@dataclass(frozen=True, slots=True)
 class Rename:
     """Changes name and path of a user or group, which keeps its unique id and everything else."""
 
@@ -841,6 +851,7 @@ EntityCommand = (
     | SetTrust
     | SetDescription
     | SetOidcTrust
+    | SetSignInRules
     | SetMember
     | AddPolicyVersion
     | RemovePolicyVersion

@@ -198,6 +198,10 @@ def _set_oidc_trust(account: Account, command: commands.SetOidcTrust) -> Account
     return _with_entity(account, replace(provider, client_ids=command.client_ids, thumbprints=command.thumbprints))
 
 
+def _set_sign_in_rules(account: Account, command: commands.SetSignInRules) -> Account:
+    return _with_entity(account, replace(find_entity(account, command.who), sign_in=command.rules))
+
+
 def _check_audiences(client_ids: tuple[str, ...], thumbprints: tuple[str, ...]) -> None:
     check_limit(len(client_ids), limits.OIDC_CLIENTS_MAX, "ClientIdsPerOpenIdConnectProvider")
     check_limit(len(thumbprints), limits.OIDC_THUMBPRINTS_MAX, "ThumbprintsPerOpenIdConnectProvider")
@@ -286,6 +290,7 @@ ENTITY_TRANSITIONS: Final[Mapping[type, Callable[[Account, Any], Account]]] = {
     commands.SetTrust: _set_trust,
     commands.SetDescription: _set_description,
     commands.SetOidcTrust: _set_oidc_trust,
+    commands.SetSignInRules: _set_sign_in_rules,
     commands.SetMember: _set_member,
     commands.AddPolicyVersion: _add_version,
     commands.RemovePolicyVersion: _remove_version,

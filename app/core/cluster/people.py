@@ -1,20 +1,48 @@
 """People who sign in at an identity provider, and the rules that make them members of groups.
 
-Manual: docs/external-identity.md. The names of ExternalIdentity and its fields are part of stored formats.
+Manual: docs/external-identity.md. The names of the dataclasses and their fields are part of stored formats.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Final, NamedTuple
 
 from app.core import limits
-from app.core.policy.claims import LDAP_PROVIDER, PERSON_KEY, PROVIDER_KEY, Claims, normal_ldap_value
+from app.core.policy.claims import (
+    DN_CLAIMS,
+    LDAP_PROVIDER,
+    PERSON_KEY,
+    PROVIDER_KEY,
+    Claims,
+    normal_ldap_value,
+    personal_claim,
+)
 from app.core.policy.conditions import canonical_key
 from app.core.policy.document import Principal
 
 EXTERNAL_PATH: Final = "/external/"
 _ANY_VALUE: Final = "*"
+_ENTRA_ID: Final = ("login.microsoftonline.com/", "login.microsoftonline.us/", "sts.windows.net/")
+
+
+@dataclass(frozen=True, slots=True)
+class SignInRules:
+    """How people sign in at one OIDC provider."""
+
+    subject_claim: str = ""  # is equal for a person in all clients; "" for the default
+    optional_claims: tuple[str, ...] = ()  # are empty, and not unknown, when a token lacks them
+    userinfo: bool = False  # the UserInfo endpoint adds to the claims of a token
+    login_client_id: str = ""  # of `zapfs login`; "" if the provider is not offered to it
+    login_client_secret: str = field(default="", repr=False)  # given to anyone who runs `zapfs login`
+    login_scopes: str = ""  # "" lets `zapfs login` choose among those of the issuer
+
+    def subject_claim_at(self, provider: str) -> str:
+        """Entra ID gives a person another `sub` in each client."""
+        return self.subject_claim or ("oid" if provider.lower().startswith(_ENTRA_ID) else "sub")
+
+
+DEFAULT_RULES: Final = SignInRules()
 
 
 class Person(NamedTuple):
@@ -65,8 +93,22 @@ class ExternalIdentity:
         return {
             _normal_rule(f"{self.provider}:{claim}", value)
             for claim, values in self.claims.items()
+            if values
             for value in (*values, _ANY_VALUE)
         }
+
+    def unknown_rules(self, rules: Iterable[str]) -> list[str]:
+        """The keys of those member rules for which it is unknown whether they match. Needs the known claims."""
+        if self.provider == LDAP_PROVIDER:
+            possible = {
+                _normal_rule(f"{LDAP_PROVIDER}:{claim}", dn)
+                for claim, missing in DN_CLAIMS.items()
+                for dn in self.claims.get(missing, ())
+            }
+            return [key for key, _ in possible.intersection(map(member_rule, rules))] if possible else []
+        known = claim_keys(self.provider, self.claims)
+        prefix = canonical_key(f"{self.provider}:")
+        return [key for key, _ in map(member_rule, rules) if key not in known and personal_claim(key, prefix)]
 
 
 NOT_EXTERNAL: Final = ExternalIdentity()

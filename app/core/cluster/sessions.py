@@ -165,7 +165,8 @@ def resolve_session(state: ClusterState, session: Session) -> Standing | None:
     keys = {**principal.keys, **_session_condition_keys(session)}
     principal = replace(principal, session=principal.session + session_policies, tags=tags, keys=keys)
     person = person_of(principal)
-    return None if person and is_person_disabled(state, account, person) else Standing(account, principal)
+    is_disabled = person is not None and is_person_disabled(state, account, person, keys)
+    return None if is_disabled else Standing(account, principal)
 
 
 def limit_expiry(state: ClusterState, parties: tuple[Party, ...], expires_ms: int) -> int:

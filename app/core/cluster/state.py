@@ -11,14 +11,24 @@ from typing import Final, NamedTuple, TypeVar
 
 from app.core.cluster.machines import NO_ROSTER, MachineReport, Roster
 from app.core.cluster.origin import NO_ORIGIN, Origin
-from app.core.cluster.people import NOT_EXTERNAL, ExternalIdentity, Person, member_rule
+from app.core.cluster.people import (
+    DEFAULT_RULES,
+    NOT_EXTERNAL,
+    ExternalIdentity,
+    Person,
+    SignInRules,
+    claim_keys,
+    member_rule,
+)
 from app.core.cluster.remotes import Remote, Tier
 from app.core.health.silences import Silence
 from app.core.limits import ROLE_SESSION_SECONDS
 from app.core.model import iso_time
 from app.core.placement.cluster_map import EMPTY_PLACEMENT, OMITTED_IF_DEFAULT, Placement
-from app.core.policy.claims import LDAP_PROVIDER
+from app.core.policy.claims import LDAP_PROVIDER, Claims, known_claims
+from app.core.policy.conditions import canonical_key
 from app.core.policy.document import SERVICE_ACCOUNT_POLICY, AttachedPolicy, Principal, account_root
+from app.core.policy.inspection import denials_of
 
 # Mappings by name. As in IAM, names that differ only in case are equal.
 
@@ -28,20 +38,23 @@ V = TypeVar("V")
 class Named(dict[str, V]):
     """A mapping that is not changed after its creation.
 
-    Its copies share two indices, which only grow and may therefore describe another copy. `seen`: the names in lower
-    case. `users`: the names of users by unique ID and by `Person.key`.
+    Its copies share indices, which only grow and may therefore describe another copy. `seen`: the names in lower
+    case. `users`: the names of users by unique ID and by `Person.key`. `by_claim`: for each provider and claim that
+    was looked up, the names of users by its value.
     """
 
-    __slots__ = ("seen", "users")
+    __slots__ = ("by_claim", "seen", "users")
     seen: set[str]
     users: dict[str, str]
+    by_claim: dict[tuple[str, str], dict[str, tuple[str, ...]]]
 
     def __init__(self, entries: Mapping[str, V]) -> None:
         super().__init__(entries)
         if isinstance(entries, Named) and len(entries.seen) + len(entries.users) <= 6 * len(entries) + 1:
             self.seen, self.users = entries.seen, entries.users
+            self.by_claim = dict(entries.by_claim)  # an index that the original builds later lacks this copy's users
         else:
-            self.seen, self.users = set(), {}
+            self.seen, self.users, self.by_claim = set(), {}, {}
             for name, value in entries.items():
                 self.index(name, value)
 
@@ -49,6 +62,27 @@ class Named(dict[str, V]):
         self.seen.add(name.lower())
         if isinstance(value, User):
             self.users.update(dict.fromkeys(value.identifiers, name))
+            for (provider, claim), names in self.by_claim.items():
+                _index_claim(names, provider, claim, value)
+
+    def with_claim(self, provider: str, claim: str, value: str) -> list["User"]:
+        """The external users with this value of a claim. Only the first call for a claim reads all users."""
+        names = self.by_claim.get((provider, claim))
+        if names is None:
+            names = {}
+            for entry in self.values():
+                if isinstance(entry, User):
+                    _index_claim(names, provider, claim, entry)
+            self.by_claim[provider, claim] = names
+        entries = (self.get(name) for name in names.get(value, ()))
+        users = (entry for entry in entries if isinstance(entry, User) and entry.external.provider == provider)
+        return [user for user in users if user.external.claims.get(claim) == (value,)]
+
+
+def _index_claim(names: dict[str, tuple[str, ...]], provider: str, claim: str, user: "User") -> None:
+    values = user.external.claims.get(claim, ()) if user.external.provider == provider else ()
+    if len(values) == 1 and user.name not in names.get(values[0], ()):
+        names[values[0]] = (*names.get(values[0], ()), user.name)
 
 
 def is_name_taken(entries: Mapping[str, V], name: str) -> bool:
@@ -303,6 +337,7 @@ class OidcProvider:
     tags: Mapping[str, str] = field(default_factory=dict)
     path: str = "/"
     unique_id: str = ""
+    sign_in: SignInRules = field(default=DEFAULT_RULES, metadata=OMITTED_IF_DEFAULT)
 
 
 @dataclass(frozen=True, slots=True)
@@ -481,6 +516,8 @@ MACHINES: Final = 8
 """Level of formats: the roster of `zapfs node`, and its commands."""
 SPREAD_BUCKETS: Final = 8
 """Level of formats: buckets outside partition 0, and the command RecordPartitions."""
+SIGN_IN_RULES: Final = 8
+"""Level of formats: the field `sign_in` of OIDC providers, and the command SetSignInRules."""
 SERVER_FORMATS: Final = 7
 """The level that a single server records. Later ones concern only clusters, and would prevent a rollback."""
 FORMATS: Final = ZONES
@@ -654,6 +691,7 @@ def principal_of_user(account: Account, user: User | None) -> Principal:
         return account_root(account.account_id)
     if user.service.parent:
         return _principal_of_service_account(account, user)
+    external = known_identity(account, user.external)
     return Principal(
         "user",
         entity_arn(account.account_id, user),
@@ -663,7 +701,7 @@ def principal_of_user(account: Account, user: User | None) -> Principal:
         tags=user.tags,
         identity=(*_own_policies(account, user), *_group_policies(account, user), *_claimed_policies(account, user)),
         boundary=_boundary_policy(account, user),
-        keys=user.external.condition_keys(account.account_id) if user.external.provider else {},
+        keys=external.condition_keys(account.account_id) if external.provider else {},
     )
 
 
@@ -675,25 +713,63 @@ def parent_user(account: Account, user: User) -> User | None:
 def is_user_enabled(state: ClusterState, account: Account, user: User) -> bool:
     """Whether the user's credentials are accepted. Those of a service account need an enabled parent."""
     if user.external.provider:
-        return not (
-            is_person_disabled(state, account, user.external.person) or why_not_admitted(account, user.external)
-        )
+        return not (is_identity_disabled(state, account, user.external) or why_not_admitted(account, user.external))
     if user.disabled or user.service.parent in ("", account.account_id):
         return not user.disabled
     parent = parent_user(account, user)
     return parent is not None and is_user_enabled(state, account, parent)
 
 
-def is_person_disabled(state: ClusterState, account: Account, person: Person) -> bool:
-    """Whether the person's user is disabled in this account, or in the operator's, which applies to all."""
-    users = (find_user(each, person.key) for each in (account, state.operator) if each is not None)
-    return any(user is not None and user.disabled for user in users)
+def sign_in_rules(account: Account, provider: str) -> SignInRules:
+    """The default for LDAP, and for a provider that the account does not have."""
+    found = account.oidc_providers.get(provider)
+    return found.sign_in if found else DEFAULT_RULES
+
+
+def known_identity(account: Account, identity: ExternalIdentity) -> ExternalIdentity:
+    """A statement with only the claims that decisions may rely on. It must not be stored."""
+    if identity.provider in ("", LDAP_PROVIDER):
+        return identity
+    optional = sign_in_rules(account, identity.provider).optional_claims
+    return replace(identity, claims=known_claims(identity.claims, optional))
+
+
+def users_of_subject(account: Account, provider: str, claim: str, value: str) -> list[User]:
+    """The users whose subject claim has a value, and one that was created with it as the subject. There can be several,
+    because release 0.4.0 created one for each `sub`."""
+    assert isinstance(account.users, Named)
+    named = find_user(account, Person(provider, value, "").key)
+    linked = [] if claim == "sub" else account.users.with_claim(provider, claim, value)
+    return [named, *linked] if named else linked
+
+
+def is_person_disabled(state: ClusterState, account: Account, person: Person, keys: Claims) -> bool:
+    """Whether any user of the person is disabled in this account, or in the operator's, which applies to all. `keys`:
+    the person's claims as condition keys."""
+    accounts = [each for each in (account, state.operator) if each is not None]
+    subjects = {("sub", person.subject)}
+    for claim in {
+        "sub",
+        *(sign_in_rules(each, person.provider).subject_claim_at(person.provider) for each in accounts),
+    }:
+        subjects.update((claim, value) for value in keys.get(canonical_key(f"{person.provider}:{claim}"), ()))
+    return any(
+        user.disabled
+        for each in accounts
+        for claim, value in subjects
+        for user in users_of_subject(each, person.provider, claim, value)
+    )
+
+
+def is_identity_disabled(state: ClusterState, account: Account, identity: ExternalIdentity) -> bool:
+    """As `is_person_disabled`, for a provider's statement."""
+    return is_person_disabled(state, account, identity.person, claim_keys(identity.provider, identity.claims))
 
 
 def why_not_admitted(account: Account, identity: ExternalIdentity) -> str:
     """Why a person has no access as a user of the account; "" with access."""
     if identity.removed:
-        return "the directory has removed or disabled the entry"
+        return "the directory's entry is removed, disabled, expired or unreadable"
     if identity.provider != LDAP_PROVIDER and identity.provider not in account.oidc_providers:
         return "the OIDC provider was deleted"
     if any(name in account.policies for name in identity.policies) or _mapped_groups(account, identity):
@@ -709,7 +785,7 @@ def group_names(account: Account, user: User) -> tuple[str, ...]:
 
 
 def _mapped_groups(account: Account, identity: ExternalIdentity) -> list[str]:
-    matching = identity.memberships()
+    matching = known_identity(account, identity).memberships()
     return sorted(
         name
         for name, group in account.groups.items()
@@ -781,12 +857,26 @@ def _own_policies(account: Account, entity: User | Role) -> Iterator[AttachedPol
 
 
 def _group_policies(account: Account, user: User) -> Iterator[AttachedPolicy]:
-    for group in (account.groups[name] for name in group_names(account, user) if name in account.groups):
-        if group.disabled:
-            yield AttachedPolicy("group-inline", f"{group.name}/disabled", _denying_all())
-        for name, text in group.inline.items():
-            yield AttachedPolicy("group-inline", f"{group.name}/{name}", text)
-        yield from _attached_policies(account, group, "group-managed")
+    """A group to which an external user may or may not belong contributes only its Deny statements."""
+    names = group_names(account, user)
+    for group in (account.groups[name] for name in names if name in account.groups):
+        yield from policies_of_group(account, group)
+    if user.external.provider:
+        known = known_identity(account, user.external)
+        for group in account.groups.values():
+            if group.external and group.name not in names and known.unknown_rules(group.external):
+                for policy in policies_of_group(account, group):
+                    if denials := denials_of(policy.text):
+                        yield AttachedPolicy(policy.kind, policy.name, denials)
+
+
+def policies_of_group(account: Account, group: Group) -> Iterator[AttachedPolicy]:
+    """The policies that a group gives its members."""
+    if group.disabled:
+        yield AttachedPolicy("group-inline", f"{group.name}/disabled", _denying_all())
+    for name, text in group.inline.items():
+        yield AttachedPolicy("group-inline", f"{group.name}/{name}", text)
+    yield from _attached_policies(account, group, "group-managed")
 
 
 def _attached_policies(account: Account, entity: User | Group | Role, kind: str) -> Iterator[AttachedPolicy]:

@@ -4,22 +4,13 @@ Such policies are reported and not rejected, because earlier releases and AWS ac
 """
 
 from collections.abc import Collection, Iterator
-from contextlib import suppress
 from difflib import get_close_matches
 from typing import Final
 
-from app.core.errors import S3Error
 from app.core.policy.claims import LDAP_KEYS, PERSON_KEY, PROVIDER_KEY, TOKEN_CLAIMS, is_claim_key
 from app.core.policy.conditions import canonical_key
-from app.core.policy.document import (
-    BUCKET_POLICY,
-    IDENTITY_POLICY,
-    LATEST,
-    TRUST_POLICY,
-    Policy,
-    Statement,
-    parse_policy,
-)
+from app.core.policy.document import LATEST, TRUST_POLICY, Policy, Statement
+from app.core.policy.inspection import parse_any
 from app.core.policy.s3_context import REQUEST_KEYS
 
 _OF_OPERATIONS: Final = (
@@ -41,16 +32,15 @@ def absent_keys(text: str, issuers: Collection[str] | None = None) -> list[str]:
 
     `issuers`: the names of all OIDC providers, or None if they are unknown.
     """
-    for kind in (IDENTITY_POLICY, BUCKET_POLICY, TRUST_POLICY):
-        with suppress(S3Error):
-            policy = parse_policy(text, kind)
-            lines = (
-                f"statement {each.sid[:64] or each.index + 1}: {finding}"
-                for each in policy.statements
-                for finding in _findings(policy, each, issuers)
-            )
-            return [line for _, line in zip(range(_REPORTED_MAX), lines, strict=False)]
-    return []
+    policy = parse_any(text)
+    if policy is None:
+        return []
+    lines = (
+        f"statement {each.sid[:64] or each.index + 1}: {finding}"
+        for each in policy.statements
+        for finding in _findings(policy, each, issuers)
+    )
+    return [line for _, line in zip(range(_REPORTED_MAX), lines, strict=False)]
 
 
 def _findings(policy: Policy, statement: Statement, issuers: Collection[str] | None) -> Iterator[str]:
@@ -58,8 +48,7 @@ def _findings(policy: Policy, statement: Statement, issuers: Collection[str] | N
     texts = [*(each.text for each in resources), *(value for each in conditions for value in each.values)]
     if policy.version != LATEST and any("${" in text for text in texts):
         yield f'variables are replaced only with "Version": "{LATEST}"'
-    keys = [key for each in conditions for key in (each.key, *each.variable_keys)]
-    for key in dict.fromkeys([*keys, *(key for each in resources for key in each.variable_keys)]):
+    for key in dict.fromkeys(statement.used_keys):
         if key in _KEYS or key.startswith(_TAGS):
             continue
         absent = f"{key[:128]} never has a value"

@@ -18,7 +18,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_add
 from typing import Final, NamedTuple, Protocol
 
 from app.core import limits
-from app.core.policy.claims import LDAP_KEYS, is_claim_key, normal_ldap_value
+from app.core.policy.claims import DN_KEYS, LDAP_KEYS, UnknownClaim, is_claim_key, normal_ldap_value
 
 # Comparisons. Each function takes the text in the policy and returns a test for values of a request.
 
@@ -538,8 +538,15 @@ class PolicyCondition:
         return tuple(part.key for parts in self._templates for part in parts if isinstance(part, tuple))
 
     def holds(self, context: Context) -> bool:
-        """Whether the condition is true for a request."""
+        """Whether the condition is true for a request. Raises UnknownClaim if that depends on an unknown value."""
         found = context.get(self.key)
+        result = self._holds_for(found, context)
+        possible = context.get(DN_KEYS[self.key]) if self.key in DN_KEYS else None
+        if possible and self._holds_for((*(found or ()), *possible), context) is not result:
+            raise UnknownClaim
+        return result
+
+    def _holds_for(self, found: tuple[str, ...] | None, context: Context) -> bool:
         family = self._family
         if family is None:
             return (not found) == (self.values[0].lower() == "true")
@@ -560,17 +567,26 @@ class PolicyCondition:
 
     def _tests(self, context: Context, family: _OperatorSpec) -> list[Test]:
         tests = list(self._fixed)
+        unknown: list[Test] = []
         for parts in self._templates:
-            tokens = fill_template(parts, context)
+            try:
+                tokens = fill_template(parts, context)
+            except UnknownClaim:
+                unknown = [_unknown_test]  # last, so that a value which another test passes is decided
+                continue
             if tokens is not None and family.template is not None:
                 tests.append(family.template(self._comparable(tokens)))
-        return tests
+        return tests + unknown
 
     def _comparable(self, tokens: tuple[Token, ...]) -> tuple[Token, ...]:
         if self.key not in LDAP_KEYS:
             return tokens
         # The sentinels keep the spaces next to a wildcard.
         return tuple(normal_ldap_value(f"|{each}|")[1:-1] if isinstance(each, str) else each for each in tokens)
+
+
+def _unknown_test(_: str) -> bool:
+    raise UnknownClaim
 
 
 def _passes(value: str, tests: list[Test]) -> bool:

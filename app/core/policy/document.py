@@ -388,12 +388,16 @@ class Statement:
     negation: Negation
 
     @property
-    def asks_object_tags(self) -> bool:
-        """Whether evaluation needs the tags of the stored object."""
+    def used_keys(self) -> list[str]:
+        """The canonical keys of its conditions and variables."""
         keys = [condition.key for condition in self.conditions]
         keys += [key for condition in self.conditions for key in condition.variable_keys]
-        keys += [key for resource in self.resources or () for key in resource.variable_keys]
-        return any(is_object_tag_key(key) for key in keys)
+        return keys + [key for resource in self.resources or () for key in resource.variable_keys]
+
+    @property
+    def asks_object_tags(self) -> bool:
+        """Whether evaluation needs the tags of the stored object."""
+        return any(map(is_object_tag_key, self.used_keys))
 
     def match_request(self, request: PolicyRequest, action: str) -> PrincipalMatch:
         """How closely the statement matches the caller; NOT when it does not apply to the request. `action`: in lower
@@ -413,7 +417,7 @@ class Statement:
         try:
             if self.resources is not None and self._has_resource(request) is self.negation.resource:
                 return PrincipalMatch.NOT
-            if self.conditions and not all(condition.holds(request.context) for condition in self.conditions):
+            if self.conditions and not self._meets_conditions(request):
                 return PrincipalMatch.NOT
         except UnknownClaim:
             return PrincipalMatch.NOT if self.allows else match
@@ -433,7 +437,30 @@ class Statement:
         return withholds and action.startswith(_ADMIN) and any(map(self.actions.include, _iam_equivalents(action)))
 
     def _has_resource(self, request: PolicyRequest) -> bool:
-        return any(pattern.matches(request.resource, request.context) for pattern in self.resources or ())
+        """Raises UnknownClaim only if no other pattern matches."""
+        is_unknown = False
+        for pattern in self.resources or ():
+            try:
+                if pattern.matches(request.resource, request.context):
+                    return True
+            except UnknownClaim:
+                is_unknown = True
+        if is_unknown:
+            raise UnknownClaim
+        return False
+
+    def _meets_conditions(self, request: PolicyRequest) -> bool:
+        """Raises UnknownClaim only if no other condition is false."""
+        is_unknown = False
+        for condition in self.conditions:
+            try:
+                if not condition.holds(request.context):
+                    return False
+            except UnknownClaim:
+                is_unknown = True
+        if is_unknown:
+            raise UnknownClaim
+        return True
 
     def _negate_match(self, named: PrincipalMatch) -> PrincipalMatch:
         """The match of a NotPrincipal.

@@ -12,7 +12,8 @@ from typing import Final, NamedTuple, Protocol
 
 from app.core.errors import S3Error
 from app.core.model import iso_time
-from app.core.policy.claims import LDAP_PROVIDER, OMITTED_KEY, PERSON_KEY, PROVIDER_KEY, UnknownClaim
+from app.core.policy.claims import LDAP_PROVIDER, OMITTED_KEY, PERSON_KEY, PROVIDER_KEY, UnknownClaim, personal_claim
+from app.core.policy.conditions import canonical_key
 from app.core.policy.document import ANONYMOUS_USER_ID, DependsOnObject, Principal
 from app.core.s3.headers import TAGGING_HEADER, parse_tagging_header
 from app.core.s3.object_lock import RETAIN_UNTIL_HEADER
@@ -97,13 +98,15 @@ class S3Context:
         """A key of the session or person. Raises UnknownClaim."""
         keys = self._principal.keys
         omitted = keys.get(OMITTED_KEY, ())
-        if key.startswith("jwt:") and PERSON_KEY in keys and keys[PERSON_KEY][0] != LDAP_PROVIDER:
+        issuer = keys[PERSON_KEY][0] if PERSON_KEY in keys and keys[PERSON_KEY][0] != LDAP_PROVIDER else ""
+        if issuer and key.startswith("jwt:"):
             # This name omits the issuer, and another account can register an issuer that claims anything.
             if self._acted.account_id not in ("", keys[PROVIDER_KEY][0].split(":")[4]):
                 raise UnknownClaim
-            wanted = (keys[PERSON_KEY][0] + key.removeprefix("jwt")).lower()
-            key = next((name for name in (*keys, *omitted) if name.lower() == wanted), key)
-        if key in omitted:
+            wanted = canonical_key(issuer + key.removeprefix("jwt"))
+            key = next((name for name in (*keys, *omitted) if name.lower() == wanted.lower()), wanted)
+        # A person can keep a claim out of a token by requesting fewer scopes.
+        if key in omitted or (issuer and key not in keys and personal_claim(key, canonical_key(f"{issuer}:"))):
             raise UnknownClaim
         return keys.get(key, _WITHOUT_SESSION.get(key))
 

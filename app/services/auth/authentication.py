@@ -114,7 +114,8 @@ class CredentialStore:
         if cached is None:
             caller = caller_of_session(state, session)
             if caller is None:
-                raise S3Error("InvalidToken", reason="the session's user or role was deleted or disabled")
+                text = "The session has ended, because its user or role was removed, disabled or lost access."
+                raise S3Error("InvalidToken", text, reason="the session's user or role was deleted or disabled")
             cached = self._add_to_cache(token, _CachedCaller(caller, None))
         return Credential(cached.caller, session.secret)
 

@@ -67,7 +67,13 @@ def _less_restricted(newer: Account | None, restored: Account) -> Iterator[str]:
         ):
             yield name
     for name, provider in restored.oidc_providers.items():
-        if name not in newer.oidc_providers or set(provider.client_ids) - set(newer.oidc_providers[name].client_ids):
+        kept = newer.oidc_providers.get(name)
+        if (
+            kept is None
+            or set(provider.client_ids) - set(kept.client_ids)
+            or set(provider.sign_in.optional_claims) - set(kept.sign_in.optional_claims)
+            or provider.sign_in.subject_claim != kept.sign_in.subject_claim
+        ):
             yield name
 
 

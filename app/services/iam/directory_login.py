@@ -1,5 +1,8 @@
 """Issues credentials to the users of an LDAP directory."""
 
+from collections.abc import Callable
+from contextlib import ExitStack
+from functools import cache
 from typing import Final, NamedTuple
 
 from app.core import limits
@@ -13,6 +16,7 @@ from app.core.policy.document import Principal
 from app.ports.identity import DirectoryUser, IncompleteEntry, UserDirectory
 from app.services.auth.authentication import LoginThrottle
 from app.services.context import RequestContext
+from app.services.iam.directory_names import DirectoryNames, NamedDn, Restricting, dn_lookup, former_dns
 from app.services.iam.external_users import ExternalUsers, is_role_arn, local_name, refuse_disabled, user_grant
 from app.services.iam.sts import (
     IssuedCredentials,
@@ -37,7 +41,13 @@ class DirectoryRole(NamedTuple):
     role_arn: str
 
 
-def directory_identity(entry: DirectoryUser, account: Account, asked_ms: int) -> ExternalIdentity:
+def directory_identity(
+    entry: DirectoryUser,
+    account: Account,
+    asked_ms: int,
+    restricting: Callable[[], Restricting],
+    exists: Callable[[NamedDn], bool],
+) -> ExternalIdentity:
     """The directory's statement. It is newer than that in `account`, whatever the clocks of the nodes show.
 
     Raises IncompleteEntry if the person's groups have vanished with all others, because a policy may deny one of them.
@@ -49,6 +59,7 @@ def directory_identity(entry: DirectoryUser, account: Account, asked_ms: int) ->
         raise IncompleteEntry(
             "the directory shows no group at all; check ldap_group_base and the rights of ldap_bind_dn"
         )
+    claims |= former_dns(entry, known.external.claims if known else {}, restricting, exists)
     stated_ms = max(asked_ms, known.external.stated_ms + 1) if known else asked_ms
     return ExternalIdentity(*person, {name: values for name, values in claims.items() if values}, stated_ms=stated_ms)
 
@@ -72,12 +83,18 @@ class DirectoryLogin:
         directory: UserDirectory | None,
         roles: tuple[DirectoryRole, ...],
         throttle: LoginThrottle,
+        names: DirectoryNames,
     ) -> None:
+        self._names = names
         self._users = users
         self._session_issuer = session_issuer
         self._directory = directory
         self._roles = roles
         self._throttle = throttle
+
+    @property
+    def is_configured(self) -> bool:
+        return self._directory is not None
 
     def sign_in(
         self, call: RequestContext, username: str, password: str, options: SessionOptions, role_arn: str = ""
@@ -86,8 +103,10 @@ class DirectoryLogin:
         first mapped role. Other roles in `role_arn` are ignored, because SDKs require a value."""
         call.stages.person = Person(LDAP_PROVIDER, "", username[: limits.LDAP_NAME_CHARS_MAX])
         entry = self._authenticate(call.facts.remote, username, password)
+        if refusal := entry.refusal(call.now_ms):
+            raise S3Error("AccessDenied", f"The sign-in is refused: {refusal}.")
         account = self._users.account_of("" if is_role_arn(role_arn) else role_arn)
-        identity = directory_identity(entry, account, call.now_ms)
+        identity = self._identity(entry, account, call.now_ms)
         call.stages.person = identity.person
         roles = mapped_roles(self._roles, entry)
         if role_arn in roles:
@@ -99,13 +118,21 @@ class DirectoryLogin:
             raise S3Error("AccessDenied", _FAILED, reason="no group or role is mapped to the user")
         return self._assume_role(call, identity, roles[0], options)
 
+    def _identity(self, entry: DirectoryUser, account: Account, now_ms: int) -> ExternalIdentity:
+        """Most sign-ins look up no DN, and need no further connection."""
+        directory = self._directory
+        assert directory is not None
+        with ExitStack() as connections:
+            lookup = cache(lambda: dn_lookup(connections.enter_context(directory.searching())))
+            return directory_identity(entry, account, now_ms, cache(self._names.restricting), lambda dn: lookup()(dn))
+
     def _assume_role(
         self, call: RequestContext, identity: ExternalIdentity, role_arn: str, options: SessionOptions
     ) -> IssuedCredentials:
         keys, name = identity.condition_keys(""), local_name(identity.person)
         principal = Principal("web-identity", "", "", name=LDAP_PROVIDER, keys=keys)
         account, role = find_role(self._users.cluster, call, principal, LDAP_ACTION, role_arn)
-        refuse_disabled(self._users.cluster.state(), account, identity.person)
+        refuse_disabled(self._users.cluster.state(), account, identity)
         check_trust(call, principal, LDAP_ACTION, RoleAssumption(account, role, name))
         seconds = seconds_of(options.seconds, limits.ROLE_SESSION_SECONDS, role.session_seconds_max)
         grant = SessionGrant(LDAP, party_of_role(account, role), (), name, seconds, keys)

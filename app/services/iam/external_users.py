@@ -14,7 +14,7 @@ from app.core.cluster.commands import PutExternalUser
 from app.core.cluster.identity_names import digest
 from app.core.cluster.people import EXTERNAL_PATH, ExternalIdentity, Person
 from app.core.cluster.sessions import USER, Party
-from app.core.cluster.state import EXTERNAL_USERS, find_user, is_person_disabled, why_not_admitted
+from app.core.cluster.state import EXTERNAL_USERS, find_user, is_identity_disabled, why_not_admitted
 from app.core.errors import S3Error, Unavailable
 from app.core.policy.document import ACCOUNT_ARN
 from app.services.context import CommandSubmitter
@@ -41,10 +41,10 @@ def _distinct_name(person: Person) -> str:
     return (_NOT_IN_NAMES.sub("-", person.name).strip("-") or "user")[: _NAME_CHARS_MAX - len(suffix)] + suffix
 
 
-def refuse_disabled(state: ClusterState, account: Account, person: Person) -> None:
+def refuse_disabled(state: ClusterState, account: Account, identity: ExternalIdentity) -> None:
     """Raises AccessDenied."""
-    if is_person_disabled(state, account, person):
-        raise S3Error("AccessDenied", f"The user {person.name} is disabled. Ask an administrator to enable it.")
+    if is_identity_disabled(state, account, identity):
+        raise S3Error("AccessDenied", f"The user {identity.name} is disabled. Ask an administrator to enable it.")
 
 
 def user_grant(kind: str, account: Account, user: User, options: SessionOptions) -> SessionGrant:
@@ -71,7 +71,11 @@ class ExternalUsers:
         return account
 
     def admit(self, account: Account, identity: ExternalIdentity) -> User | None:
-        """The user of a verified person; None if no group admits the person. Raises AccessDenied for a disabled one."""
+        """The user of a verified person; None if no group admits the person. Raises AccessDenied for a disabled one.
+
+        The statement must be complete. It is stored even if no group admits the person any more, which ends their keys.
+        """
+        refuse_disabled(self.cluster.state(), account, identity)
         key = identity.person.key
         user = find_user(account, key)
         if user is not None:
@@ -84,7 +88,7 @@ class ExternalUsers:
         user = find_user(account, key)
         if user is None or _is_news(identity, user.external):
             raise Unavailable("this node has not yet received the user from the managers")
-        refuse_disabled(self.cluster.state(), account, identity.person)
+        refuse_disabled(self.cluster.state(), account, identity)
         return None if why_not_admitted(account, user.external) else user
 
     def update(self, account: Account, user: User, identity: ExternalIdentity) -> bool:

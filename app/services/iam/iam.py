@@ -53,22 +53,38 @@ from app.core.cluster import (
     apply,
     entity_arn,
 )
-from app.core.cluster.commands import ChangeExternalMembers, SeedAccount, SeedEntity, SeedKey, SetGroupDisabled
-from app.core.cluster.people import NOT_EXTERNAL, ExternalIdentity, member_rule
-from app.core.cluster.state import ENTITY_FIELDS, EXTERNAL_USERS, MINIO_IDENTITIES, NO_LIMITS, SCOPE_ACCOUNT, Scope
+from app.core.cluster.commands import (
+    ChangeExternalMembers,
+    SeedAccount,
+    SeedEntity,
+    SeedKey,
+    SetGroupDisabled,
+    SetSignInRules,
+)
+from app.core.cluster.people import DEFAULT_RULES, NOT_EXTERNAL, ExternalIdentity, SignInRules, member_rule
+from app.core.cluster.state import (
+    ENTITY_FIELDS,
+    EXTERNAL_USERS,
+    MINIO_IDENTITIES,
+    NO_LIMITS,
+    SCOPE_ACCOUNT,
+    SIGN_IN_RULES,
+    Scope,
+)
 from app.core.errors import CommandRefused, S3Error
 from app.core.policy import document as policy_document
 from app.ports.metadata import MetadataStore
 from app.services.auth.principals import PrincipalTranslator
 from app.services.context import CommandSubmitter, ValueRule, value_rules
-from app.services.iam.names import NAME_RULES, check_member_rules, check_person, check_tags
+from app.services.iam.names import NAME_RULES, check_member_rules, check_person, check_sign_in_rules, check_tags
 
 
 @dataclass(frozen=True, slots=True)
 class EntityFields:
     """The fields of a new user, group, role, managed policy or OIDC provider, as far as its kind has them.
     `document`: the text of a managed policy, or a role's trust policy. `boundary`: ARN of a managed policy.
-    `client_ids`, `thumbprints`: of an OIDC provider. `external`: of a group. `provider`, `subject`: of a person."""
+    `client_ids`, `thumbprints`, `sign_in`: of an OIDC provider. `external`: of a group. `provider`, `subject`: of a
+    person."""
 
     path: str = "/"
     tags: Mapping[str, str] = field(default_factory=dict)
@@ -81,6 +97,7 @@ class EntityFields:
     external: tuple[str, ...] = ()
     provider: str = ""
     subject: str = ""
+    sign_in: SignInRules = DEFAULT_RULES
 
 
 class Iam:
@@ -182,7 +199,11 @@ class Iam:
 
     def _oidc_provider(self, name: str, fields: EntityFields) -> OidcProvider:
         _check_oidc(fields.client_ids, fields.thumbprints)
-        return OidcProvider(name, self._commands.now_ms(), fields.client_ids, fields.thumbprints, fields.tags)
+        if fields.sign_in != DEFAULT_RULES:
+            self._require_formats(SIGN_IN_RULES)
+            check_sign_in_rules(fields.sign_in, fields.client_ids)
+        now_ms = self._commands.now_ms()
+        return OidcProvider(name, now_ms, fields.client_ids, fields.thumbprints, fields.tags, sign_in=fields.sign_in)
 
     def _policy(self, name: str, fields: EntityFields) -> ManagedPolicy:
         now_ms = self._commands.now_ms()
@@ -259,6 +280,19 @@ class Iam:
         """Replace the audiences and thumbprints of an OIDC provider."""
         _check_oidc(client_ids, thumbprints)
         self._commands.submit(lambda command_id: SetOidcTrust(command_id, who, client_ids, thumbprints))
+
+    def change_provider(
+        self, who: Who, client_ids: tuple[str, ...], thumbprints: tuple[str, ...], rules: SignInRules
+    ) -> None:
+        """Replace the audiences, thumbprints and rules of an OIDC provider. Nothing changes if any is invalid."""
+        provider = self.find(who)
+        assert isinstance(provider, OidcProvider)
+        if rules != provider.sign_in:
+            self._require_formats(SIGN_IN_RULES)
+            check_sign_in_rules(rules, client_ids)
+        self.set_oidc_trust(who, client_ids, thumbprints)
+        if rules != provider.sign_in:
+            self._commands.submit(lambda command_id: SetSignInRules(command_id, who, rules))
 
     def rename(self, who: Who, name: str, path: str) -> None:
         """Change the name and path of a user or group. Keys, policies and the unique id stay. Raises

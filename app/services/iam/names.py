@@ -11,7 +11,7 @@ from typing import Final
 
 from app.core import limits
 from app.core.cluster import Account
-from app.core.cluster.people import member_rule
+from app.core.cluster.people import SignInRules, member_rule
 from app.core.errors import CommandRefused
 from app.core.policy.claims import LDAP_KEYS, LDAP_PROVIDER, SIGN_IN_CLAIMS, TOKEN_CLAIMS
 from app.core.policy.conditions import canonical_key
@@ -45,6 +45,8 @@ NAME_RULES: Final[Mapping[str, ValueRule]] = value_rules(
     description=(rf"[{_LATIN1_CHARS}]{{0,1000}}", "up to 1000 printable characters of Latin-1"),
     policy_description=(r"[^\x00-\x08\x0b\x0c\x0e-\x1f\x7f\ud800-\udfff\ufffe\uffff]{0,1000}", "up to 1000 characters"),
     client_id=(r"[^\x00-\x1f\x7f]{1,255}", "1..255 characters without control characters"),
+    claim=(r"[^\s\x00-\x1f\x7f\ud800-\udfff]{1,256}", "1..256 characters without spaces"),
+    scopes=(r"[\x20\x21\x23-\x5b\x5d-\x7e]{1,1024}", "up to 1024 printable characters, separated by spaces"),
     subject=(r"[^\x00-\x1f\x7f\ud800-\udfff]{1,1024}", "1..1024 characters without control characters"),
     thumbprint=(r"[0-9A-Za-z]{40}", "40 hex digits"),
     role_session_name=(rf"[{_WORD_CHARS}+=,.@-]{{2,64}}", f"2..64 {_NAME_TEXT}"),
@@ -80,6 +82,23 @@ def check_person(account: Account, provider: str, subject: str) -> None:
         raise CommandRefused(
             "InvalidInput", "The provider must be ldap or the name of an OIDC provider of the account."
         )
+
+
+def check_sign_in_rules(rules: SignInRules, client_ids: Sequence[str]) -> None:
+    """Raises CommandRefused for rules with which a sign-in cannot work."""
+    if len(rules.optional_claims) > limits.OIDC_OPTIONAL_CLAIMS_MAX:
+        raise CommandRefused("LimitExceeded", f"A provider can have {limits.OIDC_OPTIONAL_CLAIMS_MAX} optional claims.")
+    for claim in (*rules.optional_claims, *filter(None, [rules.subject_claim])):
+        if NAME_RULES["claim"].check("a claim", claim) in SIGN_IN_CLAIMS | TOKEN_CLAIMS:
+            raise CommandRefused("InvalidInput", f"The claim {claim} describes a token, not a person.")
+    if rules.login_scopes and "openid" not in NAME_RULES["scopes"].check("the scopes", rules.login_scopes).split():
+        raise CommandRefused("InvalidInput", "The login scopes must include openid, and be separated by spaces.")
+    if rules.login_client_id and rules.login_client_id not in client_ids:
+        raise CommandRefused("InvalidInput", "The login client must be one of the provider's client IDs.")
+    if rules.login_client_secret:
+        NAME_RULES["client_id"].check("the login client's secret", rules.login_client_secret)
+        if not rules.login_client_id:
+            raise CommandRefused("InvalidInput", "A login client secret requires a login client ID.")
 
 
 def check_member_rules(account: Account, rules: Sequence[str]) -> None:

@@ -3,6 +3,7 @@
 import math
 from collections.abc import Callable, Iterator
 from functools import lru_cache
+from itertools import chain
 from typing import Final
 
 import gevent
@@ -36,26 +37,33 @@ class PolicyReview:
         if self._gate.is_idle(self._now_ms()) and state.version == self._version:
             return
         issuers = frozenset(name for account in state.accounts.values() for name in account.oidc_providers)
-        lines = [f"{name}, {found}" for name, text in self._policies(state) if (found := _first_finding(text, issuers))]
+        policies = chain(account_policies(state), bucket_policies(self._store))
+        lines = [f"{name}, {found}" for name, text in policies if (found := _first_finding(text, issuers))]
         message = f"policies with keys that never have a value: {len(lines)}; {'; '.join(lines[:_SHOWN_MAX])}"
         self.conditions = [codes.POLICY_KEY_ABSENT(message)] if lines else []
         self._version = state.version
         self._gate.rest(math.inf)
 
-    def _policies(self, state: ClusterState) -> Iterator[tuple[str, str]]:
-        for account in state.accounts.values():
-            yield from ((entity_arn(account.account_id, each), each.text) for each in account.policies.values())
-            yield from ((entity_arn(account.account_id, each), each.trust) for each in account.roles.values())
-            holders: list[User | Group | Role] = [
-                *account.users.values(),
-                *account.groups.values(),
-                *account.roles.values(),
-            ]
-            for holder in holders:
-                for name, text in holder.inline.items():
-                    yield f"policy {name} of {entity_arn(account.account_id, holder)}", text
-        for bucket in configured_buckets(self._store, POLICY_CONFIG):
-            yield f"bucket {bucket.name}", bucket.configs[POLICY_CONFIG].decode("utf-8", "replace")
+
+def account_policies(state: ClusterState) -> Iterator[tuple[str, str]]:
+    """The place and text of each policy in the control state."""
+    for account in state.accounts.values():
+        yield from ((entity_arn(account.account_id, each), each.text) for each in account.policies.values())
+        yield from ((entity_arn(account.account_id, each), each.trust) for each in account.roles.values())
+        holders: list[User | Group | Role] = [
+            *account.users.values(),
+            *account.groups.values(),
+            *account.roles.values(),
+        ]
+        for holder in holders:
+            for name, text in holder.inline.items():
+                yield f"policy {name} of {entity_arn(account.account_id, holder)}", text
+
+
+def bucket_policies(store: MetadataStore) -> Iterator[tuple[str, str]]:
+    """The place and text of each bucket policy. Raises StoreError."""
+    for bucket in configured_buckets(store, POLICY_CONFIG):
+        yield f"bucket {bucket.name}", bucket.configs[POLICY_CONFIG].decode("utf-8", "replace")
 
 
 @lru_cache(DOCUMENTS_PARSED_MAX)

@@ -6,21 +6,15 @@ from typing import Final, NamedTuple
 
 from app.core import limits
 from app.core.cluster import Account, OidcProvider
-from app.core.cluster.people import ExternalIdentity, Person, claim_keys
+from app.core.cluster.people import Person
 from app.core.cluster.sessions import (
-    OIDC_PROVIDER,
     WEB_IDENTITY,
-    Party,
 )
 from app.core.errors import CommandRefused, S3Error
 from app.core.policy.claims import (
-    OMITTED_KEY,
     PROVIDER_KEY,
     SIGN_IN_CLAIMS,
     TOKEN_CLAIMS,
-    Claims,
-    token_claims,
-    withheld_claims,
 )
 from app.core.policy.conditions import canonical_key
 from app.core.policy.document import Principal
@@ -40,10 +34,9 @@ from app.services.iam.sts import (
     party_of_role,
     seconds_of,
 )
+from app.services.iam.token_identity import NAME_CHARS_MAX, Tokens, VerifiedToken, verify_token, why_incomplete
 
 WEB_ACTION: Final = "sts:AssumeRoleWithWebIdentity"
-_NAME_CLAIMS: Final = ("preferred_username", "email", "sub")
-_NAME_CHARS_MAX: Final = 256
 _TAGS_CLAIM: Final = "https://aws.amazon.com/tags"
 _SOURCE_CLAIM: Final = "https://aws.amazon.com/source_identity"
 _ROLES_CLAIM: Final = "https://aws.amazon.com/roles"
@@ -64,49 +57,9 @@ class WebIdentityCredentials(NamedTuple):
     provider: str
 
 
-class VerifiedToken(NamedTuple):
-    """A valid token. `origin`: its provider. `keys`: all claims as condition keys. `identity`: the lasting ones."""
-
-    origin: Party
-    claims: Mapping[str, object]
-    keys: Claims
-    identity: ExternalIdentity
-
-    def keys_of(self, names: frozenset[str]) -> dict[str, tuple[str, ...]]:
-        """The condition keys of some claims."""
-        wanted = claim_keys(self.origin.name, dict.fromkeys(names, ()))
-        return {key: values for key, values in self.keys.items() if key in wanted}
-
-    @property
-    def incompleteness(self) -> str:
-        """Why the person's groups cannot be determined, or ""."""
-        names = ", ".join(withheld_claims(self.claims))
-        return (
-            names and f"The issuer left {names} out of the token. Configure it to send only the groups that ZapFS uses."
-        )
-
-    def response(self, issued: IssuedCredentials) -> WebIdentityCredentials:
-        audience = self.keys.get(canonical_key(f"{self.origin.name}:aud"), ("",))[0]
-        return WebIdentityCredentials(issued, str(self.claims["sub"]), audience, str(self.claims["iss"]))
-
-
-def verify_token(issuers: OidcTokenVerifier, account: Account, token: str, policy_claim: str) -> VerifiedToken:
-    """Raises IdentityRefused unless the token is valid for one of the account's providers."""
-    issuer = issuers.issuer_of(token)
-    provider = find_provider(account, issuer)
-    claims = issuers.claims(token, issuer, provider.client_ids)
-    texts = token_claims(claims)
-    name = next(texts[claim][0] for claim in _NAME_CLAIMS if claim in texts)[:_NAME_CHARS_MAX]
-    lasting = {claim: tuple(sorted(texts[claim])) for claim in sorted(texts.keys() - SIGN_IN_CLAIMS - TOKEN_CLAIMS)}
-    named = texts.get(policy_claim, ()) if policy_claim and account.root else ()
-    policies = tuple(sorted({policy.strip() for value in named for policy in value.split(",")}))
-    issued_ms = int(float(texts["iat"][0]) * 1000)
-    identity = ExternalIdentity(provider.name, texts["sub"][0], name, lasting, policies, issued_ms)
-    keys = claim_keys(provider.name, texts) | identity.condition_keys(account.account_id)
-    if withheld := withheld_claims(claims):
-        keys[OMITTED_KEY] = tuple(claim_keys(provider.name, dict.fromkeys(withheld, ())))
-    origin = Party(OIDC_PROVIDER, account.account_id, account.created_ms, provider.name, str(provider.created_ms))
-    return VerifiedToken(origin, claims, keys, identity)
+def _response(verified: VerifiedToken, issued: IssuedCredentials) -> WebIdentityCredentials:
+    audience = next(iter(verified.keys.get(canonical_key(f"{verified.origin.name}:aud"), ())), "")
+    return WebIdentityCredentials(issued, str(verified.claims["sub"]), audience, str(verified.claims["iss"]))
 
 
 class WebIdentityLogin:
@@ -129,40 +82,52 @@ class WebIdentityLogin:
         self._policy_claim = policy_claim
 
     def sign_in(
-        self, call: RequestContext, role_arn: str, token: str, options: SessionOptions, fallbacks: Sequence[str] = ()
+        self,
+        call: RequestContext,
+        role_arn: str,
+        tokens: Tokens,
+        options: SessionOptions,
+        fallbacks: Sequence[str] = (),
     ) -> WebIdentityCredentials:
         """Credentials of the role `role_arn`, or else of the person's user. If that is refused, those of the first role
         in `fallbacks` that trusts the person."""
         refusals: list[S3Error | CommandRefused] = []
         for arn in dict.fromkeys((role_arn, *fallbacks)):
             try:
-                return (self._assume_role if is_role_arn(arn) else self._as_user)(call, arn, token, options)
+                return (self._assume_role if is_role_arn(arn) else self._as_user)(call, arn, tokens, options)
             except (S3Error, CommandRefused) as refused:
                 if refused.code not in ("AccessDenied", "InvalidIdentityToken"):
                     raise
                 refusals.append(refused)
         raise next((refused for refused in refusals if refused.code == "AccessDenied"), refusals[-1])
 
-    def _verify(self, call: RequestContext, account: Account, token: str) -> VerifiedToken:
+    def offered_providers(self, arn: str) -> list[OidcProvider]:
+        """The providers that have a client for `zapfs login`, in the account of a role or in that of a sign-in."""
+        account_id = "".join(arn.split(":")[4:5])
+        account = self._users.account_of(arn and f"arn:aws:iam::{account_id}:root")
+        providers = (provider for _, provider in sorted(account.oidc_providers.items()))
+        return [provider for provider in providers if provider.sign_in.login_client_id in provider.client_ids]
+
+    def _verify(self, call: RequestContext, account: Account, tokens: Tokens) -> VerifiedToken:
         try:
             if call.stages.person is None:
                 call.stages.person = Person(
-                    self._issuers().issuer_of(token).partition("://")[2][:_NAME_CHARS_MAX], "", ""
+                    self._issuers().issuer_of(tokens.identity).partition("://")[2][:NAME_CHARS_MAX], "", ""
                 )
-            verified = verify_token(self._issuers(), account, token, self._policy_claim)
+            verified = verify_token(self._issuers(), account, tokens, self._policy_claim)
         except IdentityRefused as refused:
             raise CommandRefused(refused.code, refused.message) from None
         call.stages.person = verified.identity.person
-        refuse_disabled(self._users.cluster.state(), account, verified.identity.person)
+        refuse_disabled(self._users.cluster.state(), account, verified.identity)
         return verified
 
     def _as_user(
-        self, call: RequestContext, account_arn: str, token: str, options: SessionOptions
+        self, call: RequestContext, account_arn: str, tokens: Tokens, options: SessionOptions
     ) -> WebIdentityCredentials:
         account = self._users.account_of(account_arn)
-        verified = self._verify(call, account, token)
-        if verified.incompleteness:
-            raise S3Error("AccessDenied", verified.incompleteness)
+        verified = self._verify(call, account, tokens)
+        if problem := why_incomplete(account, verified, self._policy_claim):
+            raise S3Error("AccessDenied", problem)
         user = self._users.admit(account, verified.identity)
         if user is None:
             text = f"{verified.identity.name} is not a member of any group that has access. Ask an administrator."
@@ -170,22 +135,23 @@ class WebIdentityLogin:
         grant = user_grant(WEB_IDENTITY, account, user, options)
         seconds = min(grant.seconds, _seconds_of(verified.claims))
         grant = grant._replace(chain=(verified.origin,), seconds=seconds, keys=verified.keys_of(SIGN_IN_CLAIMS))
-        return verified.response(self._session_issuer.issue(account, grant, options.policy, options.policy_arns))
+        return _response(verified, self._session_issuer.issue(account, grant, options.policy, options.policy_arns))
 
     def _assume_role(
-        self, call: RequestContext, role_arn: str, token: str, options: SessionOptions
+        self, call: RequestContext, role_arn: str, tokens: Tokens, options: SessionOptions
     ) -> WebIdentityCredentials:
         """Claims may restrict the role and the duration, and set the session's name, tags and source identity."""
         if options.name:
             check_names(options, "role_session_name")
         account, role = find_role(self._users.cluster, call, Principal("web-identity", "", ""), WEB_ACTION, role_arn)
-        verified = self._verify(call, account, token)
+        verified = self._verify(call, account, tokens)
+        call.stages.person = verified.role_person
         claims = verified.claims
         keys = {**verified.keys, **_check_roles_claim(claims, role_arn)}
         tags, transitive = _tags_of(claims)
         source = claims.get(_SOURCE_CLAIM)
         source_identity = source if isinstance(source, str) else ""
-        name = _name_of(claims, options.name) or local_name(verified.identity.person)
+        name = _name_of(claims, options.name) or local_name(verified.role_person)
         check_names(SessionOptions(name, source_identity=source_identity), "role_session_name")
         principal = Principal("web-identity", "", "", name=keys[PROVIDER_KEY][0], keys=keys)
         check_trust(call, principal, WEB_ACTION, RoleAssumption(account, role, name, tags, transitive, source_identity))
@@ -201,19 +167,7 @@ class WebIdentityLogin:
             source_identity,
         )
         issued = self._session_issuer.issue(account, grant, options.policy, options.policy_arns, tags, transitive)
-        return verified.response(issued)
-
-
-def find_provider(account: Account, issuer: str) -> OidcProvider:
-    """The account's OIDC provider for an issuer's URL. A slash at the end is ignored, because earlier releases
-    removed it when they stored the URL. Raises IdentityRefused."""
-    name = issuer.partition("://")[2]
-    other = name[:-1] if name.endswith("/") else f"{name}/"
-    provider = account.oidc_providers.get(name) or account.oidc_providers.get(other)
-    if provider is None:
-        text = f"No OpenIDConnect provider found in your account for {issuer[:200]}"
-        raise IdentityRefused("InvalidIdentityToken", text, "add it with `zapfs admin oidc-provider create`")
-    return provider
+        return _response(verified, issued)
 
 
 def _tags_of(claims: Mapping[str, object]) -> tuple[dict[str, str], tuple[str, ...]]:

@@ -21,6 +21,7 @@ from app.services.context import (
     RequestFacts,
     RequestTrace,
 )
+from app.services.iam.directory_names import DirectoryNames
 from app.services.iam.external_users import ExternalUsers
 from app.services.iam.sts import SecurityTokenService, SessionIssuer, SessionOptions
 
@@ -77,6 +78,8 @@ class Identities:
         self.issuing = SessionIssuer(self, self.tokens.seal, sources, made)
         self.commands = CommandSubmitter(self, sources, made)
         self.users = ExternalUsers(self.commands)
+        self.bucket_policies = {}
+        self.names = DirectoryNames(self.state, self.bucket_policies.items)
         self.sessions = SecurityTokenService(self, self.issuing)
 
     # --- Cluster

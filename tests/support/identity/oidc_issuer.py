@@ -4,6 +4,7 @@ Knows OIDC's documents. Must not know ZapFS. Its keys are made once for all test
 """
 
 import json
+import ssl
 import threading
 import time
 from base64 import b64encode, urlsafe_b64encode
@@ -45,20 +46,23 @@ def public(key, key_id, **more):
 class Issuer:
     """A context: serves while it is entered. `keys`: JWKs shown; `asked`: paths asked for; `documents`: path ->
     (status, headers, body) that come before its own. `person`: claims of whoever signs in; `secret`: of the client
-    "app". `codes`: code -> the query of the sign-in."""
+    "app". `codes`: code -> the query of the sign-in. `certificate`: the files of one and its key, for HTTPS."""
 
-    def __init__(self):
+    def __init__(self, certificate=None):
         self.keys = [public(rsa_key(), "one")]
         self.asked = []
         self.documents = {}
         self.person = {"sub": "ann"}
         self.secret = "the client's secret"
         self.codes = {}
+        self.authorization = ""  # of the last GET
+        self._scheme = "https" if certificate else "http"
         issuer = self
 
         class Handler(BaseHTTPRequestHandler):
             def do_GET(self):
                 issuer.asked.append(self.path)
+                issuer.authorization = self.headers.get("Authorization", "")
                 self.say(*issuer.answer(self.path))
 
             def do_POST(self):
@@ -79,6 +83,10 @@ class Issuer:
 
         self._server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         self._server.daemon_threads = True
+        if certificate:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            context.load_cert_chain(*certificate)
+            self._server.socket = context.wrap_socket(self._server.socket, server_side=True)
         self._thread = threading.Thread(target=self._server.serve_forever, args=(0.02,), daemon=True)
 
     def __enter__(self):
@@ -96,7 +104,7 @@ class Issuer:
 
     @property
     def url(self):
-        return f"http://{self.name}"
+        return f"{self._scheme}://{self.name}"
 
     def answer(self, path):
         if path in self.documents:
@@ -140,3 +148,42 @@ class Issuer:
         return jwt.encode(
             self.claims(**changes), key or rsa_key(), algorithm, headers={"kid": key_id} if key_id else {}
         )
+
+
+class DeviceIssuer(Issuer):
+    """Also has the device flow, which `person` confirms at once, and UserInfo.
+
+    `configuration`: further members of it. `info`: the claims of UserInfo. `device_secret`: required of the device
+    client if set. `address_name`: of the member with the address to open. `forms`: the requests of device clients.
+    """
+
+    def __init__(self, certificate=None):
+        super().__init__(certificate)
+        self.configuration = {}
+        self.info = {}
+        self.device_secret = None
+        self.address_name = "verification_uri"
+        self.forms = []
+
+    def answer(self, path):
+        if path == f"{PATH}/userinfo":
+            return (
+                (200, {}, json.dumps(self.info).encode()) if self.authorization == "Bearer access" else (401, {}, b"")
+            )
+        status, headers, body = super().answer(path)
+        if path == f"{PATH}/.well-known/openid-configuration":
+            own = {"device_authorization_endpoint": f"{self.url}/device", "userinfo_endpoint": f"{self.url}/userinfo"}
+            body = json.dumps(json.loads(body) | own | self.configuration).encode()
+        return status, headers, body
+
+    def exchange(self, form, authorization):
+        if "code" in form:
+            status, response = super().exchange(form, authorization)
+            return status, response | {"access_token": "access"}
+        self.forms.append(form)
+        if "grant_type" not in form:
+            return 200, {"device_code": form["scope"], "user_code": "user", self.address_name: self.url, "interval": 0}
+        if form.get("client_secret") != self.device_secret:
+            return 401, {"error": "invalid_client"}
+        renewal = {"refresh_token": "refresh"} if "offline_access" in form.get("device_code", "") else {}
+        return 200, {"id_token": self.token(aud=form["client_id"], **self.person), "access_token": "access", **renewal}

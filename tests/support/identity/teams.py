@@ -6,6 +6,8 @@ import subprocess
 import tomllib
 from contextlib import contextmanager
 
+import boto3
+
 from tests.support.cluster.local_cluster import running
 from tests.support.server import ROOT, Server, clean_environment
 from tests.support.shell import PROGRAMS
@@ -58,6 +60,7 @@ class Site:
 
     def __init__(self, directory, names, keys, addresses):
         self.directory, (self.endpoint, admin, gateway) = directory, addresses
+        self.keys = keys
         self.names = names | {"https://s3.example.com": self.endpoint, "https://zapfs.example.com:8060": admin}
         root = {"ZAPFS_ACCESS_KEY": keys[0], "ZAPFS_SECRET_KEY": keys[1]}
         self.operator = Terminal(directory / "operator", self.names, ZAPFS_ENDPOINT=admin, **root)
@@ -75,6 +78,10 @@ class Site:
         (terminal.home / ".aws").mkdir()
         (terminal.home / ".aws/config").write_text(with_names(BLOCKS["aws-config"], self.names))
         return terminal
+
+    def client(self, access_key, secret_key):
+        keys = {"aws_access_key_id": access_key, "aws_secret_access_key": secret_key}
+        return boto3.client("s3", "us-east-1", endpoint_url=self.endpoint, **keys)
 
     def audit(self):
         lines = (self.directory / "audit.jsonl").read_text().split("\n")[:-1]

@@ -14,6 +14,7 @@ from app.services.auth.authorization import evaluate
 from app.services.context import ANONYMOUS_CALLER
 from app.services.iam.directory_check import DirectoryCheck
 from app.services.iam.directory_login import DirectoryLogin, DirectoryRole
+from app.services.iam.directory_names import DirectoryNames
 from app.services.iam.sign_in_trial import SignInTest
 from app.services.iam.sts import SessionOptions
 from tests.support.identity.identities import GET, ROLE_ARN, TEAM, Identities, allow, refused, text, trust
@@ -49,11 +50,13 @@ class Office(Identities):
 
     def sign_in(self, name, role=ACCOUNT, typed="", **changes):
         roles = (DirectoryRole(STAFF_AS_TYPED, ROLE_ARN),)
-        login = DirectoryLogin(self.users, self.issuing, self.directory(**changes), roles, LoginThrottle(int))
+        login = DirectoryLogin(
+            self.users, self.issuing, self.directory(**changes), roles, LoginThrottle(int), self.names
+        )
         return login.sign_in(self.call_of(ANONYMOUS_CALLER), typed or name, password_of(name), SessionOptions(), role)
 
     def check(self, **changes):
-        check = DirectoryCheck(self.users, self.directory(**changes), lambda: self.now_ms, lambda *_: None)
+        check = DirectoryCheck(self.users, self.directory(**changes), lambda: self.now_ms, lambda *_: None, self.names)
         check.run()
         return " ".join(condition.message for condition in check.conditions)
 
@@ -150,7 +153,7 @@ def test_fault_of_the_directory_is_named_and_removes_no_user(office, fault, caus
         office.slapd.stop()
     assert cause in office.check(**fault)
     assert office.can_read(issued)
-    test = SignInTest(office, office.directory(**fault), (), None, "")
+    test = SignInTest(office, office.directory(**fault), (), None, "", office.names)
     assert cause in test.of_ldap_user(office.call("AKIAROOT"), office.now.accounts["team"], "ann").problem
 
 
@@ -189,10 +192,72 @@ def test_directory_without_any_group_changes_no_membership(office):
     assert "no group at all" in office.check()
     with pytest.raises(Unavailable, match="no group at all"):
         office.sign_in("carl")
-    test = SignInTest(office, office.directory(), (), None, "")
+    test = SignInTest(office, office.directory(), (), None, "", office.names)
     assert "no group at all" in test.of_ldap_user(office.call("AKIAROOT"), state.accounts["team"], "carl").problem
     assert office.now is state
     with office.slapd.managing() as manager:
         manager.add(group_dn("staff"), "posixGroup", {"gidNumber": 1})  # it has no members
     assert office.check() == ""
     assert refused(office.by, issued) == "InvalidToken"
+
+
+@pytest.mark.parametrize(
+    "end", [{"pwdEndTime": "20900101000000Z"}, {"objectClass": "shadowAccount", "shadowExpire": 43_830}], ids=str
+)
+def test_expired_account_loses_access(office, end):
+    with office.slapd.managing() as manager:
+        manager.modify(person_dn("ann"), {name: [(ldap3.MODIFY_ADD, [value])] for name, value in end.items()})
+    office.now_ms = 3_786_912_000_000 - 1  # the last moment of 2089
+    issued = office.sign_in("ann")
+    office.now_ms += 1
+    assert refused(office.sign_in, "ann", ROLE_ARN) == "AccessDenied"
+    assert office.check() == ""
+    assert refused(office.by, issued) == "InvalidToken"
+
+
+def restrict_contractors(office, place, dn):
+    groups = office.now.accounts["team"].groups
+    if place == "mapping":
+        inline = {"deny": text(denial({"Null": {"aws:username": "false"}}, Resource="*"))}
+        group = Group("limited", "AGPA2", 1, inline=inline, external=(f"ldap:groups={dn}",))
+    elif place == "deny":
+        inline = {"deny": text(denial({"ForAnyValue:StringEquals": {"ldap:groups": dn}}, Resource="*"))}
+        group = replace(groups["staff"], inline={"all": allow("s3:*"), **inline})
+    else:
+        condition = {"StringNotEquals": {"ldap:groups": dn}}
+        group = replace(groups["staff"], inline={"others": allow("s3:*", Condition=condition)})
+    office.change(groups={**groups, group.name: group})
+
+
+@pytest.mark.parametrize("place", ["deny", "negated allow", "mapping"])
+def test_restriction_outlasts_the_renaming_of_its_group(office, place):
+    restrict_contractors(office, place, "CN=Contractors, OU=groups, DC=example, DC=com")
+    office.slapd.add_person("newcomer", "staff", "contractors")
+    sessions = [office.sign_in("ann"), office.sign_in("carl")]
+    assert office.check() == ""
+    with office.slapd.managing() as manager:
+        manager.modify_dn(group_dn("contractors"), "cn=agency")
+    sessions.append(office.sign_in("newcomer"))
+    for _ in range(2):
+        assert "does not have: 1; CN=Contractors" in office.check()
+        assert [office.can_read(each) for each in sessions] == [True, False, False]
+    restrict_contractors(office, place, group_dn("agency"))
+    office.slapd.leave("carl", "agency")
+    assert office.check() == ""
+    assert [office.can_read(each) for each in sessions] == [True, True, False]
+
+
+def test_missing_dns_of_bucket_policies_are_reported_and_kept_while_the_database_is_unreachable(office):
+    dns = [group_dn("contractors"), "cn=a,dc=elsewhere", f"cn=a,,{GROUPS}", f"cn=*,{GROUPS}"]
+    office.bucket_policies["bucket b"] = allow(Principal="*", Condition={"StringNotLike": {"ldap:groups": dns}})
+    assert "does not have: 2; cn=a,dc=elsewhere in bucket b" in office.check()
+    office.sign_in("carl")
+
+    def unreachable():
+        raise Unavailable("no database")
+
+    office.names = DirectoryNames(office.state, unreachable)
+    with office.slapd.managing() as manager:
+        manager.modify_dn(group_dn("contractors"), "cn=agency")
+    assert group_dn("contractors") in office.by(office.sign_in("carl")).caller.identity.keys["ldap:missing_groups"]
+    assert "no database" in office.check()

@@ -1,6 +1,5 @@
 """The manual's OIDC examples on a cluster, also while the manager is down."""
 
-import json
 import re
 import signal
 from html import unescape
@@ -11,8 +10,9 @@ import requests
 from app.cli.serve.local_cluster import ClusterSize, LocalCluster, PlanOptions, write_plan
 from app.cli.serve.role_plan import FILE_HOST, GATEWAY, MANAGER
 from tests.support.backup.backup_cluster import poll_pause
+from tests.support.certificates import Authority
 from tests.support.identity.iam_users import web_sign_in
-from tests.support.identity.oidc_issuer import PATH, Issuer
+from tests.support.identity.oidc_issuer import DeviceIssuer
 from tests.support.identity.teams import BLOCKS, Site
 from tests.support.ports import own_ports
 from tests.support.waiting import wait_until
@@ -21,26 +21,12 @@ STARTS_CLUSTER = True
 pytestmark = pytest.mark.timeout(400)
 
 
-class DeviceIssuer(Issuer):
-    """Also has the device flow, which `person` confirms at once."""
-
-    def answer(self, path):
-        status, headers, body = super().answer(path)
-        if path == f"{PATH}/.well-known/openid-configuration":
-            body = json.dumps(json.loads(body) | {"device_authorization_endpoint": f"{self.url}/device"}).encode()
-        return status, headers, body
-
-    def exchange(self, form, authorization):
-        if "code" in form:
-            return super().exchange(form, authorization)
-        if "device_code" in form:
-            return 200, {"id_token": self.token(aud=form["client_id"], **self.person)}
-        return 200, {"device_code": "device", "user_code": "user", "verification_uri": self.url, "interval": 0}
-
-
 @pytest.fixture
-def issuer():
-    with DeviceIssuer() as issuer:
+def issuer(tmp_path, monkeypatch):
+    authority = Authority(tmp_path)
+    for name in ("ZAPFS_IDENTITY_CA_FILE", "REQUESTS_CA_BUNDLE"):
+        monkeypatch.setenv(name, str(authority.path))
+    with DeviceIssuer(authority.write(tmp_path, "issuer", "127.0.0.1")) as issuer:
         issuer.person = {"sub": "id-1", "preferred_username": "ann", "groups": ["design", "sales"]}
         yield issuer
 
@@ -85,7 +71,8 @@ def test_member_of_two_groups_works_until_disabled(store, issuer, cluster):
     store.on_gateway.run(test)
 
     ann = store.terminal("ann")
-    assert ":user/external/ann " in ann.run(BLOCKS["oidc-login"])
+    login = f"{BLOCKS['oidc-login'].strip()} --ca-file {store.directory}/ca.pem"
+    assert ":user/external/ann " in ann.run(login)
     ann.run(BLOCKS["use"] + BLOCKS["own-key"] + "aws --profile work s3 rm --recursive s3://design/drafts")
     (deletion,) = wait_until(lambda: [line for line in store.audit() if "DeleteObject" in line["action"]])
     assert (deletion["person"], deletion["person_subject"]) == ("ann", "id-1")
@@ -97,5 +84,5 @@ def test_member_of_two_groups_works_until_disabled(store, issuer, cluster):
     manager = cluster.processes["manager-1"]
     manager.signal(signal.SIGKILL)
     assert manager.wait(30)
-    assert "is disabled" in ann.run(BLOCKS["oidc-login"], fails=True)
+    assert "is disabled" in ann.run(login, fails=True)
     assert web_sign_in(store, issuer.token(sub="ben", groups=["sales"]))

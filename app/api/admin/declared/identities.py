@@ -290,6 +290,10 @@ def _write_members(session: ApplySession, name: str, _: list[str], declared: Any
     session.admin("UpdateGroup", {"external": strings(declared)}, name=name)
 
 
+_PROVIDER_LISTS: Final = ("client_ids", "thumbprints", "optional_claims")
+_PROVIDER_KEYS: Final = (*_PROVIDER_LISTS, "subject_claim", "userinfo", "login_client_id", "login_scopes")
+
+
 def _provider_names(session: ApplySession) -> list[str]:
     if session.account.oidc_providers:
         session.require("ListOidcProviders")
@@ -303,15 +307,21 @@ def _ensure_provider(session: ApplySession, name: str, _: Table) -> bool:
     return is_new
 
 
-def _read_audiences(session: ApplySession, name: str) -> Table:
+def _read_provider(session: ApplySession, name: str) -> Table:
     provider = session.admin("GetOidcProvider", name=name)
-    return {key: sorted(provider[key]) for key in ("client_ids", "thumbprints")}
+    return {key: sorted(provider[key]) if key in _PROVIDER_LISTS else provider[key] for key in _PROVIDER_KEYS}
 
 
-def _write_audiences(session: ApplySession, name: str, present: Table, declared: Table) -> None:
-    wanted = {key: sorted(strings(values)) for key, values in {**present, **declared}.items()}
+def _write_provider(session: ApplySession, name: str, present: Table, declared: Table) -> None:
+    wanted = {
+        key: sorted(strings(value)) if key in _PROVIDER_LISTS else typed(value, type(present[key]))
+        for key, value in {**present, **declared}.items()
+    }
+    if declared.get("login_client_id"):
+        wanted["client_ids"] = sorted({*wanted["client_ids"], wanted["login_client_id"]})
     if wanted != present:
-        session.admin("UpdateOidcProvider", wanted, name=name)
+        changed = {key: value for key, value in wanted.items() if value != present[key] or key in _PROVIDER_LISTS}
+        session.admin("UpdateOidcProvider", changed, name=name)
 
 
 def identity_sections(unseal: Unseal) -> list[Section]:
@@ -351,9 +361,13 @@ def identity_sections(unseal: Unseal) -> list[Section]:
             Setting(("trust", "session_seconds_max"), _read_trust, _write_trust, late=True, explicit=True),
         ],
     }
-    audiences = Setting(("client_ids", "thumbprints"), _read_audiences, _write_audiences)
     return [
-        Section("oidc_provider", _provider_names, _ensure_provider, [audiences]),
+        Section(
+            "oidc_provider",
+            _provider_names,
+            _ensure_provider,
+            [Setting(_PROVIDER_KEYS, _read_provider, _write_provider)],
+        ),
         *(
             Section(word.lower(), partial(_names, word), partial(_ensure, word), each)
             for word, each in settings.items()

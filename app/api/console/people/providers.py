@@ -6,6 +6,7 @@ from typing import Any
 from app.api.console.context import ApiError, ConsoleContext
 from app.api.console.operations.forms import chosen_action, text, texts_of
 from app.api.console.people.index import iam, people_of
+from app.ports.identity import ProvenIdentity
 
 
 def show_providers(console: ConsoleContext, outcome: Mapping[str, Any] | None = None, error: str = "") -> Any:
@@ -16,9 +17,12 @@ def show_providers(console: ConsoleContext, outcome: Mapping[str, Any] | None = 
     return people.page("providers.html", providers=providers, own=own, outcome=outcome, error=error)
 
 
-def show_token_test(console: ConsoleContext, token: str) -> Any:
-    """The outcome for a token that the provider has just issued."""
-    return _test(console, {"token": token})
+def show_token_test(console: ConsoleContext, identity: ProvenIdentity) -> Any:
+    """The outcome for the tokens that the provider has just issued."""
+    providers = people_of(console).ask_all(iam("oidc-providers"))["oidc_providers"]
+    # Gateways of 0.4.0 accept only one token, and no provider has this option while they run.
+    has_userinfo = any(each.get("userinfo") for each in providers if _is_console_issuer(console, each["name"]))
+    return _test(console, {"token": f"{identity.token} {identity.access_token}" if has_userinfo else identity.token})
 
 
 def change_providers(console: ConsoleContext) -> Any:
@@ -32,7 +36,8 @@ def change_providers(console: ConsoleContext) -> Any:
             return _test(console, {"issuer": console.parts.issuer if _is_console_issuer(console, name) else name})
         if action == "add":
             wanted = {"name": text("url").rpartition("://")[2], "client_ids": text("clients").replace(",", " ").split()}
-            people.ask("POST", iam("oidc-providers"), wanted)
+            rules = {"login_client_id": text("login_client"), "optional_claims": text("optional").split()}
+            people.ask("POST", iam("oidc-providers"), wanted | {key: value for key, value in rules.items() if value})
         else:
             people.ask("DELETE", iam("oidc-providers", name))
     except ApiError as refused:

@@ -8,73 +8,27 @@ from hashlib import sha256
 import pytest
 
 from app.adapters.cluster.state_file import StateCodec
-from app.adapters.identity_providers import IssuerHttpClient, OidcIssuers
 from app.core import limits
-from app.core.cluster import Holder, Who, apply
+from app.core.cluster import Holder, Who
 from app.core.cluster.people import person_of
 from app.core.cluster.state import ServiceTerms
-from app.services.auth.authorization import AuthorizationRequest, evaluate
 from app.services.cluster.restore_harm import identity_harm
-from app.services.context import ANONYMOUS_CALLER
 from app.services.deferred.submitters import owner_of
-from app.services.iam.iam import Accounts, EntityFields, Iam
-from app.services.iam.identity_import import Sealing
+from app.services.iam.iam import Accounts, EntityFields
 from app.services.iam.minio_identities import MinioIdentities
-from app.services.iam.own_keys import OwnKeys
 from app.services.iam.sign_in_trial import SignInTest
 from app.services.iam.sts import SessionOptions
-from app.services.iam.web_login import WebIdentityLogin
-from tests.support.identity.identities import OTHER, ROLE_ARN, TEAM, Identities, allow, refused, text, trust
+from tests.support.identity.company import ACCOUNT, Company, denying, may
+from tests.support.identity.identities import OTHER, ROLE_ARN, TEAM, allow, refused, trust
 from tests.support.identity.oidc_issuer import Issuer
 
-ACCOUNT = f"arn:aws:iam::{TEAM}:root"
 DAY_MS = 86_400_000
-
-
-class Company(Identities):
-    def __init__(self, issuer):
-        super().__init__()
-        self.issuer, self.iam = issuer, Iam(self.commands)
-        self.sealing = Sealing(self.sealer.seal, self.sealer.unseal)
-        self.issuers = OidcIssuers(IssuerHttpClient(own_machine=True).get, time.monotonic, time.time, plain_http=True)
-        self.login = WebIdentityLogin(self.users, self.issuing, lambda: self.issuers, "policy")
-        self.add_provider(issuer.name, "app")
-        self.set_role(trust=trust({"Federated": f"arn:aws:iam::{TEAM}:oidc-provider/{issuer.name}"}, "sts:*"))
-        for name in ("design", "sales"):
-            self.iam.create(Who("team", "group", name), EntityFields(external=(f"{issuer.name}:groups={name}",)))
-            self.grant(allow("s3:*", f"arn:aws:s3:::{name}/*"), name, "bucket")
-
-    def submit(self, command):
-        self.now, outcome = apply(self.now, command)
-        return outcome
-
-    def grant(self, policy, group="design", name="more"):
-        self.iam.put_inline(Who("team", "group", group), name, policy)
-
-    def sign_in(self, role=ACCOUNT, options=None, fallbacks=(), **claims):
-        token = self.issuer.token(**{"sub": "id-1", "preferred_username": "ann", "groups": ["design"], **claims})
-        call = self.call_of(ANONYMOUS_CALLER)
-        return self.login.sign_in(call, role, token, options or SessionOptions(), fallbacks).issued
-
-    def keys(self, call):
-        return OwnKeys(self.commands, self.sealing, call)
 
 
 @pytest.fixture
 def company():
     with Issuer() as issuer:
         yield Company(issuer)
-
-
-def may(call, path, action="s3:GetObject", account=TEAM):
-    return evaluate(call, AuthorizationRequest(action, f"arn:aws:s3:::{path}", account)).allowed
-
-
-def denying(key, value):
-    condition = {"ForAnyValue:StringEquals": {key: value}}
-    return text(
-        {"Effect": "Deny", "Action": "s3:*", "Resource": "arn:aws:s3:::design/secret/*", "Condition": condition}
-    )
 
 
 def test_session_has_the_policies_of_all_groups_and_follows_mappings(company):
@@ -125,7 +79,7 @@ def test_claims_are_condition_keys_and_variables(company, role, prefix):
     company.set_role(inline=inline)
     for name, policy in inline.items():
         company.grant(policy, name=name)
-    ann = company.by(company.sign_in(role))
+    ann = company.by(company.sign_in(role, realm_access={"Roles": []}))
     carl = company.by(company.sign_in(role, sub="2", preferred_username="carl", realm_access={"Roles": ["contractor"]}))
     paths = ("home/ann/k", "home/carl/k", "design/secret/k")
     assert [may(ann, path) for path in paths] == [True, False, True]
@@ -179,7 +133,7 @@ def test_removal_ends_every_derived_credential(company, ending):
         "disabled": lambda: company.iam.set_disabled(Holder("team", "ann"), True),
         "disabled by the operator": lambda: company.change("root", users={"ann": replace(ann, disabled=True)}),
         "deleted": lambda: company.iam.delete(Who("team", "user", "ann")),
-        "left": lambda: refused(lambda: company.sign_in(groups=None)),
+        "left": lambda: refused(lambda: company.sign_in(groups=[])),
         "provider deleted": lambda: company.change(oidc_providers={}),
     }[ending]()
     assert {refused(company.by, each) for each in sessions} == {"InvalidToken"}
@@ -252,10 +206,13 @@ def test_renamed_user_is_found_after_a_restart(company):
 
 
 @pytest.mark.parametrize(
-    ("claims", "cause"), [({"aud": None}, "no aud claim"), ({"aud": "x"}, "['app']"), ({"iat": 2**32}, "clocks")]
+    ("claims", "cause"), [({"aud": None}, "no aud claim"), ({"aud": "x"}, "['app', 'cli']"), ({"iat": 2**32}, "clocks")]
 )
 def test_rejected_token_is_explained(company, claims, cause):
-    test, token = SignInTest(company, None, (), lambda: company.issuers, ""), company.issuer.token(**claims)
+    test, token = (
+        SignInTest(company, None, (), lambda: company.issuers, "", company.names),
+        company.issuer.token(**claims),
+    )
     assert cause in test.of_token(company.call("AKIAROOT"), company.now.accounts["team"], token).problem
 
 

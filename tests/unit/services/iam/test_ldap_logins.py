@@ -59,7 +59,9 @@ def test_an_empty_password_never_reaches_the_directory(directory, ldap):
 @pytest.mark.parametrize("name", ["*", "a*", "ann)(uid=*", "*)(|(uid=*", "\\2a", "ann\x00", "(", "ann)(cn=*))(|(uid=a"])
 def test_user_input_is_escaped_in_filter(directory, ldap, name):
     assert ldap.authenticate(name, "ann's password") is None
-    assert all("present" not in asked and "substring" not in asked for asked in directory.asked)
+    assert all(
+        "present" not in asked and "substring" not in asked for asked in directory.asked[1:]
+    )  # after the root entry
 
 
 def test_ambiguous_user_name_is_rejected(directory):
@@ -120,7 +122,7 @@ def env():
 
 def login(env, ldap, username, password, *roles, **wanted):
     given = roles or (DirectoryRole(STAFF.lower(), ROLE_ARN),)
-    logins = DirectoryLogin(env.users, env.issuing, ldap, given, LoginThrottle(lambda: env.now_ms))
+    logins = DirectoryLogin(env.users, env.issuing, ldap, given, LoginThrottle(lambda: env.now_ms), env.names)
     return logins.sign_in(env.call_of(ANONYMOUS_CALLER), username, password, SessionOptions(**wanted))
 
 
@@ -169,7 +171,7 @@ def test_login_fails_without_configured_directory(env):
 
 def test_password_guessing_is_throttled_before_reaching_directory(directory, env, ldap):
     roles = (DirectoryRole(STAFF.lower(), ROLE_ARN),)
-    logins = DirectoryLogin(env.users, env.issuing, ldap, roles, LoginThrottle(lambda: env.now_ms))
+    logins = DirectoryLogin(env.users, env.issuing, ldap, roles, LoginThrottle(lambda: env.now_ms), env.names)
 
     def code(password):
         try:

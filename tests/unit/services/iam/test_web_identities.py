@@ -14,6 +14,7 @@ from app.core.errors import CommandRefused, S3Error, Unavailable
 from app.ports.identity import IdentityRefused
 from app.services.context import ANONYMOUS_CALLER
 from app.services.iam.sts import SessionOptions
+from app.services.iam.token_identity import Tokens
 from app.services.iam.web_login import WebIdentityLogin
 from tests.support.identity.identities import ROLE_ARN, TEAM, Identities, allow, trust
 from tests.support.identity.oidc_issuer import PATH, Issuer, ec_key, edwards_key, public, rsa_key
@@ -288,7 +289,7 @@ def env(issuer):
 
 def login(env, issuers, token, name="ann", **wanted):
     logins = WebIdentityLogin(env.users, env.issuing, lambda: issuers)
-    return logins.sign_in(env.call_of(ANONYMOUS_CALLER), ROLE_ARN, token, SessionOptions(name, **wanted))
+    return logins.sign_in(env.call_of(ANONYMOUS_CALLER), ROLE_ARN, Tokens(token), SessionOptions(name, **wanted))
 
 
 def refused(env, issuers, token, **wanted):
