@@ -115,7 +115,7 @@ brokers: $(TEST) ## test events with RabbitMQ and Kafka, and keys with Vault (do
 sources: $(TEST) ## test bucket migration from Garage and SeaweedFS, and takeovers of four MinIO releases (downloads them)
 	$(BIN)/python -m pytest -n 0 tests/sources
 
-providers: needs $(TEST) ## test single sign-on with Keycloak (downloads it)
+providers: needs $(TEST) ## test single sign-on with Keycloak (downloads it) and a Samba domain controller; needs root
 	@$(BIN)/python deploy/needs.py providers
 	$(BIN)/python -m pytest -n 0 tests/providers
 

@@ -39,6 +39,10 @@ def _program(name: str) -> Callable[[], bool]:
     return lambda: shutil.which(name, path=PATH) is not None
 
 
+def _library(path: str) -> Callable[[], bool]:
+    return lambda: any(Path("/usr/lib").glob(f"*-linux-gnu*/{path}"))
+
+
 RUN: Final[Mapping[str, Callable[[], bool]]] = {
     f"{_PYTHON}-venv": lambda: find_spec("ensurepip") is not None,
 }
@@ -111,7 +115,16 @@ BROKERS: Final[Mapping[str, Callable[[], bool]]] = {
     "default-jre-headless": _program("java"),
 }
 
-PROVIDERS: Final[Mapping[str, Callable[[], bool]]] = {**BROKERS, "maven": _program("mvn")}
+PROVIDERS: Final[Mapping[str, Callable[[], bool]]] = {
+    **BROKERS,
+    "maven": _program("mvn"),
+    # An Active Directory domain controller.
+    "samba": lambda: (cache_directory() / "samba/usr/sbin/samba").exists(),
+    "samba-common-bin": _program("samba-tool"),
+    "samba-ad-provision": lambda: Path("/usr/share/samba/setup/provision.ldif").exists(),
+    "samba-dsdb-modules": _library("samba/ldb/samba_dsdb.so"),
+    "samba-vfs-modules": _library("samba/vfs/acl_xattr.so"),
+}
 
 SERVICES: Final[Mapping[str, tuple[str, ...]]] = {
     "docker-registry": (),
@@ -121,6 +134,7 @@ SERVICES: Final[Mapping[str, tuple[str, ...]]] = {
     "caddy": (),
     "prometheus": (),
     "nats-server": (),
+    "samba": ("python3-dnspython", "tdb-tools"),
     "slapd": ("libldap-2.5-0", "libltdl7", "libsasl2-2", "libwrap0"),
 }
 """Packages that would start a service, of which only the program is extracted. The values are the packages of the
@@ -150,6 +164,8 @@ def extraction(missing: list[str]) -> list[list[str]]:
 
 def _copy_command(package: str) -> str:
     programs, tree = shlex.quote(str(_EXTRACTED)), shlex.quote(str(cache_directory() / package))
+    if package == "samba":  # its modules are mounted where it looks for them
+        return f"mkdir -p {tree} && cp -a usr {tree}"
     if package == "slapd":  # it also needs its modules and schemas
         return f"mkdir -p {programs} {tree} && cp -a etc usr {tree} && ln -sf {tree}/usr/sbin/slapd {programs}"
     return f"install -D -t {programs} usr/*bin/{_PROGRAMS.get(package, package)}"

@@ -1,4 +1,4 @@
-"""Keycloak takes minutes to fetch and to start, so these tests run only when they are named."""
+"""Keycloak and Samba take minutes to fetch and to start, so these tests run only when they are named."""
 
 import pytest
 
