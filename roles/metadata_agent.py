@@ -31,6 +31,7 @@ from app.ports.nodes import GATEWAY
 from app.ports.storage import ChunkStore
 from app.services.background.shared_reads import ClusterReadTracker
 from app.services.backup.isolation import IsolatedRemotes, is_isolated
+from app.services.backup.scheduler import BackupScheduler
 from app.services.cluster import census_exchange
 from app.services.cluster.admin import ClusterStatus
 from app.services.cluster.availability import quorum_conditions
@@ -194,7 +195,7 @@ def _start_database_backups(
     settings, state = running.config.settings, deps.cluster.state
     if not (settings.metadata_url and settings.database_backup_to):
         return
-    from app.operations.backup.database_backups import DatabaseBackupDeps, DatabaseBackups, DatabaseBackupSchedule
+    from app.operations.backup.database_backups import DatabaseBackupDeps, DatabaseBackups
 
     remembered = gateway_database.RememberedMark(settings)
     own = DatabaseBackupDeps(
@@ -205,17 +206,14 @@ def _start_database_backups(
         lambda: remembered.expected(state()),
         settings.node_id,
         lambda text: running.log.write("warning", "database backup needs attention", reason=text),
+        lambda text: running.log.write("info", "database backup finished", reason=text),
     )
     backups = DatabaseBackups(settings, own)
     heartbeat.watch_backups(backups.record)
-    schedule = DatabaseBackupSchedule(backups, settings, running.log)
-    check_s = min(settings.database_backup_interval_s, limits.DATABASE_BACKUP_CHECK_SECONDS)
-
-    def step() -> None:
-        if state().database_id and not is_isolated(deps.store):
-            schedule.step()
-
-    running.run_job("database backup", check_s, step)
+    interval_s = settings.database_backup_interval_s
+    pause_s = min(interval_s, limits.BACKUP_RETRY_SECONDS)
+    scheduler = BackupScheduler(backups, now_ms, time.monotonic, check_s=pause_s, retry_s=pause_s)
+    running.run_job("database backup", min(interval_s, limits.DATABASE_BACKUP_CHECK_SECONDS), scheduler.step)
 
 
 def _application(

@@ -57,6 +57,14 @@ class BackupSettings:
         "Number of weeks for which the last backup of each week is kept.",
         rare=True,
     )
+    server_backup_min_age_s: int = setting(
+        _OF_BOTH,
+        form.whole_number(0, 34_560_000),
+        86_400,
+        "seconds",
+        "Minimum age of a backup before it is pruned automatically.",
+        rare=True,
+    )
     server_backup_bytes_per_s: int = setting(
         _OF_BOTH,
         form.size(0, limits.TIB),

@@ -27,6 +27,7 @@ _SCHEDULE: Final = (
     "server_backup_keep",
     "server_backup_keep_days",
     "server_backup_keep_weeks",
+    "server_backup_min_age_s",
     "server_backup_bytes_per_s",
 )
 _SHARED_PREFIXES: Final = ("database_backup_", "gc_", "identity_", "ldap_", "lifecycle_", "oidc_")

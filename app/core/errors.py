@@ -291,6 +291,14 @@ class DestinationOutage(Unavailable):
     """A backup destination is unreachable or busy, or its response was cut off. It has not refused the request."""
 
 
+class DestinationRefusal(Unavailable):
+    """A bucket that is a backup destination has refused a request. `is_denied`: because of the key's permissions."""
+
+    def __init__(self, message: str, *, is_denied: bool = False) -> None:
+        super().__init__(message)
+        self.is_denied = is_denied
+
+
 class WrongDatabase(Unavailable):
     """The metadata database is empty, older than it was, or another store's. The text names the next step."""
 

@@ -8,6 +8,8 @@ import codecs
 import json
 import re
 import tomllib
+from contextlib import suppress
+from datetime import datetime
 from typing import Any, Final
 
 _BYTE_ORDER_MARK: Final = "\ufeff"
@@ -90,6 +92,16 @@ def _unique_members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 def _reject_constant(name: str) -> None:
     raise ValueError(f"is not JSON: {name} is not a JSON value")
+
+
+def parse_time_ms(text: str) -> int:
+    """An ISO 8601 time. One without a zone is rejected: the wrong guess would restore another state. Raises
+    ValueError."""
+    with suppress(ValueError, OverflowError):
+        moment = datetime.fromisoformat(text.strip().upper())
+        if moment.tzinfo is not None:
+            return round(moment.timestamp() * 1000)
+    raise ValueError("must include a zone, as in 2026-01-31T08:00:00Z or 2026-01-31T09:00+01:00")
 
 
 def parse_toml(content: bytes | str) -> dict[str, Any]:

@@ -4,7 +4,7 @@ The control state changes only by commands, applied in one order by `core.cluste
 one second behind the last acknowledged command. See docs/internals/cluster.md.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
@@ -177,31 +177,6 @@ class ReplicatedLog(Protocol):
 
 
 # Backup targets.
-
-
-class BackupFile(NamedTuple):
-    """A file at a backup target. `bytes`: its size."""
-
-    name: str
-    bytes: int
-
-
-class BackupTarget(Protocol):
-    """A place that keeps backups. Every method blocks for a bounded time and raises Unavailable or Full."""
-
-    name: str
-
-    def put(self, name: str, document: bytes) -> None:
-        """Store a backup whole or not at all; durable on return."""
-        ...
-
-    def list_backups(self) -> Sequence[BackupFile]:
-        """Every file at the target, including files that are not backups."""
-        ...
-
-    def remove(self, name: str) -> None:
-        """Remove a backup. Does nothing when there is none of this name."""
-        ...
 
 
 # Requests and bytes per limited scope, counted by all workers of a node together.

@@ -1,5 +1,6 @@
 """Builds what the admin APIs of all roles have in common: authentication, backups, limits, diagnostics."""
 
+import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -7,7 +8,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import gevent
 
-from app.adapters.backup.control_targets import BucketAddress, BucketTarget, DirectoryTarget
 from app.adapters.kms.local import Sealer, SessionTokens
 from app.api.admin import buckets, iam, live, system
 from app.api.admin.app import AdminAuthenticator, AdminCallRecord
@@ -19,6 +19,7 @@ from app.api.admin.probes import MetricsAccess
 from app.api.admin.remotes import remote_endpoints
 from app.config.settings import OLD_NAMES, SETTINGS, Settings
 from app.core import limits
+from app.core.backup.retention import Retention
 from app.core.callbacks import empty_tuple
 from app.core.errors import Unavailable
 from app.core.health.conditions import Condition
@@ -27,7 +28,7 @@ from app.core.model import iso_time_or_empty
 from app.core.s3.event_targets import without_secrets
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node.data_dir import DataDir
-from app.ports.cluster import BackupTarget, Cluster, ManagerRegistry, Survivors
+from app.ports.cluster import Cluster, ManagerRegistry, Survivors
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import Remotes
 from app.runtime.telemetry import traces
@@ -39,8 +40,7 @@ from app.services.auth.own_access import OwnAccess
 from app.services.auth.simulator import PolicySimulator, RequestTraces
 from app.services.background.lifecycle import LifecycleSweeper
 from app.services.background.lifecycle_preview import LifecyclePreviewer
-from app.services.backup.independence import require_other_installation
-from app.services.cluster.backups import BackupSchedule, ScheduledBackups
+from app.services.backup.scheduler import BackupScheduler
 from app.services.context import CommandSubmitter, RequestContext
 from app.services.limits import BucketSummaries, LimitSettings
 from app.services.remotes import RemoteSettings
@@ -51,6 +51,9 @@ from roles.admin.sessions import session_reader
 from roles.control import control_plane
 from roles.node.components import Component
 from roles.node.process import WorkerProcess
+
+if TYPE_CHECKING:
+    from app.operations.backup.control_backups import ControlBackups
 
 if TYPE_CHECKING:
     from app.services.iam.identity_import import IdentityImport
@@ -130,30 +133,21 @@ def start_backups(
     key = control_plane.master_key_rotation(submitter, sealer)
     backups = control_plane.control_state_backups(submitter, sealer, key, partial(_owns_buckets, store), survivors)
 
-    def made(target: BackupTarget) -> tuple[int, bytes]:
-        if store is not None and isinstance(target, BucketTarget):
-            require_other_installation(store, target.destination, target.put, target.remove, CLOCK_AND_IDS.new_id())
+    def make() -> tuple[int, bytes]:
         version = submitter.cluster.state().version
-        document: bytes = running.offload.call(backups.make)
-        return version, document
+        return version, running.offload.call(backups.make)
 
-    schedule = BackupSchedule(settings.backup_interval_s, settings.backup_keep, settings.backup_keep_days)
-    scheduled = [
-        ScheduledBackups(target, partial(made, target), schedule, now_ms, leads) for target in backup_targets(settings)
-    ]
-    for number, one in enumerate(scheduled):
-        running.run_every(f"backup {number}", min(BACKUP_CHECK_SECONDS, settings.backup_interval_s), one.step).run_now()
+    scheduled = _schedule(running, make, leads, store) if settings.backup_dir or settings.backup_bucket else []
 
     def gauges() -> dict[str, tuple[str, float]]:
         if not scheduled:
             return {}
-        values = [backup.gauges() for backup in scheduled]
-        oldest = min(last for last, _ in values)
+        oldest = min(backup.timing().last_ms for backup in scheduled)
         age = (now_ms() - oldest) / 1000 if oldest else float("inf")
         return {
             _AGE: ("Seconds since the newest backup on the target that is furthest behind.", age),
             _INTERVAL: ("Seconds between scheduled backups.", settings.backup_interval_s),
-            _FAILURES: ("Scheduled backups that failed.", sum(failed for _, failed in values)),
+            _FAILURES: ("Scheduled backups that failed.", sum(backup.failures for backup in scheduled)),
         }
 
     def conditions() -> list[Condition]:
@@ -169,16 +163,29 @@ def _owns_buckets(store: MetadataStore | None, owner: str) -> bool:
     return store is not None and bool(store.buckets_scan(owner, "", "", 1))
 
 
-def backup_targets(settings: Settings) -> list[BackupTarget]:
-    """The targets of scheduled backups."""
-    found: list[BackupTarget] = []
+def _schedule(
+    running: WorkerProcess,
+    make: Callable[[], tuple[int, bytes]],
+    leads: Callable[[], bool],
+    store: MetadataStore | None,
+) -> list["ControlBackups"]:
+    from app.operations.backup.control_backups import ControlBackups, ControlSource, ControlTarget
+    from app.operations.backup.destinations import BucketLogin  # most managers need neither
+
+    settings = running.config.settings
+    targets = []
     if settings.backup_dir is not None:
-        found.append(DirectoryTarget(settings.backup_dir))
+        targets.append(ControlTarget.of_directory(settings.backup_dir, running.offload.call))
     if settings.backup_bucket:
-        region = settings.backup_region or settings.region
-        address = BucketAddress(settings.backup_bucket, region, settings.backup_access_key, settings.backup_secret_key)
-        found.append(BucketTarget(address))
-    return found
+        targets.append(ControlTarget.of_bucket(settings.backup_bucket, BucketLogin.of(settings), running.offload.call))
+    source = ControlSource(make, leads, store)
+    retention = Retention(settings.backup_keep, settings.backup_keep_days, 0)
+    scheduled = [ControlBackups(target, source, settings.backup_interval_s, retention) for target in targets]
+    for number, kind in enumerate(scheduled):
+        scheduler = BackupScheduler(kind, now_ms, time.monotonic)
+        every_s = min(BACKUP_CHECK_SECONDS, settings.backup_interval_s)
+        running.run_every(f"backup {number}", every_s, scheduler.step).run_now()
+    return scheduled
 
 
 def leadership_check(registry: ManagerRegistry, node_id: str) -> Callable[[], bool]:

@@ -1,5 +1,7 @@
 """Starts backups in the agent of a server or gateway, and checkpoints in that of a server."""
 
+import time
+
 from app.api.admin.backups import checkpoint_endpoints, promotion_endpoints, server_backup_endpoints
 from app.config.recorded import recorded_settings
 from app.core.limits import BACKUP_CHECK_SECONDS, DATABASE_BACKUP_CHECK_SECONDS, MASTER_KEYS_CHECK_SECONDS
@@ -7,7 +9,9 @@ from app.operations.backup.checkpoints import Checkpoints
 from app.operations.backup.drill_schedule import Drills
 from app.operations.backup.server_backups import ServerBackups
 from app.operations.backup.source import MetadataSource
+from app.operations.clock import now_ms
 from app.operations.storage.server_disks import ServerDisks
+from app.services.backup.scheduler import BackupScheduler
 from roles.jobs.transfers import BackgroundDeps, live_stores
 from roles.node.components import Component
 from roles.node.process import WorkerProcess
@@ -18,7 +22,8 @@ def start_checkpoints(running: WorkerProcess, source: MetadataSource, disks: Ser
     settings, checkpoints = running.config.settings, Checkpoints(source, disks)
     running.at_end(checkpoints.jobs.close)
     if settings.checkpoint_interval_s and not settings.metadata_url:
-        running.run_every("checkpoints", min(BACKUP_CHECK_SECONDS, settings.checkpoint_interval_s), checkpoints.step)
+        scheduler = BackupScheduler(checkpoints, now_ms, time.monotonic)
+        running.run_every("checkpoints", min(BACKUP_CHECK_SECONDS, settings.checkpoint_interval_s), scheduler.step)
     endpoints = checkpoint_endpoints(checkpoints, checkpoints.start)
     return Component("checkpoints", endpoints, checkpoints.gauges, checkpoints.conditions)
 
@@ -38,7 +43,9 @@ def start_backups(
         every_s = min(BACKUP_CHECK_SECONDS, settings.server_backup_interval_s)
         if settings.cluster_secret:  # a gateway's first steps find no database, and others may take their turn
             every_s = min(every_s, DATABASE_BACKUP_CHECK_SECONDS)
-        running.run_every("server backups", every_s, backups.step).run_now()
+        check_s = BACKUP_CHECK_SECONDS if settings.cluster_secret else 0
+        scheduler = BackupScheduler(backups, now_ms, time.monotonic, check_s=check_s)
+        running.run_every("server backups", every_s, scheduler.step).run_now()
         running.run_job("restore drills", BACKUP_CHECK_SECONDS, drills.step)
     return Component(
         "backups",

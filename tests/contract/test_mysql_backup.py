@@ -7,9 +7,9 @@ import random
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from time import monotonic
-from unittest.mock import Mock
 
 import pytest
 
@@ -28,12 +28,13 @@ from app.core.backup.database_backups import DatabaseManifest
 from app.core.cluster.database import DatabaseMark
 from app.core.errors import Conflict, DestinationOutage, Unavailable, WrongDatabase
 from app.core.garbage_collection import PAUSE_NOTE, Pause
-from app.operations.backup.database_backups import DatabaseBackupDeps, DatabaseBackups, DatabaseBackupSchedule
+from app.operations.backup.database_backups import DatabaseBackupDeps, DatabaseBackups
 from app.operations.database import gateway_database
 from app.services.background.holds import read_holds
 from app.services.background.pauses import read_pause
 from migrations.run import load_migrations, migrate_mysql, mysql_tables, require_current
 from tests.support import sql_server
+from tests.support.backup.scheduling import step
 from tests.support.metadata_values import BUCKET, bucket, inline
 from tests.support.metadata_values import snapshot as bucket_snapshot
 
@@ -331,11 +332,12 @@ def test_schedule_replaces_a_backup_that_is_missing_or_damaged(zapfs):
     settings = Settings(metadata_url=url, database_backup_to=str(zapfs.destination), node_id="gateway-1")
     sealer = Sealer(bytes(range(32)), os.urandom)
     with closing(mysql.MysqlStore(url, 1)) as store:
-        deps = DatabaseBackupDeps(store, sealer, None, lambda call, *values: call(*values), DatabaseMark, "gateway-1")
+        expected = partial(DatabaseMark, store.note_get("database").decode())
+        deps = DatabaseBackupDeps(store, sealer, None, lambda call, *values: call(*values), expected, "gateway-1")
         backups = DatabaseBackups(replace(settings, disk_reserve_bytes=0), deps)
 
         def step_after_restart() -> str:
-            DatabaseBackupSchedule(backups, settings, Mock()).step()
+            step(backups)
             return backups.record().name
 
         first = step_after_restart()

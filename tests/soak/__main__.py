@@ -31,6 +31,7 @@ SETTINGS = {
     "server_backup_interval_s": 60,
     "server_backup_keep_days": 0,
     "server_backup_keep_weeks": 0,
+    "server_backup_min_age_s": 0,
 }
 RULES = {
     SNAPSHOTTED: {"Filter": {"Prefix": "expiring/"}, "Expiration": {"Days": 1}},

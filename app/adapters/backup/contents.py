@@ -1,7 +1,7 @@
 """The contents of backups: storing and assembling files, verifying backups, and pruning them."""
 
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple, Protocol
@@ -13,7 +13,6 @@ from app.adapters.backup.repository import DestinationLock, Repository
 from app.adapters.cluster.local import RunBlocking
 from app.core.backup.manifests import BackupManifest, KeyTree
 from app.core.backup.progress import Progress
-from app.core.backup.retention import Retention, retained
 from app.core.errors import Corrupt
 from app.core.limits import FILE_BLOCK_BYTES, FILE_BLOCKS_AT_ONCE, REPACK_PACKS_AT_ONCE
 
@@ -144,6 +143,10 @@ def _all_keys(blocks: BlockStore, backup: BackupManifest) -> Iterator[list[bytes
 # --- pruning
 
 
+KeptNames = Callable[[Sequence[BackupManifest]], Collection[str]]
+"""Chooses the backups to keep from all, which are given newest first."""
+
+
 class PruneResult(NamedTuple):
     """Backups that were deleted, and the bytes by which the destination shrank."""
 
@@ -152,15 +155,16 @@ class PruneResult(NamedTuple):
 
 
 def prune_backups(
-    repository: Repository, blocks: BlockStore, lock: DestinationLock, retention: Retention, progress: Progress
+    repository: Repository, blocks: BlockStore, lock: DestinationLock, choose: KeptNames, progress: Progress
 ) -> PruneResult:
     """Delete expired backups, then the blocks that no remaining backup lists. Raises Corrupt before anything is deleted
     unless the contents of every remaining backup are known and the newest complete one has all its blocks."""
     backups, unreadable = repository.list_backups()
     if unreadable:
         raise Corrupt(f"nothing was pruned: {unreadable[0]}. Restore the file, or delete it to discard that backup")
-    complete = _kept([backup for backup in backups if backup.is_complete], retention)
-    kept = complete + _kept([backup for backup in backups if not backup.is_complete], retention)
+    names = choose(backups)
+    kept = [backup for backup in backups if backup.name in names]
+    complete = [backup for backup in kept if backup.is_complete]
     for backup in kept:
         try:
             for keys in _all_keys(blocks, backup):
@@ -196,15 +200,6 @@ def _changing_packs(
     inventory.suspend_inventory(repository.files)
     yield
     inventory.write_inventory(repository.files, blocks, lacking)
-
-
-def _kept(backups: Sequence[BackupManifest], retention: Retention) -> list[BackupManifest]:
-    """Metadata-only backups never displace those with object data. The newest backup of each installation stays,
-    because an original may have outlived the promotion of its copy."""
-    kinds = backups, [backup for backup in backups if not backup.metadata_only]
-    names = {kind[index].name for kind in kinds for index in retained([one.created_ms for one in kind], retention)}
-    names.update({backup.database.database_id: backup.name for backup in reversed(backups)}.values())
-    return [backup for backup in backups if backup.name in names]
 
 
 def _remove_unused(blocks: BlockStore, lock: DestinationLock, progress: Progress) -> int:

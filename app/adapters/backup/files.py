@@ -3,22 +3,25 @@
 import errno
 import hashlib
 import os
+import re
 import shutil
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
+from itertools import islice
 from pathlib import Path
 from typing import Any, Final, Protocol
 
 from app.core.backup.destination import BackupDestination
-from app.core.errors import Conflict, Corrupt, DestinationOutage, Full, Missing, Unavailable
-from app.core.limits import MIB
+from app.core.errors import Conflict, Corrupt, DestinationOutage, DestinationRefusal, Full, Missing, Unavailable
+from app.core.limits import BACKUPS_LISTED_MAX, MIB
 from app.ports.remotes import RemoteRefusal, RemoteStore
 from app.runtime.durable_files import sync_directory, write_durably
 from app.runtime.new_directories import is_litter
 from app.runtime.physical_disks import backing_of
 
 _PARTIAL: Final = ".partial"
+_LISTING: Final = re.compile(rb"<List\w*(Result|Response)\b")
 _NETWORK_ERRORS: Final = frozenset(
     {errno.ETIMEDOUT, errno.ESTALE, errno.ENOTCONN, errno.ECONNRESET, errno.ECONNREFUSED, errno.ECONNABORTED}
     | {errno.EHOSTDOWN, errno.EHOSTUNREACH, errno.ENETDOWN, errno.ENETUNREACH}
@@ -95,6 +98,17 @@ def on_same_disk(path: Path, own: Iterable[Path]) -> str:
     return ""
 
 
+def remove_if_permitted(files: BackupFiles, path: str) -> bool:
+    """Returns False if the destination's key may not delete. Raises StoreError."""
+    try:
+        files.remove(path)
+    except DestinationRefusal as refusal:
+        if not refusal.is_denied:
+            raise
+        return False
+    return True
+
+
 class DirectoryFiles:
     """BackupFiles in an existing directory. Large files leave `reserve_bytes` free: a disk may hold other data too."""
 
@@ -133,6 +147,12 @@ class DirectoryFiles:
         for path, _ in self._walk(""):
             if path.endswith(_PARTIAL):
                 self.remove(path)
+
+    def scan_names(self, prefix: str) -> list[tuple[str, int]]:
+        """Name and size of the files at the top whose names begin with `prefix`, including half-written ones."""
+        with translating_os_errors(self._root):
+            entries = self._run(self._entries, self._root)
+        return [(name, size) for name, size in entries if size is not None and name.startswith(prefix)]
 
     def _walk(self, folder: str) -> Iterator[tuple[str, int]]:
         with translating_os_errors(self._root / folder):
@@ -202,40 +222,67 @@ class BucketFiles:
 
     def read(self, path: str, start: int = 0, length: int = 0) -> bytes:
         """See BackupFiles."""
-        span = {"Range": f"bytes={start}-{start + length - 1}"} if length else {}
-        with self._translating_errors(path):
-            response = self._remote.call("get_object", Bucket=self._bucket, Key=self._prefix + path, **span)
-            with closing(response["Body"]) as body:
-                return b"".join(iter(lambda: body.read(MIB), b""))
+        return self.read_version(path, "", start, length)
+
+    def read_version(self, path: str, version_id: str, start: int, length: int) -> bytes:
+        """As `read`; "" is the current version."""
+        parameters = {"Range": f"bytes={start}-{start + length - 1}"} if length else {}
+        if version_id:
+            parameters["VersionId"] = version_id
+        response = self.request("get_object", path, **parameters)
+        with self._translating_errors(path), closing(response["Body"]) as body:
+            return b"".join(iter(lambda: body.read(MIB), b""))
 
     def write(self, path: str, data: bytes) -> bool:
         """See BackupFiles. The remote verifies the MD5."""
         md5 = b64encode(self._run(lambda: hashlib.md5(data, usedforsecurity=False).digest())).decode()
-        with self._translating_errors(path):
-            response = self._remote.call(
-                "put_object", Bucket=self._bucket, Key=self._prefix + path, Body=data, ContentMD5=md5
-            )
+        response = self.request("put_object", path, Body=data, ContentMD5=md5)
         return bool(response.get("VersionId", "null") != "null")
 
     def remove(self, path: str) -> bool:
         """See BackupFiles."""
-        with suppress(Missing), self._translating_errors(path):
-            response = self._remote.call("delete_object", Bucket=self._bucket, Key=self._prefix + path)
-            return bool(response.get("DeleteMarker"))
+        with suppress(Missing):
+            return bool(self.request("delete_object", path).get("DeleteMarker"))
         return False
 
     def scan(self, folder: str) -> Iterator[tuple[str, int]]:
         """See BackupFiles."""
-        query = {"Bucket": self._bucket, "Prefix": self._prefix + (f"{folder}/" if folder else "")}
+        return self._scan(f"{folder}/" if folder else "")
+
+    def scan_names(self, prefix: str) -> list[tuple[str, int]]:
+        """Name and size of the files whose names begin with `prefix`."""
+        found = list(islice(self._scan(prefix), BACKUPS_LISTED_MAX + 1))
+        if len(found) > BACKUPS_LISTED_MAX:
+            raise Unavailable(f"{self.name}: more than {BACKUPS_LISTED_MAX} backups; use another prefix")
+        return found
+
+    def _scan(self, prefix: str) -> Iterator[tuple[str, int]]:
+        position: dict[str, str] = {}
         while True:
-            with self._translating_errors(folder):
-                page = self._remote.call("list_objects_v2", **query)
+            page = self.list_page("list_objects_v2", prefix, **position)
             for entry in page.get("Contents", ()):
                 if not entry["Key"].endswith("/"):
-                    yield entry["Key"].removeprefix(self._prefix), entry["Size"]
+                    yield self.path_of(entry["Key"]), entry["Size"]
             if not page.get("IsTruncated"):
                 return
-            query["ContinuationToken"] = page["NextContinuationToken"]
+            position["ContinuationToken"] = page["NextContinuationToken"]
+
+    def request(self, operation: str, path: str, **parameters: Any) -> dict[str, Any]:
+        """The response of a boto3 operation on a file."""
+        with self._translating_errors(path):
+            return self._remote.call(operation, Bucket=self._bucket, Key=self._prefix + path, **parameters)
+
+    def list_page(self, operation: str, prefix: str, **parameters: str) -> dict[str, Any]:
+        """The response of a boto3 operation that lists the paths which begin with `prefix`."""
+        with self._translating_errors(prefix):
+            page = self._remote.call(operation, Bucket=self._bucket, Prefix=self._prefix + prefix, **parameters)
+        if not _LISTING.search(page["Document"]):  # boto3 takes a web page for an empty bucket
+            raise Unavailable(f"{self.name}: the listing is not from an S3 server")
+        return page
+
+    def path_of(self, key: str) -> str:
+        """The path of a listed key."""
+        return key.removeprefix(self._prefix)
 
     def remove_partial_files(self) -> None:
         """See BackupFiles. S3 stores an object completely or not at all."""
@@ -247,10 +294,11 @@ class BucketFiles:
         except Unavailable as error:
             raise DestinationOutage(str(error)) from error
         except RemoteRefusal as refusal:
-            if refusal.code == "NoSuchKey":
+            if refusal.code in ("NoSuchKey", "NoSuchVersion"):
                 raise Missing(f"{self.name}/{path} does not exist") from refusal
             if refusal.code == "InvalidRange":
                 raise Corrupt(f"{self.name}/{path} is truncated") from refusal
             if refusal.status == 507 or "Quota" in refusal.code:
                 raise Full(f"{self.name} is full: {refusal}") from refusal
-            raise Unavailable(f"{self.name}: {refusal}") from refusal
+            is_denied = refusal.code in ("AccessDenied", "403")  # the response to HEAD has no code
+            raise DestinationRefusal(f"{self.name}: {refusal}", is_denied=is_denied) from refusal

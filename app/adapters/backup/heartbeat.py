@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from app.adapters.backup.repository import Repository
 from app.core import limits
 from app.core.backup.destination import PROBE_PREFIX
-from app.core.backup.manifests import decode_document, encode_document
+from app.core.backup.manifests import decode_document, encode_document, sequence_of
 from app.core.backup.signs_of_life import BACKUP, HEARTBEAT, LOCK, SignOfLife
 from app.core.errors import Corrupt, Missing
 
@@ -50,7 +50,7 @@ def read_signs(repository: Repository, destination: str, restored_name: str, res
         lease_ms = limits.BACKUP_LOCK_SECONDS * 1000
         signs.append(SignOfLife(LOCK, destination, str(expires_ms), expires_ms - lease_ms, lease_ms))
     for backup in repository.list_backups().backups[:1]:
-        follows = _sequence(backup.name) > _sequence(restored_name) > 0  # also if the original's clock went back
+        follows = sequence_of(backup.name) > sequence_of(restored_name) > 0  # also if the original's clock went back
         if backup.name != restored_name and (follows or backup.created_ms > restored_ms):
             signs.append(SignOfLife(BACKUP, destination, backup.name, backup.created_ms, _BACKUP_LIFETIME_MS))
     return signs
@@ -67,11 +67,6 @@ def _heartbeat_signs(repository: Repository, destination: str) -> list[SignOfLif
         heartbeat = Heartbeat(0, int(limits.BACKUP_CHECK_SECONDS), is_versioned=False)
     lifetime_ms = heartbeat.interval_s and 2 * heartbeat.interval_s * 1000 + _MARGIN_MS
     return [SignOfLife(HEARTBEAT, destination, sha256(document).hexdigest()[:16], heartbeat.written_ms, lifetime_ms)]
-
-
-def _sequence(name: str) -> int:
-    number = name.rpartition("-")[2]
-    return int(number) if number.isdecimal() else 0
 
 
 def _decode(document: bytes) -> Heartbeat:

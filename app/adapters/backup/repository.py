@@ -8,7 +8,8 @@ from dataclasses import replace
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from app.adapters.backup.encryption import ENCRYPTED_FORMAT, DestinationKey, KeyRecord, PackEncoding, RepositoryFiles
-from app.adapters.backup.files import BackupFiles
+from app.adapters.backup.files import BackupFiles, remove_if_permitted
+from app.adapters.backup.object_locks import ObjectLocks
 from app.adapters.kms.local import Sealer
 from app.core.backup.database_backups import DatabaseManifest
 from app.core.backup.destination import PROBE_PREFIX
@@ -21,8 +22,9 @@ from app.runtime.telemetry.tolerated import warn_on_error
 MARKER: Final = "zapfs-backups.json"
 _MARKER_COPY: Final = "zapfs-backups.copy.json"  # only at an encrypted destination
 _MANIFESTS: Final = "backups"
-_LOCK: Final = "lock.json"
+LOCK: Final = "lock.json"
 _DAMAGE: Final = "damage.json"
+_ABSENT: Final = f"{_MANIFESTS}/absent"  # a bucket policy may treat the files at the top differently
 
 Manifest = TypeVar("Manifest", BackupManifest, DatabaseManifest)
 
@@ -63,9 +65,11 @@ def read_manifests(files: BackupFiles, folder: str, decode: Callable[[bytes], Ma
 class Repository:
     """Methods raise StoreError. `same_disk_as`: a directory of this node on the destination's disk, if one is known.
     `key`: of an encrypted destination, after `unlock`. `damaged_markers`: the copies of its marker that are unusable.
+    `object_locks`: of a bucket that is opened for writing.
     """
 
-    def __init__(self, files: BackupFiles, same_disk_as: str = "") -> None:
+    def __init__(self, files: BackupFiles, same_disk_as: str = "", object_locks: ObjectLocks | None = None) -> None:
+        self.object_locks = object_locks
         self.same_disk_as = same_disk_as
         self.files = RepositoryFiles(files, self._encoding)
         self.name = files.name
@@ -212,7 +216,17 @@ class Repository:
     def clear_damage(self, report: bytes) -> None:
         """After a complete backup. `report`: as it was before that backup read the destination; a later one stays."""
         if report and self.damage_report() == report:
-            self.files.remove(_DAMAGE)
+            _clear(self.files, _DAMAGE)
+
+    def may_delete(self) -> bool:
+        """Whether the destination's key has that permission. Ask before a prune, which first writes new packs."""
+        return remove_if_permitted(self.files, _ABSENT)
+
+
+def _clear(files: BackupFiles, path: str) -> None:
+    """Every release treats an empty lock or damage report as none."""
+    if not remove_if_permitted(files, path):
+        files.write(path, b"")
 
 
 def _public_part(manifest: BackupManifest) -> BackupManifest:
@@ -223,7 +237,7 @@ def _public_part(manifest: BackupManifest) -> BackupManifest:
 
 def _read_lock(files: BackupFiles) -> dict[str, str]:
     try:
-        return decode_document(files.read(_LOCK))
+        return decode_document(files.read(LOCK))
     except (Missing, Corrupt):  # the holder of a damaged lock fails its next `confirm`
         return {}
 
@@ -256,7 +270,7 @@ class DestinationLock:
         finally:
             with warn_on_error("backup lock not released", StoreError):  # other servers wait until it expires
                 if self._read().get("token") == self._token:
-                    self._files.remove(_LOCK)
+                    _clear(self._files, LOCK)
 
     def confirm(self) -> None:
         """Before a commit or a deletion. Raises Conflict unless the lock was held without interruption."""
@@ -280,4 +294,4 @@ class DestinationLock:
         self._renewed_ms = self._now_ms()
         expires_ms = self._renewed_ms + BACKUP_LOCK_SECONDS * 1000
         lease = {"holder": self._holder, "token": self._token, "expires_ms": expires_ms}
-        self._files.write(_LOCK, encode_document(lease))
+        self._files.write(LOCK, encode_document(lease))

@@ -12,6 +12,7 @@ from blake3 import blake3
 
 from app.adapters.metadata.database import STATE_LIVE, attributes_of
 from app.core.backup.manifests import DatabaseSummary
+from app.core.backup.turnover import SAMPLE_OBJECTS, SampledVersion
 from app.core.callbacks import always_false
 from app.core.content_checks import verify_inline
 from app.core.errors import Corrupt, Full, Unavailable
@@ -135,6 +136,32 @@ class DatabaseRows:
                 chunk_ids,
             )
             return [object_name(*row) for row in rows]
+
+    def sample(self, summary: DatabaseSummary, should_stop: Callable[[], bool]) -> list[SampledVersion]:
+        """A random sample of the object versions, by number and by size. Scans all versions. Raises StoreError."""
+        chances = SAMPLE_OBJECTS / max(1, summary.objects), SAMPLE_OBJECTS / max(1, summary.object_bytes)
+        with self._stoppable(should_stop):
+            rows = self._db.execute(
+                "SELECT hex(bucket_id), hex(key), seq_down, hex(etag), size, min(1.0, ?1 + size * ?2) FROM obj_version "
+                f"WHERE NOT delete_marker AND (random() & {2**53 - 1}) < (?1 + size * ?2) * {2**53}",
+                chances,
+            )
+            return [SampledVersion(*row) for row in rows]
+
+    def missing(self, sample: Sequence[SampledVersion], should_stop: Callable[[], bool]) -> list[SampledVersion]:
+        """The versions whose data their key no longer has. Equal data may be a new upload. Raises StoreError."""
+        of_key = "FROM obj_version WHERE bucket_id = ?1 AND key = ?2"
+        query = (
+            f"SELECT ?4 IN (SELECT hex(etag) {of_key} AND seq_down = ?3) "
+            f"OR ?4 IN (SELECT hex(etag) {of_key} ORDER BY seq_down LIMIT 1)"
+        )
+
+        def exists(version: SampledVersion) -> bool:
+            values = bytes.fromhex(version.bucket_id), bytes.fromhex(version.key), version.seq_down, version.etag
+            return bool(self._db.execute(query, values).fetchall()[0][0])
+
+        with self._stoppable(should_stop):
+            return [version for version in sample if not exists(version)]
 
     def _summary(self, tables: Sequence[str]) -> DatabaseSummary:
         ((objects, object_bytes),) = self._db.execute(

@@ -59,13 +59,15 @@ class ServerBackupStatusShape(ScheduleShape):
     `recovery_file` is "current", "not written", or "outdated" with the cause. `held_bytes`, `held_tiered_bytes`:
     deleted data that backups need, on the devices and in tiers. `hold_warning`: why a hold ended early.
     `protected`: "everything", "metadata" or "nothing", by the complete backup of `protected_ms` at `protected_at`;
-    "partly" if a bucket migration had not finished then.
+    "partly" if that is outdated, if it lacks data that is only in tiers, or if a bucket migration had not finished.
+    `locked_until_ms`: until when Object Lock protects every file of the backups, 0 without it.
     `restored_ms`: when a restore drill last succeeded there, 0 for never. `drill_warning`: it failed or is overdue.
     """
 
     protected: str
     protected_at: str
     protected_ms: int
+    locked_until_ms: int
     restored_ms: int
     drill_warning: str
     encrypted: bool | None

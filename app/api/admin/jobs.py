@@ -3,7 +3,6 @@
 import math
 from collections.abc import Callable, Mapping
 from dataclasses import asdict
-from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from pydantic import Field
@@ -14,6 +13,7 @@ from app.api.admin.search import FilterShape, search_filter
 from app.api.admin.snapshots import duration_ms
 from app.core.errors import CommandRefused
 from app.core.model import iso_time_or_empty
+from app.core.typed_text import parse_time_ms
 from app.services.jobs.records import (
     CLONE,
     COPY,
@@ -265,16 +265,10 @@ def _restore_request(bucket: str, body: BucketRestoreShape) -> JobRequest:
 
 
 def _time_ms(text: str) -> int:
-    """A time without a zone is rejected: the wrong guess would restore another state."""
     try:
-        moment = datetime.fromisoformat(text.strip().upper())
-        if moment.tzinfo is not None:
-            return round(moment.timestamp() * 1000)
-    except (ValueError, OverflowError):
-        pass
-    raise CommandRefused(
-        "InvalidInput", "The time must include a zone, as in 2026-01-31T08:00:00Z or 2026-01-31T09:00+01:00."
-    )
+        return parse_time_ms(text)
+    except ValueError as error:
+        raise CommandRefused("InvalidInput", f"The time {error}.") from error
 
 
 def _flag(query: Mapping[str, str], name: str) -> bool:

@@ -23,6 +23,7 @@ from app.api.admin.endpoints import (
 )
 from app.api.admin.harm import HarmShape, allowed_kinds, harm_shapes
 from app.api.admin.iam import Document, document_text
+from app.core.backup.control_backups import TargetStatus
 from app.core.cluster import KmsKey
 from app.core.cluster.state import PENDING_DELETION, PENDING_DESTRUCTION
 from app.core.errors import CommandRefused
@@ -30,7 +31,7 @@ from app.core.harm import UNREADABLE, require_consent, summarize
 from app.core.limits import BACKUP_BYTES_MAX, KMS_DELETION_DAYS_MAX, SIMULATED_CONTEXT_MAX, SIMULATED_POLICIES_MAX
 from app.core.model import iso_time, iso_time_or_empty
 from app.services.auth.simulator import PolicySimulator, RequestTraces, SimulationRequest, SimulationResult
-from app.services.cluster.backups import Backups, TargetStatus
+from app.services.cluster.backups import Backups
 from app.services.key_harm import KeyHarm, unknown_key_harm
 from app.services.kms import KmsKeys, MasterKeyRotation, MaterialHolder, holder_of
 

@@ -74,6 +74,10 @@ def _add_backup(verbs: Any, connection: argparse.ArgumentParser, add_settings: A
     restore.add_argument(
         "--allow", action="append", metavar="KIND[,KIND]", help="accept these kinds of harm, which --dry-run shows"
     )
+    restore.add_argument(
+        "--disable-keys", action="store_true", help="disable all access keys of the backup, including those of root"
+    )
+    _add_remote_prune(prune)
     _add_promote(verbs, connection)
     recovery = _parser(verbs, "recovery-file", "write the file with the keys and credentials that a restore needs")
     recovery.add_argument("file", type=Path, metavar="FILE", help="the file to write; an existing one keeps its keys")
@@ -92,9 +96,23 @@ def _add_backup(verbs: Any, connection: argparse.ArgumentParser, add_settings: A
             metavar="FILE",
             help="supplies the destination, its credentials and the keys; - reads standard input",
         )
+        parser.add_argument(
+            "--as-of", metavar="TIME", help="read a versioned bucket as it was then, such as 2026-01-31T08:00:00Z"
+        )
         _add_key_file(parser, "the master key file of the server that was backed up")
         parser.add_argument("--ca-file", metavar="FILE", help="additional certificates (PEM) to trust for a URL")
         add_settings(parser, ["data_dir", *(["devices"] if parser is restore else []), *_ACCESS_SETTINGS])
+
+
+def _add_remote_prune(prune: argparse.ArgumentParser) -> None:
+    prune.add_argument(
+        "--recovery-file", type=Path, metavar="FILE", help="prune without the server, by this file's retention settings"
+    )
+    prune.add_argument("--dry-run", action="store_true", help="with --recovery-file: only show what would be deleted")
+    prune.add_argument(
+        "--allow", action="append", metavar="KIND[,KIND]", help="with --recovery-file: `deleted` ends the protection"
+    )
+    prune.set_defaults(master_key_file=None)
 
 
 def _add_promote(verbs: Any, connection: argparse.ArgumentParser) -> None:

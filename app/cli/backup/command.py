@@ -21,7 +21,7 @@ from migrations.run import MigrationError
 def run(given: argparse.Namespace, settings: Settings) -> int:
     """Returns the exit code; unless it is 0, stderr has the reason."""
     is_node = settings.cluster_secret or data_dir.read_owner(settings.data_dir)
-    lacks_gateway = given.verb in ONLINE_VERBS and not (
+    lacks_gateway = _is_online(given) and not (
         settings.cluster_secret or given.profile or os.environ.get(ENDPOINT_VARIABLE)
     )
     if is_node and (given.command == "checkpoint" or lacks_gateway) and not getattr(given, "endpoint", None):
@@ -39,11 +39,20 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
     return 1
 
 
+def _is_online(given: argparse.Namespace) -> bool:
+    is_direct_prune = given.verb == "prune" and (given.recovery_file or given.dry_run or given.allow)
+    return given.verb in ONLINE_VERBS and not is_direct_prune
+
+
 def _run_verb(given: argparse.Namespace, settings: Settings) -> int:
-    if given.verb in ONLINE_VERBS:
+    if _is_online(given):
         from app.cli.backup import online
 
         return online.run(given, settings)
+    if given.verb == "prune":
+        from app.cli.backup import prune
+
+        return prune.run(given, settings)
     if given.command == "checkpoint":
         from app.cli.backup import checkpoints
 

@@ -69,6 +69,9 @@ def _check(given: dict[str, Any]) -> None:
             raise ValueError(f"--{name.replace('_', '-')} must not be empty")
     if not (given["bucket"] or given.get("lists_buckets") or given.get("repair")):
         raise ValueError(f"these options require --bucket or {'--buckets' if given['verb'] == 'list' else '--repair'}")
+    _refuse(given, ("disable_keys",), "when only objects are restored")
+    if not _is_direct(given):
+        _refuse(given, ("as_of",), "for a restore into a running installation; add --to-directory")
     if given.get("repair"):
         _refuse(given, (*_KEY_FILES, *_NOT_FOR_REPAIR, "to_directory", "to_file"), "with --repair")
     elif given.get("to_directory"):

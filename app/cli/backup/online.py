@@ -13,7 +13,7 @@ from app.cli.admin.client import AdminClient, RequestRefused, ServerUnavailable
 from app.cli.backup import promote
 from app.cli.backup.reports import CLUSTER_REFUSALS, shown_progress, tier_lines
 from app.cli.backup.status import attention_lines, backup_status, print_status
-from app.cli.output import EXIT_INTERRUPTED, format_fields, format_size, print_error, print_lines
+from app.cli.output import EXIT_INTERRUPTED, format_fields, format_size, format_time, print_error, print_lines
 from app.config.settings import Settings
 from app.core.backup.destination import parse_destination
 
@@ -119,6 +119,10 @@ def _result_lines(job: Job) -> list[str]:
         ]
     if "pruned_backups" in result:
         lines.append(f"pruned {result['pruned_backups']} backups, {format_size(result['freed_bytes'])} freed")
+    if result.get("protected_backups"):
+        lines.append(f"kept {result['protected_backups']} more, which are recent or precede a mass deletion")
+    if result.get("locked_until_ms"):
+        lines.append(f"Object Lock protects all backups until {format_time(result['locked_until_ms'])}")
     if result.get("retained_bytes"):
         lines.append(f"{format_size(result['retained_bytes'])} remain in the bucket as old versions")
     return lines

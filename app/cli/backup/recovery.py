@@ -20,9 +20,10 @@ from app.config.recorded import recorded_settings, schedule_settings
 from app.config.settings import Settings
 from app.core.backup.destination import BackupDestination, parse_destination
 from app.core.backup.recovery_file import RecoveryFile
-from app.core.errors import DestinationOutage, Missing, Unavailable
+from app.core.errors import Corrupt, DestinationOutage, Missing, Unavailable
 from app.core.limits import MIB
-from app.core.typed_text import decode_text
+from app.core.model import iso_time
+from app.core.typed_text import decode_text, parse_time_ms
 from app.operations.backup import destination_keys, destinations, master_keys, stored_checkpoints
 from app.operations.backup.destinations import BucketLogin
 from app.operations.backup.recovery_files import RecoverySource, leave_receipt
@@ -54,12 +55,13 @@ def open_destination(given: argparse.Namespace, settings: Settings, offload: Thr
     access = replace(file or RecoveryFile(""), destination=str(destination))
     if given.ca_file:
         access = replace(access, authorities=decode_text(Path(given.ca_file).read_bytes()))
-    if getattr(given, "backup_access_key", None):
+    # The key in the file is the server's, which may lack the permission to delete.
+    if getattr(given, "backup_access_key", None) or (given.verb == "prune" and settings.backup_access_key):
         access = replace(access, access_key="")
     if getattr(given, "backup_region", None):
         access = replace(access, region="")
     keys = (*access.master_keys, *(master_keys.read_key_file(given.master_key_file) if given.master_key_file else ()))
-    access, repository = _open_with_any_key(access, settings, offload)
+    access, repository = _open_with_any_key(access, settings, offload, _as_of_ms(given))
     if not destination_keys.unlock_with_keys(repository, keys):
         destination_keys.unlock_with_keys(repository, own_keys(settings))
     if keys or given.verb == "restore":
@@ -180,10 +182,20 @@ def _with_access(file: RecoveryFile, settings: Settings) -> Settings:
     return access
 
 
-def _open_with_any_key(file: RecoveryFile, settings: Settings, offload: ThreadPool) -> tuple[RecoveryFile, Repository]:
+def _as_of_ms(given: argparse.Namespace) -> int | None:
+    text = getattr(given, "as_of", None)
+    try:
+        return None if text is None else parse_time_ms(text)
+    except ValueError as error:
+        raise ValueError(f"--as-of {error}") from None
+
+
+def _open_with_any_key(
+    file: RecoveryFile, settings: Settings, offload: ThreadPool, as_of_ms: int | None
+) -> tuple[RecoveryFile, Repository]:
     """The configured access key is tried second, because it may belong to another destination than the file's."""
     try:
-        return file, _open(file, settings, offload)
+        return file, _open(file, settings, offload, as_of_ms)
     except Unavailable as error:
         if isinstance(error, DestinationOutage) or not (file.access_key and parse_destination(file.destination).url):
             raise
@@ -195,15 +207,23 @@ def _open_with_any_key(file: RecoveryFile, settings: Settings, offload: ThreadPo
             ) from error
         print_error(f"the access key in the recovery file was refused ({error}); using backup_access_key instead")
     file = replace(file, access_key="")
-    return file, _open(file, settings, offload)
+    return file, _open(file, settings, offload, as_of_ms)
 
 
-def _open(file: RecoveryFile, settings: Settings, offload: ThreadPool) -> Repository:
+def _open(file: RecoveryFile, settings: Settings, offload: ThreadPool, as_of_ms: int | None = None) -> Repository:
     access = _with_access(file, settings)
-    destination, remotes = parse_destination(file.destination), partial(_remotes, settings)
+    destination = parse_destination(file.destination)._replace(as_of_ms=as_of_ms)
+    remotes = partial(_remotes, settings)
     repository = destinations.open_repository(destination, access, remotes, offload.call, file.authorities, print_error)
-    if repository.owner() is None:
-        raise Missing(f"{repository.name} has no backups: check the name, and that its disk is mounted")
+    earlier = "" if destination.directory else ". --as-of TIME reads a versioned bucket as it was before any damage"
+    try:
+        owner = repository.owner()
+    except Corrupt as error:
+        raise type(error)(f"{error}{earlier}") from error
+    if owner is None and as_of_ms is not None:
+        raise Missing(f"{repository.name} had no backups at {iso_time(as_of_ms)}, or has not retained their versions")
+    if owner is None:
+        raise Missing(f"{repository.name} has no backups: check the name, and that its disk is mounted{earlier}")
     if file.encrypted:
         repository.require_encrypted()
     return repository

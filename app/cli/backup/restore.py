@@ -49,13 +49,16 @@ def run(given: argparse.Namespace, settings: Settings, request: RestoreRequest, 
     """Returns the exit code. Raises CannotStart, CommandRefused, MigrationError, StoreError, OSError, sqlite3.Error."""
     owner = data_dir.read_owner(settings.data_dir)
     if request.manifest.metadata_only and not (owner or settings.cluster_secret or settings.metadata_url):
+        if given.disable_keys:
+            raise ValueError("--disable-keys does not apply to a metadata-only backup, which keeps the present keys")
         with as_checkpoint(settings, request, offload) as checkpoint:
             options = argparse.Namespace(**vars(given), with_control_state=False, keep_database=False)
             return checkpoints.restore(options, settings, [checkpoint], request.keys)
     if given.dry_run or given.allow:
         raise ValueError("--dry-run and --allow need --bucket; a whole backup is restored only into an empty database")
+    request = request._replace(declared_buckets=settings.buckets, disables_keys=given.disable_keys, show=print_line)
     with shown_progress("restore") as progress:
-        request = request._replace(progress=progress, declared_buckets=settings.buckets)
+        request = request._replace(progress=progress)
         if owner or settings.cluster_secret or (settings.metadata_url and owner is not None):
             return _restore_into_installation(settings, request, offload)
         lost = restore.restore_backup(settings, request, offload)

@@ -13,13 +13,15 @@ from app.adapters.backup import contents, inventory
 from app.adapters.backup.blocks import BlockStore
 from app.adapters.backup.catalog import Catalog
 from app.adapters.backup.repository import MARKER, BackupListing, Repository
+from app.adapters.backup.turnover_file import read_turnover
 from app.cli.backup import keyless, recovery, restore
 from app.cli.backup.reports import shown_progress
 from app.cli.output import format_table, print_error, print_line, print_lines
 from app.config.settings import Settings
 from app.core.backup.manifests import BackupManifest
 from app.core.backup.progress import Progress
-from app.core.errors import Missing, StoreError
+from app.core.backup.pruning import backups_before_losses
+from app.core.errors import Corrupt, Missing, StoreError
 from app.operations.backup.master_keys import select_keys
 from app.operations.backup.published_holds import PublishedHolds
 from app.operations.backup.restore import unfinished_backup
@@ -64,8 +66,20 @@ def _named(listing: BackupListing[BackupManifest], name: str) -> BackupManifest:
     raise Missing(f"there is no backup {name}; `zapfs backup list` shows the names")
 
 
+def _before_losses(repository: Repository) -> dict[str, str]:
+    """The backups that precede a mass deletion, each with an explanation. That needs the key."""
+    try:
+        turnover = None if repository.is_locked else read_turnover(repository)
+    except Corrupt as error:
+        print_error(f"warning: {error}")
+        return {}
+    incidents = [incident for incident in turnover.incidents if not incident.is_regular] if turnover else []
+    return backups_before_losses(incidents, now_ms())
+
+
 def _list(repository: Repository, listing: BackupListing[BackupManifest], *, as_json: bool) -> int:
     external = partial(PublishedHolds(repository).of, now_ms=now_ms())
+    notes = _before_losses(repository)
     rows = [
         {
             "name": backup.name,
@@ -78,6 +92,7 @@ def _list(repository: Repository, listing: BackupListing[BackupManifest], *, as_
             "master_keys": list(backup.master_keys),
             "encrypted": bool(repository.key_id),
             "external_data": external(backup).text,
+            "note": notes.get(backup.name, ""),
         }
         for backup in listing.backups
     ]
@@ -163,6 +178,10 @@ def _restore(
         print_error(f"{listing.backups[0].name} is newer but incomplete; --name restores it")
     elif manifest != listing.backups[0]:
         print_error(f"warning: newer backups exist, up to {listing.backups[0].name}; later backups can displace them")
+    earlier = {backup.name for backup in listing.backups if backup.sequence < manifest.sequence}
+    for kept, note in _before_losses(repository).items():
+        if kept in earlier:
+            print_error(f"warning: backup {kept} may be the better choice for --name: {note}")
     if problem := PublishedHolds(repository).of(manifest, now_ms()).problem:
         print_error(f"warning: backup {manifest.name} is {problem}. Run `zapfs fsck` after the restore")
     recovery.report_differences(opened.file, settings)

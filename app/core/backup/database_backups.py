@@ -10,6 +10,7 @@ from hashlib import sha256
 from typing import Final, NamedTuple
 
 from app.core.backup.manifests import decode_document, encode_document
+from app.core.backup.schedule import Timing
 from app.core.errors import Corrupt
 
 _DURATIONS_APART: Final = 3  # InnoDB cannot purge old rows during a dump, and needs time to catch up
@@ -79,10 +80,10 @@ class BackupRecord(NamedTuple):
         except (ValueError, TypeError, AttributeError):
             return cls()
 
-    def is_due(self, now_ms: int, interval_s: int) -> bool:
-        """Whether the next backup is due. A time in the future, from a wrong clock, must not suspend the schedule."""
+    def timing(self, interval_s: int) -> Timing:
+        """A slow backup postpones the next."""
         rested_ms = min(_DURATIONS_APART * self.duration_ms, _POSTPONED_MS_MAX)
-        return not self.last_ms or abs(now_ms - self.last_ms) >= max(interval_s * 1000, rested_ms)
+        return Timing(max(interval_s * 1000, rested_ms), self.last_ms)
 
 
 def record_note(destination: str) -> str:

@@ -11,10 +11,10 @@ _URL: Final = re.compile(r"(?P<url>https?://[^/?#@\s]+)" + _BUCKET)
 _REMOTE: Final = re.compile(r"remote:(?P<remote>[^/\s]+)" + _BUCKET)
 _SCHEME: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*:")
 PROBE_PREFIX: Final = "zapfs-probe-"
-"""Of the empty files that test where a bucket is. One remains if the process is killed during the test."""
+"""Of files that are not contents of a destination: the heartbeat, and the one that tests where a bucket is."""
 RETAINED_ADVICE: Final = (
     "the bucket is versioned, so it retains the data of deleted backups: add a lifecycle rule that expires "
-    "noncurrent versions and their delete markers"
+    "noncurrent versions after at least 30 days, and their delete markers"
 )
 WAITING: Final = "waiting for the destination"
 """Begins the status of a backup during an outage."""
@@ -25,13 +25,14 @@ FORMS: Final = "a directory, remote:NAME/BUCKET[/PREFIX] or http(s)://HOST[:PORT
 
 class BackupDestination(NamedTuple):
     """Exactly one of `directory`, `remote` (its name) and `url` (scheme, host and port) is set. `prefix` is empty or
-    ends with a slash."""
+    ends with a slash. `as_of_ms`: a command reads a versioned bucket as it was then."""
 
     directory: str = ""
     remote: str = ""
     url: str = ""
     bucket: str = ""
     prefix: str = ""
+    as_of_ms: int | None = None
 
     def __str__(self) -> str:
         return self.directory or f"{self.url or 'remote:' + self.remote}/{self.bucket}/{self.prefix}".rstrip("/")
@@ -43,7 +44,9 @@ def parse_destination(text: str, working_directory: str = "") -> BackupDestinati
         folders = [folder for folder in (match["prefix"] or "").split("/") if folder]
         if {".", ".."} & set(folders):
             raise ValueError("the prefix must not contain . or ..")
-        return BackupDestination(**{**match.groupdict(), "prefix": "".join(f"{folder}/" for folder in folders)})
+        prefix = "".join(f"{folder}/" for folder in folders)
+        server = match.groupdict()
+        return BackupDestination("", server.get("remote", ""), server.get("url", ""), match["bucket"], prefix)
     if not text or not text.isprintable() or _SCHEME.match(text):
         raise ValueError(f"must be {FORMS}")
     if not text.startswith("/") and not working_directory:

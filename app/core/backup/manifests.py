@@ -137,6 +137,12 @@ def copy_name(created_ms: int, sequence: int) -> str:
     return f"{iso_basic(created_ms // 1000)}-{sequence}"
 
 
+def sequence_of(name: str) -> int:
+    """The sequence in the name of a backup or checkpoint; 0 if it has none."""
+    number = name.rpartition("-")[2]
+    return int(number) if number.isdecimal() else 0
+
+
 def encode_manifest(manifest: BackupManifest | CheckpointManifest) -> bytes:
     """The stored form of a manifest."""
     content = asdict(manifest)

@@ -374,9 +374,9 @@ BACKUP_LOCK_EXPIRING: Final = ConditionKind(
 )
 BACKUP_PARTIAL: Final = ConditionKind(
     "backup_partial",
-    WARNING,
-    "some data in tiers or remote sources is in no backup",
-    "include it in the backups, or protect it where it is stored; see docs/backup.md",
+    INFO,
+    "some data is only in tiers, and in no backup",
+    "protect the tier's bucket where it is stored; see docs/backup.md",
     is_private=True,
 )
 BACKUP_HOLD_ENDED: Final = ConditionKind(

@@ -15,6 +15,7 @@ from app.adapters.standby.lineage_notes import POSITION_NOTE
 from app.core import limits
 from app.core.backup.manifests import CheckpointManifest, copy_name
 from app.core.backup.retention import Retention
+from app.core.backup.schedule import Timing
 from app.core.errors import Conflict, Corrupt, StoreError, Unavailable
 from app.core.health import codes
 from app.core.health.conditions import Condition
@@ -57,18 +58,27 @@ class Checkpoints:
         self._unchanged_ms = 0
         self.jobs = BackupJobs(CLOCK_AND_IDS, self._report, lambda error: self._log.failure("checkpoint failed", error))
 
-    def step(self) -> None:
-        """Start a checkpoint if one is due and anything has changed. Raises StoreError."""
-        interval_ms = self._interval_s() * 1000
+    def may_run(self) -> bool:
+        """See ScheduledKind."""
+        return self.jobs.running is None and bool(self._settings.checkpoint_interval_s)
+
+    def timing(self) -> Timing:
+        """See ScheduledKind."""
+        timing = Timing(self._interval_s() * 1000, self._last_ms())
         last = self.jobs.recent[0] if self.jobs.recent else None
-        if self.jobs.running is not None or not interval_ms:
+        if last is None or last.result:
+            return timing
+        retry_ms = max(limits.BACKUP_RETRY_SECONDS * 1000, _pause_ms(last.finished_ms - last.started_ms))
+        return timing._replace(failed_ms=last.finished_ms, retry_ms=retry_ms)
+
+    def check_destination(self) -> None:
+        """See ScheduledKind. Idle disks must not be woken, so the files are checked only when a checkpoint is due."""
+
+    def back_up_if(self, is_due: Callable[[], bool]) -> None:
+        """Start a checkpoint if anything has changed. See ScheduledKind."""
+        if not is_due():
             return
-        if last is not None and not last.result:
-            pause_ms = max(limits.BACKUP_RETRY_SECONDS * 1000, _pause_ms(last.finished_ms - last.started_ms))
-            if 0 <= now_ms() - last.finished_ms < min(interval_ms, pause_ms):
-                return
-        elif 0 <= now_ms() - self._last_ms() < interval_ms:
-            return
+        interval_ms = self._interval_s() * 1000
         if self._saved_state != self._state() or not 0 <= now_ms() - self._last_ms() < VERIFY_INTERVAL_MS:
             self.start(verifies_all=False)
         elif 0 <= now_ms() - self._checked_ms < interval_ms:

@@ -33,6 +33,7 @@ from app.operations.backup.restore_source import (
     sealer_of,
     without_object_data,
 )
+from app.operations.backup.revived_keys import KEYS_FILE, active_secrets, report_keys
 from app.operations.backup.rollback_harm import Rollback, database_harm
 from app.operations.backup.target_database import TargetDatabase
 from app.operations.clock import CLOCK_AND_IDS, now_ms
@@ -81,6 +82,8 @@ def restore_into(
             backup.state.cluster_id == cluster.state().cluster_id or not settings.cluster_secret
         )
         _require_target(settings, backup, cluster.state(), is_in_place=is_in_place)
+        remedy = "disable it first, or restore into a new cluster with other root credentials"
+        backup.require_new_keys(active_secrets(cluster.state(), sealer_of(keys)), remedy)
         if not is_known:
             _require_new_cluster(settings, backup, cluster.state(), target)
         else:
@@ -100,6 +103,10 @@ def restore_into(
         backup.finish_database(sealer_of(keys), notes, is_new=not is_in_place)
         target.install(backup.database)
         give_to_owner(directory.root, list(directory.root.glob("metadata")) + list(directory.root.glob("set-aside")))
+        if cluster.state().imported == _restore_id(backup):
+            for line in report_keys(backup.state, cluster.state(), directory.root / KEYS_FILE):
+                request.show(line)
+            give_to_owner(directory.root, [directory.root / KEYS_FILE])
     return report
 
 

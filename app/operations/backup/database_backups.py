@@ -30,6 +30,7 @@ from app.core.backup.destination import RETAINED_ADVICE, WAITING, BackupDestinat
 from app.core.backup.holds import Hold
 from app.core.backup.manifests import copy_name
 from app.core.backup.retention import Retention
+from app.core.backup.schedule import Timing
 from app.core.callbacks import do_nothing
 from app.core.cluster.database import DatabaseMark, wrong_database_reason, wrong_shard_reason
 from app.core.errors import Conflict, StoreError, Unavailable, WrongDatabase
@@ -44,7 +45,6 @@ from app.ports.metadata import MetadataStore
 from app.ports.remotes import Remotes
 from app.runtime.mounts import may_be_shared
 from app.runtime.outage_retries import OutageRetries
-from app.runtime.telemetry.log import Log
 from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.background.holds import BackupHold
 from app.services.background.pauses import read_pause
@@ -66,7 +66,7 @@ class DatabaseBackupDeps(NamedTuple):
     """The dependencies of database backups.
 
     `expected()`: the cluster's database and its highest known position. `holder`: names this process in locks.
-    `warn`: reports what needs attention although the backup continues.
+    `warn`: reports what needs attention although the backup continues. `on_backup`: names each scheduled backup.
     """
 
     store: MetadataStore
@@ -76,6 +76,7 @@ class DatabaseBackupDeps(NamedTuple):
     expected: Callable[[], DatabaseMark]
     holder: str
     warn: Callable[[str], object] = do_nothing
+    on_backup: Callable[[str], object] = do_nothing
 
 
 class DatabaseBackups:
@@ -94,7 +95,7 @@ class DatabaseBackups:
 
     @contextmanager
     def leased(self, wait_s: float = 0, on_wait: Callable[[], object] = do_nothing) -> Iterator[None]:
-        """For the two methods below. Raises BackupRunning if another process still has the lease after `wait_s`."""
+        """For `back_up`. Raises BackupRunning if another process still has the lease after `wait_s`."""
         deadline_s = time.monotonic() + wait_s
         if wait_s and not self._lease.take():
             on_wait()
@@ -118,16 +119,38 @@ class DatabaseBackups:
                 self._save(destination, self.record()._replace(error=str(error)))
             raise
 
-    def check_last(self) -> None:
+    # --- ScheduledKind
+
+    def may_run(self) -> bool:
+        """See ScheduledKind."""
+        return bool(self._deps.expected().database_id) and not is_isolated(self._deps.store)
+
+    def timing(self) -> Timing:
+        """See ScheduledKind."""
+        return self.record().timing(self._settings.database_backup_interval_s)
+
+    def check_destination(self) -> None:
         """Forget the last scheduled backup if it is gone, or if `zapfs database verify` has found damage."""
-        destination, record = parse_destination(self._settings.database_backup_to), self.record()
-        if not record.name or record.node_id not in ("", self._settings.node_id):
-            return
-        with self._open(destination, limits.BACKUP_SECONDS_MAX, create=False) as repository:
-            if repository is None or not self._archive(repository).exists(record.name):
-                self._save(destination, BackupRecord(error=f"backup {record.name} is missing from {destination}"))
-            elif repository.damage_report():
-                self._save(destination, BackupRecord(error=f"`zapfs database verify` found damage at {destination}"))
+        destination = parse_destination(self._settings.database_backup_to)
+        with suppress(BackupRunning), self.leased():
+            record = self.record()
+            if not record.name or record.node_id not in ("", self._settings.node_id):
+                return
+            with self._open(destination, limits.BACKUP_SECONDS_MAX, create=False) as repository:
+                if repository is None or not self._archive(repository).exists(record.name):
+                    self._save(destination, BackupRecord(error=f"backup {record.name} is missing from {destination}"))
+                elif repository.damage_report():
+                    error = f"`zapfs database verify` found damage at {destination}"
+                    self._save(destination, BackupRecord(error=error))
+
+    def back_up_if(self, is_due: Callable[[], bool]) -> None:
+        """See ScheduledKind."""
+        destination = parse_destination(self._settings.database_backup_to)
+        with suppress(BackupRunning), self.leased():
+            if is_due():
+                self._deps.on_backup(f"{self.back_up(destination).name} at {destination}")
+
+    # --- one backup
 
     def _back_up(self, destination: BackupDestination) -> DatabaseManifest:
         begun_s = time.monotonic()
@@ -137,7 +160,7 @@ class DatabaseBackups:
             with verified_snapshot(self._settings, self._deps.expected()) as (_, mark):
                 pass  # a wrong database must not become the owner of the destination
             files = repository.files
-            require_other_installation(self._deps.store, destination, files.write, files.remove, os.urandom(16))
+            require_other_installation(self._deps.store, destination, files.write, files.remove)
             _require_owner(repository, mark.database_id)
             lock = DestinationLock(repository.files, self._deps.holder, os.urandom(16).hex(), now_ms)
 
@@ -241,38 +264,6 @@ class DatabaseBackups:
     def _save(self, destination: BackupDestination, record: BackupRecord) -> None:
         if self._is_scheduled(destination):
             self._deps.store.note_put(record_note(str(destination)), record.encode())
-
-
-class DatabaseBackupSchedule:
-    """Runs on every gateway. Only a gateway whose attempt failed waits before the next one, so another can succeed."""
-
-    def __init__(self, backups: DatabaseBackups, settings: DatabaseBackupOptions, log: Log) -> None:
-        self._backups = backups
-        self._destination = parse_destination(settings.database_backup_to)
-        self._interval_s = settings.database_backup_interval_s
-        self._log = log
-        self._next_attempt_s = self._next_check_s = 0.0
-
-    def step(self) -> None:
-        """Write a backup if one is due. Raises StoreError."""
-        now_s = time.monotonic()
-        if now_s < self._next_attempt_s or not (self._is_due() or now_s >= self._next_check_s):
-            return
-        pause_s = min(self._interval_s, limits.BACKUP_RETRY_SECONDS)
-        with suppress(BackupRunning), self._backups.leased():
-            self._next_check_s = now_s + pause_s
-            if not self._is_due():
-                self._backups.check_last()
-            if self._is_due():  # again, because another gateway may have finished a backup before the lease was taken
-                try:
-                    manifest = self._backups.back_up(self._destination)
-                except Exception:
-                    self._next_attempt_s = time.monotonic() + max(pause_s, time.monotonic() - now_s)
-                    raise
-                self._log.write("info", "database backup finished", reason=f"{manifest.name} at {self._destination}")
-
-    def _is_due(self) -> bool:
-        return self._backups.record().is_due(now_ms(), self._interval_s)
 
 
 @contextmanager

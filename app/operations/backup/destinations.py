@@ -2,11 +2,14 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from app.adapters.backup.file_process import FileProcesses
 from app.adapters.backup.files import BackupFiles, BucketFiles, DirectoryFiles
+from app.adapters.backup.object_locks import ObjectLocks
+from app.adapters.backup.past_files import PastFiles
 from app.adapters.backup.repository import Repository
 from app.adapters.backup.threaded_store import cooperative
 from app.adapters.backup.watchdog import CallWatchdog, WatchedFiles
@@ -37,6 +40,10 @@ class BucketLogin(NamedTuple):
     secret_key: str
     authorities: str = ""  # certificates to trust, as PEM
 
+    def __repr__(self) -> str:
+        """Without the secret."""
+        return f"BucketLogin({self.region!r}, {self.access_key!r})"
+
     @classmethod
     def of(cls, settings: DestinationOptions, authorities: str = "") -> "BucketLogin":
         """The configured one."""
@@ -58,6 +65,10 @@ def open_repository(
     PEM. `say` reports an outage. Raises StoreError.
     """
     files = _open_files(destination, settings, remotes, run, BucketLogin.of(settings, authorities))
+    if destination.as_of_ms is not None:
+        if not isinstance(files, BucketFiles):
+            raise Conflict(f"--as-of needs a versioned bucket, and {destination} is a directory; use --name")
+        files = PastFiles(files, destination.as_of_ms)
     return Repository(WatchedFiles(files, OutageRetries(lambda text: text and say(text))))
 
 
@@ -70,11 +81,12 @@ def _open_files(
 ) -> BackupFiles:
     if destination.directory:
         return DirectoryFiles(Path(destination.directory), run, settings.disk_reserve_bytes)
-    store = remotes().get(destination.remote) if destination.remote else _store_at(destination.url, login)
+    store = remotes().get(destination.remote) if destination.remote else store_at(destination.url, login)
     return BucketFiles(cooperative(store), destination, run)
 
 
-def _store_at(url: str, login: BucketLogin) -> RemoteStore:
+def store_at(url: str, login: BucketLogin) -> RemoteStore:
+    """The S3 server at an address. Sends no request. Raises Unavailable without credentials."""
     if not (login.access_key and login.secret_key):
         raise Unavailable(
             f"{url} needs credentials: set backup_access_key and backup_secret_key, for example as the variables "
@@ -109,7 +121,9 @@ class DestinationAccess:
         if not destination.directory:
             login = login or BucketLogin.of(settings)
             opened = watchdog.call(_open_files, destination, settings, lambda: self._remotes, run, login)
-            yield Repository(WatchedFiles(opened, retries, watchdog))
+            assert isinstance(opened, BucketFiles)
+            object_locks = ObjectLocks(opened, partial(retries.call, watchdog.call))
+            yield Repository(WatchedFiles(opened, retries, watchdog), object_locks=object_locks)
             return
         _require_outside_places(Path(destination.directory), settings.data_dir)
         own = [settings.data_dir, *map(Path, KnownDevices(settings.data_dir).read())]

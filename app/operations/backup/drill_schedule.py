@@ -7,10 +7,13 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from app.adapters.backup.repository import Repository
 from app.core.backup.destination import BackupDestination
+from app.core.backup.history import is_missing
 from app.core.errors import Conflict, Corrupt, Missing, StoreError
 from app.core.health import codes
 from app.core.health.conditions import Condition
+from app.core.model import iso_time
 from app.operations.backup.server_backups import DRILL, ServerBackups
 from app.operations.backup.source import MetadataSource
 from app.operations.clock import now_ms
@@ -80,8 +83,9 @@ class Drills:
         try:
             with (
                 self._source.workspace("drill") as (directory, offload),
-                self._backups.open_for_reading(job, destination, offload) as repository,
+                self._backups.sessions.open_for_reading(job, destination, offload) as repository,
             ):
+                self._require_newest(job.destination, repository)
                 drill = Drill(job, self._source, self._here._replace(offload=offload), self._sealing, directory)
                 drill.run(repository, reports=not is_isolated(self._source.store))
         except Exception as error:
@@ -92,6 +96,14 @@ class Drills:
             raise
         self._backups.history.record_restorable(job.destination)
         self._update(job.destination, restored_ms=now_ms(), error="")
+
+    def _require_newest(self, name: str, repository: Repository) -> None:
+        """An older backup may be intact, but the status would claim the time of the newest."""
+        history = self._backups.history
+        history.confirm(name, repository.names())
+        if is_missing(recorded := history.own(name)):
+            made = iso_time(recorded["complete_ms"])
+            raise Missing(f"{name} lacks the newest backup, of {made}; run `zapfs backup create`")
 
     def _read(self, name: str) -> DrillRecord:
         with suppress(ValueError, TypeError, LookupError):  # an absent or damaged note makes a drill due

@@ -8,8 +8,9 @@ from zlib import crc32
 
 from app.adapters.backup.repository import Repository
 from app.adapters.backup.snapshot import DATABASE_NOTE
-from app.core.backup.history import HISTORY_NOTE, decode_history, doubted, is_confirmed, is_lost
-from app.core.backup.manifests import BackupManifest
+from app.core.backup.history import HISTORY_NOTE, decode_history, doubted, is_confirmed, is_lost, is_missing
+from app.core.backup.manifests import BackupManifest, copy_name, sequence_of
+from app.core.backup.turnover import Incident
 from app.core.errors import StoreError
 from app.core.health import codes
 from app.core.health.conditions import Condition
@@ -72,7 +73,17 @@ class BackupHistory:
         data_ms = before.get("data_ms", before.get("complete_ms", 0)) if manifest.metadata_only else began_ms
         complete = {"complete_ms": began_ms} if manifest.is_complete else {"complete_ms": before.get("complete_ms", 0)}
         complete |= {"writer": crc32(manifest.database.database_id.encode()), "gone": 0}
+        complete |= {"sequence": manifest.sequence, "tiered": manifest.database.tiered_objects}
         self.record(destination, copied_ms=began_ms, data_ms=data_ms, same_disk=int(is_on_same_disk), **complete)
+
+    def record_incidents(self, destination: str, kept: Sequence[tuple[BackupManifest, Incident]]) -> None:
+        """The mass deletions that need attention, oldest first. Writes only a change."""
+        if kept:
+            backup, incident = kept[0]
+            names = {"kept_ms": backup.created_ms, "kept_sequence": backup.sequence}
+            self.record(destination, **names, kept_until_ms=incident.until_ms, kept_backups=len(kept))
+        elif self.of(destination).get("kept_backups"):
+            self.record(destination, kept_backups=0)
 
     def record_schedule(self) -> None:
         """Before a snapshot, so that a restored copy knows whether its original had a schedule."""
@@ -87,12 +98,19 @@ class BackupHistory:
             self.record(name, **doubted(history))
 
     def confirm(self, destination: str, names: Sequence[str]) -> None:
-        """Record whether the newest complete backup is among the `names` at its destination. Writes only a change."""
+        """Record whether the newest complete backup is among the `names` at its destination. Writes only a change.
+
+        The notes of a restored database may name a backup that newer ones have displaced, which is no loss."""
         history = self.own(destination)
         if complete_ms := history.get("complete_ms", 0):
-            exists = any(name.startswith(iso_basic(complete_ms // 1000)) for name in names)
-            if exists != is_confirmed(history):
-                self.record(destination, doubted_ms=0 if exists else complete_ms)
+            sequence = history.get("sequence", 0) if history.get("copied_ms") == complete_ms else 0  # 0: unknown
+            own = iso_basic(complete_ms // 1000), sequence
+            found = [(name.partition("-")[0], sequence and sequence_of(name)) for name in names]
+            exists = own in found
+            is_rolled_back = bool(found) and max(found) < own
+            if (exists, is_rolled_back) != (is_confirmed(history), is_missing(history)):
+                doubted_ms = 0 if exists else complete_ms
+                self.record(destination, doubted_ms=doubted_ms, missing_ms=complete_ms if is_rolled_back else 0)
 
     def record_gone(self, destination: str, is_gone: bool) -> None:
         """Writes only a change."""
@@ -115,10 +133,15 @@ class BackupHistory:
         history = self.of(destination)
         if history.get("writer") != crc32(database_id.encode()):
             return False
-        own = iso_basic(history["copied_ms"] // 1000)
-        since = [name.partition("-")[0] for name in repository.names() if name >= own]
-        if since in ([], [own]):
-            return False
+        names = repository.names()
+        sequence = history.get("sequence", 0)
+        if copy_name(history["copied_ms"], sequence) in names:  # the clock of the copy may be behind
+            if all(sequence_of(name) <= sequence for name in names):
+                return False
+        else:
+            own = iso_basic(history["copied_ms"] // 1000)
+            if [name.partition("-")[0] for name in names if name >= own] in ([], [own]):
+                return False
         return any(each.database.database_id != database_id for each in repository.list_backups().backups[:1])
 
     def newest(self, destination: str) -> tuple[int, bool]:
@@ -140,10 +163,13 @@ class BackupHistory:
         newest = max(present, key=lambda name: present[name].get("complete_ms", 0), default="")
         name = self._settings.server_backup_to or newest
         last_ms, has_data = self.newest(name)
+        history = self.own(name)
+        locked = {"locked_until_ms": history.get("locked_until_ms", 0) if history.get("lock_period_ms") else 0}
         if not last_ms or name not in present:
-            return {"protected": "nothing", "protected_at": "", "protected_ms": 0}
-        extent = "metadata" if not has_data else "partly" if self._migrations_after(last_ms) else "everything"
-        return {"protected": extent, "protected_at": name, "protected_ms": last_ms}
+            return {"protected": "nothing", "protected_at": "", "protected_ms": 0, **locked}
+        is_partial = history.get("tiered") or self._migrations_after(last_ms) or self._is_outdated(last_ms)
+        extent = "metadata" if not has_data else "partly" if is_partial else "everything"
+        return {"protected": extent, "protected_at": name, "protected_ms": last_ms, **locked}
 
     def conditions(self) -> Iterator[Condition]:
         """Report if no backup would survive the loss of a disk, or if backups have stopped."""
@@ -159,6 +185,7 @@ class BackupHistory:
             if not is_isolated(self._store):
                 yield from self._schedule_conditions(has_backup=bool(used))
                 yield from self._loss_conditions(max((history.get("complete_ms", 0) for history in used), default=0))
+                yield from self._destination_conditions()
             with_data = [each for each in used if each.get("data_ms", True)]
             if used and (self._settings.server_backup_metadata_only or not with_data):
                 yield codes.NO_BACKUP(
@@ -177,6 +204,19 @@ class BackupHistory:
                     remedy="keep the source until the migration has finished, and then run `zapfs backup create`",
                 )
 
+    def _destination_conditions(self) -> Iterator[Condition]:
+        main = self.main_destination()
+        for name, history in self._all().items():
+            if self._is_inherited(history):
+                continue
+            if is_missing(history) and name == self._settings.server_backup_to:  # the others: `_loss_conditions`
+                made = iso_time(history["complete_ms"])
+                yield codes.BACKUP_MISSING(f"{name} lacks the newest backup, of {made}", subject=name)
+            if history.get("kept_backups"):
+                yield from _shrink_conditions(name, history)
+            if name == main:
+                yield from _coverage_conditions(name, history)
+
     def _loss_conditions(self, present_ms: int) -> Iterator[Condition]:
         """For a backup outside the schedule that is newer than all remaining ones. The schedule reports its own."""
         if any(
@@ -189,18 +229,19 @@ class BackupHistory:
                 remedy="if its disk was not mounted, run `zapfs backup drill DESTINATION`; otherwise create a backup",
             )
 
-    def _schedule_conditions(self, *, has_backup: bool) -> Iterator[Condition]:
+    def _is_outdated(self, backup_ms: int) -> bool:
         age_ms_max = max(_SCHEDULED_AGE_MS_MIN, 2 * self._settings.server_backup_interval_s * 1000)
-        if not self._settings.server_backup_to:
-            age_ms_max = _UNSCHEDULED_AGE_MS_MAX
-            if has_note(self._store, OWNER_NOTE) and not (has_backup and has_note(self._store, _UNSCHEDULED_NOTE)):
-                yield codes.BACKUP_NOT_SCHEDULED()
+        return now_ms() - backup_ms > (age_ms_max if self._settings.server_backup_to else _UNSCHEDULED_AGE_MS_MAX)
+
+    def _schedule_conditions(self, *, has_backup: bool) -> Iterator[Condition]:
+        is_unscheduled_copy = not self._settings.server_backup_to and has_note(self._store, OWNER_NOTE)
+        if is_unscheduled_copy and not (has_backup and has_note(self._store, _UNSCHEDULED_NOTE)):
+            yield codes.BACKUP_NOT_SCHEDULED()
         own = [history for history in self._all().values() if not self._is_inherited(history)]
         last_ms = max((history.get("complete_ms", 0) for history in own), default=0)
-        if last_ms and (age_ms := now_ms() - last_ms) > age_ms_max:
-            yield codes.BACKUP_OUTDATED(
-                f"the newest complete backup is {age_ms // _DAY_MS} days old ({iso_time(last_ms)})"
-            )
+        if last_ms and self._is_outdated(last_ms):
+            days = (now_ms() - last_ms) // _DAY_MS
+            yield codes.BACKUP_OUTDATED(f"the newest complete backup is {days} days old ({iso_time(last_ms)})")
 
     def _present(self) -> dict[str, dict[str, int]]:
         """The notes whose backups this installation has made, and has no reason to doubt."""
@@ -235,3 +276,23 @@ class BackupHistory:
     def _all(self) -> dict[str, dict[str, int]]:
         notes = self._store.notes_scan(HISTORY_NOTE, "", _DESTINATIONS_MAX)
         return {name.removeprefix(HISTORY_NOTE): decode_history(document) for name, document in notes}
+
+
+def _shrink_conditions(name: str, history: dict[str, int]) -> Iterator[Condition]:
+    until_ms = history["kept_until_ms"]
+    later = history["kept_backups"] - 1
+    if later or not until_ms or now_ms() < until_ms:
+        backup = copy_name(history["kept_ms"], history["kept_sequence"])
+        kept = f"until {iso_time(until_ms)}" if until_ms else "while the date is in doubt"
+        more = f". `zapfs backup list --recovery-file FILE` shows {later} later such backups" if later else ""
+        text = f"most data of backup {backup} has vanished or was replaced since; that backup is kept {kept}{more}"
+        yield codes.BACKUP_SHRUNK(text, subject=name)
+
+
+def _coverage_conditions(name: str, history: dict[str, int]) -> Iterator[Condition]:
+    if tiered := history.get("tiered"):
+        yield codes.BACKUP_PARTIAL(f"the data of {tiered} objects is only in tiers, and not in the backups")
+    until_ms = history.get("locked_until_ms", 0)
+    if (period_ms := history.get("lock_period_ms")) and until_ms - now_ms() < period_ms // 4:
+        end = f"ends at {iso_time(until_ms)}" if until_ms > now_ms() else "does not cover all files"
+        yield codes.BACKUP_LOCK_EXPIRING(f"Object Lock at {name} was not renewed, and {end}", subject=name)

@@ -34,6 +34,7 @@ from app.operations.backup.restore_source import (
     sealer_of,
     without_object_data,
 )
+from app.operations.backup.revived_keys import KEYS_FILE, active_secrets, report_keys, with_root_key
 from app.operations.backup.target_database import TargetDatabase
 from app.operations.clock import CLOCK_AND_IDS, new_id, now_ms
 from app.operations.node import credentials, data_dir
@@ -67,10 +68,14 @@ def restore_backup(settings: NodeOptions, request: RestoreRequest, offload: Thre
         keys = credentials.unique_keys([*request.keys[:1], *backup.keys])  # an older backup may have a retired key
         if master_keys.is_key_configured(settings):
             keys = credentials.master_keys(settings, directory, create=False)
+        configured = dict([settings.root_keys] if settings.root_keys else [])
+        backup.require_new_keys(configured, "set another root_access_key and root_secret_key, or neither")
         backup.fetch_database()
         state = _prepare_server(settings, backup.state_for(sealer_of(keys)), keys, request)
         if problem := credentials.undecryptable(state, keys):
             raise CannotStart(f"the interrupted restore used another master key: {problem}")
+        resumed = "the interrupted restore has kept it. Empty the data directory and the devices"
+        backup.require_new_keys(active_secrets(state, sealer_of(keys)), resumed)
         target.claim()
         with closing(ChunkMap(work / "chunks.db")) as moved:
             with offline.open_chunks(settings, state, offload) as chunks:
@@ -85,6 +90,8 @@ def restore_backup(settings: NodeOptions, request: RestoreRequest, offload: Thre
             moved.rewrite(backup.database)
         backup.finish_database(sealer_of(keys), {}, is_new=True)
         target.install(backup.database)
+        for line in report_keys(backup.state, state, directory.root / KEYS_FILE):
+            request.show(line)
     return lost
 
 
@@ -192,6 +199,11 @@ def _prepare_server(
             placement=EMPTY_PLACEMENT,
             formats=0,
         )
+        if request.disables_keys and not settings.root_keys:
+            root = credentials.generate_root(directory, sealer_of(keys))
+            state = with_root_key(state, root, sealer_of(keys), now_ms())
+            for line in credentials.credential_lines(root):
+                request.show(line)
         offline.write_control_state(work / "cluster", state)
         (work / "cluster").replace(directory.cluster)
         sync_directory(directory.root)

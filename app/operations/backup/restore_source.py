@@ -19,6 +19,7 @@ from app.adapters.kms.local import Sealer
 from app.core.backup.manifests import BackupManifest
 from app.core.backup.progress import Progress
 from app.core.backup.signs_of_life import Observations
+from app.core.callbacks import do_nothing
 from app.core.cluster import ClusterState
 from app.core.cluster.commands import PutProfile
 from app.core.errors import Corrupt
@@ -29,6 +30,7 @@ from app.operations.backup.destination_keys import notes_for_restore
 from app.operations.backup.destinations import BucketLogin
 from app.operations.backup.history import OWNER_NOTE
 from app.operations.backup.restore_record import RESTORE_NOTE, RestoreRecord
+from app.operations.backup.revived_keys import active_secrets, with_disabled_keys
 from app.operations.clock import now_ms
 from app.operations.node.data_dir import CannotStart
 from app.operations.options import NodeOptions
@@ -46,7 +48,8 @@ class RestoreRequest(NamedTuple):
 
     `keys`: master keys that the operator gave besides those of the settings. `say` gets lines for the operator.
     `declared_buckets`: those that a node creates at its start; the target may have them if they are empty.
-    `login`: with which `repository` was opened, if it is a URL.
+    `login`: with which `repository` was opened, if it is a URL. `disables_keys`: no access key of the backup may work.
+    `show` gets lines for standard output, which may have new credentials.
     """
 
     repository: Repository
@@ -56,6 +59,8 @@ class RestoreRequest(NamedTuple):
     say: Callable[[str], object]
     declared_buckets: Sequence[str] = ()
     login: BucketLogin | None = None
+    disables_keys: bool = False
+    show: Callable[[str], object] = do_nothing
 
 
 class OpenBackup(NamedTuple):
@@ -84,14 +89,22 @@ class OpenBackup(NamedTuple):
     def state_for(self, sealer: Sealer) -> ClusterState:
         """The control state, encrypted for an installation with these master keys."""
         old = sealer_of(self.keys)
+        state = with_disabled_keys(self.state) if self.request.disables_keys else self.state
         if set(old.key_ids) <= set(sealer.key_ids):
-            return self.state
+            return state
         self.request.say(f"the secrets of the backup are encrypted again, with master key {sealer.key_ids[0]}")
         return resealed_state(
-            self.state,
+            state,
             lambda name, sealed: sealer.seal(name, old.unseal(name, sealed)),
             lambda key, version, sealed: sealer.seal_material(key, version, old.open_material(key, version, sealed)),
         )
+
+    def require_new_keys(self, secrets: Mapping[str, str], remedy: str) -> None:
+        """With `disables_keys`, raises CannotStart if the target has a key of the backup. `secrets`: by access key."""
+        if self.request.disables_keys:
+            for access_key, secret in active_secrets(self.state, sealer_of(self.keys)).items():
+                if secrets.get(access_key) == secret:
+                    raise CannotStart(f"nothing was restored, because access key {access_key} would work: {remedy}")
 
     def finish_database(self, sealer: Sealer, notes: Mapping[str, bytes], *, is_new: bool) -> None:
         """Migrate and verify the database, with deletions paused. A new installation also begins isolated. Raises

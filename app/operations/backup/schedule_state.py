@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import Final
 
 from app.core import limits
+from app.core.backup.schedule import Timing
 from app.core.errors import StoreError
 from app.core.health import codes
 from app.core.health.conditions import Condition
@@ -37,11 +38,10 @@ class ScheduleState:
                 if document and (note := json.loads(document))["destination"] == self._destination:
                     self._error, self._failed_ms, self.is_damaged = note["error"], note["failed_ms"], note["damaged"]
 
-    def is_due(self, now_ms: int, interval_s: int, complete_ms: int) -> bool:
-        """Return whether a scheduled backup should start now. `complete_ms`: when the newest complete backup began."""
-        if self._failed_ms:
-            return not 0 <= now_ms - self._failed_ms < min(interval_s, limits.BACKUP_RETRY_SECONDS) * 1000
-        return self.is_damaged or not 0 <= now_ms - complete_ms < interval_s * 1000
+    def timing(self, interval_s: int, last_ms: int) -> Timing:
+        """`last_ms`: when the newest complete backup began."""
+        retry_ms = limits.BACKUP_RETRY_SECONDS * 1000
+        return Timing(interval_s * 1000, 0 if self.is_damaged else last_ms, self._failed_ms, retry_ms)
 
     def conditions(self) -> Iterator[Condition]:
         """Report the last failure, and damage at the destination."""

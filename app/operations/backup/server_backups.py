@@ -1,80 +1,65 @@
 """Runs backups and prunes in the agent of a server or gateway, on schedule and on request. See docs/backup.md."""
 
 import math
-import os
-import socket
 import time
-from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import asdict
 from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import gevent
 
 from app.adapters.backup import contents
-from app.adapters.backup.blocks import BlockStore
-from app.adapters.backup.catalog import cached_catalog
 from app.adapters.backup.repository import DestinationLock, Repository
 from app.adapters.backup.watchdog import CallWatchdog
 from app.core import limits
 from app.core.backup.database_backups import BackupRecord
 from app.core.backup.destination import RETAINED_ADVICE, BackupDestination, requested_destination
+from app.core.backup.history import is_missing
 from app.core.backup.holds import Hold
 from app.core.backup.manifests import BackupManifest
-from app.core.backup.retention import Retention
-from app.core.errors import Conflict, Corrupt, Missing, StoreError, Unavailable
+from app.core.backup.schedule import Timing
+from app.core.errors import Conflict, Corrupt, StoreError
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.model import BlobId
-from app.operations.backup import destination_keys, master_keys
+from app.operations.backup import master_keys
 from app.operations.backup.copying import BackupWriter
 from app.operations.backup.destinations import DestinationAccess
 from app.operations.backup.heartbeats import Heartbeats
 from app.operations.backup.history import BackupHistory
 from app.operations.backup.promotion import Promotion
+from app.operations.backup.pruning import CANNOT_DELETE, PruneRules
 from app.operations.backup.published_holds import PublishedHolds, place_of, settle_holds
 from app.operations.backup.safeguards import Safeguards
 from app.operations.backup.schedule_state import ScheduleState
-from app.operations.backup.source import CACHE_FOLDER, MetadataCopy, MetadataSource
-from app.operations.clock import CLOCK_AND_IDS, now_ms
-from app.operations.node.data_dir import tolerating_full_disk
+from app.operations.backup.sessions import BACKUP, Session, Sessions
+from app.operations.backup.source import MetadataCopy, MetadataSource
+from app.operations.backup.turnover_watch import TurnoverWatch
+from app.operations.clock import CLOCK_AND_IDS, now_ms, trusted_date
 from app.ports.remotes import Remotes
 from app.ports.storage import ChunkStore
 from app.runtime import disk_space
-from app.runtime.durable_files import write_durably
 from app.runtime.mounts import may_be_shared
-from app.runtime.outage_retries import OutageRetries
-from app.runtime.tasks import ThreadPool, Throttle
+from app.runtime.tasks import Throttle
 from app.runtime.telemetry.metrics import Readings
 from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.background.holds import BackupHold
 from app.services.background.pauses import read_pause
-from app.services.backup.independence import require_other_installation
 from app.services.backup.isolation import ISOLATED, is_isolated
 from app.services.backup.jobs import RUNNING, BackupJob, BackupJobs
 from app.services.backup.shared_jobs import SharedBackupJobs
 from app.services.storage.reader import ChunkOpener
 
-_BACKUP: Final = "backup"
 DRILL: Final = "drill"
 _CHUNKS_AT_ONCE: Final = 2_048  # examined without yielding: about 5 ms
 
 
-class _Session(NamedTuple):
-    """A destination whose lock is held. `damage_report`: as it was before the destination was read."""
-
-    repository: Repository
-    lock: DestinationLock
-    blocks: BlockStore
-    offload: ThreadPool
-    damage_report: bytes
-
-
 class ServerBackups:
-    """app.api.admin.backups.ServerBackupActions."""
+    """app.api.admin.backups.ServerBackupActions, and app.services.backup.scheduler.ScheduledKind."""
 
     def __init__(self, source: MetadataSource, chunks: ChunkStore, remotes: Remotes) -> None:
         self._source = source
@@ -84,9 +69,9 @@ class ServerBackups:
         self._log = source.running.log
         self.history = BackupHistory(source.store, source.settings)
         self._failures = 0
-        self._next_damage_check_s = 0.0
         self._state = ScheduleState(source.store, self._settings.server_backup_to)
-        self.heartbeats = Heartbeats(source, self.history, self._access, self._is_own)
+        self.sessions = Sessions(source, self.history, self._access)
+        self.heartbeats = Heartbeats(source, self.history, self._access, self.sessions.is_own)
         self.promotion = Promotion(source, self.history, self._access, self._state)
         hooks = CLOCK_AND_IDS, self._report, lambda error: self._log.failure("server backup failed", error)
         is_shared = self._settings.cluster_secret
@@ -101,7 +86,7 @@ class ServerBackups:
     def start_backup(self, destination: BackupDestination, *, initialize: bool = False) -> BackupJob:
         """Raises Conflict while a backup or a prune is running."""
         self.stop_scheduled_drill()
-        return self.jobs.start(_BACKUP, str(destination), partial(self._back_up, destination, initialize))
+        return self.jobs.start(BACKUP, str(destination), partial(self._back_up, destination, initialize))
 
     def start_prune(self, destination: BackupDestination) -> BackupJob:
         """Raises Conflict while a backup or a prune is running."""
@@ -113,26 +98,29 @@ class ServerBackups:
         if any(job.state == RUNNING and job.result.get("scheduled") for job in self.jobs.latest()):
             self.jobs.cancel(limits.BACKUP_CANCEL_SECONDS)
 
-    def step(self) -> None:
-        """Start the scheduled backup if it is due. Raises StoreError."""
-        if self.jobs.running is not None or not self._source.database_id or is_isolated(self._source.store):
-            return
-        self._state.save()
-        if not self._is_due() and time.monotonic() >= self._next_damage_check_s:
-            if self._settings.cluster_secret:  # gateways take their steps more often
-                self._next_damage_check_s = time.monotonic() + limits.BACKUP_CHECK_SECONDS
-            self._check_for_damage()
-        if self._is_due() and self.jobs.is_own_turn() and self._is_due():  # a backup may have ended meanwhile
-            with suppress(Conflict):  # another gateway was first
-                self.start_backup(self.destination(""))
+    # --- ScheduledKind
 
-    def _is_due(self) -> bool:
+    def may_run(self) -> bool:
+        """See ScheduledKind."""
+        if self.jobs.running is not None or not self._source.database_id or is_isolated(self._source.store):
+            return False
+        self._state.save()
+        return True
+
+    def timing(self) -> Timing:
         """A disk with missing chunks may return soon. An early retry would not repair a damaged inline object."""
         name, interval_s, complete_ms = self.status()
         self._state.refresh()
-        return self._state.is_due(now_ms(), interval_s, self.history.own(name).get("copied_ms", complete_ms))
+        history = self.history.own(name)
+        return self._state.timing(interval_s, 0 if is_missing(history) else history.get("copied_ms", complete_ms))
 
-    def _check_for_damage(self) -> None:
+    def back_up_if(self, is_due: Callable[[], bool]) -> None:
+        """See ScheduledKind."""
+        if self.jobs.is_own_turn() and is_due():
+            with suppress(Conflict):  # another gateway was first
+                self.start_backup(self.destination(""))
+
+    def check_destination(self) -> None:
         """Check the destination for a damage report, and record there which holds have ended.
 
         `zapfs backup verify` needs no server, so it leaves its report at the destination.
@@ -148,30 +136,13 @@ class ServerBackups:
                 self._log.write("warning", "server backups damaged", reason=str(destination))
                 self._state.record_damage()
                 self.history.record_loss(str(destination))
-            names = repository.names() if repository and self._is_own(str(destination), repository) else []
+            names = repository.names() if repository and self.sessions.is_own(str(destination), repository) else []
             is_gone = not names
             if jobs == self._job_states():
                 self.history.record_gone(str(destination), is_gone)
                 self.history.confirm(str(destination), names)
             if repository is not None and not is_gone:
                 PublishedHolds(repository).update(self._source.store)
-
-    def _is_own(self, name: str, repository: Repository) -> bool:
-        return repository.owner() == self._owner() and not self._is_taken_over(name, repository)
-
-    def _is_taken_over(self, name: str, repository: Repository) -> bool:
-        return self.history.is_taken_over(name, repository, self._source.database_id)
-
-    def _require_sole_writer(self, destination: BackupDestination, repository: Repository) -> None:
-        if self._is_taken_over(str(destination), repository):
-            self.history.record_gone(str(destination), True)
-            raise Conflict(
-                f"a promoted copy of this installation has taken over {destination}. Stop one of the two, because they "
-                "also share their tiers and replicas. If this one stays, run `zapfs backup create --initialize`"
-            )
-
-    def _owner(self) -> str:
-        return self.history.owner(self._source.database_id)
 
     def _job_states(self) -> list[tuple[str, str]]:
         return [(job.job_id, job.state) for job in self.jobs.latest()]
@@ -231,7 +202,7 @@ class ServerBackups:
         }
 
     def _report(self, job: BackupJob) -> None:
-        if job.kind == _BACKUP and job.destination == self._settings.server_backup_to:
+        if job.kind == BACKUP and job.destination == self._settings.server_backup_to:
             with suppress(StoreError):  # `step` saves it later
                 if not job.error:
                     self._state.record_success()
@@ -252,7 +223,7 @@ class ServerBackups:
     # --- the jobs
 
     def _back_up(self, destination: BackupDestination, initialize: bool, job: BackupJob) -> None:
-        with self._session(job, destination, initialize=initialize) as session:
+        with self.sessions.locked(job, destination, initialize=initialize) as session:
             self.heartbeats.before_backup(job.destination, session.repository)
             self.history.record_schedule()
             hold = self._new_hold(job, session.repository)
@@ -272,11 +243,7 @@ class ServerBackups:
                     "damaged_names": ", ".join(filter(None, [manifest.database.damaged_names, *names])),
                 }
             if job.destination == self._settings.server_backup_to:
-                # After an empty or older database was accepted, the earlier backups may be the only complete ones.
-                if (pause := read_pause(self._source.store)) and pause.lifecycle:
-                    job.warn("nothing is pruned until `zapfs admin gc resume` ends the pause of deletions")
-                else:
-                    self._prune(job, session)
+                self._prune_after_backup(job, session)
         if not manifest.is_complete:  # without names, because /ready is public
             causes = {
                 f"chunks could not be read ({writer.first_error})": manifest.counts.missing_chunks,
@@ -293,7 +260,7 @@ class ServerBackups:
         hold = Hold(job.destination, place_of(repository), job.started_ms, interval_s, self._is_metadata_only(job))
         return BackupHold(self._source.store, CLOCK_AND_IDS, hold)
 
-    def _write(self, job: BackupJob, session: _Session, hold: BackupHold) -> tuple[BackupWriter, BackupManifest]:
+    def _write(self, job: BackupJob, session: Session, hold: BackupHold) -> tuple[BackupWriter, BackupManifest]:
         settings, backups = self._settings, session.repository.list_backups().backups
         metadata_only = self._is_metadata_only(job)
 
@@ -305,9 +272,11 @@ class ServerBackups:
 
         with self._source.copy(job, session.offload, seed) as copy:
             hold.snapshot_opened(_blob_ids(copy, job, session))
+            sequence = backups[0].sequence + 1 if backups else 1
+            watch = TurnoverWatch(job, session.repository, backups)
+            watch.compare(copy, sequence, settings.server_backup_interval_s, session.offload)
             spend = self._pace(job, session.lock)
             writer = BackupWriter(copy, session.blocks, self._opener, session.offload, job.progress, spend.spend)
-            sequence = backups[0].sequence + 1 if backups else 1
             manifest = writer.write(job.started_ms, sequence, metadata_only=metadata_only)
         if metadata_only:  # it will release the data that its predecessor needs
             session.blocks.catalog.want_nothing()
@@ -315,9 +284,11 @@ class ServerBackups:
                 session.blocks.record_damage()
                 raise Corrupt(f"the backup could not be read back from {job.destination}: {problem}")
         contents.update_inventory(session.repository, session.blocks, job.progress)
+        session.lock.confirm()
+        self.history.record_incidents(job.destination, watch.save())
         return writer, manifest
 
-    def _record_backup(self, job: BackupJob, session: _Session, manifest: BackupManifest) -> None:
+    def _record_backup(self, job: BackupJob, session: Session, manifest: BackupManifest) -> None:
         if shared := session.repository.same_disk_as:
             job.warn(f"the destination is on the same disk as {shared}, so one failure can destroy both")
         elif (
@@ -352,137 +323,44 @@ class ServerBackups:
         }
 
     def _prune_only(self, destination: BackupDestination, job: BackupJob) -> None:
-        with self._session(job, destination, initialize=None) as session:
-            self._prune(job, session)
+        """A prune on request may have to free space at once, so it ignores the minimum age."""
+        with self.sessions.locked(job, destination, initialize=None) as session:
+            if not session.repository.may_delete():
+                raise Conflict(CANNOT_DELETE)
+            rules = PruneRules.read(session.repository, self._settings, trusted_date().reached_ms)
+            self._prune(job, session, rules._replace(min_age_ms=0))
 
-    def _prune(self, job: BackupJob, session: _Session) -> None:
+    def _prune_after_backup(self, job: BackupJob, session: Session) -> None:
+        date = trusted_date()
+        # After an empty or older database was accepted, the earlier backups may be the only complete ones.
+        if (pause := read_pause(self._source.store)) and pause.lifecycle:
+            job.warn("nothing is pruned until `zapfs admin gc resume` ends the pause of deletions")
+        elif not date.is_trusted:
+            job.warn(f"nothing was pruned, because {date.doubt}")
+        elif not session.repository.may_delete():
+            job.warn(CANNOT_DELETE)
+        else:
+            self._prune(job, session, PruneRules.read(session.repository, self._settings, date.reached_ms))
+
+    def _prune(self, job: BackupJob, session: Session, rules: PruneRules) -> None:
         job.progress.begin("pruning")
-        settings = self._settings
-        retention = Retention(
-            settings.server_backup_keep, settings.server_backup_keep_days, settings.server_backup_keep_weeks
-        )
-        pruned = contents.prune_backups(session.repository, session.blocks, session.lock, retention, job.progress)
+        spared = rules.spared(session.repository.list_backups().backups)
+        pruned = contents.prune_backups(session.repository, session.blocks, session.lock, rules.kept, job.progress)
         settle_holds(session.repository, self._source.store, session.repository.list_backups())
         job.result = {
             **job.result,
             "pruned_backups": pruned.backups,
+            "protected_backups": len(spared),
             "freed_bytes": pruned.freed_bytes,
             "retained_bytes": session.blocks.retained_bytes,
         }
         if session.blocks.retained_bytes:
             job.warn(RETAINED_ADVICE)
 
-    @contextmanager
-    def _session(
-        self, job: BackupJob, destination: BackupDestination, *, initialize: bool | None
-    ) -> Iterator[_Session]:
-        """Open and lock a destination for one operation.
 
-        `initialize`: None never begins a destination, False only one that this server has not used.
-        """
-        if is_isolated(self._source.store):
-            raise Conflict(ISOLATED)
-        if not self._source.database_id:
-            raise Unavailable("the cluster has no database yet; wait until the gateway is ready")
-        with (
-            self._source.workspace("backup") as (directory, offload),
-            self._open(job, destination, offload, initialize) as repository,
-            lock_holder(self._settings.data_dir) as holder,
-        ):
-            lock = DestinationLock(repository.files, holder, job.job_id, now_ms)
-            is_scheduled = job.destination == self._settings.server_backup_to
-            cache = self._settings.data_dir / CACHE_FOLDER / ("scheduled.db" if is_scheduled else "other.db")
-            with (
-                lock.held(),
-                cached_catalog(directory / "catalog.db", cache) as catalog,
-                closing(BlockStore(repository.files, catalog, offload.call, os.urandom)) as blocks,
-            ):
-                repository.refresh_markers(self._source.sealer)
-                blocks.before_write = lock.renew
-                job.progress.begin("reading the destination")
-                damage_report = repository.damage_report()
-                blocks.load(job.progress, rereads_all=bool(damage_report))
-                if blocks.unreadable_packs:
-                    reason = f"{repository.name}: run `zapfs backup verify`"
-                    self._log.write("warning", "backup packs unreadable", count=blocks.unreadable_packs, reason=reason)
-                yield _Session(repository, lock, blocks, offload, damage_report)
-
-    @contextmanager
-    def open_for_reading(
-        self, job: BackupJob, destination: BackupDestination, offload: ThreadPool
-    ) -> Iterator[Repository]:
-        """A destination of this installation, without its lock. Writes nothing there. Raises StoreError."""
-        name = str(destination)
-        watchdog = CallWatchdog(name, limits.BACKUP_LOCK_SECONDS, lambda: job.is_cancelled)
-        retries = OutageRetries(job.report_wait, lambda: job.is_cancelled, is_known=bool(self.history.of(name)))
-        with self._access.open(destination, watchdog, offload.call, create=False, retries=retries) as repository:
-            if repository is None or repository.owner() != self._owner():
-                raise Missing(f"{name} has no backups of this installation: check the name, and that it is mounted")
-            self._require_sole_writer(destination, repository)
-            destination_keys.unlock_for_reading(repository, self._source.store, self._source.sealer)
-            yield repository
-
-    @contextmanager
-    def _open(
-        self, job: BackupJob, destination: BackupDestination, offload: ThreadPool, initialize: bool | None
-    ) -> Iterator[Repository]:
-        name = str(destination)
-        was_used = self.history.was_used(name)
-        may_begin = bool(initialize) or (initialize is not None and not was_used)
-        watchdog = CallWatchdog(name, limits.BACKUP_LOCK_SECONDS, lambda: job.is_cancelled)
-        retries = OutageRetries(job.report_wait, lambda: job.is_cancelled, is_known=was_used)
-        with self._access.open(destination, watchdog, offload.call, create=may_begin, retries=retries) as repository:
-            if repository is None:
-                self.history.record_gone(name, True)
-                raise _no_backups(name, was_used=was_used)
-            if job.kind == _BACKUP:
-                files = repository.files
-                require_other_installation(self._source.store, destination, files.write, files.remove, os.urandom(16))
-            owner, found = self._owner(), repository.owner()
-            if found is None and may_begin:
-                repository.initialize(owner, self._source.sealer)
-            elif found is None:
-                self.history.record_gone(name, True)
-                raise _no_backups(name, was_used=was_used)
-            elif found != owner:
-                raise Conflict(f"{name} has the backups of another server: give each server its own destination")
-            if not initialize:
-                self._require_sole_writer(destination, repository)
-            destination_keys.unlock_for_writing(repository, self._source.store, self._source.sealer)
-            if not was_used:
-                self.history.record(name)
-            yield repository
-
-
-@contextmanager
-def lock_holder(data_dir: Path) -> Iterator[str]:
-    """The name for a destination's lock. After a crash it is the previous one, even if a container has a new host name.
-    Raises OSError."""
-    place, file = f":{data_dir.absolute()} (inode {data_dir.stat().st_ino})", data_dir / CACHE_FOLDER / "holder"
-    holder = file.read_text(errors="replace") if file.exists() else ""
-    if not holder.endswith(place):
-        holder = socket.gethostname() + place
-        with tolerating_full_disk():
-            file.parent.mkdir(mode=0o700, exist_ok=True)
-            write_durably(file, holder.encode(errors="replace"))
-    try:
-        yield holder
-    finally:
-        file.unlink(missing_ok=True)
-
-
-def _blob_ids(copy: MetadataCopy, job: BackupJob, session: _Session) -> Iterator[BlobId]:
+def _blob_ids(copy: MetadataCopy, job: BackupJob, session: Session) -> Iterator[BlobId]:
     chunks = copy.snapshot.chunks()
     while entries := session.offload.call(lambda: list(islice(chunks, _CHUNKS_AT_ONCE))):
         job.progress.advance(0)
         session.lock.renew()
         yield from (entry.blob_id for entry in entries)
-
-
-def _no_backups(name: str, *, was_used: bool) -> StoreError:
-    if not was_used:
-        return Missing(f"{name} has no backups")
-    return Unavailable(
-        f"{name} had backups of this server and has none now. Mount its disk; to start over there, run "
-        f"`zapfs backup create --initialize {name}`"
-    )

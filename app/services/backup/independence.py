@@ -1,11 +1,14 @@
 """Refuses a backup bucket that belongs to the installation which is backed up."""
 
 from collections.abc import Callable
-from contextlib import suppress
+from typing import Final
 
 from app.core.backup.destination import PROBE_PREFIX, BackupDestination
 from app.core.errors import Conflict, Missing
+from app.core.model import BucketId, RefId
 from app.ports.metadata import MetadataStore
+
+_PROBE: Final = PROBE_PREFIX + "location"  # one name, because a key that cannot delete leaves the file
 
 
 def require_other_installation(
@@ -13,7 +16,6 @@ def require_other_installation(
     destination: BackupDestination,
     write: Callable[[str, bytes], object],
     remove: Callable[[str], object],
-    unique_id: bytes,
 ) -> None:
     """Addresses prove nothing behind a proxy, and a restored copy has the ids and keys of its original. So if a local
     bucket has the same name, write a file to the destination and look for it there. Raises Conflict, StoreError."""
@@ -23,14 +25,21 @@ def require_other_installation(
         bucket = store.bucket_get(destination.bucket)
     except Missing:
         return
-    name, is_own = PROBE_PREFIX + unique_id.hex(), False
-    write(name, b"")
-    with suppress(Missing):
-        found = store.current(bucket.bucket_id, (destination.prefix + name).encode())
-        is_own = not found.attributes.replication.replica
-    remove(name)
-    if is_own:
+    key = (destination.prefix + _PROBE).encode()
+    before = _local_write(store, bucket.bucket_id, key)
+    write(_PROBE, b"")
+    after = _local_write(store, bucket.bucket_id, key)
+    remove(_PROBE)
+    if after not in (None, before):
         raise Conflict(
             f"{destination} is a bucket of this installation, so its backups would be lost with it; use another "
             "server or disk"
         )
+
+
+def _local_write(store: MetadataStore, bucket_id: BucketId, key: bytes) -> RefId | None:
+    try:
+        found = store.current(bucket_id, key)
+    except Missing:
+        return None
+    return None if found.attributes.replication.replica else found.ref_id

@@ -1,14 +1,12 @@
-"""Backup and restore of the control state, and scheduled backups.
+"""Backup and restore of the control state.
 
 A backup is one encrypted document. It is restored into an empty control state only, by several commands, of which the
 last puts everything in force at once. A restore that was interrupted changes nothing, and is simply repeated. See
 docs/control-state-backups.md.
 """
 
-import re
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
 from app.core.callbacks import empty_tuple
@@ -28,14 +26,11 @@ from app.core.cluster.key_deletion import with_unconfirmed_deletions
 from app.core.cluster.origin import NO_ORIGIN, awaited_devices
 from app.core.cluster.restore_transitions import why_not_empty
 from app.core.cluster.state import DATABASE_POSITIONS, ENTITY_FIELDS, INCARNATIONS, SPREAD_BUCKETS
-from app.core.errors import CommandRefused, Corrupt, StoreError
+from app.core.errors import CommandRefused, Corrupt
 from app.core.harm import Harm, require_consent, summarize
-from app.core.health import codes
-from app.core.health.conditions import Condition
 from app.core.limits import BACKUP_BYTES_MAX, CONTROL_COMMAND_BYTES_MAX, RESTORE_PIECE_BYTES
 from app.core.placement.cluster_map import Layout, Placement
-from app.ports.cluster import BackupTarget, Survivors
-from app.runtime.outage_retries import OutageRetries
+from app.ports.cluster import Survivors
 from app.services.cluster.restore_plan import newest_survivors, plan_restore
 from app.services.context import CommandSubmitter
 
@@ -299,135 +294,3 @@ def _join_accounts(parts: list[Account]) -> Account:
         for field in ENTITY_FIELDS.values()
     }
     return replace(parts[0], **entities)
-
-
-_NAME: Final = re.compile(r"zapfs-control-(\d{8}T\d{6}Z)-v(\d{1,20})\.backup")
-_TIME: Final = "%Y%m%dT%H%M%SZ"
-_DAY_MS: Final = 86_400_000
-
-
-@dataclass(frozen=True, slots=True)
-class BackupSchedule:
-    """A backup every `interval_s` seconds. Kept are the newest `keep`, and the newest of each of the last `keep_days`
-    days (UTC)."""
-
-    interval_s: int
-    keep: int
-    keep_days: int
-
-
-class KeptBackup(NamedTuple):
-    """A backup at a target. `made_ms`: when it was made, from its name, which has seconds."""
-
-    name: str
-    bytes: int
-    made_ms: int
-
-
-class TargetStatus(NamedTuple):
-    """The state of a target. `last_ms`: when its newest backup was made, 0 = there is none. `failures`: since this
-    process began. `reason`: why the last attempt failed, "" when it succeeded. `kept`: its backups, newest first."""
-
-    target: str
-    last_ms: int
-    failures: int
-    reason: str
-    kept: tuple[KeptBackup, ...]
-
-
-class ScheduledBackups:
-    """The scheduled backups of one target. `leads`: whether this process is the one that makes them. After a failure
-    the next step tries again."""
-
-    def __init__(
-        self,
-        target: BackupTarget,
-        make: Callable[[], tuple[int, bytes]],
-        schedule: BackupSchedule,
-        now_ms: Callable[[], int],
-        leads: Callable[[], bool] = lambda: True,
-    ) -> None:
-        """Set up the schedule. `make` returns the version of the control state and its backup."""
-        self._target = target
-        self._make = make
-        self._schedule = schedule
-        self._now_ms = now_ms
-        self._leads = leads
-        self._known: tuple[KeptBackup, ...] = ()
-        self._failures = 0
-        self._reason = ""
-        self._is_listed = False
-        self._is_responsible = False
-
-    def step(self) -> None:
-        """Make a backup when one is due, then delete those that the schedule does not keep. Raises Unavailable, Full,
-        Corrupt."""
-        self._is_responsible = self._leads()
-        if not self._is_responsible:
-            return
-        call = OutageRetries(self._report_wait).call
-        try:
-            self._known = call(self._list_backups)
-            self._is_listed = True
-            if self._now_ms() - self._last_ms() >= self._schedule.interval_s * 1000:
-                version, document = self._make()
-                call(self._target.put, backup_name(version, self._now_ms()), document)
-                self._known = call(self._list_backups)
-            for backup in expired_backups(self._known, self._schedule, self._now_ms()):
-                call(self._target.remove, backup.name)
-            self._known = call(self._list_backups)
-            self._reason = ""
-        except (StoreError, Corrupt) as error:
-            self._failures += 1
-            self._reason = str(error)
-            raise
-
-    def _report_wait(self, text: str) -> None:
-        self._reason = text or self._reason
-
-    def status(self) -> TargetStatus:
-        """The status as of the last step. A process that makes no backups lists the target once."""
-        if not self._is_listed:
-            try:
-                self._known = self._list_backups()
-            except StoreError as error:
-                self._reason = str(error)
-        return TargetStatus(self._target.name, self._last_ms(), self._failures, self._reason, self._known)
-
-    def conditions(self) -> Iterator[Condition]:
-        """Report a failure of the last step, as long as this process makes the backups."""
-        if self._is_responsible and self._reason:
-            yield codes.CONTROL_BACKUP_FAILED(f"the last control state backup failed: {self._reason}")
-
-    def gauges(self) -> tuple[float, float]:
-        """When the newest backup was made, in milliseconds since the epoch (0 = there is none), and the failures."""
-        return float(self._last_ms()), float(self._failures)
-
-    def _last_ms(self) -> int:
-        return self._known[0].made_ms if self._known else 0
-
-    def _list_backups(self) -> tuple[KeptBackup, ...]:
-        found = []
-        for file in self._target.list_backups():
-            match = _NAME.fullmatch(file.name)
-            if match is not None:
-                at = datetime.strptime(match[1], _TIME).replace(tzinfo=UTC)
-                found.append(KeptBackup(file.name, file.bytes, int(at.timestamp()) * 1000))
-        return tuple(sorted(found, key=lambda backup: (backup.made_ms, backup.name), reverse=True))
-
-
-def backup_name(version: int, now_ms: int) -> str:
-    """The file name of a backup, such as zapfs-control-20261123T041500Z-v17.backup. Sorted names are sorted by time."""
-    at = datetime.fromtimestamp(now_ms // 1000, UTC).strftime(_TIME)
-    return f"zapfs-control-{at}-v{version}.backup"
-
-
-def expired_backups(backups: Sequence[KeptBackup], schedule: BackupSchedule, now_ms: int) -> list[KeptBackup]:
-    """Those of `backups`, given newest first, that the schedule does not keep. The newest is always kept."""
-    kept = set(backups[: max(1, schedule.keep)])
-    today = now_ms // _DAY_MS
-    newest_of_day: dict[int, KeptBackup] = {}
-    for backup in backups:
-        newest_of_day.setdefault(backup.made_ms // _DAY_MS, backup)
-    kept |= {backup for day, backup in newest_of_day.items() if today - day < schedule.keep_days}
-    return [backup for backup in backups if backup not in kept]

@@ -2,6 +2,7 @@
 
 import io
 import os
+from functools import partial
 from pathlib import Path
 
 from app.adapters.backup import contents
@@ -13,10 +14,11 @@ from app.adapters.cluster.local import run_in_this_thread as run
 from app.adapters.kms.local import Sealer
 from app.core.backup.manifests import BackupManifest, CopyCounts, DatabaseSummary
 from app.core.backup.progress import Progress
+from app.core.backup.pruning import retained_backups
 from app.core.backup.retention import Retention
 
 SUMMARY = DatabaseSummary("own", 0, "", 0, 0, 0)
-ONLY_NEWEST = Retention(1, 0, 0)
+ONLY_NEWEST = partial(retained_backups, retention=Retention(1, 0, 0))
 
 
 class Destination:

@@ -20,6 +20,7 @@ from tests.support.waiting import readable, wait_until
 
 pytestmark = pytest.mark.timeout(600)
 ONLY_NEWEST = ("--server-backup-keep", "1", "--server-backup-keep-days", "0", "--server-backup-keep-weeks", "0")
+ONLY_NEWEST += ("--server-backup-min-age-s", "0")
 
 
 class Relay(socketserver.ThreadingTCPServer):

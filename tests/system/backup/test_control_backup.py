@@ -7,16 +7,16 @@ import json
 import shutil
 import socket
 import threading
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from app.adapters.backup.control_targets import BucketAddress, BucketTarget
-from app.adapters.cluster.local import StateFileFollower
+from app.adapters.cluster.local import StateFileFollower, run_in_this_thread
 from app.adapters.kms.local import Sealer, key_id_of, sealing_key_id
 from app.core.errors import Corrupt, Unavailable
+from app.operations.backup.control_backups import ControlTarget
+from app.operations.backup.destinations import BucketLogin
 from app.services.kms import sealed_secrets
 from tests.support.server import DEVELOPMENT, Server
 from tests.support.waiting import eventually, wait_until
@@ -164,17 +164,18 @@ def test_backups_follow_schedule_and_oldest_are_deleted(ground: Any) -> None:
 def test_a_bucket_keeps_backups_as_a_directory_does(ground: Any) -> None:
     _, server, alice = ground
     server.client(alice).create_bucket(Bucket="backups")
-    address = BucketAddress(f"{server.endpoint}/backups/of-control", "us-east-1", alice.access_key, alice.secret_key)
-    target = BucketTarget(address)
+    url = f"{server.endpoint}/backups/of-control"
+    login = BucketLogin("us-east-1", alice.access_key, alice.secret_key)
+    files = ControlTarget.of_bucket(url, login, run_in_this_thread).open()
     for name in ("two", "one"):
-        target.put(name, b"document of " + name.encode())
-    assert [tuple(one) for one in target.list_backups()] == [("one", 15), ("two", 15)]
+        files.write(name, b"document of " + name.encode())
+    assert files.scan_names("") == [("one", 15), ("two", 15)]
     assert server.client(alice).get_object(Bucket="backups", Key="of-control/one")["Body"].read() == b"document of one"
-    target.remove("one")
-    target.remove("none")
-    assert [one.name for one in target.list_backups()] == ["two"]
-    with pytest.raises(Unavailable, match="failed: 403 SignatureDoesNotMatch"):
-        BucketTarget(replace(address, secret_key="wrong-wrong")).list_backups()
+    files.remove("one")
+    files.remove("none")
+    assert files.scan_names("t") == files.scan_names("") == [("two", 15)]
+    with pytest.raises(Unavailable, match="SignatureDoesNotMatch"):
+        ControlTarget.of_bucket(url, login._replace(secret_key="wrong-wrong"), run_in_this_thread).open().scan_names("")
 
 
 def test_a_lost_control_state_begins_again_with_its_backup_and_old_keys_read_old_objects(ground: Any) -> None:

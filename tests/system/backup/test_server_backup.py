@@ -223,6 +223,7 @@ def test_interrupted_backup_and_restore_resume_and_deletions_meanwhile_lose_noth
 def test_schedule_prunes_expired_backups_and_reports_a_lost_destination(tmp_path):
     destination, chance, objects = tmp_path / "backup", random.Random(3), Objects()
     schedule = ["--server-backup-interval-s", "1", "--server-backup-keep", "2", "--server-backup-keep-days", "0"]
+    schedule += ["--server-backup-min-age-s", "0"]
     where = {"ZAPFS_SERVER_BACKUP_TO": str(destination)}
     with server_at(tmp_path, "server", 0, *schedule, "--server-backup-keep-weeks", "0", environment=where) as server:
         client = server.client()

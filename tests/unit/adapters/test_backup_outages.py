@@ -9,7 +9,6 @@ from app.core.errors import DestinationOutage, Full, Unavailable
 from app.runtime import outage_retries
 from app.runtime.outage_retries import OUTAGE_SECONDS_MAX, OutageRetries
 from app.runtime.transfer_activity import report_activity
-from app.services.cluster.backups import BackupSchedule, ScheduledBackups
 
 OUTAGE = DestinationOutage("503")
 
@@ -51,13 +50,6 @@ def test_an_interrupted_listing_resumes_only_if_it_skips_no_file():
     assert scan("abc") == "abc"
     with pytest.raises(Unavailable, match="changed during an outage"):
         scan("bc")
-
-
-def test_a_control_state_backup_waits_out_an_outage():
-    target = Mock(list_backups=list, put=Mock(side_effect=[*[OUTAGE] * 10, None]))
-    backups = ScheduledBackups(target, lambda: (1, b"state"), BackupSchedule(1, 1, 0), lambda: 10_000)
-    backups.step()
-    assert (target.put.call_count, backups.status().failures, backups.status().reason) == (11, 0, "")
 
 
 def test_a_long_transfer_that_is_cut_off_is_retried_but_not_forever(pauses):

@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 
 from app.adapters import node_tls
-from app.adapters.backup.control_targets import BucketAddress
 from app.adapters.cluster import client
 from app.adapters.kms.local import Sealer
 from app.adapters.raft import RaftConfig
@@ -18,6 +17,7 @@ from app.cli.serve.local_cluster import ClusterPlan, ClusterSize, PlanOptions
 from app.cli.serve.role_plan import Member
 from app.config import settings as config_settings
 from app.core.cluster.commands import SeedKey
+from app.operations.backup.destinations import BucketLogin
 from app.operations.node.credentials import RootCredentials
 from app.services.iam.iam import CreatedKey, NewAccount
 from roles.node.inherited_config import InheritedConfig
@@ -52,7 +52,7 @@ HOLDERS: dict[str, Any] = {
     "the managers' door": client.ManagerAccess([], "n", RAW),
     "a member of the log": RaftConfig("n", "127.0.0.1:1", Path(), RAW),
     "a planned member": Member("file", "n", Path(), {"cluster_secret": TEXT}),
-    "a bucket of backups": BucketAddress("http://127.0.0.1/b", "r", "k", TEXT),
+    "a bucket of backups": BucketLogin("r", "k", TEXT),
     "a seed's key": SeedKey("key", TEXT),
     "a sealer": Sealer(RAW, bytes),
     "a plan": ClusterPlan(Path(), ClusterSize(1, 1, 1, 1), PlanOptions(False), {"cluster_secret": TEXT}),

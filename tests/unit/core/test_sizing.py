@@ -31,4 +31,4 @@ def test_budgets_grow_with_the_memory_and_fit_the_disk():
 def test_a_slow_database_backup_postpones_the_next():
     hour_ms = 3_600_000
     record = BackupRecord.decode(BackupRecord("slow", hour_ms, duration_ms=7 * hour_ms).encode())
-    assert [record.is_due(hours * hour_ms, 6 * 3_600) for hours in (8, 21, 22)] == [False, False, True]
+    assert [record.timing(6 * 3_600).is_due(hours * hour_ms) for hours in (8, 21, 22)] == [False, False, True]

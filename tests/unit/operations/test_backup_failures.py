@@ -23,7 +23,8 @@ from app.core.health.verdict import joined, judge
 from app.core.partitions import UNSHARDED
 from app.operations.backup.destinations import DestinationAccess
 from app.operations.backup.schedule_state import ScheduleState
-from app.operations.backup.server_backups import ServerBackups, lock_holder
+from app.operations.backup.server_backups import ServerBackups
+from app.operations.backup.sessions import lock_holder
 from app.operations.clock import CLOCK_AND_IDS
 from app.services.backup.jobs import BackupJobs
 from app.services.cluster.disk_status import server_status
@@ -45,15 +46,15 @@ def test_failure_is_retried_and_damage_is_repaired_before_the_next_interval_afte
     ScheduleState(store, "/b").record_failure("incomplete", 1_000)
     state, retry_ms = ScheduleState(store, "/b"), 1_000 + limits.BACKUP_RETRY_SECONDS * 1000
     assert joined(state.conditions()) == "the last server backup failed: incomplete"
-    assert [state.is_due(at_ms, DAY_S, 500) for at_ms in (retry_ms - 1, retry_ms)] == [False, True]
+    assert [state.timing(DAY_S, 500).is_due(at_ms) for at_ms in (retry_ms - 1, retry_ms)] == [False, True]
     assert not any(ScheduleState(store, "/other").conditions())
     state.record_success()
-    assert not ScheduleState(store, "/b").is_due(retry_ms, DAY_S, 500)
+    assert not ScheduleState(store, "/b").timing(DAY_S, 500).is_due(retry_ms)
     state.record_damage()
-    assert ScheduleState(store, "/b").is_due(retry_ms, DAY_S, 500)
+    assert ScheduleState(store, "/b").timing(DAY_S, 500).is_due(retry_ms)
     state.record_lasting_failure("nothing was pruned")
     assert any(state.conditions())
-    assert not state.is_due(retry_ms, DAY_S, 500)
+    assert not state.timing(DAY_S, 500).is_due(retry_ms)
 
 
 def test_backup_without_progress_is_a_warning(store, monkeypatch):

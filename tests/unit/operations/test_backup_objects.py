@@ -28,6 +28,7 @@ from tests.support.job_server import SSE_C, SSE_KMS, SSE_S3
 LARGE = os.urandom(5 * MIB + 7)
 COLD = {"x-amz-storage-class": "COLD"}
 ONLY_NEWEST = {"server_backup_keep": 1, "server_backup_keep_days": 0, "server_backup_keep_weeks": 0}
+ONLY_NEWEST["server_backup_min_age_s"] = 0
 
 
 @pytest.fixture

@@ -12,6 +12,7 @@ from app.operations.backup.checkpoints import Checkpoints
 from app.operations.clock import now_ms
 from tests.scale.checkpoints import MB, costs_at, finish, machine_at, measure, missed_counts, source_of
 from tests.support.backup.backups import flip_bit
+from tests.support.backup.scheduling import step
 
 pytestmark = pytest.mark.system
 
@@ -36,17 +37,17 @@ def test_unchanged_server_gets_no_checkpoint_and_is_not_overdue(schedule, monkey
     with monkeypatch.context() as patch:
         for access in ("open", "iterdir"):
             patch.setattr(f"pathlib.Path.{access}", Mock(side_effect=AssertionError))
-        schedule.step()
+        step(schedule, checkpoints.now_ms)
         assert (len(schedule.jobs.recent), schedule.gauges()["zapfs_checkpoint_age_seconds"][1]) == (1, 0)
     schedule._source.store.note_put("changed", b"")
-    schedule.step()
+    step(schedule, checkpoints.now_ms)
     finish(schedule.jobs.running)
 
 
 def test_long_checkpoints_extend_the_interval(schedule):
     schedule._known = [one._replace(manifest=replace(one.manifest, duration_ms=600_000)) for one in schedule._known]
     schedule._source.store.note_put("changed", b"")
-    schedule.step()
+    step(schedule, checkpoints.now_ms)
     assert (schedule.jobs.running, schedule.gauges()["zapfs_checkpoint_interval_seconds"][1]) == (None, 30_000)
 
 
@@ -60,7 +61,7 @@ def test_damage_to_shared_files_is_a_condition(schedule, tmp_path):
 
 def test_unchanged_server_replaces_a_deleted_checkpoint(schedule, tmp_path):
     shutil.rmtree(tmp_path / "data/checkpoints")
-    schedule.step()
+    step(schedule, checkpoints.now_ms)
     finish(schedule.jobs.running)
     assert list(tmp_path.glob("data/checkpoints/*/checkpoint.json"))
 
@@ -71,6 +72,6 @@ def test_unchanged_server_replaces_a_damaged_checkpoint(schedule, tmp_path, is_s
     flip_bit(layer, 30)
     os.utime(layer, ns=(0, before.st_mtime_ns if is_silent else 0))
     checkpoints.now_ms.return_value += 86_400_000 if is_silent else 0
-    schedule.step()
+    step(schedule, checkpoints.now_ms)
     with pytest.raises(AssertionError, match="1 of 1 copies were written: earlier checkpoints are damaged"):
         finish(schedule.jobs.running)

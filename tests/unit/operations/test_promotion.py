@@ -28,6 +28,7 @@ from app.services.backup import queued_deletions
 from app.services.backup.isolation import ISOLATION_NOTE, is_isolated
 from app.services.replication.config import Route
 from tests.support.backup.backed_up_server import BackedUpServer
+from tests.support.backup.scheduling import step
 
 DAY_MS = 86_400_000
 
@@ -315,10 +316,10 @@ def test_copy_that_an_earlier_release_promoted_does_not_claim_the_backups_of_its
 def test_schedule_continues_at_once_after_the_promotion_and_not_before(site):
     site.restore(server_backup_to=site.name)
     writer = site.copy.writer
-    writer.step()
+    step(writer)
     assert writer.jobs.latest() == []
     site.promote(force=True)
-    writer.step()
+    step(writer)
     assert not site.copy.wait(writer.jobs.latest()[0]).error
     assert (protected(site.copy), codes_of(site.copy)) == ("everything", set())
 
@@ -337,10 +338,10 @@ def test_backup_that_is_missing_at_the_destination_protects_nothing(site, monkey
     monkeypatch.setattr(site.original.writer.jobs, "_sources", Mock(now_ms=server_backups.now_ms, new_id=lambda: b"id"))
     manifest = site.original.destination / f"backups/{site.original.back_up()}.json"
     manifest.rename(site.root / "aside")
-    site.original.writer.step()
-    assert protected(site.original) == "nothing"
+    site.original.writer.check_destination()
+    assert (protected(site.original), codes_of(site.original)) == ("nothing", {"backup_missing"})
     (site.root / "aside").rename(manifest)
-    site.original.writer.step()
+    site.original.writer.check_destination()
     assert protected(site.original) == "everything"
 
 
@@ -365,7 +366,7 @@ def test_backup_that_a_drill_finds_lost_protects_nothing_until_a_drill_succeeds(
 
 def test_reported_damage_ends_the_protection_until_the_next_backup(site):
     site.repository().report_damage(1, now_ms())
-    site.original.writer.step()
+    step(site.original.writer)
     assert protected(site.original) == "nothing"
     site.original.wait(site.original.writer.jobs.latest()[0])
     assert protected(site.original) == "everything"

@@ -1,0 +1,59 @@
+"""Which server backups a prune keeps, and why. Backups are given newest first."""
+
+from collections.abc import Iterable, Sequence
+from itertools import accumulate
+
+from app.core.backup.manifests import BackupManifest
+from app.core.backup.retention import Retention, retained
+from app.core.backup.turnover import Incident
+from app.core.model import iso_time
+
+
+def retained_backups(backups: Sequence[BackupManifest], retention: Retention) -> set[str]:
+    """The names of the backups that the retention settings keep. Incomplete ones never displace complete ones."""
+    complete = [backup for backup in backups if backup.is_complete]
+    incomplete = [backup for backup in backups if not backup.is_complete]
+    return _retained(complete, retention) | _retained(incomplete, retention)
+
+
+def _retained(backups: Sequence[BackupManifest], retention: Retention) -> set[str]:
+    """Metadata-only backups never displace those with object data. The newest backup of each installation stays,
+    because an original may have outlived the promotion of its copy."""
+    names = set({backup.database.database_id: backup.name for backup in reversed(backups)}.values())
+    for kind in (backups, [backup for backup in backups if not backup.metadata_only]):
+        names.update(kind[index].name for index in retained([backup.created_ms for backup in kind], retention))
+    return names
+
+
+def young_backups(backups: Sequence[BackupManifest], now_ms: int, min_age_ms: int) -> dict[str, str]:
+    """Name and explanation of the backups below the minimum age.
+
+    A backup that was made under a wrong date is no younger than its successor, and no older than its predecessor."""
+    times_ms = []
+    successor_ms = now_ms
+    for backup in backups:
+        if backup.created_ms <= now_ms:
+            successor_ms = backup.created_ms
+        times_ms.append(successor_ms)
+    oldest_first = zip(reversed(backups), accumulate(reversed(times_ms), max), strict=True)
+    return {
+        backup.name: f"below the minimum age until {iso_time(time_ms + min_age_ms)}"
+        for backup, time_ms in oldest_first
+        if now_ms - time_ms < min_age_ms
+    }
+
+
+def backups_before_losses(incidents: Iterable[Incident], now_ms: int) -> dict[str, str]:
+    """Name and explanation of the backups that are kept because most of their data is in no later one."""
+    return {
+        incident.backup: f"{max(incident.change)} % of its data then vanished or was replaced; {kept_until(incident)}"
+        if any(incident.change)
+        else f"the record of later changes was damaged; {kept_until(incident)}"
+        for incident in incidents
+        if not incident.until_ms or now_ms < incident.until_ms
+    }
+
+
+def kept_until(incident: Incident) -> str:
+    """For messages."""
+    return f"kept until {iso_time(incident.until_ms)}" if incident.until_ms else "kept while the date is in doubt"

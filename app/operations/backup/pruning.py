@@ -1,0 +1,47 @@
+"""The rules of a prune of server backups, for the server and for `zapfs backup prune --recovery-file`."""
+
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+from app.adapters.backup.repository import Repository
+from app.adapters.backup.turnover_file import read_turnover
+from app.core.backup.manifests import BackupManifest
+from app.core.backup.pruning import backups_before_losses, retained_backups, young_backups
+from app.core.backup.retention import Retention
+from app.core.backup.turnover import Incident
+from app.operations.options import ServerBackupOptions
+
+CANNOT_DELETE: Final = (
+    "nothing was pruned, because the destination's key may not delete. Run `zapfs backup prune --recovery-file FILE` "
+    "on another machine, with a key that may"
+)
+
+
+class PruneRules(NamedTuple):
+    """What one prune keeps."""
+
+    retention: Retention
+    min_age_ms: int
+    incidents: Sequence[Incident]
+    reached_ms: int  # a date that has certainly passed
+
+    @classmethod
+    def read(cls, repository: Repository, settings: ServerBackupOptions, reached_ms: int) -> "PruneRules":
+        """Raises StoreError."""
+        turnover = read_turnover(repository)
+        retention = Retention(
+            settings.server_backup_keep, settings.server_backup_keep_days, settings.server_backup_keep_weeks
+        )
+        incidents = turnover.incidents if turnover else ()
+        return cls(retention, settings.server_backup_min_age_s * 1000, incidents, reached_ms)
+
+    def spared(self, backups: Sequence[BackupManifest]) -> Mapping[str, str]:
+        """Name and explanation of the backups that are kept although the retention settings would delete them."""
+        reasons = young_backups(backups, self.reached_ms, self.min_age_ms)
+        reasons |= backups_before_losses(self.incidents, self.reached_ms)
+        expired = {backup.name for backup in backups} - retained_backups(backups, self.retention)
+        return {name: reason for name, reason in reasons.items() if name in expired}
+
+    def kept(self, backups: Sequence[BackupManifest]) -> set[str]:
+        """See contents.KeptNames."""
+        return retained_backups(backups, self.retention) | self.spared(backups).keys()

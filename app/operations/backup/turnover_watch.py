@@ -1,0 +1,70 @@
+"""Compares each server backup with earlier ones, and keeps the last good one after a mass deletion."""
+
+from collections.abc import Sequence
+from functools import partial
+
+from app.adapters.backup.repository import Repository
+from app.adapters.backup.turnover_file import read_turnover, write_turnover
+from app.core.backup.manifests import BackupManifest
+from app.core.backup.pruning import kept_until
+from app.core.backup.turnover import Baseline, Change, Incident, NewBackup, SampledVersion, Turnover, observed
+from app.core.errors import Corrupt
+from app.operations.backup.source import MetadataCopy
+from app.operations.clock import trusted_date
+from app.runtime.tasks import ThreadPool
+from app.services.backup.jobs import BackupJob
+
+
+class TurnoverWatch:
+    """For one backup, under the destination's lock. `earlier`: newest first. Methods raise StoreError."""
+
+    def __init__(self, job: BackupJob, repository: Repository, earlier: Sequence[BackupManifest]) -> None:
+        self._job = job
+        self._repository = repository
+        self._earlier = earlier
+        self._known: set[str] = set()
+        self._turnover: Turnover | None = None
+
+    def compare(self, copy: MetadataCopy, sequence: int, interval_s: int, offload: ThreadPool) -> None:
+        """While the snapshot is open."""
+        job = self._job
+        job.progress.begin("comparing with the previous backup")
+        sample = offload.call(copy.snapshot.sample, copy.database, job.should_stop)
+        contents = Baseline(sequence, job.started_ms, copy.database.objects, copy.database.object_bytes, tuple(sample))
+
+        def missing(versions: Sequence[SampledVersion]) -> Sequence[SampledVersion]:
+            return offload.call(partial(copy.snapshot.missing, versions, job.should_stop))
+
+        before = self._read(copy.database.database_id, contents)
+        self._known = {incident.backup for incident in before.incidents}
+        new = NewBackup(contents, missing, self._earlier, interval_s * 1000, trusted_date().is_trusted)
+        self._turnover = observed(before, new)
+
+    def save(self) -> list[tuple[BackupManifest, Incident]]:
+        """Before the backup is committed, so that no prune sees it without its comparison. Returns the incidents that
+        need attention, oldest first, each with its backup."""
+        assert self._turnover is not None
+        write_turnover(self._repository, self._turnover)
+        incidents = {incident.backup: incident for incident in self._turnover.incidents if not incident.is_regular}
+        kept = [(backup, incidents[backup.name]) for backup in reversed(self._earlier) if backup.name in incidents]
+        for backup, incident in kept:
+            if backup.name not in self._known:
+                self._job.warn(
+                    f"{max(incident.change)} % of the data of backup {backup.name} has vanished or was replaced. "
+                    f"That backup is {kept_until(incident)}"
+                )
+        return kept
+
+    def _read(self, database_id: str, contents: Baseline) -> Turnover:
+        """A restored copy begins again, because its first backup differs from the original's last by design."""
+        own = [backup for backup in self._earlier[:1] if backup.database.database_id == database_id]
+        baseline = Baseline.of(own[0]) if own else contents
+        try:
+            found = read_turnover(self._repository)
+        except Corrupt:
+            self._job.warn("the record of earlier changes was damaged, so all present backups are kept for 30 days")
+            unknown = [Incident(backup.name, 0, Change(), False, is_regular=True) for backup in self._earlier]
+            return Turnover.begin(database_id, baseline, unknown)
+        if found is None or found.database_id != database_id:
+            return Turnover.begin(database_id, baseline, found.incidents if found else ())
+        return found

@@ -1,0 +1,11 @@
+"""One step of the backup scheduler, as after a restart."""
+
+import time
+from collections.abc import Callable
+
+from app.operations import clock
+from app.services.backup.scheduler import BackupScheduler, ScheduledKind
+
+
+def step(kind: ScheduledKind, now_ms: Callable[[], int] = clock.now_ms) -> None:
+    BackupScheduler(kind, now_ms, time.monotonic).step()
