@@ -51,7 +51,8 @@ class SignInSettings(MemberSettings):
         form.text,
         "(uid={user})",
         "filter",
-        "Filter that finds a user. {user} is replaced by the login name.",
+        "Filter that finds a user. {user} is replaced by the login name. In Active Directory, the default also "
+        "matches sAMAccountName and userPrincipalName.",
         rare=True,
     )
     ldap_group_base: str = setting(
@@ -62,7 +63,8 @@ class SignInSettings(MemberSettings):
         form.text,
         "(member={dn})",
         "filter",
-        "Filter that finds the groups of a user. {dn} is replaced by the user's DN.",
+        "Filter that finds the groups of a user. {dn} is replaced by the user's DN. In Active Directory, "
+        "(member={dn}) also matches nested and primary groups.",
         rare=True,
     )
     ldap_role_map: tuple[str, ...] = setting(
