@@ -258,7 +258,7 @@ class Server:
         if not self.dev:
             settings["ZAPFS_ROOT_ACCESS_KEY"] = self.credentials.access_key
             settings["ZAPFS_ROOT_SECRET_KEY"] = self.credentials.secret_key
-        return clean_environment(**{**settings, **self.environment})
+        return clean_environment(**settings, **self.environment)
 
     def command(self) -> list[str]:
         """The command line this server is started with."""

@@ -149,7 +149,7 @@ def test_recovery_page_restores_every_version_after_the_first_locks_have_ended(t
 
     minio.mc("admin", "user", "remove", ALIAS, WRITER.access_key)
     add_user(minio, SUCCESSOR, READS)
-    new = Server(tmp_path / "new", workers=1, environment={"ZAPFS_ROOT_ACCESS_KEY": "", "ZAPFS_ROOT_SECRET_KEY": ""})
+    new = Server(tmp_path / "new", workers=1)
     try:
         follow_recovery_page(new, tmp_path, before_attack)
         assert read_everything(new) == objects
