@@ -336,6 +336,7 @@ def _send_command(client: AdminClient, command: AdminCommand, given: argparse.Na
     target = command.request_target(chosen)
     if command.saves:
         _save_response(client.request_bytes, command, target, Path(chosen[command.saves]))
+        print_error("the file has no objects; `zapfs backup create` backs up everything")  # only `admin backup` saves
         return None
     if command.sends:
         body = command.reads(Path(chosen[command.sends])) if chosen[command.sends] else b""

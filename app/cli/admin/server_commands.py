@@ -79,7 +79,7 @@ GC_COMMANDS: Final[Mapping[str, AdminCommand]] = {
     ),
 }
 BACKUP: Final = AdminCommand(
-    "save an encrypted backup of accounts, policies and the cluster layout to a new file",
+    "save accounts, policies and the cluster layout, but no objects, to a new encrypted file",
     "POST",
     "/v1/backup",
     ("file",),

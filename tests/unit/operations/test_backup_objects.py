@@ -172,6 +172,8 @@ def test_restored_tiered_version_has_its_own_remote_object(server):
     server.put("a", LARGE, COLD | SSE_S3)
     server.tiers.work()
     server.back_up()
+    assert server.drills.status()["protected"] == "partly"
+    assert [condition.code for condition in server.writer.history.conditions()] == ["backup_partial"]
     assert server.drill().result["restored_bytes"] >= len(LARGE)
     server.restore(target_bucket="copy")
     server.tiers.work()
