@@ -105,7 +105,9 @@ class Snapshots:
     def delete(self, bucket: Bucket, name: str) -> None:
         """Garbage collection then releases the data that only this snapshot held."""
         snapshot = self.find(bucket, name)
-        date = self._trusted_date() if snapshot.locked_until_ms else self.date()
+        date = self.date()
+        if 0 < snapshot.locked_until_ms <= date.now_ms:
+            date = self._trusted_date()
         try:
             self._store.snapshot_delete(snapshot, date.reached_since(snapshot.created_ms))
         except Missing:

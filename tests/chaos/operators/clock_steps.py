@@ -1,5 +1,6 @@
 """The steps of the operator test that set every machine's clock to a wrong date, and correct it."""
 
+import json
 from base64 import b64encode
 from hashlib import md5
 from typing import TYPE_CHECKING
@@ -56,7 +57,9 @@ class ClockSteps:
         set_clock_error(0)
         run.note("the clocks are correct again")
         self._check_locks(bucket, version_id)
-        due = site.get(f"/v1/lifecycle/{BUCKET}/dry-run", at_gateway=True)["actions"]
+        due = json.loads(site.zapfs("admin", "lifecycle", "dry-run", BUCKET, "--json", at_gateway=True).stdout)[
+            "actions"
+        ]
         run.require(not due, DATED, f"new objects are about to expire: {due[:3]}")
         run.guarded(lambda: None)
 
