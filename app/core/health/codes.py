@@ -594,7 +594,8 @@ SCRUB_LATE: Final = ConditionKind(
     "scrub_late",
     WARNING,
     "the scrub will not verify all data within `scrub_days`",
-    "lengthen `scrub_window` or `scrub_days`, or raise the rate limit if one is set",
+    "lengthen `scrub_window` or `scrub_days`, or raise the rate limit if one is set. After downtime or a jump of the "
+    "clock, run `zapfs admin cluster scrub --now`",
 )
 MOVE_BLOCKED: Final = ConditionKind(
     "move_blocked",

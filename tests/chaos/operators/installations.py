@@ -101,6 +101,7 @@ class Installation(ABC):
             ("127.0.0.1", 9901),
             ("--data-dir", str(directory)),
         )
+        drill.gateway_at = drill.control_at
         assert drill.backup("restore", "--recovery-file", str(self.recovery_file))
         flags = [*drill._config, "--s3-bind", "127.0.0.1:9900", "--admin-bind", "127.0.0.1:9901", "--workers", "1"]
         process = ClusterProcess("drill", [*program(self.release), "server", *flags], self.logs / "drill.log")

@@ -11,7 +11,9 @@ from tests.chaos.operators.oracle import Claims
 
 _PATIENCE_SECONDS = 20
 """How long a problem must persist before the operator does more than switch machines on."""
-_CHANGES = re.compile(r"zapfs admin (gc resume|cluster (cancel-change|profile|\w+ --resume)|loss acknowledge)[^`]*")
+_CHANGES = re.compile(
+    r"zapfs admin (gc resume|cluster (cancel-change|profile|\w+ --resume|scrub --now)|loss acknowledge)[^`]*"
+)
 
 
 class RemedyFollower:
@@ -91,7 +93,7 @@ class RemedyFollower:
                 if is_persistent and len(remedies) == 1:
                     self._delete_lost()
                     return self._site.admin(*words)
-            elif words[0] == "cluster" and is_persistent and command not in self._tried:
+            elif words[0] == "cluster" and (is_persistent or "--now" in words) and command not in self._tried:
                 self._tried.add(command)
                 return self._site.admin(*words)
         return False

@@ -11,6 +11,7 @@ ERROR_SUFFIX has a further offset of the date alone.
 
 import mmap
 import os
+import sys
 import time
 from pathlib import Path
 
@@ -42,8 +43,21 @@ def install_elapsed(offset: memoryview) -> None:
     time.clock_gettime_ns = lambda clock: right_ns(clock) + offset[0] * (clock == time.CLOCK_BOOTTIME)
 
 
+def install_error(offset: memoryview) -> None:
+    """As `install`, except for gRPC: its C library compares deadlines with the machine's real clock."""
+    right = time.time
+    install(offset)
+    wrong = time.time
+
+    def read() -> float:
+        is_grpc = offset[0] and sys._getframe(1).f_globals.get("__name__", "").startswith("grpc")
+        return right() if is_grpc else wrong()
+
+    time.time = read
+
+
 if "CHAOS_ELAPSED" in os.environ and __name__ == "sitecustomize":  # not again when a test imports it
     install_elapsed(cell(Path(os.environ["CHAOS_ELAPSED"])))
-    install(cell(Path(os.environ["CHAOS_ELAPSED"] + ERROR_SUFFIX)))
+    install_error(cell(Path(os.environ["CHAOS_ELAPSED"] + ERROR_SUFFIX)))
 elif "CHAOS_CLOCKS" in os.environ:
     install(cell(Path(os.environ["CHAOS_CLOCKS"]) / str(os.getsid(0))))
