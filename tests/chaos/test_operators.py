@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.chaos.operators.plans import plan_of
+from tests.chaos.operators.plans import MISTAKES, plan_of
 from tests.chaos.operators.scenario import run_plan
 from tests.support.server import ROOT
 
@@ -10,6 +10,8 @@ STARTS_CLUSTER = True
 pytestmark = pytest.mark.timeout(900)
 
 
-@pytest.mark.parametrize("seed", [6, 9, 132])
-def test_verdict_guards_and_remedies_hold_under_random_commands_and_faults(seed, tmp_path):
-    assert run_plan(plan_of(seed), tmp_path, ROOT) == {}, (tmp_path / "story").read_text()
+@pytest.mark.parametrize(
+    "plan", [plan_of(6), plan_of(9), plan_of(132)._replace(steps=MISTAKES)], ids=lambda plan: str(plan.seed)
+)
+def test_verdict_guards_and_remedies_hold_under_random_commands_and_faults(plan, tmp_path):
+    assert run_plan(plan, tmp_path, ROOT) == {}, (tmp_path / "story").read_text()

@@ -7,7 +7,7 @@ SERVER, CLUSTER = "server", "cluster"
 _STEPS = 6
 _FIRST_WITH_BACKUPS = 101
 _FIRST_WITH_MISTAKES = 121
-_MISTAKES = ["clock ahead", "clock behind", "mistaken promotion"]
+MISTAKES = ["clock ahead", "clock behind", "mistaken promotion"]
 _RESTORES = ["drill", "restore objects", "restore backup", "recover managers"]
 _WEIGHTS = {
     "add": 2,
@@ -60,7 +60,7 @@ def plan_of(seed: int) -> OperatorPlan:
             steps += chance.choices(list(weights), list(weights.values()))
     if seed >= _FIRST_WITH_MISTAKES:
         steps = [step for step in steps if step != "stop manager"][:3]
-        for step in _MISTAKES:
+        for step in MISTAKES:
             steps.insert(chance.randint(0, len(steps)), step)
     elif seed >= _FIRST_WITH_BACKUPS:
         steps = [step for step in steps if step != "stop manager"][:3]
