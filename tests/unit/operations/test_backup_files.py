@@ -180,6 +180,18 @@ def test_a_restore_that_finds_nothing_names_the_backup_that_has_it(server, comma
     assert files_in(out) == {"key": b"key"}
 
 
+def test_a_caller_does_not_learn_which_backup_has_a_bucket_that_it_cannot_list(server):
+    server.fill("key")
+    good = server.back_up()
+    server.delete("key")
+    server.store.bucket_delete(server.bucket().bucket_id)
+    server.back_up()
+    for actions, is_named in [(["admin:*"], False), (["admin:*", "s3:ListBucket"], True)]:
+        with pytest.raises(S3Error) as refused:
+            server.restore(server.user("ann", {"Action": actions}))
+        assert (refused.value.code, good in refused.value.message) == ("NoSuchBucket", is_named)
+
+
 def test_a_full_disk_ends_the_restore_without_a_partial_file(server, extract, out, monkeypatch):
     def fail(*_, **__):
         raise OSError(errno.ENOSPC, "full")
