@@ -77,3 +77,11 @@ def test_authelia_has_groups_only_in_userinfo(store, authority, console_issuer):
     with requests.Session() as browser:
         page = browser.get(f"{console}/sign-in/provider", verify=str(authority.path))
     assert (page.status_code, "ben" in page.text) == (200, True)
+
+
+def test_options_of_a_provider_can_be_declared(store):
+    lines = ["[[oidc_provider]]", 'name = "id.example"', 'optional_claims = ["groups"]', "userinfo = true"]
+    (store.operator.home / "provider.toml").write_text("\n".join(lines))
+    store.operator.run("zapfs admin apply provider.toml")
+    provider = store.operator.json("zapfs admin oidc-provider show id.example")
+    assert (provider["optional_claims"], provider["userinfo"]) == (["groups"], True)
