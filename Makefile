@@ -97,7 +97,7 @@ chaos: $(TEST) ## inject faults into a cluster under load and verify the data; n
 	$(BIN)/python -m tests.chaos.cluster.lost_zone
 	$(BIN)/python -m tests.chaos.nodes
 
-operators: $(TEST) ## run 120 seeds of operator commands and faults; needs root
+operators: $(TEST) ## run 140 seeds of operator commands and faults; needs root
 	$(BIN)/python -m tests.chaos.operators
 
 rollout: $(TEST) ## test the playbooks on systemd containers: deploy, upgrade and replace a host; needs root

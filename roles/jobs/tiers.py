@@ -14,9 +14,9 @@ from app.operations.node import credentials
 from app.services import events
 from app.services.background.lifecycle import StorageClassTransitions
 from app.services.background.pending_work import PendingWork
+from app.services.census.tier_watch import CHECK_SECONDS, TierWatch
 from app.services.tiering.admin import TierAdmin
 from app.services.tiering.remote_objects import TierObjects
-from app.services.tiering.watch import CHECK_SECONDS, TierWatch
 from app.services.tiering.worker import TierSettings as WorkerSettings
 from app.services.tiering.worker import TierStores, TierWorker
 from roles.jobs.transfers import BackgroundDeps, Transfers

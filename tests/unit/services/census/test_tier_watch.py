@@ -11,8 +11,8 @@ from app.services.census.object_probe import ObjectProbe
 from app.services.census.recorder import LossRecorder
 from app.services.census.register import UNREADABLE, LossRegister
 from app.services.census.suspects import FailedReads
+from app.services.census.tier_watch import TierWatch
 from app.services.storage.reader import ObjectReader
-from app.services.tiering.watch import TierWatch
 from tests.support.in_process_server import noise
 from tests.support.remotes.memory_remote import MemoryRemote
 from tests.support.remotes.tiered_server import Tiers
