@@ -274,10 +274,6 @@ class BlockStore:
         number = self.catalog.find_pack(path)[0]
         return 0 if number in self.removed else number
 
-    def remove_pack(self, path: str) -> bool:
-        """As `remove_packs`. Returns whether that freed its space."""
-        return bool(self.remove_packs([(path, 1)], do_nothing))
-
     def remove_packs(self, packs: Iterable[tuple[str, int]], confirm: Callable[[], object]) -> int:
         """Delete packs and their records of damage, if their indexes confirm the catalog. `confirm` precedes each
         deletion, and may raise. Each path comes with a number of bytes; returns their sum for the packs whose space was

@@ -536,13 +536,6 @@ DIRECTORY_UNCHECKED: Final = ConditionKind(
     "`zapfs admin user disable NAME`",
     is_private=True,
 )
-IDENTITY_UNVERIFIED: Final = ConditionKind(
-    "identity_unverified",
-    WARNING,
-    "the directory does not show an account's state, or a policy or mapping names a group that does not exist",
-    "let the lookup account read that state, or correct the group's name; see docs/external-identity.md",
-    is_private=True,
-)
 DIRECTORY_DN_MISSING: Final = ConditionKind(
     "directory_dn_missing",
     WARNING,
