@@ -30,6 +30,7 @@ class _Saved(NamedTuple):
 
     reading: ClockReading | None = None
     confirmed_ms: int = 0  # the last confirmation before it
+    believed_ms: int = 0  # of the reached reading: see ClockGuard
 
 
 class ClockGuard:
@@ -52,6 +53,7 @@ class ClockGuard:
         self._trusted: ClockReading | None = None
         self._reached: ClockReading | None = None
         self._lag_ms = 0  # as of `_reached`
+        self._believed_ms = 0  # the part of `_reached` that no uptime has measured; a correction may take it back
         self._recorded: tuple[int, int] | None = None  # the date at which this node noticed a forward jump; its size
         self._last: ClockReading | None = None
         self._steady_since_ms = 0
@@ -87,7 +89,9 @@ class ClockGuard:
                 self._lag_ms = 0
                 self.confirmed_ms = saved.confirmed_ms
             self._trusted = self._trusted or saved.reading
-            self._reached = self._reached or reached.reading or saved.reading
+            if self._reached is None:
+                self._reached = reached.reading or saved.reading
+                self._believed_ms = reached.believed_ms
             self._is_loaded = True
             now = self.read_clock()
             date = self._advance(now)
@@ -113,7 +117,8 @@ class ClockGuard:
             self._steady_since_ms = now.date_ms
         self._last = now
         reached = self._reached or now
-        if behind_ms := now.behind_ms(reached):
+        if now.behind_ms(reached._replace(date_ms=reached.date_ms - self._believed_ms)):
+            behind_ms = now.behind_ms(reached)
             self._reached = now._replace(date_ms=now.earliest_date_ms(reached))  # so that estimates advance
             return TrustedDate(self._reached.date_ms, 0, -behind_ms)
         reached_ms = now.reached_ms(reached, self._lag_ms)
@@ -123,6 +128,9 @@ class ClockGuard:
             self._trusted = now._replace(date_ms=max(now.date_ms, now.earliest_date_ms(self._trusted or now)))
             self._reached = now._replace(date_ms=reached_ms)
             self._lag_ms = now.date_ms - reached_ms
+            earlier_ms = self._believed_ms if now.is_same_boot(reached) else 0
+            is_settled = not self._lag_ms and now.uptime_ms > DAY_MS
+            self._believed_ms = 0 if is_settled else max(0, earlier_ms + reached_ms - now.earliest_date_ms(reached))
         return TrustedDate(now.date_ms, reached_ms, 0, self._steady_since_ms)
 
     def _ahead_ms(self, now: ClockReading, reached_ms: int) -> int:
@@ -153,7 +161,7 @@ class ClockGuard:
         )
         is_due = not is_current and (last_ms is None or abs(now.uptime_ms - last_ms) >= limits.CLOCK_SAVE_MS)
         if is_due or not has_reached:  # first, because without it the trusted reading counts as reached
-            self._store.note_put(_REACHED_NOTE, json.dumps([*reached, confirmed_ms]).encode())
+            self._store.note_put(_REACHED_NOTE, json.dumps([*reached, confirmed_ms, self._believed_ms]).encode())
         if is_due:
             self._store.note_put(_NOTE, json.dumps([*trusted, confirmed_ms]).encode())
             self._saved_uptime_ms = now.uptime_ms
@@ -188,8 +196,9 @@ class ClockGuard:
     def _load(self, note: str) -> _Saved:
         """A damaged note reads as 1970, which is a jump."""
         try:
-            date_ms, boot_id, uptime_ms, confirmed_ms = json.loads(self._store.note_get(note))
-            return _Saved(ClockReading(int(date_ms), str(boot_id), int(uptime_ms)), int(confirmed_ms))
+            date_ms, boot_id, uptime_ms, confirmed_ms, *believed = json.loads(self._store.note_get(note))
+            reading = ClockReading(int(date_ms), str(boot_id), int(uptime_ms))
+            return _Saved(reading, int(confirmed_ms), int(believed[0]) if believed else 0)
         except Missing:
             return _Saved()
         except (ValueError, TypeError):

@@ -151,6 +151,19 @@ def test_date_that_could_be_downtime_ends_no_lock_and_expires_nothing(machine, c
     assert machine.snapshots.find(machine.store.bucket_get("locked"), "s")
 
 
+@pytest.mark.parametrize("wrong_days", [2 / 24, 40])
+def test_correcting_a_clock_that_was_ahead_since_the_boot_is_no_jump(machine, wrong_days):
+    machine.reboot(wrong_days)
+    machine.later(7_200)
+    machine.clock.refresh()
+    machine.set_clock(-wrong_days)
+    assert machine.new_clock_guard().date().is_trusted
+    machine.write("locked")
+    assert machine.codes() == []
+    machine.set_clock(-0.5)
+    assert machine.codes() == ["clock_jumped"]
+
+
 def test_downtime_of_weeks_needs_no_command(machine):
     version = machine.write("locked")
     machine.write("ruled")
