@@ -28,6 +28,7 @@ from app.operations.backup.chunk_restore import ChunkRestore
 from app.operations.backup.offline import ObjectList
 from app.operations.backup.restore_source import (
     LOST_OBJECTS,
+    OpenBackup,
     RestoreRequest,
     open_backup,
     profile_command,
@@ -39,6 +40,7 @@ from app.operations.backup.target_database import TargetDatabase
 from app.operations.clock import CLOCK_AND_IDS, new_id, now_ms
 from app.operations.node import credentials, data_dir
 from app.operations.node.data_dir import RESTORING, CannotStart, DataDir
+from app.operations.node.root_history import RootKeyHistory
 from app.operations.options import NodeOptions
 from app.operations.storage import local_devices
 from app.operations.storage.disk_preparation import prepare_storage
@@ -76,6 +78,8 @@ def restore_backup(settings: NodeOptions, request: RestoreRequest, offload: Thre
             raise CannotStart(f"the interrupted restore used another master key: {problem}")
         resumed = "the interrupted restore has kept it. Empty the data directory and the devices"
         backup.require_new_keys(active_secrets(state, sealer_of(keys)), resumed)
+        if request.disables_keys:
+            _forbid_root_keys(directory, backup, state)
         target.claim()
         with closing(ChunkMap(work / "chunks.db")) as moved:
             with offline.open_chunks(settings, state, offload) as chunks:
@@ -213,6 +217,16 @@ def _prepare_server(
             raise CannotStart(f"{device.root} has lost the data of the interrupted restore: mount its disk")
     _restore_profiles(settings, original.placement, request.say)
     return StateFileFollower(directory.cluster).state()
+
+
+def _forbid_root_keys(directory: DataDir, backup: OpenBackup, state: ClusterState) -> None:
+    """The settings of the service may still have a stolen pair that this command cannot see."""
+    history = RootKeyHistory(directory.secrets / credentials.HISTORY_FILE)
+    root = credentials.root_account(backup.state)
+    for key in root.keys if root else ():
+        secret = sealer_of(backup.keys).unseal(key.access_key, key.sealed_secret)
+        history.record_removed(credentials.RootCredentials(key.access_key, secret))
+    history.save(state)
 
 
 def _restore_profiles(settings: NodeOptions, original: Placement, say: Callable[[str], object]) -> None:

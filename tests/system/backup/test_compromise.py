@@ -149,7 +149,7 @@ def test_recovery_page_restores_every_version_after_the_first_locks_have_ended(t
 
     minio.mc("admin", "user", "remove", ALIAS, WRITER.access_key)
     add_user(minio, SUCCESSOR, READS)
-    new = Server(tmp_path / "new", workers=1)
+    new = Server(tmp_path / "new", workers=1, credentials=ROOT)  # its service still has the stolen pair
     try:
         follow_recovery_page(new, tmp_path, before_attack)
         assert read_everything(new) == objects
@@ -170,8 +170,8 @@ def follow_recovery_page(server: Server, root: Path, as_of: str) -> None:
     for line in SCENARIOS["stolen"]:
         if line.startswith("systemctl"):
             generated = (server.data_dir / "secrets/root-credentials").read_text().split()
-            server.credentials = Credentials(*(variable.partition("=")[2] for variable in generated))
             variables["ZAPFS_ENDPOINT"] = server.start().console
+            server.credentials = Credentials(*(variable.partition("=")[2] for variable in generated))
         else:
             run_line(line.replace("2026-01-31T08:00:00Z", as_of), root, root, variables)
 
