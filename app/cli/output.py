@@ -80,7 +80,8 @@ def format_table(rows: Sequence[Mapping[str, Any]], columns: Sequence[str] = ())
     if not rows:
         return ["none"]
     names = [name for name in columns if name in rows[0]] or list(rows[0])
-    cells = [[name.upper() for name in names], *([format_field(name, row.get(name)) for name in names] for row in rows)]
+    cells = [[name.upper() for name in names]]
+    cells += [[printable(format_field(name, row.get(name))) for name in names] for row in rows]
     widths = [max(len(line[column]) for line in cells) for column in range(len(names))]
     return ["  ".join(one.ljust(width) for one, width in zip(line, widths, strict=True)).rstrip() for line in cells]
 

@@ -77,7 +77,7 @@ def own_keys(settings: Settings) -> list[bytes]:
     return master_keys.available_keys(_in_use(settings))
 
 
-def report_differences(file: RecoveryFile | None, settings: Settings) -> None:
+def report_differences(file: RecoveryFile | None, settings: Settings, *, has_new_destination: bool) -> None:
     """Name the recorded settings that the target lacks. Their values may contain passwords."""
     recorded = file.settings if file else {}
     if names := [name for name, value in recorded_settings(settings).items() if recorded.get(name, value) != value]:
@@ -86,6 +86,8 @@ def report_differences(file: RecoveryFile | None, settings: Settings) -> None:
             "on them; copy them from the table [settings] of the recovery file"
         )
     schedule = schedule_settings(settings)
+    if has_new_destination and settings.server_backup_to:
+        del schedule["server_backup_to"]
     if names := [name for name, value in schedule.items() if recorded.get(name, value) != value]:
         print_error(
             f"warning: these backup settings differ from those of the original: {', '.join(names)}. To continue its "

@@ -184,7 +184,7 @@ def _restore(
             print_error(f"warning: backup {kept} may be the better choice for --name: {note}")
     if problem := PublishedHolds(repository).of(manifest, now_ms()).problem:
         print_error(f"warning: backup {manifest.name} is {problem}. Run `zapfs fsck` after the restore")
-    recovery.report_differences(opened.file, settings)
+    recovery.report_differences(opened.file, settings, has_new_destination=given.disable_keys)
     request = RestoreRequest(repository, manifest, keys, Progress(), print_error, login=opened.login)
     code = restore.run(given, settings, request, offload)
     if problem and manifest.database.tiered_objects:  # the restore has checked all other data

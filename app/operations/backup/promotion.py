@@ -101,7 +101,9 @@ class Promotion:
             try:
                 found[name] = self._read_signs(name, record, is_main=name == main)
             except StoreError as error:
-                failures[name] = f"its backup destination {name} cannot be read ({error})"
+                is_original = name == main or name in used
+                role = "its backup destination" if is_original else "this copy's destination"
+                failures[name] = f"{role} {name} cannot be read ({error})"
         at_ms = now_ms()
         signs = list(chain.from_iterable(found.values()))
         observations = record.observations.updated(found, signs, at_ms)
