@@ -16,7 +16,7 @@ from ldap3.core.exceptions import LDAPException
 from ldap3.utils.conv import escape_bytes, escape_filter_chars
 
 from app.adapters.client_tls import connection_failure, provider_context
-from app.adapters.ldap_entries import AD_STATE, ATTRIBUTES, Entry
+from app.adapters.ldap_entries import AD_STATE, ATTRIBUTES, DirectoryEntry
 from app.core import limits
 from app.core.errors import Unavailable
 from app.core.policy.claims import normal_ldap_value
@@ -121,11 +121,11 @@ class _Search:
         base = self._settings.group_base
         return bool(base) and not any(self._search(base, each, 1, [ldap3.NO_ATTRIBUTES]) for each in _GROUP_FILTERS)
 
-    def named(self, username: str) -> list[Entry]:
+    def named(self, username: str) -> list[DirectoryEntry]:
         """Up to two entries that have a login name."""
         return self._users(self._user_filter.replace(_USER, escape_filter_chars(username)))
 
-    def user(self, entry: Entry, typed_name: str) -> DirectoryUser:
+    def user(self, entry: DirectoryEntry, typed_name: str) -> DirectoryUser:
         """The entry with all of its groups. A partial list is an error, because a policy may deny a missing group."""
         username = self._login_name(entry, typed_name)
         user = DirectoryUser(entry.dn, (), username.lower(), entry.entry_id, entry.is_disabled)
@@ -160,7 +160,7 @@ class _Search:
             )
         return tuple(group.dn for group in groups)
 
-    def _login_name(self, entry: Entry, typed_name: str) -> str:
+    def _login_name(self, entry: DirectoryEntry, typed_name: str) -> str:
         """The same name for all spellings and aliases: that in the first attribute which the user filter compares. It
         keeps the directory's case, because memberUid is case-sensitive."""
         for attribute, before, after in self._name_tests:
@@ -170,7 +170,7 @@ class _Search:
                 return min(names, key=lambda name: (f"={name},".lower() not in entry.dn.lower(), name))
         return " ".join(typed_name.split())
 
-    def _renamed(self, entry_id: str) -> list[Entry]:
+    def _renamed(self, entry_id: str) -> list[DirectoryEntry]:
         """The entry with a UUID, if the user filter still accepts it under its present name."""
         try:
             uuid = UUID(entry_id)
@@ -180,7 +180,7 @@ class _Search:
         names = filter(None, (self._login_name(entry, "") for entry in found))
         return [entry for name in names for entry in self.named(name) if entry.entry_id == entry_id]
 
-    def _users(self, wanted: str) -> list[Entry]:
+    def _users(self, wanted: str) -> list[DirectoryEntry]:
         attributes = [*ATTRIBUTES, *(attribute for attribute, _, _ in self._name_tests)]
         entries, result = self._search(self._settings.user_base, wanted, 2, attributes), self._connection.result
         if result["result"] and not (result["result"] == _SIZE_LIMIT_EXCEEDED and len(entries) > 1):
@@ -188,11 +188,11 @@ class _Search:
             raise Unavailable(f"the LDAP user search failed ({result['description']}); {advice}")
         return entries
 
-    def _search(self, base: str, wanted: str, limit: int, attributes: list[str]) -> list[Entry]:
+    def _search(self, base: str, wanted: str, limit: int, attributes: list[str]) -> list[DirectoryEntry]:
         self._connection.search(base, wanted, ldap3.SUBTREE, attributes=attributes, size_limit=limit)
         return self._found()
 
-    def _read(self, dn: str, attribute: str) -> Entry | None:
+    def _read(self, dn: str, attribute: str) -> DirectoryEntry | None:
         """One entry; None if the directory does not show it."""
         self._connection.search(dn, "(objectClass=*)", ldap3.BASE, attributes=[attribute])
         result = self._connection.result
@@ -202,9 +202,9 @@ class _Search:
             raise Unavailable(f"the LDAP entry {dn!r} cannot be read ({result['description']})")
         return next(iter(self._found()), None)
 
-    def _found(self) -> list[Entry]:
+    def _found(self) -> list[DirectoryEntry]:
         found = (each for each in self._connection.response or () if each.get("type") == "searchResEntry")
-        return [Entry(each["dn"], each["raw_attributes"]) for each in found]
+        return [DirectoryEntry(each["dn"], each["raw_attributes"]) for each in found]
 
 
 class LdapDirectory:

@@ -29,7 +29,7 @@ _DAY_MS: Final = 86_400_000
 _GENERALIZED_TIME: Final = re.compile(r"(\d{10})(\d\d)?(\d\d)?(?:[.,]\d+)?(z|[+-]\d\d(?:\d\d)?)", re.ASCII)
 
 
-class Entry(NamedTuple):
+class DirectoryEntry(NamedTuple):
     """A search result. The names of `attributes` ignore case."""
 
     dn: str

@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 from gevent.pool import Pool
 
 from app.adapters.backup.files import BucketFiles
-from app.adapters.backup.past_files import StoredVersion, list_versions
+from app.adapters.backup.past_files import FileVersion, list_versions
 from app.core.backup.destination import PROBE_PREFIX
 from app.core.errors import DestinationRefusal, Missing, StoreError, result_or_error
 
@@ -29,7 +29,7 @@ class Lock(NamedTuple):
         return self.until_ms - self.written_ms
 
 
-class ObjectLocks:
+class DestinationObjectLocks:
     """The locks of a bucket destination. `call(function)` waits out outages. Methods raise StoreError."""
 
     def __init__(self, files: BucketFiles, call: Callable[..., Any]) -> None:
@@ -49,11 +49,11 @@ class ObjectLocks:
 
         `last_path` is extended last, so its lock shows whether a renewal has finished."""
         pool = Pool(_REQUESTS_AT_ONCE)
-        last: list[StoredVersion] = []
+        last: list[FileVersion] = []
         errors: list[StoreError] = []
         count = 0
 
-        def extend(version: StoredVersion) -> None:
+        def extend(version: FileVersion) -> None:
             if isinstance(error := result_or_error(partial(self._extend, version, lock)), StoreError):
                 errors.append(error)
 
@@ -76,7 +76,7 @@ class ObjectLocks:
             self._extend(version, lock)
         return count
 
-    def _needed_versions(self) -> Iterator[StoredVersion]:
+    def _needed_versions(self) -> Iterator[FileVersion]:
         """Packs and manifests are written once. If one was overwritten, an older version of it is the good one."""
         present_path = ""
         for version in list_versions(self._files, "", self._call):
@@ -87,7 +87,7 @@ class ObjectLocks:
             if is_needed and not version.is_delete_marker:
                 yield version
 
-    def _extend(self, version: StoredVersion, lock: Lock) -> None:
+    def _extend(self, version: FileVersion, lock: Lock) -> None:
         try:
             self._put(version, lock)
         except DestinationRefusal:  # a lock cannot be shortened, and its mode may not be changed
@@ -97,7 +97,7 @@ class ObjectLocks:
             if present.until_ms < lock.until_ms:
                 self._put(version, lock._replace(mode=present.mode))
 
-    def _put(self, version: StoredVersion, lock: Lock) -> None:
+    def _put(self, version: FileVersion, lock: Lock) -> None:
         retention = {"Mode": lock.mode, "RetainUntilDate": datetime.fromtimestamp(lock.until_ms / 1000, UTC)}
         self._request("put_object_retention", version.path, VersionId=version.version_id, Retention=retention)
 

@@ -10,7 +10,7 @@ from app.core.errors import Conflict, Missing
 from app.core.model import iso_time
 
 
-class StoredVersion(NamedTuple):
+class FileVersion(NamedTuple):
     """A version of a file, or a delete marker."""
 
     path: str
@@ -21,7 +21,7 @@ class StoredVersion(NamedTuple):
     is_delete_marker: bool
 
 
-def list_versions(files: BucketFiles, prefix: str, call: Callable[..., Any]) -> Iterator[StoredVersion]:
+def list_versions(files: BucketFiles, prefix: str, call: Callable[..., Any]) -> Iterator[FileVersion]:
     """The versions of the paths that begin with `prefix`, by path, and newest first. Raises StoreError."""
     position: dict[str, str] = {}
     while True:
@@ -37,11 +37,11 @@ def list_versions(files: BucketFiles, prefix: str, call: Callable[..., Any]) -> 
             position["VersionIdMarker"] = page["NextVersionIdMarker"]
 
 
-def _version(files: BucketFiles, entry: dict[str, Any], *, is_delete_marker: bool) -> StoredVersion:
+def _version(files: BucketFiles, entry: dict[str, Any], *, is_delete_marker: bool) -> FileVersion:
     written_ms = int(entry["LastModified"].timestamp() * 1000)
     path = files.path_of(entry["Key"])
     size = entry.get("Size", 0)
-    return StoredVersion(path, entry["VersionId"], written_ms, size, entry["IsLatest"], is_delete_marker)
+    return FileVersion(path, entry["VersionId"], written_ms, size, entry["IsLatest"], is_delete_marker)
 
 
 class PastFiles:
@@ -84,7 +84,7 @@ class PastFiles:
                 return version.version_id
         raise Missing(f"{self.name}/{path} did not exist at {iso_time(self._at_ms)}")
 
-    def _existing(self, prefix: str) -> Iterator[StoredVersion]:
+    def _existing(self, prefix: str) -> Iterator[FileVersion]:
         decided_path = None
         for version in list_versions(self._files, prefix, lambda request: request()):
             if version.path != decided_path and version.written_ms <= self._at_ms:

@@ -9,7 +9,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 
 from app.adapters.backup.encryption import ENCRYPTED_FORMAT, DestinationKey, KeyRecord, PackEncoding, RepositoryFiles
 from app.adapters.backup.files import BackupFiles, remove_if_permitted
-from app.adapters.backup.object_locks import ObjectLocks
+from app.adapters.backup.object_locks import DestinationObjectLocks
 from app.adapters.kms.local import Sealer
 from app.core.backup.database_backups import DatabaseManifest
 from app.core.backup.destination import PROBE_PREFIX
@@ -68,7 +68,9 @@ class Repository:
     `object_locks`: of a bucket that is opened for writing.
     """
 
-    def __init__(self, files: BackupFiles, same_disk_as: str = "", object_locks: ObjectLocks | None = None) -> None:
+    def __init__(
+        self, files: BackupFiles, same_disk_as: str = "", object_locks: DestinationObjectLocks | None = None
+    ) -> None:
         self.object_locks = object_locks
         self.same_disk_as = same_disk_as
         self.files = RepositoryFiles(files, self._encoding)

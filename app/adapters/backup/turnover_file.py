@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from app.adapters.backup.repository import Repository
 from app.core.backup.manifests import decode_document, encode_document
-from app.core.backup.turnover import Baseline, Change, Incident, SampledVersion, Series, Turnover
+from app.core.backup.turnover import BackupContents, DataChange, Incident, SampledVersion, Series, Turnover
 from app.core.errors import Corrupt, Missing
 
 _FILE: Final = "turnover.json"
@@ -19,7 +19,9 @@ def read_turnover(repository: Repository) -> Turnover | None:
     try:
         stored = repository.files.read(_FILE)
         fields = decode_document(repository.files.encoding().decode_file(_FILE, stored))
-        incidents = tuple(Incident(**{**entry, "change": Change(*entry["change"])}) for entry in fields["incidents"])
+        incidents = tuple(
+            Incident(**{**entry, "change": DataChange(*entry["change"])}) for entry in fields["incidents"]
+        )
         recent = _decode_series(fields["recent"])
         daily = _decode_series(fields["daily"])
         return Turnover(str(fields["database_id"]), int(fields["since_ms"]), recent, daily, incidents)
@@ -45,5 +47,7 @@ def _encode_series(series: Series) -> dict[str, Any]:
 
 def _decode_series(fields: Mapping[str, Any]) -> Series:
     sample = tuple(SampledVersion(*version) for version in fields["sample"])
-    baseline = Baseline(fields["sequence"], fields["created_ms"], fields["objects"], fields["object_bytes"], sample)
-    return Series(baseline, tuple((int(time_ms), Change(*change)) for time_ms, change in fields["changes"]))
+    baseline = BackupContents(
+        fields["sequence"], fields["created_ms"], fields["objects"], fields["object_bytes"], sample
+    )
+    return Series(baseline, tuple((int(time_ms), DataChange(*change)) for time_ms, change in fields["changes"]))

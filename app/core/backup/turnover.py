@@ -35,7 +35,7 @@ class SampledVersion(NamedTuple):
     chance: float  # with which it was chosen
 
 
-class Baseline(NamedTuple):
+class BackupContents(NamedTuple):
     """The contents of a backup."""
 
     sequence: int
@@ -45,7 +45,7 @@ class Baseline(NamedTuple):
     sample: Sequence[SampledVersion] = ()  # empty if only the manifest is known
 
     @classmethod
-    def of(cls, backup: BackupManifest) -> "Baseline":
+    def of(cls, backup: BackupManifest) -> "BackupContents":
         """Without a sample."""
         return cls(backup.sequence, backup.created_ms, backup.database.objects, backup.database.object_bytes)
 
@@ -55,7 +55,7 @@ class Baseline(NamedTuple):
         return self.objects >= _OBJECTS_MIN or self.object_bytes >= _BYTES_MIN
 
 
-class Change(NamedTuple):
+class DataChange(NamedTuple):
     """Percentages of a baseline."""
 
     objects_gone: int = 0  # deleted or replaced
@@ -67,8 +67,8 @@ class Change(NamedTuple):
 class Series(NamedTuple):
     """One of the two comparisons."""
 
-    baseline: Baseline
-    changes: Sequence[tuple[int, Change]] = ()  # time and size of the largest change of each period, oldest first
+    baseline: BackupContents
+    changes: Sequence[tuple[int, DataChange]] = ()  # time and size of the largest change of each period, oldest first
 
 
 class Incident(NamedTuple):
@@ -76,7 +76,7 @@ class Incident(NamedTuple):
 
     backup: str  # the name of the last complete backup before it, which is kept
     until_ms: int  # 0 until the date can be trusted
-    change: Change
+    change: DataChange
     is_provisional: bool  # found while the store's habits were unknown
     is_regular: bool = False  # a provisional one that has recurred since; the backup is still kept
 
@@ -91,7 +91,7 @@ class Turnover(NamedTuple):
     incidents: Sequence[Incident] = ()
 
     @classmethod
-    def begin(cls, database_id: str, baseline: Baseline, incidents: Sequence[Incident] = ()) -> "Turnover":
+    def begin(cls, database_id: str, baseline: BackupContents, incidents: Sequence[Incident] = ()) -> "Turnover":
         """A record that knows one backup."""
         return cls(database_id, baseline.created_ms, Series(baseline), Series(baseline), incidents)
 
@@ -99,7 +99,7 @@ class Turnover(NamedTuple):
 class NewBackup(NamedTuple):
     """A backup that is about to be committed."""
 
-    contents: Baseline
+    contents: BackupContents
     missing: Callable[[Sequence[SampledVersion]], Sequence[SampledVersion]]  # those of a sample that it lacks
     earlier: Sequence[BackupManifest]  # at the destination, newest first
     interval_ms: int  # of the schedule
@@ -142,15 +142,15 @@ def observed(turnover: Turnover, new: NewBackup) -> Turnover:
     )
 
 
-def _change(baseline: Baseline, new: NewBackup) -> Change:
+def _change(baseline: BackupContents, new: NewBackup) -> DataChange:
     if not baseline.is_watched:
-        return Change()
+        return DataChange()
     missing = new.missing(baseline.sample)
     objects_drop = _percent(baseline.objects - new.contents.objects, baseline.objects)
     bytes_drop = _percent(baseline.object_bytes - new.contents.object_bytes, baseline.object_bytes)
     objects_gone = _percent(_estimated_objects(missing), _estimated_objects(baseline.sample))
     bytes_gone = _percent(_estimated_bytes(missing), _estimated_bytes(baseline.sample))
-    return Change(max(objects_gone, objects_drop), max(bytes_gone, bytes_drop), objects_drop, bytes_drop)
+    return DataChange(max(objects_gone, objects_drop), max(bytes_gone, bytes_drop), objects_drop, bytes_drop)
 
 
 def _estimated_objects(sample: Sequence[SampledVersion]) -> float:
@@ -170,7 +170,7 @@ def _is_same_period(began_ms: int, now_ms: int, period_ms: int) -> bool:
     return abs(now_ms - began_ms) < 0.9 * period_ms
 
 
-def _earlier_changes(series: Series, now_ms: int, period_ms: int) -> list[Change]:
+def _earlier_changes(series: Series, now_ms: int, period_ms: int) -> list[DataChange]:
     """The present period does not count, so that backups on request cannot make a change look regular."""
     return [
         change
@@ -179,7 +179,7 @@ def _earlier_changes(series: Series, now_ms: int, period_ms: int) -> list[Change
     ]
 
 
-def _is_unusual(change: Change, habits: Sequence[Sequence[Change]]) -> bool:
+def _is_unusual(change: DataChange, habits: Sequence[Sequence[DataChange]]) -> bool:
     for index, percent in enumerate(change):
         times = max(sum(earlier[index] >= percent - _SIMILAR_PERCENT for earlier in changes) for changes in habits)
         if percent > _MOST_PERCENT and times < _REGULAR_TIMES:
@@ -187,13 +187,13 @@ def _is_unusual(change: Change, habits: Sequence[Sequence[Change]]) -> bool:
     return False
 
 
-def _with_change(series: Series, now_ms: int, change: Change, period_ms: int) -> Sequence[tuple[int, Change]]:
+def _with_change(series: Series, now_ms: int, change: DataChange, period_ms: int) -> Sequence[tuple[int, DataChange]]:
     changes = tuple(series.changes)
     if max(change) < _MOST_PERCENT - _SIMILAR_PERCENT:
         return changes
     if changes and _is_same_period(changes[-1][0], now_ms, period_ms):
         began_ms, largest = changes[-1]
-        return (*changes[:-1], (began_ms, Change(*map(max, largest, change))))
+        return (*changes[:-1], (began_ms, DataChange(*map(max, largest, change))))
     return (*changes, (now_ms, change))[-_CHANGES_MAX:]
 
 
@@ -210,6 +210,6 @@ def _with_incident(incidents: Sequence[Incident], incident: Incident) -> list[In
     return [*others[: _INCIDENTS_MAX - 1], incident]
 
 
-def _judged_again(incident: Incident, habits: Sequence[Sequence[Change]]) -> Incident:
+def _judged_again(incident: Incident, habits: Sequence[Sequence[DataChange]]) -> Incident:
     is_regular = incident.is_provisional and not _is_unusual(incident.change, habits)
     return incident._replace(is_regular=incident.is_regular or is_regular)

@@ -55,7 +55,7 @@ class ControlTarget(NamedTuple):
 
     @classmethod
     def of_bucket(cls, url: str, login: BucketLogin, run: RunBlocking) -> "ControlTarget":
-        """`url`: http(s)://HOST[:PORT]/BUCKET[/PREFIX]."""
+        """The URL has the form http(s)://HOST[:PORT]/BUCKET[/PREFIX]."""
         parts = urlsplit(url)
         bucket, _, prefix = parts.path.strip("/").partition("/")
         server = f"{parts.scheme}://{parts.netloc}"

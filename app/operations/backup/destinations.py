@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from app.adapters.backup.file_process import FileProcesses
 from app.adapters.backup.files import BackupFiles, BucketFiles, DirectoryFiles
-from app.adapters.backup.object_locks import ObjectLocks
+from app.adapters.backup.object_locks import DestinationObjectLocks
 from app.adapters.backup.past_files import PastFiles
 from app.adapters.backup.repository import Repository
 from app.adapters.backup.threaded_store import cooperative
@@ -122,7 +122,7 @@ class DestinationAccess:
             login = login or BucketLogin.of(settings)
             opened = watchdog.call(_open_files, destination, settings, lambda: self._remotes, run, login)
             assert isinstance(opened, BucketFiles)
-            object_locks = ObjectLocks(opened, partial(retries.call, watchdog.call))
+            object_locks = DestinationObjectLocks(opened, partial(retries.call, watchdog.call))
             yield Repository(WatchedFiles(opened, retries, watchdog), object_locks=object_locks)
             return
         _require_outside_places(Path(destination.directory), settings.data_dir)

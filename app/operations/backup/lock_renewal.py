@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from app.adapters.backup.object_locks import Lock, ObjectLocks
+from app.adapters.backup.object_locks import DestinationObjectLocks, Lock
 from app.adapters.backup.repository import LOCK, MARKER
 from app.core.errors import DestinationRefusal
 from app.operations.backup.history import BackupHistory
@@ -11,7 +11,11 @@ from app.services.backup.jobs import BackupJob
 
 
 def renew_object_locks(
-    job: BackupJob, locks: ObjectLocks, history: BackupHistory, interval_s: int, on_file: Callable[[], object]
+    job: BackupJob,
+    locks: DestinationObjectLocks,
+    history: BackupHistory,
+    interval_s: int,
+    on_file: Callable[[], object],
 ) -> None:
     """Call right after the destination's lock file was written: its retention is that of any new file. A refusal is
     only a warning, because a backup without locks is better than none. Raises StoreError."""
@@ -30,7 +34,7 @@ def renew_object_locks(
 
 def _renew(
     job: BackupJob,
-    locks: ObjectLocks,
+    locks: DestinationObjectLocks,
     history: BackupHistory,
     fresh: Lock,
     interval_ms: int,

@@ -39,7 +39,7 @@ class ScheduleState:
                     self._error, self._failed_ms, self.is_damaged = note["error"], note["failed_ms"], note["damaged"]
 
     def timing(self, interval_s: int, last_ms: int) -> Timing:
-        """`last_ms`: when the newest complete backup began."""
+        """The state of the schedule. `last_ms`: when the newest complete backup began."""
         retry_ms = limits.BACKUP_RETRY_SECONDS * 1000
         return Timing(interval_s * 1000, 0 if self.is_damaged else last_ms, self._failed_ms, retry_ms)
 

@@ -36,7 +36,7 @@ from app.operations.backup.pruning import CANNOT_DELETE, PruneRules
 from app.operations.backup.published_holds import PublishedHolds, place_of, settle_holds
 from app.operations.backup.safeguards import Safeguards
 from app.operations.backup.schedule_state import ScheduleState
-from app.operations.backup.sessions import BACKUP, Session, Sessions
+from app.operations.backup.sessions import BACKUP, BackupSession, Sessions
 from app.operations.backup.source import MetadataCopy, MetadataSource
 from app.operations.backup.turnover_watch import TurnoverWatch
 from app.operations.clock import CLOCK_AND_IDS, now_ms, trusted_date
@@ -260,7 +260,7 @@ class ServerBackups:
         hold = Hold(job.destination, place_of(repository), job.started_ms, interval_s, self._is_metadata_only(job))
         return BackupHold(self._source.store, CLOCK_AND_IDS, hold)
 
-    def _write(self, job: BackupJob, session: Session, hold: BackupHold) -> tuple[BackupWriter, BackupManifest]:
+    def _write(self, job: BackupJob, session: BackupSession, hold: BackupHold) -> tuple[BackupWriter, BackupManifest]:
         settings, backups = self._settings, session.repository.list_backups().backups
         metadata_only = self._is_metadata_only(job)
 
@@ -288,7 +288,7 @@ class ServerBackups:
         self.history.record_incidents(job.destination, watch.save())
         return writer, manifest
 
-    def _record_backup(self, job: BackupJob, session: Session, manifest: BackupManifest) -> None:
+    def _record_backup(self, job: BackupJob, session: BackupSession, manifest: BackupManifest) -> None:
         if shared := session.repository.same_disk_as:
             job.warn(f"the destination is on the same disk as {shared}, so one failure can destroy both")
         elif (
@@ -330,7 +330,7 @@ class ServerBackups:
             rules = PruneRules.read(session.repository, self._settings, trusted_date().reached_ms)
             self._prune(job, session, rules._replace(min_age_ms=0))
 
-    def _prune_after_backup(self, job: BackupJob, session: Session) -> None:
+    def _prune_after_backup(self, job: BackupJob, session: BackupSession) -> None:
         date = trusted_date()
         # After an empty or older database was accepted, the earlier backups may be the only complete ones.
         if (pause := read_pause(self._source.store)) and pause.lifecycle:
@@ -342,7 +342,7 @@ class ServerBackups:
         else:
             self._prune(job, session, PruneRules.read(session.repository, self._settings, date.reached_ms))
 
-    def _prune(self, job: BackupJob, session: Session, rules: PruneRules) -> None:
+    def _prune(self, job: BackupJob, session: BackupSession, rules: PruneRules) -> None:
         job.progress.begin("pruning")
         spared = rules.spared(session.repository.list_backups().backups)
         pruned = contents.prune_backups(session.repository, session.blocks, session.lock, rules.kept, job.progress)
@@ -358,7 +358,7 @@ class ServerBackups:
             job.warn(RETAINED_ADVICE)
 
 
-def _blob_ids(copy: MetadataCopy, job: BackupJob, session: Session) -> Iterator[BlobId]:
+def _blob_ids(copy: MetadataCopy, job: BackupJob, session: BackupSession) -> Iterator[BlobId]:
     chunks = copy.snapshot.chunks()
     while entries := session.offload.call(lambda: list(islice(chunks, _CHUNKS_AT_ONCE))):
         job.progress.advance(0)

@@ -34,7 +34,7 @@ BACKUP: Final = "backup"
 """The kind of job that writes a backup."""
 
 
-class Session(NamedTuple):
+class BackupSession(NamedTuple):
     """A destination whose lock is held. `damage_report`: as it was before the destination was read."""
 
     repository: Repository
@@ -73,7 +73,9 @@ class Sessions:
         return self._history.owner(self._source.database_id)
 
     @contextmanager
-    def locked(self, job: BackupJob, destination: BackupDestination, *, initialize: bool | None) -> Iterator[Session]:
+    def locked(
+        self, job: BackupJob, destination: BackupDestination, *, initialize: bool | None
+    ) -> Iterator[BackupSession]:
         """Open and lock a destination for one operation.
 
         `initialize`: None never begins a destination, False only one that this server has not used.
@@ -104,7 +106,7 @@ class Sessions:
                 if blocks.unreadable_packs:
                     reason = f"{repository.name}: run `zapfs backup verify`"
                     self._log.write("warning", "backup packs unreadable", count=blocks.unreadable_packs, reason=reason)
-                yield Session(repository, lock, blocks, offload, damage_report)
+                yield BackupSession(repository, lock, blocks, offload, damage_report)
 
     def _renew_object_locks(self, job: BackupJob, repository: Repository, lock: DestinationLock) -> None:
         """Before all other work, so that the earlier backups stay locked even if this one fails."""

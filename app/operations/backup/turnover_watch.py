@@ -7,7 +7,7 @@ from app.adapters.backup.repository import Repository
 from app.adapters.backup.turnover_file import read_turnover, write_turnover
 from app.core.backup.manifests import BackupManifest
 from app.core.backup.pruning import kept_until
-from app.core.backup.turnover import Baseline, Change, Incident, NewBackup, SampledVersion, Turnover, observed
+from app.core.backup.turnover import BackupContents, DataChange, Incident, NewBackup, SampledVersion, Turnover, observed
 from app.core.errors import Corrupt
 from app.operations.backup.source import MetadataCopy
 from app.operations.clock import trusted_date
@@ -30,7 +30,9 @@ class TurnoverWatch:
         job = self._job
         job.progress.begin("comparing with the previous backup")
         sample = offload.call(copy.snapshot.sample, copy.database, job.should_stop)
-        contents = Baseline(sequence, job.started_ms, copy.database.objects, copy.database.object_bytes, tuple(sample))
+        contents = BackupContents(
+            sequence, job.started_ms, copy.database.objects, copy.database.object_bytes, tuple(sample)
+        )
 
         def missing(versions: Sequence[SampledVersion]) -> Sequence[SampledVersion]:
             return offload.call(partial(copy.snapshot.missing, versions, job.should_stop))
@@ -55,15 +57,15 @@ class TurnoverWatch:
                 )
         return kept
 
-    def _read(self, database_id: str, contents: Baseline) -> Turnover:
+    def _read(self, database_id: str, contents: BackupContents) -> Turnover:
         """A restored copy begins again, because its first backup differs from the original's last by design."""
         own = [backup for backup in self._earlier[:1] if backup.database.database_id == database_id]
-        baseline = Baseline.of(own[0]) if own else contents
+        baseline = BackupContents.of(own[0]) if own else contents
         try:
             found = read_turnover(self._repository)
         except Corrupt:
             self._job.warn("the record of earlier changes was damaged, so all present backups are kept for 30 days")
-            unknown = [Incident(backup.name, 0, Change(), False, is_regular=True) for backup in self._earlier]
+            unknown = [Incident(backup.name, 0, DataChange(), False, is_regular=True) for backup in self._earlier]
             return Turnover.begin(database_id, baseline, unknown)
         if found is None or found.database_id != database_id:
             return Turnover.begin(database_id, baseline, found.incidents if found else ())

@@ -24,7 +24,9 @@ class ScheduledKind(Protocol):
 
 
 class BackupScheduler:
-    """`check_s`: at least between two checks of the destination. `retry_s`: at least between a backup that raises an
+    """The schedule of one kind in one process.
+
+    `check_s`: at least between two checks of the destination. `retry_s`: at least between a backup that raises an
     error and the next attempt of this process; other nodes do not wait, so that one of them can succeed."""
 
     def __init__(

@@ -43,7 +43,7 @@ class Restricting(NamedTuple):
 
 
 class DirectoryNames:
-    """`bucket_policies()`: the name and text of each, from the database."""
+    """The DNs in use. `bucket_policies()`: the name and text of each, from the database."""
 
     def __init__(
         self, state: Callable[[], ClusterState], bucket_policies: Callable[[], Iterable[tuple[str, str]]]

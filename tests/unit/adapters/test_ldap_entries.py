@@ -2,13 +2,13 @@
 
 import pytest
 
-from app.adapters.ldap_entries import Entry
+from app.adapters.ldap_entries import DirectoryEntry
 
 NEW_YEAR_MS = 1_767_225_600_000  # 2026-01-01T00:00:00Z
 
 
 def entry(**attributes):
-    return Entry("cn=ann", {name: [value.encode()] for name, value in attributes.items()})
+    return DirectoryEntry("cn=ann", {name: [value.encode()] for name, value in attributes.items()})
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ import pytest
 
 from app.core.backup.manifests import BackupManifest, CopyCounts, DatabaseSummary, KeyTree
 from app.core.backup.pruning import backups_before_losses, young_backups
-from app.core.backup.turnover import DAY_MS, KEPT_MS, Baseline, NewBackup, SampledVersion, Turnover, observed
+from app.core.backup.turnover import DAY_MS, KEPT_MS, BackupContents, NewBackup, SampledVersion, Turnover, observed
 
 HOUR_MS = DAY_MS // 24
 START_MS = 20_000 * DAY_MS
@@ -17,7 +17,7 @@ MANIFEST = BackupManifest(
 
 
 class Store:
-    """`objects`: the generation and size of each."""
+    """Objects, each with its generation and size, and their backups."""
 
     def __init__(self, interval_ms=DAY_MS, count=100):
         self.interval_ms = interval_ms
@@ -31,7 +31,7 @@ class Store:
         self.now_ms += self.interval_ms if after_ms is None else after_ms
         sample = [SampledVersion("", str(key), 0, str(age), size, 1.0) for key, (age, size) in self.objects.items()]
         sequence = len(self.backups) + 1
-        contents = Baseline(sequence, self.now_ms, len(sample), sum(version.size for version in sample), sample)
+        contents = BackupContents(sequence, self.now_ms, len(sample), sum(version.size for version in sample), sample)
         present = set(sample)
         new = NewBackup(contents, lambda old: list(set(old) - present), self.backups, self.interval_ms, is_trusted)
         self.turnover = observed(self.turnover or Turnover.begin("own", contents), new)

@@ -182,7 +182,7 @@ def test_an_unusable_response_is_not_an_empty_bucket(monkeypatch, status, text, 
 
 
 @pytest.mark.parametrize("region", ["eu.1", "1", "eu-1"])
-def test_every_host_and_region_of_the_settings_works_whatever_the_variables_of_the_sdk(monkeypatch, region):
+def test_unusual_hosts_and_regions_work_and_variables_of_the_sdk_are_ignored(monkeypatch, region):
     monkeypatch.setenv("AWS_PROFILE", "absent")
     monkeypatch.setenv("AWS_RETRY_MODE", "invalid")
     respond = Mock(return_value=(200, ""))
