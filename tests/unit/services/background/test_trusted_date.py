@@ -153,7 +153,10 @@ def test_date_that_could_be_downtime_ends_no_lock_and_expires_nothing(machine, c
 
 @pytest.mark.parametrize("wrong_days", [2 / 24, 40])
 def test_correcting_a_clock_that_was_ahead_since_the_boot_is_no_jump(machine, wrong_days):
-    machine.reboot(wrong_days)
+    machine.set_clock(wrong_days)
+    machine.boot_id = "second"
+    machine.clock_error_ms = machine.now_ms  # the uptime is 0
+    machine.start()
     machine.later(7_200)
     machine.clock.refresh()
     machine.set_clock(-wrong_days)
