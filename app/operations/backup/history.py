@@ -81,6 +81,7 @@ class BackupHistory:
         if kept:
             backup, incident = kept[0]
             names = {"kept_ms": backup.created_ms, "kept_sequence": backup.sequence}
+            names["kept_metadata_only"] = int(backup.metadata_only)
             self.record(destination, **names, kept_until_ms=incident.until_ms, kept_backups=len(kept))
         elif self.of(destination).get("kept_backups"):
             self.record(destination, kept_backups=0)
@@ -286,6 +287,8 @@ def _shrink_conditions(name: str, history: dict[str, int]) -> Iterator[Condition
         kept = f"until {iso_time(until_ms)}" if until_ms else "while the date is in doubt"
         more = f". `zapfs backup list --recovery-file FILE` shows {later} later such backups" if later else ""
         text = f"most data of backup {backup} has vanished or was replaced since; that backup is kept {kept}{more}"
+        if history.get("kept_metadata_only"):
+            text += ". It has only metadata, and deleted data is not held for it: run `zapfs admin gc pause` at once"
         yield codes.BACKUP_SHRUNK(text, subject=name)
 
 

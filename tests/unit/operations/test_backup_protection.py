@@ -66,6 +66,15 @@ def test_no_request_prunes_the_backup_before_a_mass_deletion(server, monkeypatch
     assert "backup_shrunk" not in conditions(server)
 
 
+@pytest.mark.parametrize("server", [{"server_backup_metadata_only": True}], indirect=True)
+def test_the_warning_says_that_a_kept_metadata_only_backup_lacks_the_data(server):
+    server.back_up()
+    for key in KEYS:
+        server.delete(key)
+    server.back_up()
+    assert "deleted data is not held for it" in conditions(server)["backup_shrunk"]
+
+
 def test_uploading_the_same_data_again_or_adding_data_is_no_loss(server):
     server.back_up()
     for key in KEYS:
