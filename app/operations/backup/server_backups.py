@@ -112,7 +112,9 @@ class ServerBackups:
         name, interval_s, complete_ms = self.status()
         self._state.refresh()
         history = self.history.own(name)
-        return self._state.timing(interval_s, 0 if is_missing(history) else history.get("copied_ms", complete_ms))
+        last_ms = 0 if is_missing(history) else history.get("copied_ms", complete_ms)
+        behind_ms = max(0, -trusted_date().jump_ms)  # the scheduler compares with the clock
+        return self._state.timing(interval_s, last_ms and last_ms - behind_ms)
 
     def back_up_if(self, is_due: Callable[[], bool]) -> None:
         """See ScheduledKind."""
@@ -223,6 +225,8 @@ class ServerBackups:
     # --- the jobs
 
     def _back_up(self, destination: BackupDestination, initialize: bool, job: BackupJob) -> None:
+        if (date := trusted_date()).jump_ms < 0:
+            job.started_ms = date.now_ms  # the backup is dated like its objects
         with self.sessions.locked(job, destination, initialize=initialize) as session:
             self.heartbeats.before_backup(job.destination, session.repository)
             self.history.record_schedule()

@@ -114,6 +114,13 @@ def test_scheduled_pruning_waits_for_the_minimum_age_and_for_a_trusted_date(serv
     assert [server.back_up()] == names(server)
 
 
+def test_a_backup_gets_the_trusted_date_while_the_clock_is_behind(server, monkeypatch):
+    trusted_ms = now_ms() + 3_000 * DAY_MS
+    set_date(monkeypatch, TrustedDate(trusted_ms, 0, -3_000 * DAY_MS))
+    assert server.back_up() == copy_name(trusted_ms, 1)
+    assert [server.writer.timing().is_due(now_ms() + days * DAY_MS) for days in (0, 1.1)] == [False, True]
+
+
 @pytest.mark.parametrize("server", [{}], indirect=True)
 def test_a_prune_on_request_ignores_the_minimum_age(server):
     made = [server.back_up(), server.back_up()]
