@@ -59,6 +59,7 @@ class ClockGuard:
         self._steady_since_ms = 0
         self._saved_uptime_ms: int | None = None
         self._has_unsaved_lag = False
+        self._has_unsaved_correction = False
         self._was_behind: bool | None = None  # according to this node's note
 
     def date(self) -> TrustedDate:
@@ -72,7 +73,7 @@ class ClockGuard:
     def refresh(self) -> None:
         """Read the notes if a confirmation would change the date. Raises StoreError."""
         is_unsettled = not self._is_loaded or self._was_behind or self._recorded
-        if is_unsettled or (date := self.date()).reached_ms != date.now_ms:
+        if is_unsettled or (date := self.date()).reached_ms != date.now_ms or self._has_unsaved_correction:
             self.jump_ms()
 
     def jump_ms(self) -> int:
@@ -128,9 +129,11 @@ class ClockGuard:
             self._trusted = now._replace(date_ms=max(now.date_ms, now.earliest_date_ms(self._trusted or now)))
             self._reached = now._replace(date_ms=reached_ms)
             self._lag_ms = now.date_ms - reached_ms
+            unmeasured_ms = reached_ms - now.earliest_date_ms(reached)
             earlier_ms = self._believed_ms if now.is_same_boot(reached) else 0
             is_settled = not self._lag_ms and now.uptime_ms > DAY_MS
-            self._believed_ms = 0 if is_settled else max(0, earlier_ms + reached_ms - now.earliest_date_ms(reached))
+            self._believed_ms = 0 if is_settled else max(0, earlier_ms + unmeasured_ms)
+            self._has_unsaved_correction |= self._saves and unmeasured_ms < -limits.CLOCK_STEP_MS_MAX
         return TrustedDate(now.date_ms, reached_ms, 0, self._steady_since_ms)
 
     def _ahead_ms(self, now: ClockReading, reached_ms: int) -> int:
@@ -160,8 +163,10 @@ class ClockGuard:
             and not (self._lag_ms or self._has_unsaved_lag)
         )
         is_due = not is_current and (last_ms is None or abs(now.uptime_ms - last_ms) >= limits.CLOCK_SAVE_MS)
-        if is_due or not has_reached:  # first, because without it the trusted reading counts as reached
+        # First, because without it the trusted reading counts as reached.
+        if is_due or self._has_unsaved_correction or not has_reached:
             self._store.note_put(_REACHED_NOTE, json.dumps([*reached, confirmed_ms, self._believed_ms]).encode())
+            self._has_unsaved_correction = False
         if is_due:
             self._store.note_put(_NOTE, json.dumps([*trusted, confirmed_ms]).encode())
             self._saved_uptime_ms = now.uptime_ms

@@ -152,17 +152,23 @@ def test_date_that_could_be_downtime_ends_no_lock_and_expires_nothing(machine, c
 
 
 @pytest.mark.parametrize("wrong_days", [2 / 24, 40])
-def test_correcting_a_clock_that_was_ahead_since_the_boot_is_no_jump(machine, wrong_days):
-    machine.set_clock(wrong_days)
-    machine.boot_id = "second"
-    machine.clock_error_ms = machine.now_ms  # the uptime is 0
-    machine.start()
-    machine.later(7_200)
-    machine.clock.refresh()
-    machine.set_clock(-wrong_days)
-    assert machine.new_clock_guard().date().is_trusted
-    machine.write("locked")
-    assert machine.codes() == []
+@pytest.mark.parametrize("is_corrected_by_reboot", [False, True])
+def test_correcting_a_clock_that_was_ahead_since_the_boot_is_no_jump(machine, wrong_days, is_corrected_by_reboot):
+    def boot(days):
+        machine.set_clock(days)
+        machine.boot_id += "'"
+        machine.clock_error_ms = machine.now_ms  # the uptime is 0
+        machine.start()
+        machine.later(3_600)
+        machine.clock.jump_ms()
+
+    for _ in range(3):
+        boot(wrong_days)
+        (boot if is_corrected_by_reboot else machine.set_clock)(-wrong_days)
+        assert machine.new_clock_guard().date().is_trusted
+        machine.clock.refresh()
+        machine.write("locked")
+        assert machine.codes() == []
     machine.set_clock(-0.5)
     assert machine.codes() == ["clock_jumped"]
 
