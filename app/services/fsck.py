@@ -7,7 +7,7 @@ Encrypted objects are checked without their keys: length and hash of the encrypt
 See docs/internals/storage.md.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 from app.core import limits
@@ -26,7 +26,7 @@ from app.services.background.bulk_check import BlobSet, BulkCheck, CheckJournal
 from app.services.background.fragment_check import FragmentCheck
 from app.services.census.chunk_probe import read_chunk
 from app.services.census.object_probe import missing_key
-from app.services.census.suspects import Suspect, VersionAddress
+from app.services.census.suspects import Suspect, VersionAddress, tier_object_id
 from app.services.context import ClockAndIds
 from app.services.lookups import all_buckets
 from app.services.tiering.check import TierCheck
@@ -113,6 +113,7 @@ class ConsistencyCheck:
         self._check_snapshots()
         self._progress(f"{self._report.objects} objects checked")
         self._report.unreadable += self._tiers.run(self._add_finding)
+        self._suspect_tiered_versions()
         for row in self._degraded:
             self._report_fragments(row)
         self._fragments.report_devices(self._add_finding)
@@ -170,10 +171,19 @@ class ConsistencyCheck:
                 self._add_finding(kind, f"chunk {row.chunk_id.hex()} (blob {row.blob_id.hex()})", why)
 
     def _check_versions(self) -> None:
+        for holder in self._holders():
+            self._check_version(holder)
+
+    def _suspect_tiered_versions(self) -> None:
+        """The record of a remote object does not identify its version, so a loss costs a second scan."""
+        for holder in self._holders() if self._tiers.lost else ():
+            if tier_object_id(holder.version) in self._tiers.lost:
+                self._suspect(Suspect(version=VersionAddress.of(holder.version)))
+
+    def _holders(self) -> Iterator[DataHolder]:
         after: HolderCursor | None = None
         while page := self._store.holders_walk(after, limits.SWEEP_ROWS):
-            for holder in page:
-                self._check_version(holder)
+            yield from page
             after = page[-1].cursor
 
     def _check_snapshots(self) -> None:

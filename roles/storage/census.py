@@ -23,7 +23,7 @@ from app.services.census.chunk_probe import ChunkProbe
 from app.services.census.object_probe import ObjectProbe
 from app.services.census.recorder import LossRecorder
 from app.services.census.register import LossRegister
-from app.services.census.suspects import queue_suspects
+from app.services.census.suspects import queue_findings
 from app.services.census.worker import Census, CensusDeps
 from app.services.cluster.census_exchange import DeviceEvidence, as_of
 from app.services.healing.scrub import DAY_MS
@@ -67,7 +67,7 @@ class NodeCensus:
         def step() -> None:
             began_s = monotonic()
             try:
-                if last_check.hand_over(data_dir, partial(queue_suspects, self._deps.store)):
+                if last_check.hand_over(data_dir, partial(queue_findings, self._deps.store)):
                     self._census.read_again()
                 has_more = self._census.step(devices())
             finally:

@@ -1,6 +1,6 @@
 """Passes the findings of `zapfs fsck`, which cannot write to the database, to the node that uses the data directory.
 
-The census takes over the suspects. Other unreadable objects, such as those in tiers, are only counted, and are reported
+The census takes over the suspects. Other unreadable objects, and those in tiers, are also counted, and are reported
 until a later check finds none.
 """
 

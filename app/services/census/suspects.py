@@ -1,7 +1,7 @@
 """Reports of data that could not be read. The census verifies each before it counts as a loss."""
 
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
 from app.core import limits
@@ -75,6 +75,19 @@ def queue_suspects(store: MetadataStore, suspects: Iterable[Suspect]) -> None:
         store.tasks_add(SUSPECTS, tasks[start : start + limits.SWEEP_ROWS])
 
 
+def queue_findings(store: MetadataStore, suspects: Sequence[Suspect]) -> None:
+    """As `queue_suspects`, for those of `zapfs fsck`. The tiers are asked about theirs first. Raises StoreError."""
+    queue_suspects(store, suspects)
+    for address in (suspect.version for suspect in suspects if suspect.version):
+        holder = address.find(store)
+        if holder is not None and (object_id := tier_object_id(holder.version)):
+            store.tasks_put(TIER_SUSPECTS, [_tier_task(object_id, address)])
+
+
+def _tier_task(object_id: bytes, address: VersionAddress) -> Task:
+    return Task(object_id, 0, json.dumps(address.as_json()).encode())
+
+
 class FailedReads:
     """Collects the failed reads of one process, so that an outage costs few commits and delays no response."""
 
@@ -88,7 +101,7 @@ class FailedReads:
         if len(self._waiting) < limits.SWEEP_ROWS and (version or chunk_id):
             self._waiting.add(Suspect(chunk_id, version and VersionAddress.of(version)))
         if version and (object_id := tier_object_id(version)) and len(self._in_tiers) < limits.SWEEP_ROWS:
-            self._in_tiers[object_id] = Task(object_id, 0, json.dumps(VersionAddress.of(version).as_json()).encode())
+            self._in_tiers[object_id] = _tier_task(object_id, VersionAddress.of(version))
 
     def flush(self) -> None:
         """Queue the failures. They are kept if this raises StoreError."""

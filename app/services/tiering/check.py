@@ -26,12 +26,13 @@ _GONE: Final = "it does not exist at the remote"
 
 
 class TierCheck:
-    """One check. `remotes`: None checks this side only."""
+    """One check. `remotes`: None checks this side only. `lost`: the ids of the first damaged or absent objects."""
 
     def __init__(self, store: MetadataStore, tiers: Mapping[str, Tier], remotes: Remotes | None) -> None:
         self._store = store
         self._tiers = tiers
         self._remotes = remotes
+        self.lost: set[bytes] = set()
         self._seen = Counter[str]()  # by storage class: versions that refer to an object
 
     def problem(self, version: Version) -> str:
@@ -137,6 +138,8 @@ class TierCheck:
         known = self._store.tasks_get(OBJECT_QUEUE + tier.storage_class, [place.object_id]) if why else []
         if not known or known[0].due_ms != NEEDED:
             return False  # intact, or deleted meanwhile
+        if len(self.lost) < limits.FINDINGS_MAX:
+            self.lost.add(place.object_id)
         kind = "missing" if why == _GONE else "corrupt"
         add(kind, f"object {sent.source!r}, which is {place.bucket}/{place.key} at {place.remote}", why)
         return True

@@ -35,14 +35,17 @@ def test_certificate_tier_and_key_reach_the_verdict(server, s3, own_server, tmp_
     here.admin("tier", "add", "COLD", "--remote", "there", "--bucket", "watched-tier")
     client = here.client()
     client.create_bucket(Bucket="photos")
-    client.put_object(Bucket="photos", Key="cat", Body=os.urandom(100_000), StorageClass="COLD")
-    wait_until(lambda: s3.list_objects_v2(Bucket="watched-tier")["KeyCount"])
+    for name in ("cat", "never-read"):
+        client.put_object(Bucket="photos", Key=name, Body=os.urandom(100_000), StorageClass="COLD")
+    wait_until(lambda: s3.list_objects_v2(Bucket="watched-tier")["KeyCount"] == 2)
     wait_until(lambda: not json.loads(here.admin("tier", "show", "COLD", "--json"))["waiting"])
     for stored in s3.list_objects_v2(Bucket="watched-tier")["Contents"]:
         s3.delete_object(Bucket="watched-tier", Key=stored["Key"])
     assert here.raw().call("GET", "/photos/cat").status == 503
     wait_until(lambda: "objects_unreadable" in codes(here), interval_s=0.5)
     assert "tier COLD" in here.admin("loss", "list")
+    assert here.launch_raw(["fsck"], timeout_s=120).returncode == 1
+    wait_until(lambda: "never-read" in here.launch_raw(["admin", "loss", "list"]).stdout, interval_s=0.5)
 
     here.admin("kms", "create", "--key-id", "old")
     assert "backup" in here.admin("kms", "delete", "old")
