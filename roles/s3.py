@@ -20,7 +20,7 @@ from app.core.callbacks import do_nothing
 from app.core.cluster.restrictions import Restrictions
 from app.core.s3.lifecycle import LifecycleClock
 from app.core.s3.operations import LISTEN
-from app.operations.clock import CLOCK_AND_IDS
+from app.operations.clock import CLOCK_AND_IDS, trusted_now_ms
 from app.operations.node import credentials
 from app.operations.node.data_dir import DataDir
 from app.operations.storage import stores
@@ -108,7 +108,7 @@ def build_application(running: WorkerProcess, deps: S3Deps) -> Application:
     declared_buckets.start(running, store, cluster)
     sealer = build_sealer(running, cluster.refresh)
     tokens = SessionTokens(sealer)
-    sessions = SessionTokenReader(tokens.open, CLOCK_AND_IDS.now_ms, cluster.wait_for_version)
+    sessions = SessionTokenReader(tokens.open, trusted_now_ms, cluster.wait_for_version)
     callers = CredentialStore(cluster, sealer.unseal, sessions)
     authenticator = Authenticator(callers, running.offload)
     services = build_key_services(running, cluster.state)

@@ -41,4 +41,9 @@ def trusted_date() -> TrustedDate:
     return PROCESS_CLOCK.date()
 
 
+def trusted_now_ms() -> int:
+    """As `now_ms`, but not before the last trusted date, so that a clock that is behind revives nothing."""
+    return trusted_date().now_ms
+
+
 CLOCK_AND_IDS: Final = ClockAndIds(now_ms, new_id, trusted_date)

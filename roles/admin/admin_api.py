@@ -26,7 +26,7 @@ from app.core.health.conditions import Condition
 from app.core.limits import BACKUP_CHECK_SECONDS
 from app.core.model import iso_time_or_empty
 from app.core.s3.event_targets import without_secrets
-from app.operations.clock import CLOCK_AND_IDS, now_ms
+from app.operations.clock import CLOCK_AND_IDS, now_ms, trusted_now_ms
 from app.operations.node.data_dir import DataDir
 from app.ports.cluster import Cluster, ManagerRegistry, Survivors
 from app.ports.metadata import MetadataStore
@@ -108,7 +108,7 @@ def _own_key_endpoints(submitter: CommandSubmitter, sealer: Sealer) -> list[Endp
 
 def _bearer_tokens(sealer: Sealer) -> BearerTokens:
     box = sealer.box("bearer token")
-    return BearerTokens(box.seal, box.open, CLOCK_AND_IDS.now_ms)
+    return BearerTokens(box.seal, box.open, trusted_now_ms)
 
 
 # --- backup, restore and the master key

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 from app.api.admin.external import sign_in_test_endpoint
 from app.core.cluster import Account, User, entity_arn
 from app.core.cluster.people import ExternalIdentity
-from app.operations.clock import CLOCK_AND_IDS, trusted_date
+from app.operations.clock import CLOCK_AND_IDS, trusted_now_ms
 from app.operations.node.credentials import command_submitter
 from app.ports.cluster import Cluster
 from app.ports.metadata import MetadataStore
@@ -45,6 +45,6 @@ def start(running: WorkerProcess, cluster: Cluster, store: MetadataStore) -> Com
         return SignInTest(cluster, directory, roles, issuers, settings.oidc_policy_claim, names)
 
     users = ExternalUsers(command_submitter(cluster, CLOCK_AND_IDS))
-    check = DirectoryCheck(users, directory, lambda: trusted_date().now_ms, report, names, roles)
+    check = DirectoryCheck(users, directory, trusted_now_ms, report, names, roles)
     running.run_every("LDAP users", settings.ldap_check_interval_s, check.run).run_now()
     return Component("sign-in", [sign_in_test_endpoint(build_test)], conditions=lambda: check.conditions)

@@ -109,7 +109,7 @@ class SessionIssuer:
         """
         _check_policies(account, policy, policy_arns, grant.policy_chars_max)
         _check_tags(tags, transitive)
-        now_ms = self._sources.now_ms()
+        now_ms = self._sources.date().now_ms
         expires_ms = limit_expiry(self._cluster.state(), (grant.acts, *grant.chain), now_ms + grant.seconds * 1000)
         if expires_ms <= now_ms:
             raise S3Error("AccessDenied", "The service account has expired. Use other credentials.")
