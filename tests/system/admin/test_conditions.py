@@ -3,10 +3,12 @@
 import json
 import os
 import time
+from contextlib import closing
 from email.utils import parsedate_to_datetime
+from http.client import HTTPConnection
 from pathlib import Path
 
-from tests.chaos.accidents.sandbox import program, run_in_sandbox, set_clock_error
+from tests.chaos.accidents.sandbox import advance_clock, program, run_in_sandbox, set_clock_error
 from tests.support.certificates import Authority
 from tests.support.refusals import refusal
 from tests.support.remotes.replication_rules import rules
@@ -92,6 +94,15 @@ def _start_with_wrong_dates(directory: Path) -> None:
 
     assert call("PUT", "/vault", x_amz_bucket_object_lock_enabled="true").status == 200
     locked = f"/vault/k?versionId={put_locked().headers['x-amz-version-id']}"
+    token = json.loads(server.admin("token", "--seconds", "900", "--json"))["token"]
+
+    def status_with_token() -> int:
+        with closing(HTTPConnection("127.0.0.1", server.admin_port, timeout=60)) as connection:
+            connection.request("GET", "/v1/accounts", headers={"Authorization": f"Bearer {token}"})
+            return connection.getresponse().status
+
+    assert status_with_token() == 200
+    advance_clock(2 * DAY_S)
     first_s = time.time()
     codes(server)  # the date is saved by then
     for days in (-1_100, 1_100):
@@ -102,6 +113,7 @@ def _start_with_wrong_dates(directory: Path) -> None:
         assert statuses == [403, 503, 200], statuses
         assert parsedate_to_datetime(call("HEAD", "/vault/free").headers["last-modified"]).timestamp() > first_s - 60
         assert "clock_jumped" in codes(server)
+        assert status_with_token() in (400, 401, 403)
     server.admin("gc", "resume", "--clock")
     wait_until(lambda: call("DELETE", locked).status == 204)
     assert put_locked().status == 200
