@@ -32,6 +32,7 @@ from app.core.limits import (
     BEARER_SECONDS_MIN,
     BEARER_TOKEN_CHARS_MAX,
     CALLERS_KEPT_MAX,
+    CLOCK_DIFFERENCE_MS_MAX,
     OFFLOAD_BYTES_MIN,
 )
 from app.core.model import Body
@@ -107,7 +108,8 @@ class CredentialStore:
         session = self._tokens.open(token)
         if session.access_key != access_key:
             raise S3Error("InvalidToken")
-        if self._tokens.now_ms() >= session.expires_ms:
+        # A session that was issued while the clock was ahead would otherwise last until that date.
+        if not session.issued_ms - CLOCK_DIFFERENCE_MS_MAX <= self._tokens.now_ms() < session.expires_ms:
             raise S3Error("ExpiredToken")
         state = self._state_at_least(session.version, self._tokens)
         cached = self._cache.get(token)
@@ -508,7 +510,8 @@ class BearerTokens:
             access_key, expires_ms, digest = json.loads(self._unseal(sealed))
         except (Corrupt, ValueError):
             raise S3Error("InvalidBearerToken") from None
-        if self._now_ms() >= expires_ms:
+        # A longer remaining time means that the token was issued while the clock was ahead.
+        if not 0 < expires_ms - self._now_ms() <= BEARER_SECONDS_MAX * 1000 + CLOCK_DIFFERENCE_MS_MAX:
             raise S3Error("ExpiredBearerToken")
         return BearerTokenClaims(str(access_key), str(digest))
 

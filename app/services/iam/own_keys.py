@@ -3,7 +3,7 @@
 from app.core import limits
 from app.core.cluster import User
 from app.core.cluster.state import ServiceTerms
-from app.core.errors import CommandRefused
+from app.core.errors import CommandRefused, Unavailable
 from app.services.context import CommandSubmitter, RequestContext
 from app.services.iam.iam import CreatedKey
 from app.services.iam.identity_import import Sealing
@@ -19,7 +19,8 @@ class OwnKeys:
     def __init__(self, commands: CommandSubmitter, sealing: Sealing, call: RequestContext) -> None:
         account, self._user = signed_in_user(commands.cluster.state(), call)
         self._identities = MinioIdentities(commands, sealing, account.name)
-        self._now_ms = call.now_ms
+        self._date = commands.date()
+        self._now_ms = max(call.now_ms, self._date.now_ms)
 
     def all(self) -> list[User]:
         """The service accounts, expired ones included."""
@@ -34,6 +35,8 @@ class OwnKeys:
 
     def create(self, name: str, days: int) -> CreatedKey:
         """Create a key, and delete the caller's expired ones."""
+        if not self._date.is_trusted:  # the key could last for years
+            raise Unavailable(f"no key can be created, because {self._date.doubt}")
         for key in self.all():
             if key.service.expires_ms <= self._now_ms:
                 self._identities.remove_user(key)

@@ -36,6 +36,15 @@ def tokens(clock: Clock) -> BearerTokens:
     return tokens_of(bytes(32), clock)
 
 
+def test_a_token_that_was_issued_years_ahead_ends_with_the_correction(tokens: BearerTokens, clock: Clock) -> None:
+    correct_ms = clock.now
+    clock.now += 5 * 365 * 86_400_000
+    minted = tokens.mint(CALLER, SECRET, 900)
+    clock.now = correct_ms
+    with pytest.raises(S3Error, match="ExpiredBearerToken"):
+        tokens.verify(minted.token)
+
+
 def test_a_token_stands_for_its_access_key_until_its_time_is_over(tokens: BearerTokens, clock: Clock) -> None:
     minted = tokens.mint(CALLER, SECRET, 900)
     assert tokens.verify(minted.token).access_key == "AKTEAM"

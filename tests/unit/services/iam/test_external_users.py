@@ -12,6 +12,8 @@ from app.core import limits
 from app.core.cluster import Holder, Who
 from app.core.cluster.people import person_of
 from app.core.cluster.state import ServiceTerms
+from app.core.errors import Unavailable
+from app.core.trusted_date import TrustedDate
 from app.services.cluster.restore_harm import identity_harm
 from app.services.deferred.submitters import owner_of
 from app.services.iam.iam import Accounts, EntityFields
@@ -140,6 +142,13 @@ def test_removal_ends_every_derived_credential(company, ending):
     assert getattr(company.callers.lookup(key), "secret", None) is None
     if ending.startswith("disabled"):
         assert {refused(company.sign_in, role) for role in (ACCOUNT, ROLE_ARN)} == {"AccessDenied"}
+
+
+def test_no_key_is_created_while_the_date_is_in_doubt(company, monkeypatch):
+    call = company.by(company.sign_in())
+    monkeypatch.setattr(company.commands, "date", lambda: TrustedDate(call.now_ms, 0, 1_100 * 86_400_000))
+    with pytest.raises(Unavailable, match="the clock jumped"):
+        company.keys(call).create("laptop", 1)
 
 
 def test_keys_expire_and_only_an_unrestricted_sign_in_creates_them(company):

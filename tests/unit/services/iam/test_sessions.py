@@ -190,6 +190,14 @@ def test_a_session_ends_at_its_time_and_not_before(env):
     assert believed(env, issued) == "ExpiredToken"
 
 
+def test_a_session_that_was_issued_while_the_clock_was_ahead_ends_with_the_correction(env):
+    env.now_ms = NOW_MS + 5 * 365 * 86_400_000
+    issued = assumed(env, seconds=900)
+    assert believed(env, issued) == ""
+    env.now_ms = NOW_MS
+    assert believed(env, issued) == "ExpiredToken"
+
+
 def removed_user(env):
     env.change(users={name: user for name, user in env.now.accounts["team"].users.items() if name != "mia"})
 
