@@ -106,11 +106,15 @@ def _problem(blocks: BlockStore, backup: BackupManifest, is_intact: Callable[[by
     return "; ".join(f"{what} missing or damaged: {count}" for what, count in counts.items() if count)
 
 
-def update_inventory(repository: Repository, blocks: BlockStore, progress: Progress) -> None:
-    """List the packs of an encrypted destination, under its lock and before a backup is committed."""
-    if repository.key_id:
-        blocks.record_damage()
-        inventory.write_inventory(repository.files, blocks, _lacking_backups(repository, blocks, progress))
+def update_inventory(repository: Repository, blocks: BlockStore, progress: Progress) -> list[str]:
+    """List the packs of an encrypted destination, under its lock and before a backup is committed. Returns the names of
+    its backups that lack blocks."""
+    if not repository.key_id:
+        return []
+    blocks.record_damage()
+    lacking = _lacking_backups(repository, blocks, progress)
+    inventory.write_inventory(repository.files, blocks, lacking)
+    return lacking
 
 
 def _lacking_backups(repository: Repository, blocks: BlockStore, progress: Progress) -> list[str]:

@@ -44,7 +44,7 @@ class DestinationObjectLocks:
             return None
         return self._lock_of(path, version_id, int(head["LastModified"].timestamp() * 1000))
 
-    def extend_all(self, lock: Lock, last_path: str, on_file: Callable[[], object]) -> int:
+    def extend_all(self, lock: Lock, last_path: str, on_file: Callable[[FileVersion], object]) -> int:
         """Extend the lock of every file to at least `lock`. Returns the number of versions.
 
         `last_path` is extended last, so its lock shows whether a renewal has finished."""
@@ -59,7 +59,7 @@ class DestinationObjectLocks:
 
         try:
             for version in self._needed_versions():
-                on_file()
+                on_file(version)
                 count += 1
                 if errors:
                     break

@@ -118,7 +118,7 @@ def _verify(repository: Repository, backups: Sequence[BackupManifest], unreadabl
         repository.report_damage(damaged, now_ms())
         print_error(
             "damage was found. The next backup replaces the damaged data if the server still has it. Verify again "
-            "after that backup"
+            "after that backup. If files in a versioned bucket were overwritten, --as-of TIME reads the originals"
         )
     except StoreError as error:
         print_error(f"damage was found, and could not be recorded for the next backup to repair: {error}")

@@ -76,12 +76,15 @@ class BackupHistory:
         complete |= {"sequence": manifest.sequence, "tiered": manifest.database.tiered_objects}
         self.record(destination, copied_ms=began_ms, data_ms=data_ms, same_disk=int(is_on_same_disk), **complete)
 
-    def record_incidents(self, destination: str, kept: Sequence[tuple[BackupManifest, Incident]]) -> None:
-        """The mass deletions that need attention, oldest first. Writes only a change."""
+    def record_incidents(
+        self, destination: str, kept: Sequence[tuple[BackupManifest, Incident]], damaged: Sequence[str]
+    ) -> None:
+        """The mass deletions that need attention, oldest first. `damaged`: names of backups."""
         if kept:
             backup, incident = kept[0]
             names = {"kept_ms": backup.created_ms, "kept_sequence": backup.sequence}
             names["kept_metadata_only"] = int(backup.metadata_only)
+            names["kept_damaged"] = int(backup.name in damaged)
             self.record(destination, **names, kept_until_ms=incident.until_ms, kept_backups=len(kept))
         elif self.of(destination).get("kept_backups"):
             self.record(destination, kept_backups=0)
@@ -289,6 +292,8 @@ def _shrink_conditions(name: str, history: dict[str, int]) -> Iterator[Condition
         text = f"most data of backup {backup} has vanished or was replaced since; that backup is kept {kept}{more}"
         if history.get("kept_metadata_only"):
             text += ". It has only metadata, and deleted data is not held for it: run `zapfs admin gc pause` at once"
+        if history.get("kept_damaged"):
+            text += ". Some of its data is missing or damaged; in a versioned bucket, restore it with --as-of"
         yield codes.BACKUP_SHRUNK(text, subject=name)
 
 

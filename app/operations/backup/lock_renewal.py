@@ -3,6 +3,7 @@
 from collections.abc import Callable
 
 from app.adapters.backup.object_locks import DestinationObjectLocks, Lock
+from app.adapters.backup.past_files import FileVersion
 from app.adapters.backup.repository import LOCK, MARKER
 from app.core.errors import DestinationRefusal
 from app.operations.backup.history import BackupHistory
@@ -15,7 +16,7 @@ def renew_object_locks(
     locks: DestinationObjectLocks,
     history: BackupHistory,
     interval_s: int,
-    on_file: Callable[[], object],
+    on_file: Callable[[FileVersion], object],
 ) -> None:
     """Call right after the destination's lock file was written: its retention is that of any new file. A refusal is
     only a warning, because a backup without locks is better than none. Raises StoreError."""
@@ -38,7 +39,7 @@ def _renew(
     history: BackupHistory,
     fresh: Lock,
     interval_ms: int,
-    on_file: Callable[[], object],
+    on_file: Callable[[FileVersion], object],
 ) -> None:
     """The marker alone proves too little, because a new master key rewrites it. The note alone may be of another
     bucket, or of an older database."""

@@ -287,9 +287,9 @@ class ServerBackups:
             if problem := contents.verify_backups(session.blocks, [manifest], job.progress)[manifest.name]:
                 session.blocks.record_damage()
                 raise Corrupt(f"the backup could not be read back from {job.destination}: {problem}")
-        contents.update_inventory(session.repository, session.blocks, job.progress)
+        lacking = contents.update_inventory(session.repository, session.blocks, job.progress)
         session.lock.confirm()
-        self.history.record_incidents(job.destination, watch.save())
+        self.history.record_incidents(job.destination, watch.save(), lacking)
         return writer, manifest
 
     def _record_backup(self, job: BackupJob, session: BackupSession, manifest: BackupManifest) -> None:

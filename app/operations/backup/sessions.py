@@ -8,9 +8,11 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from app.adapters.backup.blocks import BlockStore
+from app.adapters.backup.blocks import PACK_PATH, BlockStore
 from app.adapters.backup.catalog import cached_catalog
 from app.adapters.backup.files import remove_if_permitted
+from app.adapters.backup.inventory import report_packs
+from app.adapters.backup.past_files import FileVersion
 from app.adapters.backup.repository import DestinationLock, Repository
 from app.adapters.backup.watchdog import CallWatchdog
 from app.core import limits
@@ -111,9 +113,12 @@ class Sessions:
     def _renew_object_locks(self, job: BackupJob, repository: Repository, lock: DestinationLock) -> None:
         """Before all other work, so that the earlier backups stay locked even if this one fails."""
 
-        def on_file() -> None:
+        def on_file(version: FileVersion) -> None:
             job.progress.advance(0)
             lock.renew()
+            # A pack is written again only by a retry or by an intruder. This run then reads it.
+            if not version.is_latest and PACK_PATH.fullmatch(version.path):
+                report_packs(repository.files, [version.path])
 
         if repository.object_locks is not None:
             interval_s = self._settings.server_backup_interval_s

@@ -63,9 +63,9 @@ def await_first_backup(server):
     wait_until(has_ended)
 
 
-def set_default_lock(minio, mode):
-    rule = {"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": {"Mode": mode, "Days": 30}}} if mode else None
-    configuration = rule or {"ObjectLockEnabled": "Enabled"}
+def set_default_lock(minio, mode, days=30):
+    rule = {"Rule": {"DefaultRetention": {"Mode": mode, "Days": days}}} if mode else {}
+    configuration = {"ObjectLockEnabled": "Enabled", **rule}
     minio.client().put_object_lock_configuration(Bucket=VAULT, ObjectLockConfiguration=configuration)
 
 
@@ -101,6 +101,11 @@ def destroy_objects(client):
         client.put_object(Bucket=BUCKET, Key=key, Body=b"ransomed")
     for version in versions(client, BUCKET):
         client.delete_object(**version)
+
+
+def overwrite_largest_pack(client):
+    pack = max(client.list_objects_v2(Bucket=VAULT)["Contents"], key=lambda entry: entry["Size"])
+    client.put_object(Bucket=VAULT, Key=pack["Key"], Body=os.urandom(pack["Size"]))
 
 
 def destroy_destination(client):
@@ -141,6 +146,10 @@ def test_recovery_page_restores_every_version_after_the_first_locks_have_ended(t
         for verb in ("create", "create", "create", "prune"):
             zapfs(server, "backup", verb)
         assert "backup_shrunk" in condition_codes(server)
+        overwrite_largest_pack(minio.client(WRITER))
+        set_default_lock(minio, "COMPLIANCE", days=60)  # so that the next backup renews the locks
+        zapfs(server, "backup", "create")
+        assert "Some of its data is missing or damaged" in server.launch_raw(["admin", "check", "--json"]).stdout
         zapfs(server, "backup", "prune", "--recovery-file", tmp_path / "recovery.toml", "--allow", "deleted")
         assert [backup["objects"] for backup in zapfs_json(server, "backup", "list")["backups"]] == [0]
         server.stop()
