@@ -95,7 +95,6 @@ class Site:
         self.expected = DatabaseMark(ID)
         with patch.object(in_process_server, "SqliteStore", return_value=self.store):
             self.server = BackedUpServer(root, metadata_url=url, node_id="gateway-1")
-        self.store.note_put("database", ID.encode())
         self.objects: dict[tuple[str, bytes], bytes] = {}
         for partition in PARTITIONS:
             name = f"bucket-{partition}"

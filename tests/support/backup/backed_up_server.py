@@ -34,7 +34,8 @@ class BackedUpServer(JobServer):
         for path in (self.directory.database.parent, self.directory.run, self.destination):
             path.mkdir(parents=True)
         super().__init__(self.directory.database.parent)
-        self.store.note_put("database", b"own")
+        if "metadata_url" not in options:  # such a store verifies the id that it has
+            self.store.note_put("database", b"own")
         self.read_bytes = 0
         self.outage: Exception | None = None
         options = {"disk_reserve_bytes": 1, "server_backup_to": str(self.destination)} | options
