@@ -57,20 +57,24 @@ def run(given: argparse.Namespace, settings: Settings, request: RestoreRequest, 
     if given.dry_run or given.allow:
         raise ValueError("--dry-run and --allow need --bucket; a whole backup is restored only into an empty database")
     request = request._replace(declared_buckets=settings.buckets, disables_keys=given.disable_keys, show=print_line)
+    key_lines: list[str] = []
     with shown_progress("restore") as progress:
-        request = request._replace(progress=progress)
+        request = request._replace(progress=progress, report=key_lines.extend)
         if owner or settings.cluster_secret or (settings.metadata_url and owner is not None):
-            return _restore_into_installation(settings, request, offload)
+            return _restore_into_installation(settings, request, offload, key_lines)
         lost = restore.restore_backup(settings, request, offload)
     start = f"Start the server with data_dir {settings.data_dir}{' and these devices' if settings.devices else ''}."
-    return _report(request, lost, [start, _PAUSED, *_COPY])
+    return _report(request, lost, [*key_lines, start, _PAUSED, *_COPY])
 
 
-def _restore_into_installation(settings: Settings, request: RestoreRequest, offload: ThreadPool) -> int:
+def _restore_into_installation(
+    settings: Settings, request: RestoreRequest, offload: ThreadPool, key_lines: Sequence[str]
+) -> int:
+    """The restore adds to `key_lines`."""
     is_cluster = bool(settings.cluster_secret or data_dir.read_owner(settings.data_dir))
     with (_running_cluster if is_cluster else _stopped_server)(settings, offload) as site:
         report = restore_into(settings, request, site, offload)
-    lines = format_harm(each.to_json() for each in report.harm)
+    lines = [*key_lines, *format_harm(each.to_json() for each in report.harm)]
     with data_dir.inspect_data_dir(settings.data_dir) as is_stopped:
         lines += [f"Start the {'gateway' if is_cluster else 'server'}."] if is_stopped else []
     code = _report(request, report.lost, [*lines, _PAUSED, *([_IN_PLACE] if report.is_in_place else _COPY)])

@@ -104,8 +104,7 @@ def restore_into(
         target.install(backup.database)
         give_to_owner(directory.root, list(directory.root.glob("metadata")) + list(directory.root.glob("set-aside")))
         if cluster.state().imported == _restore_id(backup):
-            for line in report_keys(backup.state, cluster.state(), directory.root / KEYS_FILE):
-                request.show(line)
+            request.report(report_keys(backup.state, cluster.state(), directory.root / KEYS_FILE))
             give_to_owner(directory.root, [directory.root / KEYS_FILE])
     return report
 

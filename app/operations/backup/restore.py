@@ -94,8 +94,7 @@ def restore_backup(settings: NodeOptions, request: RestoreRequest, offload: Thre
             moved.rewrite(backup.database)
         backup.finish_database(sealer_of(keys), {}, is_new=True)
         target.install(backup.database)
-        for line in report_keys(backup.state, state, directory.root / KEYS_FILE):
-            request.show(line)
+        request.report(report_keys(backup.state, state, directory.root / KEYS_FILE))
     return lost
 
 

@@ -49,7 +49,7 @@ class RestoreRequest(NamedTuple):
     `keys`: master keys that the operator gave besides those of the settings. `say` gets lines for the operator.
     `declared_buckets`: those that a node creates at its start; the target may have them if they are empty.
     `login`: with which `repository` was opened, if it is a URL. `disables_keys`: no access key of the backup may work.
-    `show` gets lines for standard output, which may have new credentials.
+    `show` gets lines about new credentials at once. `report` gets lines for the final report.
     """
 
     repository: Repository
@@ -61,6 +61,7 @@ class RestoreRequest(NamedTuple):
     login: BucketLogin | None = None
     disables_keys: bool = False
     show: Callable[[str], object] = do_nothing
+    report: Callable[[Sequence[str]], object] = do_nothing
 
 
 class OpenBackup(NamedTuple):
