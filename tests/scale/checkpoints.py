@@ -101,7 +101,7 @@ def back_up(machine: Machine) -> None:
     with source_of(machine) as source:
         backups = ServerBackups(source, Mock(), Mock())
         repository = Repository(DirectoryFiles(directory, source.running.offload.call))
-        backups._access = Mock(open=Mock(return_value=nullcontext(repository)))
+        backups.sessions._access = Mock(open=Mock(return_value=nullcontext(repository)))
         for start in (backups.start_backup, backups.start_prune):
             finish(start(backups.destination(str(directory))))
 

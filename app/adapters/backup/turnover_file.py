@@ -3,6 +3,7 @@
 It is at the destination, so that a prune from another machine obeys it. Functions raise StoreError.
 """
 
+import zlib
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -18,7 +19,7 @@ def read_turnover(repository: Repository) -> Turnover | None:
     """None before the first backup of this release. Needs the destination's key. Raises Corrupt."""
     try:
         stored = repository.files.read(_FILE)
-        fields = decode_document(repository.files.encoding().decode_file(_FILE, stored))
+        fields = decode_document(zlib.decompress(repository.files.encoding().decode_file(_FILE, stored)))
         incidents = tuple(
             Incident(**{**entry, "change": DataChange(*entry["change"])}) for entry in fields["incidents"]
         )
@@ -27,7 +28,7 @@ def read_turnover(repository: Repository) -> Turnover | None:
         return Turnover(str(fields["database_id"]), int(fields["since_ms"]), recent, daily, incidents)
     except Missing:
         return None
-    except (Corrupt, LookupError, TypeError, ValueError) as error:
+    except (Corrupt, zlib.error, LookupError, TypeError, ValueError) as error:
         raise Corrupt(f"{repository.name}/{_FILE} cannot be used ({error}); the next backup rewrites it") from error
 
 
@@ -38,7 +39,8 @@ def write_turnover(repository: Repository, turnover: Turnover) -> None:
         "daily": _encode_series(turnover.daily),
         "incidents": [incident._asdict() for incident in turnover.incidents],
     }
-    repository.files.write(_FILE, repository.files.encoding().encode_file(_FILE, encode_document(fields)))
+    document = zlib.compress(encode_document(fields))
+    repository.files.write(_FILE, repository.files.encoding().encode_file(_FILE, document))
 
 
 def _encode_series(series: Series) -> dict[str, Any]:
