@@ -57,7 +57,7 @@ def _renew(
 
 
 def _record_unlocked(job: BackupJob, history: BackupHistory) -> None:
-    """Whoever has the destination's key may have removed the default retention. The warning lasts for one period."""
+    """An attacker may have removed the bucket's default retention. The warning lasts for one period."""
     known = history.of(job.destination)
     if period_ms := known.get("lock_period_ms", 0):
         ended_ms = min(known.get("locked_until_ms") or job.started_ms, job.started_ms)
