@@ -55,13 +55,20 @@ class ClockReading(NamedTuple):
         return self.date_ms if self.date_ms - earliest_ms <= limits.CLOCK_STEP_MS_MAX else earliest_ms
 
 
+class Gap(NamedTuple):
+    """An advance of the clock that no uptime has measured. `end_ms`: the date at which it was noticed."""
+
+    end_ms: int
+    span_ms: int
+
+
 class TrustedDate(NamedTuple):
     """What one process knows about the date. Each uncertainty is resolved toward keeping data."""
 
     now_ms: int  # for stamps: the clock, or while that is behind, the last trusted date plus the uptime since
-    reached_ms: int  # for deletions and the end of locks; 0 while the date is in doubt
+    reached_ms: int  # for deletions by age; 0 while the date is in doubt
     jump_ms: int = 0  # an unconfirmed jump of the clock; negative if it went back
-    steady_since_ms: int = 0  # the uptime has measured all time since the clock showed this date
+    gaps: tuple[Gap, ...] = ()  # since the date was last confirmed
 
     @classmethod
     def exact(cls, now_ms: int) -> "TrustedDate":
@@ -93,16 +100,24 @@ class TrustedDate(NamedTuple):
         return f"{describe_jump(self.jump_ms)}; {CONFIRM_DATE}"
 
     def reached_since(self, stamp_ms: int) -> int:
-        """As `reached_ms`, for data with this stamp. A gap before it was written does not delay it."""
-        is_measured = self.is_trusted and self.steady_since_ms <= stamp_ms <= self.now_ms
-        return self.now_ms if is_measured else self.reached_ms
+        """The date for the end of a lock on data with this stamp; 0 while the date is in doubt.
+
+        Only measured time counts, so no wrong date shortens a lock. Gaps before the data was written do not matter.
+        """
+        if not self.is_trusted:
+            return 0
+        is_from_future = stamp_ms > self.now_ms
+        unmeasured_ms = sum(gap.span_ms for gap in self.gaps if is_from_future or gap.end_ms > stamp_ms)
+        return max(0, self.now_ms - unmeasured_ms)
 
     def lag_conditions(self) -> Iterator[Condition]:
         """Report a delay that an operator may notice."""
-        if self.lag_ms > _DAY_MS:
-            yield codes.CLOCK_UNCONFIRMED(
-                f"after downtime or a step of the clock, locks end and data expires {_span(self.lag_ms)} late"
-            )
+        delays = {
+            "earlier locks end up to {} late": sum(gap.span_ms for gap in self.gaps),
+            "data expires {} late": self.lag_ms,
+        }
+        if texts := [text.format(_span(delay_ms)) for text, delay_ms in delays.items() if delay_ms > _DAY_MS]:
+            yield codes.CLOCK_UNCONFIRMED(f"after downtime or a step of the clock, {', and '.join(texts)}")
 
 
 class EstimatedPeriod(NamedTuple):

@@ -26,5 +26,6 @@ def clock_guard(running: WorkerProcess, store: MetadataStore, *, saves: bool = T
     running.clock_guard = guard
     PROCESS_CLOCK.follow(guard.date)
     running.at_end(lambda: PROCESS_CLOCK.follow(None))
+    running.at_end(guard.close)
     running.run_job("clock", _REFRESH_SECONDS, guard.refresh).run_now()
     return guard

@@ -672,7 +672,7 @@ CLOCK_UNCONFIRMED: Final = ConditionKind(
     "clock_unconfirmed",
     INFO,
     "after downtime or a step of the clock, locks end and data expires late",
-    "if the date is correct, wait, or run `zapfs admin gc resume --clock`",
+    "if the date is correct, run `zapfs admin gc resume --clock`",
 )
 NO_BACKUP: Final = ConditionKind(
     "no_backup",

@@ -2,7 +2,7 @@
 
 Two readings are kept, in memory and in notes that all nodes share. The *trusted* one is the latest plausible date. It
 never moves back, so correcting a clock that was behind is no jump. The *reached* one is the date that counts as passed.
-Manual: docs/garbage-collection.md.
+Locks are stricter, and count only measured time: see GapRecord. Manual: docs/garbage-collection.md.
 """
 
 import json
@@ -17,6 +17,7 @@ from app.core.errors import Missing, StoreError
 from app.core.s3.lifecycle import DAY_MS
 from app.core.trusted_date import ClockReading, EstimatedPeriod, TrustedDate
 from app.ports.metadata import MetadataStore
+from app.services.background.gap_record import GapRecord
 
 _NOTE: Final = "gc/clock"
 _REACHED_NOTE: Final = "gc/clock-reached"
@@ -55,8 +56,8 @@ class ClockGuard:
         self._lag_ms = 0  # as of `_reached`
         self._believed_ms = 0  # the part of `_reached` that no uptime has measured; a correction may take it back
         self._recorded: tuple[int, int] | None = None  # the date at which this node noticed a forward jump; its size
-        self._last: ClockReading | None = None
-        self._steady_since_ms = 0
+        self._record = GapRecord(store)
+        self._loaded_uptime_ms = 0
         self._saved_uptime_ms: int | None = None
         self._has_unsaved_lag = False
         self._has_unsaved_correction = False
@@ -72,9 +73,18 @@ class ClockGuard:
 
     def refresh(self) -> None:
         """Read the notes if a confirmation would change the date. Raises StoreError."""
-        is_unsettled = not self._is_loaded or self._was_behind or self._recorded
-        if is_unsettled or (date := self.date()).reached_ms != date.now_ms or self._has_unsaved_correction:
+        if not self._is_loaded or self._was_behind or self._recorded or self._has_unsaved_correction:
             self.jump_ms()
+            return
+        date = self.date()
+        is_due = self._saves and self.read_clock().uptime_ms - self._loaded_uptime_ms >= limits.CLOCK_SAVE_MS
+        if is_due or date.reached_ms != date.now_ms or (date.gaps and self._record.has_news()):
+            self.jump_ms()
+
+    def close(self) -> None:
+        """Save the measured time, so that only the real downtime delays locks. Raises StoreError."""
+        if self._saves and self._is_loaded and not self.jump_ms():
+            self._record.save(is_last=True)
 
     def jump_ms(self) -> int:
         """By how much the clock is ahead now, or behind if negative; 0 when it is plausible. Dates read before this
@@ -85,6 +95,7 @@ class ClockGuard:
             self._recorded = self._recorded_jump()
             if reached.confirmed_ms != saved.confirmed_ms:
                 reached = _Saved()
+            self._record.load(saved.confirmed_ms, reached.reading or saved.reading)
             if saved.confirmed_ms != self.confirmed_ms:
                 self._trusted = self._reached = None
                 self._lag_ms = 0
@@ -95,8 +106,13 @@ class ClockGuard:
                 self._believed_ms = reached.believed_ms
             self._is_loaded = True
             now = self.read_clock()
+            self._loaded_uptime_ms = now.uptime_ms
             date = self._advance(now)
+            if date.is_trusted:
+                self._record.compare(now)
             if self._saves:
+                if date.is_trusted:
+                    self._record.save()  # first, because without it the other readings count as measured
                 self._record_jump(now, date, reached.reading or saved.reading)
                 if date.is_trusted and not self._is_settling(now):
                     self._save(now, saved.reading, has_reached=reached.reading is not None)
@@ -107,6 +123,7 @@ class ClockGuard:
         with self._lock:
             now = self.read_clock()
             self._store.note_put(_NOTE, json.dumps([*now, now.date_ms]).encode())
+            self._record.confirm(now)
             while page := self._store.notes_scan(_JUMP_NOTE_PREFIX, "", limits.SWEEP_ROWS):
                 for name, _ in page:
                     self._store.note_put(name, None)
@@ -114,9 +131,6 @@ class ClockGuard:
 
     def _advance(self, now: ClockReading) -> TrustedDate:
         """Judge a reading, and move both readings to it if it is plausible. Uses only memory."""
-        if self._last is None or abs(now.date_ms - now.earliest_date_ms(self._last)) > limits.CLOCK_STEP_MS_MAX:
-            self._steady_since_ms = now.date_ms
-        self._last = now
         reached = self._reached or now
         if now.behind_ms(reached._replace(date_ms=reached.date_ms - self._believed_ms)):
             behind_ms = now.behind_ms(reached)
@@ -134,7 +148,8 @@ class ClockGuard:
             is_settled = not self._lag_ms and now.uptime_ms > DAY_MS
             self._believed_ms = 0 if is_settled else max(0, earlier_ms + unmeasured_ms)
             self._has_unsaved_correction |= self._saves and unmeasured_ms < -limits.CLOCK_STEP_MS_MAX
-        return TrustedDate(now.date_ms, reached_ms, 0, self._steady_since_ms)
+        self._record.advance(now)
+        return TrustedDate(now.date_ms, reached_ms, 0, self._record.gaps)
 
     def _ahead_ms(self, now: ClockReading, reached_ms: int) -> int:
         if jump_ms := now.jump_ms(self._trusted or now):

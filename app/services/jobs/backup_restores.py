@@ -30,6 +30,7 @@ from app.core.s3.object_lock import settable_lock
 from app.core.s3.versions import version_ref_of
 from app.core.snapshot_model import Snapshot
 from app.core.snapshot_rules import without_grants
+from app.core.trusted_date import TrustedDate
 from app.ports.backups import StoredBackup, StoredBackups
 from app.services.backup.objects import backup_reader, verify_object
 from app.services.context import RequestContext
@@ -266,7 +267,7 @@ class BackupRestoration:
         """An object is private in any bucket but its own."""
         is_private = target.bucket_id != version.bucket_id
         owner, attributes = restored_attributes(self._services, call, target, version, is_private=is_private)
-        lock = _active_lock(version, call.date.reached_ms) if target.object_lock else NO_LOCK
+        lock = _active_lock(version, call.date) if target.object_lock else NO_LOCK
         grants = acl.decode(attributes.acl, owner) if attributes.acl else ()
         condition = {"if-match": f'"{expected.etag}"'} if expected else {"if-none-match": "*"}
         call = with_headers(call, write_headers(replace(attributes, lock=lock), grants) | condition)
@@ -286,7 +287,7 @@ class BackupRestoration:
         yield from access_harm(target, written, replaced)
         yield from encryption_harm(target, version, replaced)
         yield from expiry_harm(target, written, call.now_ms)
-        if not target.object_lock and _active_lock(version, call.date.reached_ms) != NO_LOCK:
+        if not target.object_lock and _active_lock(version, call.date) != NO_LOCK:
             text = "locked objects that are restored into a bucket without object lock"
             yield Harm(harm.UNLOCKED, text, allowed=target.name != saved.name)
 
@@ -320,9 +321,10 @@ def _noncurrent_expiry(source: _Source, version: Version, target: Bucket, *, is_
         yield Harm(harm.EXPIRED, "noncurrent versions that a lifecycle rule of the bucket may expire at once")
 
 
-def _active_lock(version: Version, now_ms: int) -> ObjectLock:
+def _active_lock(version: Version, date: TrustedDate) -> ObjectLock:
     lock = version.attributes.lock
-    return (lock if lock.until_ms > now_ms else NO_LOCK)._replace(legal_hold=lock.legal_hold, hold_off=False)
+    is_active = lock.until_ms > date.reached_since(version.modified_ms)
+    return (lock if is_active else NO_LOCK)._replace(legal_hold=lock.legal_hold, hold_off=False)
 
 
 def _refuse_place() -> NoReturn:

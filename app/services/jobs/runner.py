@@ -247,7 +247,8 @@ class _Attempt:
         self._finish(INCOMPLETE if self._status.problem_count else SUCCEEDED)
         if unused is not None:
             with suppress(Missing, SnapshotLocked):
-                self._runner.services.store.snapshot_delete(unused, self._runner.sources.date().reached_ms)
+                reached_ms = self._runner.sources.date().reached_since(unused.created_ms)
+                self._runner.services.store.snapshot_delete(unused, reached_ms)
 
     def _unused_undo(self) -> Snapshot | None:
         """The temporary undo snapshot of a job that changed nothing. Earlier attempts may have uncounted changes."""

@@ -113,7 +113,7 @@ class Snapshots:
         except Missing:
             raise no_such_entity(bucket.name, name) from None
         except SnapshotLocked:
-            if date.lag_ms and snapshot.locked_until_ms <= date.now_ms:
+            if date.gaps and snapshot.locked_until_ms <= date.now_ms:
                 raise self._locked(bucket, name, f"The date is unconfirmed after downtime; {CONFIRM_DATE}.") from None
             raise self._locked(bucket, name, "It cannot be deleted before then.") from None
 

@@ -65,6 +65,7 @@ class SnapshotWorker:
         self._gate = IdleGate(store)
         self.taken = 0
         self.expired = 0
+        self._still_locked = 0  # expired snapshots whose lock is delayed by unconfirmed downtime
 
     @property
     def schedule_count(self) -> int:
@@ -98,18 +99,23 @@ class SnapshotWorker:
     def expire(self) -> bool:
         """Delete some expired snapshots; returns whether more may be waiting. Raises StoreError."""
         settings = self._settings
-        now_ms = self._snapshots.date().reached_ms
-        found = self._store.snapshots_expired(now_ms, _EXPIRED_PER_STEP)
-        if not found or settings.is_paused() or settings.jump_ms() or not self._lease.take():
+        date = self._snapshots.date()
+        limit = self._still_locked + _EXPIRED_PER_STEP
+        listed = self._store.snapshots_expired(date.reached_ms, limit)
+        found = [each for each in listed if each.locked_until_ms <= date.reached_since(each.created_ms)]
+        self._still_locked = len(listed) - len(found)
+        if not found:
+            return len(listed) == limit
+        if settings.is_paused() or settings.jump_ms() or not self._lease.take():
             return False
         for snapshot in found:
             try:
-                self._store.snapshot_delete(snapshot, now_ms)
+                self._store.snapshot_delete(snapshot, date.reached_since(snapshot.created_ms))
             except (Missing, SnapshotLocked):
                 continue  # deleted or locked meanwhile
             self.expired += 1
             settings.done("snapshot expired", snapshot)
-        return len(found) == _EXPIRED_PER_STEP
+        return len(listed) == limit
 
     def _run_bucket(self, bucket: Bucket) -> list[_Next]:
         try:

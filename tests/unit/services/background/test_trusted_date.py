@@ -13,6 +13,8 @@ from app.core.errors import CommandRefused, S3Error, Unavailable
 from app.core.model import NO_LOCK, ObjectLock, Version, Versioning
 from app.core.s3.lifecycle import DAY_MS, LifecycleClock
 from app.core.s3.versions import version_ref_of
+from app.core.trusted_date import ClockReading
+from app.services.background.clock_guard import ClockGuard
 from app.services.background.lifecycle import (
     LifecycleActions,
     LifecycleSettings,
@@ -24,6 +26,7 @@ from app.services.events import system_event_tasks
 from app.services.s3.buckets import NewBucket
 from app.services.s3.objects import DeleteRequest
 from app.services.s3.tags_and_locks import ObjectLocks
+from app.services.snapshots import worker as snapshot_worker
 from app.services.snapshots.admin import Snapshots
 from app.services.snapshots.worker import SnapshotWorker, WorkerSettings
 from tests.support.in_process_server import NO_WRITE_OPTIONS, NOTHING_DECLARED, BytesBody, InProcessServer
@@ -173,16 +176,90 @@ def test_correcting_a_clock_that_was_ahead_since_the_boot_is_no_jump(machine, wr
     assert machine.codes() == ["clock_jumped"]
 
 
-def test_downtime_of_weeks_needs_no_command(machine):
-    version = machine.write("locked")
+def test_after_weeks_of_downtime_rules_catch_up_and_new_locks_are_not_delayed(machine):
     machine.write("ruled")
     machine.reboot(35)
     short = machine.write("locked", b"new", ObjectLock("COMPLIANCE", machine.now_ms + 5_000))
     machine.later(5)
     machine.remove(short)
     machine.run_for(35)
-    assert machine.codes() == []
     assert machine.ruled() == (0, 0, 0)
+
+
+@pytest.mark.parametrize(
+    ("change", "days", "times"),
+    [(Machine.reboot, 50, 1), (Machine.reboot, 0.9, 40), (Machine.set_clock, 2.9, 5), (Machine.set_clock, 5e-4, 2_100)],
+)
+def test_lock_lasts_its_whole_period_under_a_date_that_is_never_corrected(machine, change, days, times):
+    version = machine.write("locked")
+    bucket = machine.store.bucket_get("locked")
+    machine.snapshots.create(bucket, "s", 30 * DAY_MS, 30 * DAY_MS)
+    for _ in range(times):
+        change(machine, days)
+        machine.clock.date()
+    machine.run_for(29)
+    machine.later(86_400 - 120)
+    machine.start()
+    with pytest.raises(S3Error, match="gc resume --clock"):
+        machine.remove(version)
+    assert machine.snapshots.find(bucket, "s")
+    assert machine.codes() == ["clock_unconfirmed"]
+    machine.run_for(1)
+    machine.remove(version)
+    assert machine.store.snapshots_list(bucket.bucket_id) == []
+
+
+def test_confirmation_reaches_a_worker_whose_only_doubt_is_a_short_gap(machine):
+    version = machine.write("locked", lock=ObjectLock("COMPLIANCE", machine.now_ms + 3_600_000))
+    machine.reboot(0.5)
+    agent = machine.clock
+    machine.clock = machine.new_clock_guard()
+    with pytest.raises(S3Error, match="gc resume --clock"):
+        machine.remove(version)
+    agent.confirm()
+    machine.clock.refresh()
+    machine.remove(version)
+
+
+def test_clean_stop_saves_the_measured_time(machine):
+    began_ms = machine.now_ms
+    machine.later(7_200)
+    machine.clock.close()
+    machine.reboot(1 / 24)
+    assert machine.clock.date().reached_since(began_ms) == began_ms + 7_200_000
+
+
+def test_gateway_that_was_down_takes_over_the_time_that_another_has_measured(machine):
+    began_ms = machine.now_ms
+    machine.later(7_200)
+    returned = ClockGuard(machine.store, "returned", lambda: ClockReading(machine.now_ms, "other", machine.now_ms))
+    assert returned.date().reached_since(began_ms) == began_ms
+    for guard in (machine.clock, returned):
+        guard.refresh()
+    assert returned.date().reached_since(began_ms) == machine.now_ms
+
+
+def test_snapshots_whose_lock_is_delayed_do_not_block_the_expiry_of_others(machine, monkeypatch):
+    monkeypatch.setattr(snapshot_worker, "_EXPIRED_PER_STEP", 2)
+    bucket = machine.store.bucket_get("ruled")
+    for name, lock_ms in ("a", 60_000), ("b", 60_000), ("c", 60_000), ("d", 0):
+        machine.snapshots.create(bucket, name, 120_000, lock_ms)
+        machine.later(1)
+    machine.reboot(0.5)
+    settings = WorkerSettings("t", machine.sources.now_ms, machine.clock.jump_ms, always_false, do_nothing, pytest.fail)
+    worker = SnapshotWorker(machine.store, machine.snapshots, settings)
+    assert [worker.expire() for _ in range(3)] == [True, True, False]
+    assert sorted(each.name for each in machine.store.snapshots_list(bucket.bucket_id)) == ["a", "b", "c"]
+
+
+def test_damaged_record_of_gaps_delays_locks_until_the_date_is_confirmed(machine):
+    version = machine.write("locked")
+    machine.run_for(31)
+    machine.store.note_put("gc/clock-gaps", b"damaged")
+    machine.start()
+    with pytest.raises(S3Error, match="gc resume --clock"):
+        machine.remove(version)
+    machine.gc.resume(clock=True)
     machine.remove(version)
 
 
