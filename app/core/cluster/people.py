@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from app.core import limits
 from app.core.policy.claims import (
+    CHECKED_CLAIM,
     DN_CLAIMS,
     LDAP_PROVIDER,
     PERSON_KEY,
@@ -116,7 +117,7 @@ NOT_EXTERNAL: Final = ExternalIdentity()
 
 def claim_keys(provider: str, claims: Claims) -> dict[str, tuple[str, ...]]:
     """Claims as canonical condition keys."""
-    return {canonical_key(f"{provider}:{name}"): values for name, values in claims.items()}
+    return {canonical_key(f"{provider}:{name}"): values for name, values in claims.items() if name != CHECKED_CLAIM}
 
 
 def person_of(principal: Principal) -> Person | None:

@@ -19,6 +19,8 @@ DN_CLAIMS: Final = {"groups": "missing_groups", "user": "missing_user"}
 """The LDAP claims that hold DNs. The second claim lists DNs that the directory no longer has, and that may be former
 names of the person's groups or entry."""
 DN_KEYS: Final = {f"ldap:{claim}": f"ldap:{missing}" for claim, missing in DN_CLAIMS.items()}
+CHECKED_CLAIM: Final = "_dns_checked"
+"""Marks an LDAP statement whose missing DNs are listed. Release 0.4.0 stored renamed groups without a trace."""
 EMPTY_CLAIM: Final = "_empty"
 """Lists the claims that a token has without a value. Release 0.4.0 would match a stored empty list with `*`."""
 PROVIDER_KEY: Final = "aws:federatedprovider"

@@ -111,7 +111,8 @@ class DirectoryCheck:
         # A directory that is being loaded, or that hides its entries from ldap_bind_dn, also finds nothing.
         if entry is None and not old.removed and not search.has_users():
             raise Unavailable("the directory shows no user at all; check ldap_user_base and the rights of ldap_bind_dn")
-        if self._users.update(account, user, identity):
+        is_changed = identity.removed != old.removed or identity.condition_keys("") != old.condition_keys("")
+        if self._users.update(account, user, identity) and is_changed:
             self._report(account, user, identity)
         if entry is not None and entry.unreadable:
             raise IncompleteEntry(f"access is suspended, because {entry.unreadable}")

@@ -59,7 +59,7 @@ def directory_identity(
         raise IncompleteEntry(
             "the directory shows no group at all; check ldap_group_base and the rights of ldap_bind_dn"
         )
-    claims |= former_dns(entry, known.external.claims if known else {}, restricting, exists)
+    claims |= former_dns(entry, known.external.claims if known else {}, account, restricting, exists)
     stated_ms = max(asked_ms, known.external.stated_ms + 1) if known else asked_ms
     return ExternalIdentity(*person, {name: values for name, values in claims.items() if values}, stated_ms=stated_ms)
 

@@ -7,11 +7,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cache, lru_cache
 from typing import Final, NamedTuple
 
-from app.core.cluster import ClusterState, entity_arn
+from app.core.cluster import Account, ClusterState, entity_arn
 from app.core.cluster.state import policies_of_group
 from app.core.errors import StoreError
 from app.core.limits import DOCUMENTS_PARSED_MAX
-from app.core.policy.claims import DN_CLAIMS, DN_KEYS, Claims, normal_ldap_value
+from app.core.policy.claims import CHECKED_CLAIM, DN_CLAIMS, DN_KEYS, Claims, normal_ldap_value
 from app.core.policy.conditions import canonical_key
 from app.core.policy.inspection import denials_of, parse_any
 from app.ports.identity import DirectorySearch, DirectoryUser
@@ -111,6 +111,7 @@ def dn_lookup(search: DirectorySearch) -> Callable[[NamedDn], bool]:
 def former_dns(
     entry: DirectoryUser,
     before: Claims,
+    account: Account,
     restricting: Callable[[], Restricting],
     exists: Callable[[NamedDn], bool],
 ) -> dict[str, tuple[str, ...]]:
@@ -119,31 +120,46 @@ def former_dns(
     `before`: the stored claims, empty for a person without a user.
     """
     now = {"groups": _by_normal_form(entry.groups), "user": _by_normal_form([entry.dn])}
-    claims = {}
+    has_unknown_past = bool(before) and CHECKED_CLAIM not in before
+    claims: dict[str, tuple[str, ...]] = {}
     for claim, missing_claim in DN_CLAIMS.items():
         had = _by_normal_form((*before.get(claim, ()), *before.get(missing_claim, ())))
-        if had.keys() == now[claim].keys():
+        if had.keys() == now[claim].keys() and not has_unknown_past:
             continue
         names, is_complete = restricting()
-        suspects = _suspects(claim, names, now[claim], had)
+        named = _by_normal_form(sorted(name.dn for name in names if name.claim == claim))
+        others = {normal: dn for normal, dn in named.items() if normal not in now[claim]}
+        suspects = _suspects(claim, others, now[claim].keys() - had.keys(), had)
+        if has_unknown_past and now[claim]:
+            unclaimed = {normal: dn for normal, dn in others.items() if not exists(NamedDn(claim, dn))}
+            suspects |= _without_known_people(unclaimed, account) if claim == "user" else unclaimed
         if not is_complete:
             suspects = {normal: dn for normal, dn in had.items() if normal not in now[claim]} | suspects
         if missing := sorted(dn for dn in suspects.values() if not exists(NamedDn(claim, dn))):
             claims[missing_claim] = tuple(missing)
+    if CHECKED_CLAIM in before or restricting().is_complete:
+        claims[CHECKED_CLAIM] = ("true",)
     return claims
 
 
-def _suspects(claim: str, named: frozenset[NamedDn], now: Mapping[str, str], had: Mapping[str, str]) -> dict[str, str]:
+def _suspects(claim: str, named: Mapping[str, str], gained: set[str], had: Mapping[str, str]) -> dict[str, str]:
     """The named DNs that the person had. A group that is new for the person can have had any name, and a new entry can
     have had its name in another place."""
-    gained = now.keys() - had.keys()
     first_parts = {normal.partition(",")[0] for normal in gained}
     return {
         normal: dn
-        for normal, dn in _by_normal_form(sorted(name.dn for name in named if name.claim == claim)).items()
-        if normal not in now
-        and (normal in had or (gained and claim == "groups") or normal.partition(",")[0] in first_parts)
+        for normal, dn in named.items()
+        if normal in had or (gained and claim == "groups") or normal.partition(",")[0] in first_parts
     }
+
+
+def _without_known_people(dns: Mapping[str, str], account: Account) -> Mapping[str, str]:
+    """The last DN of a user whom the directory no longer has is nobody else's former name."""
+    if not dns:
+        return dns
+    removed = (user.external for user in account.users.values() if user.external.removed)
+    taken = _by_normal_form(dn for identity in removed for dn in identity.claims.get("user", ()))
+    return {normal: dn for normal, dn in dns.items() if normal not in taken}
 
 
 def _by_normal_form(dns: Iterable[str]) -> dict[str, str]:

@@ -247,6 +247,46 @@ def test_restriction_outlasts_the_renaming_of_its_group(office, place):
     assert [office.can_read(each) for each in sessions] == [True, True, False]
 
 
+def store_as_release_0_4(office):
+    """It stored only the present DNs."""
+
+    def stripped(user):
+        claims = {name: user.external.claims[name] for name in ("user", "username", "groups")}
+        return replace(user, external=replace(user.external, claims=claims))
+
+    users = office.now.accounts["team"].users
+    office.change(users={name: stripped(user) if user.external.claims else user for name, user in users.items()})
+
+
+@pytest.mark.parametrize("place", ["deny", "negated allow", "mapping"])
+def test_restriction_applies_to_a_group_that_was_renamed_before_the_upgrade(office, place):
+    with office.slapd.managing() as manager:
+        manager.modify_dn(group_dn("contractors"), "cn=agency")
+    sessions = [office.sign_in("ann"), office.sign_in("carl")]
+    store_as_release_0_4(office)
+    restrict_contractors(office, place, group_dn("contractors"))
+    for _ in range(2):
+        assert "does not have: 1" in office.check()
+        assert [office.can_read(each) for each in sessions] == [False, False]
+    restrict_contractors(office, place, group_dn("agency"))
+    assert office.check() == ""
+    assert [office.can_read(each) for each in sessions] == [True, False]
+
+
+@pytest.mark.parametrize(("denied", "can_read"), [("carl", True), ("ann-before-renaming", False)])
+def test_after_the_upgrade_a_missing_user_dn_is_harmless_only_if_its_owner_is_known(office, denied, can_read):
+    session = office.sign_in("ann")
+    office.sign_in("carl")
+    office.slapd.remove_person("carl")
+    office.check()
+    store_as_release_0_4(office)
+    deny = text(denial({"StringEquals": {"ldap:user": person_dn(denied)}}, Resource="*"))
+    staff = office.now.accounts["team"].groups["staff"]
+    office.change(groups={"staff": replace(staff, inline={**staff.inline, "deny": deny})})
+    assert "does not have: 1" in office.check()
+    assert office.can_read(session) == can_read
+
+
 def test_missing_dns_of_bucket_policies_are_reported_and_kept_while_the_database_is_unreachable(office):
     dns = [group_dn("contractors"), "cn=a,dc=elsewhere", f"cn=a,,{GROUPS}", f"cn=*,{GROUPS}"]
     office.bucket_policies["bucket b"] = allow(Principal="*", Condition={"StringNotLike": {"ldap:groups": dns}})
