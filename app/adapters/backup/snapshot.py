@@ -2,7 +2,7 @@
 
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from itertools import islice
 from pathlib import Path
@@ -162,6 +162,15 @@ class DatabaseRows:
 
         with self._stoppable(should_stop):
             return [version for version in sample if not exists(version)]
+
+    def needs_key(self, arn: str, should_stop: Callable[[], bool]) -> bool:
+        """Whether a version is encrypted with this KMS key. Scans all versions. Raises StoreError."""
+        query = "SELECT storage_class, attributes FROM {} WHERE instr(attributes, :arn)"
+        with self._stoppable(should_stop):
+            rows = self._db.execute(" UNION ALL ".join(map(query.format, self._version_tables())), {"arn": arn})
+            with closing(rows):
+                encryptions = (attributes_of(*row).encryption for row in rows)
+                return any(each is not None and each.key_id == arn for each in encryptions)
 
     def _summary(self, tables: Sequence[str]) -> DatabaseSummary:
         ((objects, object_bytes),) = self._db.execute(

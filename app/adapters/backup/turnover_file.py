@@ -25,7 +25,8 @@ def read_turnover(repository: Repository) -> Turnover | None:
         )
         recent = _decode_series(fields["recent"])
         daily = _decode_series(fields["daily"])
-        return Turnover(str(fields["database_id"]), int(fields["since_ms"]), recent, daily, incidents)
+        keys = fields.get("destroyed_keys")
+        return Turnover(str(fields["database_id"]), int(fields["since_ms"]), recent, daily, incidents, keys)
     except Missing:
         return None
     except (Corrupt, zlib.error, LookupError, TypeError, ValueError) as error:

@@ -13,8 +13,8 @@ HISTORY_NOTE: Final = "backup/to/"
 destination lacks although it has older ones; `sequence`, of the backup of `copied_ms`; `tiered`, its objects that
 were only in tiers; `locked_until_ms` and `lock_period_ms`, the earliest end of Object Lock there and the bucket's
 default retention; `kept_backups`, how many backups are kept after mass deletions, and `kept_ms`, `kept_sequence` and
-`kept_until_ms`, the oldest of them and until when it is kept (0: undecided), `kept_metadata_only`
-and `kept_damaged`."""
+`kept_until_ms`, the oldest of them and until when it is kept (0: undecided), `kept_metadata_only`,
+`kept_for_key` and `kept_damaged`."""
 
 
 def decode_history(document: bytes) -> dict[str, int]:

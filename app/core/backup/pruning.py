@@ -44,16 +44,23 @@ def young_backups(backups: Sequence[BackupManifest], now_ms: int, min_age_ms: in
 
 
 def backups_before_losses(incidents: Iterable[Incident], now_ms: int) -> dict[str, str]:
-    """Name and explanation of the backups that are kept because most of their data is in no later one."""
+    """Name and explanation of the backups that are kept because no later one can restore their data."""
     return {
-        incident.backup: f"{max(incident.change)} % of its data then vanished or was replaced; {kept_until(incident)}"
-        if any(incident.change)
-        else f"the record of later changes was damaged; {kept_until(incident)}"
+        incident.backup: f"{later_loss(incident)}; {kept_until(incident.until_ms)}"
         for incident in incidents
         if not incident.until_ms or now_ms < incident.until_ms
     }
 
 
-def kept_until(incident: Incident) -> str:
+def later_loss(incident: Incident) -> str:
+    """What happened after the backup, for messages."""
+    if incident.lost_key:
+        return f"the KMS key {incident.lost_key} of some of its objects was then destroyed"
+    if any(incident.change):
+        return f"{max(incident.change)} % of its data then vanished or was replaced"
+    return "the record of later changes was damaged"
+
+
+def kept_until(until_ms: int) -> str:
     """For messages."""
-    return f"kept until {iso_time(incident.until_ms)}" if incident.until_ms else "kept while the date is in doubt"
+    return f"kept until {iso_time(until_ms)}" if until_ms else "kept while the date is in doubt"

@@ -79,6 +79,7 @@ class Incident(NamedTuple):
     change: DataChange
     is_provisional: bool  # found while the store's habits were unknown
     is_regular: bool = False  # a provisional one that has recurred since; the backup is still kept
+    lost_key: str = ""  # the id of a destroyed KMS key, if that was the change
 
 
 class Turnover(NamedTuple):
@@ -89,6 +90,7 @@ class Turnover(NamedTuple):
     recent: Series
     daily: Series
     incidents: Sequence[Incident] = ()
+    destroyed_keys: Sequence[str] | None = None  # the ids of the KMS keys that the previous backup lacks, if known
 
     @classmethod
     def begin(cls, database_id: str, baseline: BackupContents, incidents: Sequence[Incident] = ()) -> "Turnover":
@@ -139,7 +141,18 @@ def observed(turnover: Turnover, new: NewBackup) -> Turnover:
         Series(new.contents, _with_change(recent, now_ms, recent_change, new.interval_ms)),
         Series(new.contents if has_new_day else daily.baseline, _with_change(daily, now_ms, daily_change, DAY_MS)),
         tuple(incidents),
+        turnover.destroyed_keys,
     )
+
+
+def with_lost_key(turnover: Turnover, earlier: Sequence[BackupManifest], key_id: str, deletion_ms: int) -> Turnover:
+    """Keep the last backup with a destroyed KMS key that objects need. The key existed until `deletion_ms` at least."""
+    if turnover.destroyed_keys is None:
+        earlier = [backup for backup in earlier if backup.created_ms < deletion_ms]
+    if not (name := _last_good(earlier, turnover.recent.baseline.sequence)):
+        return turnover
+    incident = Incident(name, 0, DataChange(), is_provisional=False, lost_key=key_id)
+    return turnover._replace(incidents=_with_incident(turnover.incidents, incident))
 
 
 def _change(baseline: BackupContents, new: NewBackup) -> DataChange:
@@ -207,7 +220,11 @@ def _last_good(backups: Sequence[BackupManifest], sequence: int) -> str:
 def _with_incident(incidents: Sequence[Incident], incident: Incident) -> list[Incident]:
     """At the limit the newest is replaced, because the oldest backup is the most likely to be good."""
     others = [known for known in incidents if known.backup != incident.backup]
-    return [*others[: _INCIDENTS_MAX - 1], incident]
+    if keys := [known.lost_key for known in incidents if known.backup == incident.backup and known.lost_key]:
+        incident = incident._replace(is_provisional=False, lost_key=keys[0])
+    lasting = [known for known in others if known.lost_key]  # no later backup can stand in for these
+    changes = [known for known in others if not known.lost_key]
+    return [*lasting, *changes[: _INCIDENTS_MAX - 1], incident]
 
 
 def _judged_again(incident: Incident, habits: Sequence[Sequence[DataChange]]) -> Incident:

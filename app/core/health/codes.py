@@ -361,7 +361,7 @@ BACKUP_MISSING: Final = ConditionKind(
 BACKUP_SHRUNK: Final = ConditionKind(
     "backup_shrunk",
     WARNING,
-    "most data vanished or was replaced between two backups, so the previous backup is kept for a time",
+    "most data or a KMS key was lost between two backups, so the previous backup is kept for a time",
     "if that was not intended, restore from the kept backup before it is pruned; see docs/backup.md",
     is_private=True,
 )

@@ -10,6 +10,7 @@ from app.adapters.backup.repository import Repository
 from app.adapters.backup.snapshot import DATABASE_NOTE
 from app.core.backup.history import HISTORY_NOTE, decode_history, doubted, is_confirmed, is_lost, is_missing
 from app.core.backup.manifests import BackupManifest, copy_name, sequence_of
+from app.core.backup.pruning import kept_until
 from app.core.backup.turnover import Incident
 from app.core.errors import StoreError
 from app.core.health import codes
@@ -84,6 +85,7 @@ class BackupHistory:
             backup, incident = kept[0]
             names = {"kept_ms": backup.created_ms, "kept_sequence": backup.sequence}
             names["kept_metadata_only"] = int(backup.metadata_only)
+            names["kept_for_key"] = int(bool(incident.lost_key))
             names["kept_damaged"] = int(backup.name in damaged)
             self.record(destination, **names, kept_until_ms=incident.until_ms, kept_backups=len(kept))
         elif self.of(destination).get("kept_backups"):
@@ -287,9 +289,11 @@ def _shrink_conditions(name: str, history: dict[str, int]) -> Iterator[Condition
     later = history["kept_backups"] - 1
     if later or not until_ms or now_ms() < until_ms:
         backup = copy_name(history["kept_ms"], history["kept_sequence"])
-        kept = f"until {iso_time(until_ms)}" if until_ms else "while the date is in doubt"
         more = f". `zapfs backup list --recovery-file FILE` shows {later} later such backups" if later else ""
-        text = f"most data of backup {backup} has vanished or was replaced since; that backup is kept {kept}{more}"
+        loss = f"most data of backup {backup} has vanished or was replaced since"
+        if history.get("kept_for_key"):
+            loss = f"a KMS key that objects need was destroyed after backup {backup}"
+        text = f"{loss}; that backup is {kept_until(until_ms)}{more}"
         if history.get("kept_metadata_only"):
             text += ". It has only metadata, and deleted data is not held for it: run `zapfs admin gc pause` at once"
         if history.get("kept_damaged"):

@@ -1,4 +1,4 @@
-"""Compares each server backup with earlier ones, and keeps the last good one after a mass deletion."""
+"""Compares each server backup with earlier ones, and keeps the last good one after a loss of data or a key."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -6,8 +6,18 @@ from functools import partial
 from app.adapters.backup.repository import Repository
 from app.adapters.backup.turnover_file import read_turnover, write_turnover
 from app.core.backup.manifests import BackupManifest
-from app.core.backup.pruning import kept_until
-from app.core.backup.turnover import BackupContents, DataChange, Incident, NewBackup, SampledVersion, Turnover, observed
+from app.core.backup.pruning import kept_until, later_loss
+from app.core.backup.turnover import (
+    BackupContents,
+    DataChange,
+    Incident,
+    NewBackup,
+    SampledVersion,
+    Turnover,
+    observed,
+    with_lost_key,
+)
+from app.core.cluster.state import DELETED
 from app.core.errors import Corrupt
 from app.operations.backup.source import MetadataCopy
 from app.operations.clock import trusted_date
@@ -22,7 +32,7 @@ class TurnoverWatch:
         self._job = job
         self._repository = repository
         self._earlier = earlier
-        self._known: set[str] = set()
+        self._known: set[tuple[str, str]] = set()
         self._turnover: Turnover | None = None
 
     def compare(self, copy: MetadataCopy, sequence: int, interval_s: int, offload: ThreadPool) -> None:
@@ -38,9 +48,14 @@ class TurnoverWatch:
             return offload.call(partial(copy.snapshot.missing, versions, job.should_stop))
 
         before = self._read(copy.database.database_id, contents)
-        self._known = {incident.backup for incident in before.incidents}
+        self._known = {(incident.backup, incident.lost_key) for incident in before.incidents}
+        destroyed = [key for key in copy.state.kms_keys.values() if key.state == DELETED]
+        for key in destroyed:
+            is_new = self._earlier and key.key_id not in (before.destroyed_keys or ())
+            if is_new and offload.call(copy.snapshot.needs_key, key.arn, job.should_stop):
+                before = with_lost_key(before, self._earlier, key.key_id, key.deletion_ms)
         new = NewBackup(contents, missing, self._earlier, interval_s * 1000, trusted_date().is_trusted)
-        self._turnover = observed(before, new)
+        self._turnover = observed(before, new)._replace(destroyed_keys=[key.key_id for key in destroyed])
 
     def save(self) -> list[tuple[BackupManifest, Incident]]:
         """Before the backup is committed, so that no prune sees it without its comparison. Returns the incidents that
@@ -50,11 +65,8 @@ class TurnoverWatch:
         incidents = {incident.backup: incident for incident in self._turnover.incidents if not incident.is_regular}
         kept = [(backup, incidents[backup.name]) for backup in reversed(self._earlier) if backup.name in incidents]
         for backup, incident in kept:
-            if backup.name not in self._known:
-                self._job.warn(
-                    f"{max(incident.change)} % of the data of backup {backup.name} has vanished or was replaced. "
-                    f"That backup is {kept_until(incident)}"
-                )
+            if (backup.name, incident.lost_key) not in self._known:
+                self._job.warn(f"backup {backup.name} is {kept_until(incident.until_ms)}: {later_loss(incident)}")
         return kept
 
     def _read(self, database_id: str, contents: BackupContents) -> Turnover:

@@ -11,11 +11,13 @@ from app.adapters.backup.repository import Repository
 from app.adapters.cluster.local import run_in_this_thread as run
 from app.core.backup.manifests import copy_name
 from app.core.backup.turnover import DAY_MS
+from app.core.cluster.state import DELETED
 from app.core.trusted_date import TrustedDate
 from app.operations.backup import history, server_backups, turnover_watch
 from app.operations.clock import now_ms
 from tests.support.backup.backed_up_server import BackedUpServer
 from tests.support.backup.scheduling import step
+from tests.support.job_server import SSE_KMS
 
 ONLY_NEWEST = {"server_backup_keep": 1, "server_backup_keep_days": 0, "server_backup_keep_weeks": 0}
 KEYS = [f"file-{number}" for number in range(30)]
@@ -64,6 +66,32 @@ def test_no_request_prunes_the_backup_before_a_mass_deletion(server, monkeypatch
     monkeypatch.setattr(history, "now_ms", lambda: later_ms)
     assert prune(server).result["pruned_backups"] == 1
     assert "backup_shrunk" not in conditions(server)
+
+
+def destroy_key(server):
+    accounts = server.zapfs.accounts
+    keys = dict(accounts.state().kms_keys)
+    keys["named"] = replace(keys["named"], state=DELETED, versions=(), aliases=(), deletion_ms=now_ms() + 1)
+    accounts.set_keys(*keys.values())
+
+
+@pytest.mark.parametrize("has_record", [True, False])
+def test_the_last_backup_with_a_destroyed_key_is_kept_if_one_object_needs_it(server, has_record):
+    server.put("secret", b"data", SSE_KMS)
+    good = server.back_up()
+    destroy_key(server)
+    if not has_record:
+        (server.destination / "turnover.json").unlink()
+    newest = [server.back_up() for _ in range(3)][-1]
+    assert prune(server).result["protected_backups"] == 1
+    assert names(server) == [good, newest]
+    assert f"destroyed after backup {good}" in conditions(server)["backup_shrunk"]
+
+
+def test_destroying_an_unused_key_keeps_no_backup(server):
+    server.back_up()
+    destroy_key(server)
+    assert [server.back_up()] == names(server)
 
 
 @pytest.mark.parametrize("server", [{"server_backup_metadata_only": True}], indirect=True)
