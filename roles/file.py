@@ -13,7 +13,7 @@ import gevent
 from app.adapters.cluster.local import StateFileFollower
 from app.adapters.storage.device import IsolatedDevice
 from app.api.internal.blobs import BlobApplication, BlobHandlers, BlobRequestRecord, PeerAuthentication
-from app.core import limits, memory_budgets
+from app.core import limits
 from app.core.blob_protocol import FIRST_INCARNATION
 from app.core.cluster.state import INCARNATIONS, ClusterState
 from app.core.errors import Missing, StoreError
@@ -22,7 +22,6 @@ from app.operations.clock import now_ms
 from app.operations.node.data_dir import DataDir
 from app.operations.storage import local_devices
 from app.ports.storage import DEVICE_UP
-from app.runtime import processors
 from app.runtime.buffers import BufferPool
 from app.runtime.spill import SpillDirectory
 from app.runtime.telemetry import metrics
@@ -34,7 +33,7 @@ from roles.storage.node_credentials import signing_key, tls_context
 
 def build(config: InheritedConfig) -> Application:
     """The application of this process; it returns 503 until the control state is known."""
-    running = WorkerProcess(config, limits.OFFLOAD_THREADS)
+    running = WorkerProcess(config, config.settings.worker_budget.offload_threads)
     settings = config.settings
     opened: dict[str, IsolatedDevice] = {}
     state = _ClusterStateWaiter(running, lambda cluster_id: opened.update(open_devices(running, cluster_id)))
@@ -45,7 +44,7 @@ def build(config: InheritedConfig) -> Application:
     running.run_every("cluster", limits.CLUSTER_POLL_SECONDS, state.step).is_idle = state.is_known
     aside = SpillDirectory(DataDir(settings.data_dir).run)
     running.at_end(aside.close)
-    buffers = BufferPool(memory_budgets.worker_buffers(processors.usable_memory()), spill_directory=aside)
+    buffers = BufferPool(settings.worker_budget.buffer_bytes, spill_directory=aside)
     handlers = BlobHandlers(opened, local_devices.repair_queue(settings), buffers, running.offload, state.is_out)
     application = BlobApplication(
         handlers.handlers(),

@@ -6,7 +6,6 @@ It reads the control state that the agent process writes to disk, so it serves w
 from time import monotonic
 from typing import Final
 
-from app.core import limits
 from app.operations.database import gateway_database
 from app.services.cluster.outdated_state import StateGuard
 from roles import s3
@@ -19,7 +18,7 @@ _POLL_SECONDS: Final = 1.0  # every request reads a new control state first, and
 
 def build(config: InheritedConfig) -> Application:
     """The S3 application of this process. Raises StoreError when a store cannot be opened."""
-    running = WorkerProcess(config, limits.OFFLOAD_THREADS)
+    running = WorkerProcess(config, config.settings.worker_budget.offload_threads)
     cluster = s3.follow_control_state(running, _POLL_SECONDS)
     store, database = gateway_database.open_verified(config.settings, cluster.state)
     running.at_end(store.close)

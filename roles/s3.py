@@ -306,7 +306,7 @@ def sts_actions(settings: Settings, cluster: Cluster, tokens: SessionTokens, sto
 
 def build(config: InheritedConfig) -> Application:
     """The S3 application of this process. Raises StoreError when a store cannot be opened."""
-    running = WorkerProcess(config, limits.OFFLOAD_THREADS)
+    running = WorkerProcess(config, config.settings.worker_budget.offload_threads)
     cluster = follow_control_state(running)
     if config.settings.metadata_url:
         from app.operations.database import gateway_database  # most servers do not need it

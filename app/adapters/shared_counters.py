@@ -18,7 +18,7 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import Final
 
-from app.core.limits import RATE_CELLS, RATE_COLUMNS
+from app.core.limits import RATE_CELLS
 from app.core.read_holds import NO_READ_MS
 from app.runtime.durable_files import write_volatile
 from app.runtime.memory_file import create_memory_file
@@ -26,10 +26,7 @@ from app.runtime.memory_file import create_memory_file
 _WORD: Final = 8
 _USED: Final = 1
 _PIDS: Final = 2
-_KEYS: Final = _PIDS + RATE_COLUMNS
-_COUNTS: Final = _KEYS + RATE_CELLS
 _FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
-_WORDS: Final = _COUNTS + RATE_CELLS * RATE_COLUMNS * 2
 
 
 class MappedCounters:
@@ -39,23 +36,27 @@ class MappedCounters:
     objects needs a running server.
     """
 
-    def __init__(self, path: Path, counts: bool = True) -> None:
+    def __init__(self, path: Path, columns: int, counts: bool = True) -> None:
         """Map the counter file.
 
         `path`: created when missing, in a directory that every start empties. Raises OSError.
 
-        `counts`: False for a process that only sets the number of gateways.
+        `columns`: the same in all processes. `counts`: False for a process that only sets the number of gateways.
         """
         self.alone = False
+        self._columns = columns
+        self._keys = _PIDS + columns
+        self._counts = self._keys + RATE_CELLS
+        size = (self._counts + RATE_CELLS * columns * 2) * _WORD
         try:
-            self._fd = _reserve_space(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))
+            self._fd = _reserve_space(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600), size)
         except OSError as error:
             if error.errno not in _FULL:
                 raise
-            self._fd = _reserve_space(create_memory_file("rates"))
+            self._fd = _reserve_space(create_memory_file("rates"), size)
             self.alone = True
         try:
-            self._words = memoryview(mmap.mmap(self._fd, _WORDS * _WORD)).cast("q")
+            self._words = memoryview(mmap.mmap(self._fd, size)).cast("q")
             self._column = self._take_column() if counts else 0
         except BaseException:
             os.close(self._fd)
@@ -80,14 +81,14 @@ class MappedCounters:
 
     def add(self, cell: int, requests: int, size: int) -> None:
         """Add requests and bytes to a cell, in this worker's column."""
-        at = _COUNTS + cell * RATE_COLUMNS * 2 + self._column
+        at = self._counts + cell * self._columns * 2 + self._column
         self._words[at] += requests
-        self._words[at + RATE_COLUMNS] += size
+        self._words[at + self._columns] += size
 
     def total(self, cell: int) -> tuple[int, int]:
         """Requests and bytes of a cell, summed over all workers."""
-        requests = _COUNTS + cell * RATE_COLUMNS * 2
-        sizes, words = requests + RATE_COLUMNS, self._words
+        requests = self._counts + cell * self._columns * 2
+        sizes, words = requests + self._columns, self._words
         used = words[_USED]
         return sum(words[requests : requests + used].tolist()), sum(words[sizes : sizes + used].tolist())
 
@@ -103,11 +104,11 @@ class MappedCounters:
         with self._locked():
             for step in range(RATE_CELLS):
                 cell = (key_hash + step) % RATE_CELLS
-                stored = self._words[_KEYS + cell]
+                stored = self._words[self._keys + cell]
                 if stored == key_hash + 1:
                     return cell
                 if stored == 0:
-                    self._words[_KEYS + cell] = key_hash + 1
+                    self._words[self._keys + cell] = key_hash + 1
                     return cell
         return key_hash % RATE_CELLS
 
@@ -117,13 +118,13 @@ class MappedCounters:
         With more workers than columns, the rest share the last one. Concurrent additions there may be lost.
         """
         with self._locked():
-            for column in range(RATE_COLUMNS):
+            for column in range(self._columns):
                 pid = self._words[_PIDS + column]
                 if pid in (0, os.getpid()) or not Path("/proc", str(pid)).exists():
                     self._words[_PIDS + column] = os.getpid()
                     self._words[_USED] = max(self._words[_USED], column + 1)
                     return column
-        return RATE_COLUMNS - 1
+        return self._columns - 1
 
     @contextmanager
     def _locked(self) -> Iterator[None]:
@@ -134,15 +135,15 @@ class MappedCounters:
             fcntl.flock(self._fd, fcntl.LOCK_UN)
 
 
-def _reserve_space(fd: int) -> int:
+def _reserve_space(fd: int, size: int) -> int:
     """Allocate the whole file, and return its descriptor. Raises OSError, and closes the file then.
 
     Writing to a hole in a mapped file kills the process (SIGBUS) when the disk is full.
     """
     try:
         fcntl.flock(fd, fcntl.LOCK_EX)
-        if os.fstat(fd).st_size < _WORDS * _WORD:  # only once: glibc may write zeros over the counts of others
-            os.posix_fallocate(fd, 0, _WORDS * _WORD)
+        if os.fstat(fd).st_size < size:  # only once: glibc may write zeros over the counts of others
+            os.posix_fallocate(fd, 0, size)
         fcntl.flock(fd, fcntl.LOCK_UN)
     except OSError:
         os.close(fd)

@@ -140,7 +140,7 @@ def _start_server(given: argparse.Namespace) -> int:
     from app.cli.minio_start import form
 
     minio = form.translate(given, given.minio_flags, os.environ)
-    settings = resolve_settings(_flags(given), os.environ, given.config, minio.settings)
+    settings = resolve_settings(_flags(given), os.environ, given.config, minio.settings, is_server=True)
     settings, warnings = volume.with_volume_buckets(replace(settings, data_dir=volume.find_data_dir(settings.data_dir)))
     for notice in (*minio.notices, *warnings):
         print_error(notice)

@@ -123,6 +123,7 @@ class ClusterSettings(ListenerSettings):
         "connections",
         "Maximum number of concurrent database connections per worker, for each shard.",
         rare=True,
+        shown_default="16; down to 8 with over 8 workers",
     )
     spread_buckets: str = setting(
         (CLUSTER, (GATEWAY,)),

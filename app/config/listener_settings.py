@@ -148,11 +148,11 @@ class ListenerSettings(SignInSettings):
     workers: int = setting(
         (ADDRESSES, WORKER_ROLES),
         form.whole_number(1, limits.WORKERS_MAX),
-        min(4, processors.usable()),
+        processors.machine_budget().cluster_workers,
         "processes",
         "Number of worker processes. More workers, up to one per CPU core, increase the rate of reads and large "
-        "uploads. They slow down small writes, because each worker syncs its own.",
-        shown_default="one per CPU core, at most 4",
+        "uploads. On gateways and file hosts they slow down small writes, because each worker syncs its own.",
+        shown_default="one per CPU core and 256MiB of memory; at most 4 in a cluster",
     )
     dev: bool = setting(
         (ADDRESSES, ROLES),

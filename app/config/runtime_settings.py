@@ -18,7 +18,7 @@ from app.config.declaration import (
     TASKS,
     setting,
 )
-from app.core import limits, memory_budgets
+from app.core import limits
 from app.runtime import processors
 
 _LEVELS: Final = ("debug", "info", "warning", "error")
@@ -112,11 +112,11 @@ class RuntimeSettings(BucketSettings):
     buffer_pool_bytes: int = setting(
         (RESOURCES, S3_ROLES),
         form.size(32 * limits.MIB, limits.TIB),
-        memory_budgets.worker_buffers(processors.usable_memory()),
+        processors.machine_budget().per_worker(1).buffer_bytes,
         "bytes",
         "Memory that one worker uses to buffer uploads and downloads.",
         old="buffer_budget_bytes",
-        shown_default="1/16 of the memory, from 32MiB to 256MiB",
+        shown_default="1/16 of the memory, less with over 4 workers; from 32MiB to 256MiB",
     )
     shutdown_timeout_s: int = setting(
         (RESOURCES, ROLES),

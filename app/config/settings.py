@@ -23,7 +23,9 @@ from app.config.runtime_settings import RuntimeSettings
 from app.config.secret_files import FILE_SUFFIX, SettingsLayer, read_secret_files, read_systemd_credentials
 from app.config.sign_in_settings import ldap_mistakes, oidc_mistakes
 from app.config.values import Bind
+from app.core.machine_budget import WorkerBudget
 from app.core.typed_text import parse_toml
+from app.runtime.processors import machine_budget
 
 ENVIRONMENT_PREFIX: Final = "ZAPFS_"
 CONFIG_VARIABLE: Final = "ZAPFS_CONFIG"
@@ -54,6 +56,11 @@ class Settings(RuntimeSettings):
         if self.root_access_key:
             return self.root_access_key, self.root_secret_key
         return (DEV_ACCESS_KEY, DEV_SECRET_KEY) if self.dev else None
+
+    @property
+    def worker_budget(self) -> WorkerBudget:
+        """The share of this machine that each worker has."""
+        return machine_budget().per_worker(self.workers)
 
     def plain(self) -> dict[str, Any]:
         """The settings as JSON values; `from_plain` gives them back."""
@@ -108,6 +115,8 @@ def resolve_settings(
     environ: Mapping[str, str],
     config: Path | None = None,
     parsed: Mapping[str, Any] | None = None,
+    *,
+    is_server: bool = False,
 ) -> Settings:
     """The settings from all sources. `flags`: given flags by setting name. `config`: the TOML file, else ZAPFS_CONFIG
     names it. `parsed`: values that only flags override. Raises SettingsError with every mistake of every source."""
@@ -131,7 +140,7 @@ def resolve_settings(
             except ValueError as error:
                 mistakes.append(f"{source}: {error}")
     values |= {name: value for name, value in (parsed or {}).items() if name not in layers[-1]}
-    settings = Settings(**{"block_public_access": not values.get("minio_compatibility"), **values})
+    settings = Settings(**_dependent_defaults(values, is_server=is_server) | values)
     # A setting that was rejected has its default here, so a contradiction that names it would be a false report.
     named = {name.removesuffix(FILE_SUFFIX) for layer in (file, environment, *layers) for name in layer}
     rejected = {OLD_NAMES.get(name, name) for name in named} - values.keys()
@@ -139,6 +148,20 @@ def resolve_settings(
     if mistakes:
         raise SettingsError(mistakes)
     return settings
+
+
+def _dependent_defaults(values: Mapping[str, Any], *, is_server: bool) -> dict[str, Any]:
+    """The defaults that follow from other settings. Only SQLite has a committer, which makes many workers pay."""
+    machine = machine_budget()
+    has_committer = is_server and not values.get("metadata_url")
+    workers = values.get("workers", machine.server_workers if has_committer else machine.cluster_workers)
+    budget = machine.per_worker(workers)
+    return {
+        "block_public_access": not values.get("minio_compatibility"),
+        "workers": workers,
+        "buffer_pool_bytes": budget.buffer_bytes,
+        "metadata_connections": budget.database_connections,
+    }
 
 
 def _with_new_names(layer: SettingsLayer, mistakes: list[str]) -> SettingsLayer:

@@ -527,8 +527,7 @@ QUOTAS_REMEMBERED_MAX: Final = 10_000  # cached by one worker; then the cache is
 RATE_BURST_SECONDS: Final = 0.5  # of a rate that may be used at once
 RATE_RETRY_SECONDS_MAX: Final = 60  # Retry-After
 RATE_LEVELS_MAX: Final = 20_000  # per worker
-RATE_COLUMNS: Final = 32  # workers of a node with counters of their own; 8 MiB of shared memory with RATE_CELLS
-RATE_CELLS: Final = 16_384  # scopes with rates between two starts; more than LIMITS_MAX
+RATE_CELLS: Final = 16_384  # scopes with rates between two starts; more than LIMITS_MAX. 512 KiB for each worker
 LIMIT_MAX: Final = 2**62  # one quota or rate; sums stay within 64 bits
 BUCKETS_PAGE_MAX: Final = 100  # buckets with their usage in one page of the admin API
 

@@ -1,11 +1,6 @@
-"""Derives the sizes of buffers and caches from the usable memory. All values are bytes."""
+"""Derives the sizes of a database member's caches and logs from the usable memory. All values are bytes."""
 
-from app.core.limits import BUFFER_BUDGET_BYTES, GIB, MIB
-
-
-def worker_buffers(memory: int) -> int:
-    """The buffer pool of one worker. The default four workers use at most a quarter of the memory."""
-    return min(max(memory // 16 // MIB * MIB, 32 * MIB), BUFFER_BUDGET_BYTES)
+from app.core.limits import GIB, MIB
 
 
 def database_buffer_pool(memory: int) -> int:

@@ -9,7 +9,16 @@ import math
 import os
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
+
+from app.core.machine_budget import MachineBudget
+
+
+@cache
+def machine_budget() -> MachineBudget:
+    """As of the first call, so that the parts of a process agree."""
+    return MachineBudget(usable(), usable_memory())
 
 
 def usable(root: Path = Path("/")) -> int:

@@ -13,7 +13,8 @@ from roles.node.process import WorkerProcess
 
 def build_rate_limiter(running: WorkerProcess, cluster: Cluster) -> RateLimiter:
     """The rate limiter of a worker."""
-    tally = MappedCounters(DataDir(running.config.settings.data_dir).rates)
+    settings = running.config.settings
+    tally = MappedCounters(DataDir(settings.data_dir).rates, settings.worker_budget.rate_columns)
     running.at_end(tally.close)
     if tally.alone:
         running.log.write("warning", "rate limits are not shared between workers", reason="no space left on device")
@@ -24,7 +25,8 @@ def build_rate_limiter(running: WorkerProcess, cluster: Cluster) -> RateLimiter:
 def count_gateways(running: WorkerProcess, cluster: HeartbeatClient) -> None:
     """Inform this gateway's workers how many gateways share the rate limits. Without managers the number stays as it
     was."""
-    tally = MappedCounters(DataDir(running.config.settings.data_dir).rates, counts=False)
+    settings = running.config.settings
+    tally = MappedCounters(DataDir(settings.data_dir).rates, settings.worker_budget.rate_columns, counts=False)
     running.at_end(tally.close)
 
     def step() -> None:

@@ -29,7 +29,7 @@ def cost(directory: Path) -> None:
     free = build_state(1, [account], (), {})
     rated = Limits(requests_per_s=1 << 40, bytes_per_s=1 << 50)
     bound = replace(free, limits={"all/": rated, "account/alice": rated, "bucket/b": rated})
-    tally = MappedCounters(directory / "rates")
+    tally = MappedCounters(directory / "rates", 32)
     for name, state in (("no limits", free), ("three scopes", bound)):
         rates = RateLimiter(lambda state=state: state, tally, time.monotonic, lambda *_: None)  # type: ignore[misc]
         begun = time.perf_counter()

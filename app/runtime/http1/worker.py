@@ -45,10 +45,9 @@ from app.runtime.http1.response import ERROR_CODES, BadRequest, ResponseWriter, 
 from app.runtime.http1.tls import TlsConnection
 from app.runtime.tasks import seconds_to_moment
 
-# Workers accept on one shared socket. A worker with many connections waits before it accepts another, so that a worker
-# with fewer is faster and connections spread evenly.
+# Workers accept on one shared socket. A worker waits one step longer for each doubling of its connections before it
+# accepts another, so that a worker with fewer is faster and connections spread evenly.
 
-CONNECTIONS_PER_DELAY_STEP: Final = 4
 ACCEPT_DELAY_STEP_SECONDS: Final = 0.001  # the resolution of the loop's timers
 ACCEPT_DELAY_STEPS_MAX: Final = 4
 ACCEPTS_PER_DELAY_STEP: Final = 2
@@ -115,9 +114,7 @@ class Listener:
                 if self._siblings and self.is_impaired():
                     self._accept_leftovers()
                     continue
-                steps = (
-                    min(len(self._pool) // CONNECTIONS_PER_DELAY_STEP, ACCEPT_DELAY_STEPS_MAX) if self._siblings else 0
-                )
+                steps = min(len(self._pool).bit_length(), ACCEPT_DELAY_STEPS_MAX) if self._siblings else 0
                 if steps:
                     gevent.sleep(steps * ACCEPT_DELAY_STEP_SECONDS)
                 self._accept(1 + steps * ACCEPTS_PER_DELAY_STEP)

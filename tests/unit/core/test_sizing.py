@@ -2,9 +2,11 @@
 
 import pytest
 
+from app.config import settings
 from app.core.backup.database_backups import BackupRecord
 from app.core.limits import GIB, MIB
-from app.core.memory_budgets import database_buffer_pool, galera_cache, worker_buffers
+from app.core.machine_budget import MachineBudget
+from app.core.memory_budgets import database_buffer_pool, galera_cache
 from app.runtime.processors import usable_memory
 
 
@@ -23,9 +25,35 @@ def test_the_limit_of_an_enclosing_control_group_counts(tmp_path, group, file):
 
 
 def test_budgets_grow_with_the_memory_and_fit_the_disk():
-    assert [worker_buffers(size) // MIB for size in (256 * MIB, GIB, 64 * GIB)] == [32, 64, 256]
     assert [database_buffer_pool(size) for size in (256 * MIB, 64 * GIB)] == [128 * MIB, 16 * GIB]
     assert [galera_cache(16 * GIB, room * GIB) // GIB for room in (0, 10, 200)] == [2, 10, 32]
+
+
+@pytest.mark.parametrize(
+    ("cores", "memory", "server", "cluster"),
+    [(4, 100 * MIB, 1, 1), (4, 256 * MIB, 1, 1), (64, 2 * GIB, 8, 4), (16, 64 * GIB, 16, 4), (256, 512 * GIB, 64, 4)],
+)
+def test_default_workers_follow_cores_and_memory(monkeypatch, cores, memory, server, cluster):
+    monkeypatch.setattr(settings, "machine_budget", lambda: MachineBudget(cores, memory))
+    assert settings.resolve_settings({}, {}, is_server=True).workers == server
+    assert settings.resolve_settings({}, {}).workers == cluster
+
+
+def test_defaults_follow_the_number_of_workers_unless_they_are_set(monkeypatch):
+    monkeypatch.setattr(settings, "machine_budget", lambda: MachineBudget(64, 16 * GIB))
+    found = [settings.resolve_settings({"workers": count}, {}) for count in ("4", "64")]
+    assert [(each.buffer_pool_bytes // MIB, each.metadata_connections) for each in found] == [(256, 16), (64, 8)]
+    assert settings.resolve_settings({"workers": "64", "buffer_pool_bytes": "1GiB"}, {}).buffer_pool_bytes == GIB
+
+
+@pytest.mark.parametrize("cores", [1, 4, 16, 64])
+@pytest.mark.parametrize("memory", [GIB, 4 * GIB, 16 * GIB, 256 * GIB])
+def test_all_default_workers_together_fit_into_the_memory(cores, memory):
+    machine = MachineBudget(cores, memory)
+    each = machine.per_worker(machine.server_workers)
+    worker_bytes = each.buffer_bytes + each.fragment_bytes + each.read_ahead_bytes + each.sql_cache_bytes
+    assert machine.server_workers * worker_bytes < 0.7 * memory
+    assert each.rate_columns > machine.server_workers
 
 
 def test_a_slow_database_backup_postpones_the_next():

@@ -32,7 +32,7 @@ class Worker:
     def __init__(self, path: Path, state: ClusterState) -> None:
         self.now_s = 0.0
         self.refused: list[tuple[str, str]] = []
-        self.tally = MappedCounters(path)
+        self.tally = MappedCounters(path, 32)
         refusal = lambda kind, what: self.refused.append((kind, what))  # noqa: E731 -- said in place
         self.rates = RateLimiter(lambda: state, self.tally, lambda: self.now_s, refusal)
 
@@ -106,23 +106,23 @@ def test_retry_after_is_at_most_one_minute(tmp_path: Path) -> None:
 
 def test_gateways_share_rate_limit(tmp_path: Path) -> None:
     worker = Worker(tmp_path / "rates", state_of(account=Limits(requests_per_s=100)))
-    MappedCounters(tmp_path / "rates", counts=False).set_gateway_count(2)
+    MappedCounters(tmp_path / "rates", 32, counts=False).set_gateway_count(2)
     assert sum(worker.asks() for _ in range(200)) == 25
 
 
 def test_the_column_of_a_worker_that_died_is_another_ones(tmp_path: Path) -> None:
-    tally = MappedCounters(tmp_path / "rates")
+    tally = MappedCounters(tmp_path / "rates", 32)
     cell = tally.cell("account/alice")
     child = os.fork()
     if child == 0:
-        taken = MappedCounters(tmp_path / "rates")
+        taken = MappedCounters(tmp_path / "rates", 32)
         taken.add(taken.cell("account/alice"), 3, 30)
         os._exit(taken._column)
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 1
     tally.add(cell, 1, 10)
     assert tally.total(cell) == (4, 40)
     tally.close()
-    assert MappedCounters(tmp_path / "rates")._column == 0
+    assert MappedCounters(tmp_path / "rates", 32)._column == 0
 
 
 def test_a_worker_counts_alone_where_the_disk_has_no_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -135,10 +135,10 @@ def test_a_worker_counts_alone_where_the_disk_has_no_room(tmp_path: Path, monkey
         allocate(fd, offset, length)
 
     monkeypatch.setattr(os, "posix_fallocate", full_disk)
-    tally = MappedCounters(tmp_path / "rates")
+    tally = MappedCounters(tmp_path / "rates", 32)
     tally.add(tally.cell("account/alice"), 3, 30)
     assert (tally.alone, tally.total(tally.cell("account/alice"))) == (True, (3, 30))
-    assert not MappedCounters(tmp_path / "rates").alone
+    assert not MappedCounters(tmp_path / "rates", 32).alone
 
 
 class Holds:
