@@ -3,6 +3,7 @@
 import argparse
 import hashlib
 import json
+import platform
 import shutil
 import subprocess
 import sys
@@ -15,6 +16,8 @@ from urllib.parse import quote
 ROOT: Final = Path(__file__).resolve().parents[1]
 IMAGES: Final = {"zapfs": "zapfs", "minio": "zapfs-minio", "database": "zapfs-database"}
 """By the Dockerfile's target."""
+ARCHITECTURES: Final = {"x86_64": "amd64", "aarch64": "arm64"}
+"""The names of images, by those of the kernel."""
 _LIST_PYTHON: Final = "import importlib.metadata as m; print(*(f'{d.name}=={d.version}' for d in m.distributions()))"
 
 
@@ -50,18 +53,27 @@ def build_package(out: Path, version: str) -> None:
     write_bill(out, "zapfs", version, {"pypi": pins})
 
 
-def build_images(out: Path, version: str, engine: str, options: list[str]) -> None:
-    """Each image as an archive for `docker load`. Its bill lists what is installed in it."""
+def build_images(out: Path, version: str, engine: str, options: list[str], foreign: str = "") -> None:
+    """Each image as an archive for `docker load`. Its bill lists what is installed in it.
+
+    `foreign`: the architecture, if it is not this machine's. It is then part of the names of the files.
+    """
     if Path(engine).name == "podman":
         options = ["--format=docker", "--ignorefile=deploy/docker/Dockerfile.dockerignore", *options]
+    chosen = [f"--platform=linux/{foreign}"] if foreign else []
     for target, name in IMAGES.items():
         tag = f"{name}:{version}"
-        run(engine, "build", *options, "--file=deploy/docker/Dockerfile", f"--target={target}", f"--tag={tag}", ".")
-        run(engine, "save", "--output", out / f"{name}-image-{version}.tar", tag)
-        inside = (engine, "run", "--rm", "--network=none", "--entrypoint")
+        stem = f"{name}-image-{foreign}" if foreign else f"{name}-image"
+        source = ("--file=deploy/docker/Dockerfile", f"--target={target}", f"--tag={tag}", ".")
+        run(engine, "build", *chosen, *options, *source)
+        run(engine, "save", "--output", out / f"{stem}-{version}.tar", tag)
+        inside = (engine, "run", *chosen, "--rm", "--network=none", "--entrypoint")
+        machine = run(*inside, "dpkg", tag, "--print-architecture").strip()
+        if foreign and machine != foreign:
+            sys.exit(f"make: {tag} was built for {machine}, not for {foreign}. Use a base image that has both")
         python = run(*inside, "/opt/zapfs/.venv/bin/python", tag, "-c", _LIST_PYTHON)
         debian = run(*inside, "dpkg-query", tag, "--show", "--showformat=${Package}==${Version} ")
-        write_bill(out, f"{name}-image", version, {"pypi": python.split(), "deb/debian": debian.split()})
+        write_bill(out, stem, version, {"pypi": python.split(), "deb/debian": debian.split()})
 
 
 def write_checksums(out: Path) -> None:
@@ -78,6 +90,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, allow_abbrev=False)
     parser.add_argument("--helm", default="helm")
     parser.add_argument("--engine", default=shutil.which("docker") or shutil.which("podman"))
+    parser.add_argument("--also", choices=sorted(ARCHITECTURES.values()), help="a further architecture; needs QEMU")
     options, build_options = parser.parse_known_args()
     if not options.engine:
         sys.exit("make: the images cannot be built without Docker or Podman. Install one of them")
@@ -86,6 +99,8 @@ def main() -> None:
     out.mkdir(parents=True)
     build_package(out, version)
     run(options.helm, "package", "deploy/helm/zapfs", "--destination", out)
+    if options.also and options.also != ARCHITECTURES.get(platform.machine()):
+        build_images(out, version, options.engine, build_options, options.also)  # first, so that the tags stay native
     build_images(out, version, options.engine, build_options)
     write_checksums(out)
     sys.stdout.write((out / "SHA256SUMS").read_text())

@@ -44,7 +44,10 @@ jobs:
           persist-credentials: false
       - name: Check that the tag names the version
         run: grep --line-regexp --fixed-strings "version = \"${GITHUB_REF_NAME#v}\"" pyproject.toml
-      - run: make dist
+      - uses: docker/setup-qemu-action@v3
+        with:
+          platforms: arm64
+      - run: make dist IMAGE_OPTIONS=--also=arm64
       - run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes "See CHANGELOG.md." build/dist/*
         env:
           GH_TOKEN: ${{ github.token }}

@@ -38,6 +38,19 @@ def test_the_soak_test_distinguishes_a_slow_leak_from_a_warm_up():
     assert [name for name, _, is_level in resources.trends(samples) if not is_level] == ["threads"]
 
 
+@pytest.mark.parametrize("built", ["arm64", "amd64"])
+def test_images_of_another_architecture_are_checked_and_named_after_it(tmp_path, monkeypatch, built):
+    commands = []
+    monkeypatch.setattr(dist, "run", lambda *command: commands.append(command) or f"{built}\n")
+    if built != "arm64":
+        with pytest.raises(SystemExit, match="built for amd64"):
+            dist.build_images(tmp_path, "1", "docker", [], "arm64")
+        return
+    dist.build_images(tmp_path, "1", "docker", [], "arm64")
+    assert all("--platform=linux/arm64" in command for command in commands if command[1] != "save")
+    assert (tmp_path / "zapfs-image-arm64-1.cdx.json").exists()
+
+
 @pytest.mark.system
 def test_the_package_has_checksums_and_a_bill_of_materials(tmp_path):
     dist.build_package(tmp_path, "1")
