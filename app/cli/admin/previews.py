@@ -19,8 +19,8 @@ _ACTIONS: Final = ("list", "read", "write", "delete")
 
 _BACKUPS: Final = (
     "backups are not checked: once the key is destroyed, the objects that it encrypts in a backup cannot be restored "
-    "into this installation. Only a whole restore of a backup from before the destruction brings them back, and such "
-    "backups are pruned as usual"
+    "into this installation. Only a whole restore of a backup from before the destruction brings them back. The last "
+    "such server backup is kept for 30 days if objects still need the key; the others are pruned as usual"
 )
 
 

@@ -67,7 +67,7 @@ def _named(listing: BackupListing[BackupManifest], name: str) -> BackupManifest:
 
 
 def _before_losses(repository: Repository) -> dict[str, str]:
-    """The backups that precede a mass deletion, each with an explanation. That needs the key."""
+    """The backups that precede the loss of data or a key, each with an explanation. That needs the key."""
     try:
         turnover = None if repository.is_locked else read_turnover(repository)
     except Corrupt as error:
