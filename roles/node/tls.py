@@ -6,7 +6,7 @@ The libraries for certificates are only loaded when there are any.
 from collections.abc import Callable, Iterator, Mapping
 from functools import cache
 from pathlib import Path
-from time import time
+from time import monotonic, time
 from typing import TYPE_CHECKING, Final
 
 from app.config.settings import Settings
@@ -33,6 +33,7 @@ _LISTENERS: Final[Mapping[str, str]] = {
     inherited_config.MANAGER_ADMIN: ADMIN,
 }
 """Process -> its name in tls_listeners. The blob port has its own setting, node_tls."""
+_RENEWAL_SECONDS_MAX: Final = 60  # between the writes of a certificate and of its key
 _EXPIRES: Final = "zapfs_tls_certificate_expiry_timestamp_seconds"
 
 
@@ -94,6 +95,7 @@ class CertificateWatch:
         self._log = log
         self._changed = changed
         self._logs = role not in inherited_config.MULTI_WORKER_ROLES
+        self._usable_at = monotonic()
         self._warned = time()  # the start has printed the warnings
         self.step()  # a worker that replaces another has the certificates of the first start
 
@@ -104,6 +106,8 @@ class CertificateWatch:
                 self._changed(self._certificates.certificates[0].leaf)
             if self._logs:
                 self._log_change(change)
+        if not self._certificates.errors:
+            self._usable_at = monotonic()
         now = time()
         if self._logs and now - self._warned >= CERTIFICATE_WARNING_INTERVAL_SECONDS:
             self._warned = now
@@ -119,6 +123,8 @@ class CertificateWatch:
                 yield codes.CERTIFICATE_EXPIRED(certificate.warning(now))
             elif now >= certificate.expires - notice_s:
                 yield codes.CERTIFICATE_EXPIRING(certificate.warning(now))
+        if (errors := self._certificates.errors) and monotonic() - self._usable_at > _RENEWAL_SECONDS_MAX:
+            yield codes.CERTIFICATE_UNUSABLE(f"{errors[0]}; the previous certificate stays in use until the next start")
 
     def _log_change(self, change: "CertificateChange") -> None:
         if change.error:

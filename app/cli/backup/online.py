@@ -120,7 +120,9 @@ def _result_lines(job: Job) -> list[str]:
     if "pruned_backups" in result:
         lines.append(f"pruned {result['pruned_backups']} backups, {format_size(result['freed_bytes'])} freed")
     if result.get("protected_backups"):
-        lines.append(f"kept {result['protected_backups']} more, which are recent or precede the loss of data or of a KMS key")
+        lines.append(
+            f"kept {result['protected_backups']} more, which are recent or precede the loss of data or of a KMS key"
+        )
     if result.get("locked_until_ms"):
         lines.append(f"Object Lock protects all backups until {format_time(result['locked_until_ms'])}")
     if result.get("retained_bytes"):

@@ -520,6 +520,13 @@ CERTIFICATE_EXPIRING: Final = ConditionKind(
     "renew it; the file is reloaded automatically",
     is_private=True,
 )
+CERTIFICATE_UNUSABLE: Final = ConditionKind(
+    "certificate_unusable",
+    WARNING,
+    "the files of a TLS certificate have changed and cannot be used, so the next start would fail",
+    "correct the files; they are reloaded automatically",
+    is_private=True,
+)
 RULE_STOPPED: Final = ConditionKind(
     "rule_stopped",
     WARNING,

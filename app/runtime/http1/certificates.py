@@ -118,6 +118,11 @@ class ServerCertificates:
                 text = f"{found.files.certificate}: serial {found.serial}, valid until {_utc(found.expires)}"
                 yield CertificateChange(found.files.certificate, text, "")
 
+    @property
+    def errors(self) -> list[str]:
+        """Why changed files were not used by the last `refresh`."""
+        return list(filter(None, self._errors))
+
     def warnings(self, now: float) -> Iterator[str]:
         """Why clients refuse certificates, or soon will. `now`: seconds since the epoch."""
         return filter(None, (one.warning(now) for one in self.certificates))

@@ -125,3 +125,18 @@ def test_condition_of_a_certificate_lasts_until_its_renewal(authority, tmp_path,
     authority.write(tmp_path, "server", "localhost")
     watch.step()
     assert list(watch.conditions()) == []
+
+
+def test_files_that_stay_unusable_are_reported_until_they_are_corrected(authority, tmp_path, monkeypatch):
+    monkeypatch.setattr(tls, "monotonic", lambda: 0)
+    files = authority.write(tmp_path, "server", "localhost")
+    watch, _, _ = watched(files)
+    Path(files[0]).write_text("truncated")
+    watch.step()
+    assert list(watch.conditions()) == []
+    monkeypatch.setattr(tls, "monotonic", lambda: 61)
+    watch.step()
+    assert [condition.code for condition in watch.conditions()] == ["certificate_unusable"]
+    authority.write(tmp_path, "server", "localhost")
+    watch.step()
+    assert list(watch.conditions()) == []
