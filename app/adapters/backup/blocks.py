@@ -217,7 +217,7 @@ class BlockStore:
         self._blocks[key] = Block(key, self._size, len(stored), length)
         self._pieces.append(stored)
         self._size += len(stored) + self._encoding.block_overhead
-        if self._size >= limits.PACK_BYTES or len(self._blocks) >= limits.PACK_BLOCKS_MAX:
+        if self._size >= self._transfers.pack_bytes or len(self._blocks) >= limits.PACK_BLOCKS_MAX:
             self._seal()
 
     def flush(self) -> None:

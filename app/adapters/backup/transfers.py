@@ -17,6 +17,7 @@ Result = TypeVar("Result")
 REQUESTS_AT_ONCE: Final = 32  # for indexes, small blocks and deletions
 _PACKS_AT_ONCE: Final = 2, 8  # the fewest and the most
 _MEMORY_SHARE: Final = 16  # the packs in transit take about this fraction of the machine's memory
+_PACK_SHARE: Final = 64  # below 1 GiB, packs are closed earlier
 _POLL_SECONDS: Final = 1.0
 
 
@@ -37,6 +38,7 @@ class ConcurrentRequests:
         affordable = usable_memory() // _MEMORY_SHARE // limits.PACK_BYTES
         is_directory = destination.startswith("/")
         self._packs_max = 1 if is_directory else max(fewest, min(most, affordable))
+        self.pack_bytes = min(limits.PACK_BYTES, usable_memory() // _PACK_SHARE)
         self._requests_max = 1 if is_directory else REQUESTS_AT_ONCE
         self._on_progress = on_progress
         self._has_moved = False

@@ -1,7 +1,8 @@
 """Writes one server backup: the database, the control state, the chunks that the destination lacks, the manifest."""
 
 import io
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
+from contextlib import closing
 from dataclasses import replace
 from importlib.metadata import version
 from itertools import chain
@@ -19,6 +20,7 @@ from app.core.model import ChunkEntry, id_time_ms
 from app.core.placement.cluster_map import blob_id_time_ms
 from app.operations.backup.source import MetadataCopy
 from app.ports.storage import in_portions
+from app.runtime.processors import machine_budget
 from app.runtime.tasks import ThreadPool
 from app.services.backup.chunks import read_chunk
 from app.services.storage.reader import ChunkOpener
@@ -90,24 +92,35 @@ class BackupWriter:
     def _copy_chunks(self, counts: CopyCounts, queued_bytes: int) -> CopyCounts:
         copied = copied_bytes = 0
         self._progress.begin("copying object data", queued_bytes)
-        pool = Pool(limits.BACKUP_READS_AT_ONCE)
         portions = in_portions(self._blocks.catalog.pending(), lambda entry: entry.length, limits.BLOB_BATCH_BYTES_MAX)
-        reads = pool.imap(self._read_portion, portions, maxsize=1)
-        try:
+        reads = self._read_all(portions)
+        with closing(reads):
             for entry, data in chain.from_iterable(reads):
                 if data:
                     self._blocks.put(entry.chunk_id[:KEY_BYTES], data, len(data))
                     copied, copied_bytes = copied + 1, copied_bytes + len(data)
                 self._progress.advance(entry.length)
                 self._spend(entry.length)
-        finally:
-            reads.kill()
-            pool.kill()
         self._blocks.flush()
         missing = 0
         if self.first_error:
             missing = sum(not self._blocks.has(entry.chunk_id[:KEY_BYTES]) for entry in self._blocks.catalog.pending())
         return replace(counts, copied_chunks=copied, copied_bytes=copied_bytes, missing_chunks=missing)
+
+    def _read_all(
+        self, portions: Iterable[Sequence[ChunkEntry]]
+    ) -> Generator[list[tuple[ChunkEntry, bytes]], None, None]:
+        """Ahead of the writes, unless memory is short."""
+        if machine_budget().is_small:
+            yield from map(self._read_portion, portions)
+            return
+        pool = Pool(limits.BACKUP_READS_AT_ONCE)
+        reads = pool.imap(self._read_portion, portions, maxsize=1)
+        try:
+            yield from reads
+        finally:
+            reads.kill()
+            pool.kill()
 
     def _read_portion(self, entries: Sequence[ChunkEntry]) -> list[tuple[ChunkEntry, bytes]]:
         """Concurrent reads share their requests to a file host. A server's own disks are read in order."""
