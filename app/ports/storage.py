@@ -82,6 +82,15 @@ class BlobFootprint(NamedTuple):
     incomplete: bool = False
 
 
+Span = FileSpan | memoryview
+"""Bytes to be sent: a range of a file that is in the page cache, or the bytes themselves if they bypassed it."""
+
+
+def span_length(span: Span) -> int:
+    """In bytes."""
+    return span.length if isinstance(span, FileSpan) else len(span)
+
+
 class ChunkReader(Protocol):
     """An open blob, for one greenlet; released by `close` or by leaving the context."""
 
@@ -91,8 +100,8 @@ class ChunkReader(Protocol):
         """Exactly `length` verified bytes from `offset`; the view belongs to the caller. Raises Corrupt, Unavailable,
         and the errors that `open` deferred."""
 
-    def span(self, offset: int, length: int) -> FileSpan | None:
-        """The same bytes as a verified span of a file, valid until `close`. None where the store has no such file.
+    def span(self, offset: int, length: int) -> Span | None:
+        """The same bytes as a verified span, valid until `close`. None where no local file has them.
 
         The span is shorter if the range spans several files. The caller then asks for the rest.
         """
@@ -373,7 +382,7 @@ class DeviceHealth:
 class LocalReader(ChunkReader, Protocol):
     """A reader that also returns the stored checksums, so that they can be sent with the data."""
 
-    def unverified_span(self, offset: int, length: int) -> FileSpan:
+    def unverified_span(self, offset: int, length: int) -> Span:
         """As `span`, but the bytes are not verified: for a receiver who does, by `checksums`. They are in memory, so
         that sending them does not wait for the disk. Raises Corrupt when the file ends before them, Unavailable."""
         ...

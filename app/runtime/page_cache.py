@@ -8,6 +8,7 @@ writes zeros into a folio that crosses an end of the hole. A client would receiv
 import ctypes
 import mmap
 import os
+from collections.abc import Callable
 from typing import Final
 
 from app.runtime.disk_space import file_system_magic
@@ -18,12 +19,22 @@ _EVICTED_BYTES_MAX: Final = 2 << 20  # a larger folio counts as in use; with 64 
 _NOWAIT: int = getattr(os, "RWF_NOWAIT", 8)  # a Python built for old systems lacks it, and raises NotImplementedError
 _TMPFS_MAGIC: Final = 0x01021994
 _MAP_FAILED: Final = ctypes.c_void_p(-1).value
+_CACHESTAT: Final = 451  # the number of the system call, on x86-64 and arm64
+_LOWEST_BIT: Final = bytes(value & 1 for value in range(256))
+_BEYOND_ANY_FILE: Final = 1 << 40
+_Range: Final = ctypes.c_uint64 * 2  # struct cachestat_range: offset, length
+_Counts: Final = ctypes.c_uint64 * 5  # struct cachestat, which begins with the cached pages
+
+CacheProbe = Callable[[int, int, int], bool]
+"""Whether all of a range (descriptor, offset, length) is in the page cache. Never waits for the disk."""
 
 _libc = ctypes.CDLL(None)
 _libc.mmap64.restype = ctypes.c_void_p
 _libc.mmap64.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_int64]
 _libc.mincore.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_char_p]
 _libc.munmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t]
+_syscall = ctypes.PyDLL(None).syscall  # keeps the interpreter lock
+_syscall.argtypes = [ctypes.c_long, ctypes.c_long, ctypes.c_void_p, ctypes.c_void_p, ctypes.c_long]
 
 
 def safe_hole(fd: int, start: int, end: int) -> tuple[int, int]:
@@ -56,15 +67,58 @@ def _is_in_use(fd: int, offset: int) -> bool:
 def _is_cached(fd: int, offset: int) -> bool:
     """True also if that is unknown. mincore(2) is asked first, because it does not access the disk. A system call
     filter may deny it."""
-    address = _libc.mmap64(None, mmap.PAGESIZE, mmap.PROT_READ, mmap.MAP_SHARED, fd, offset - offset % mmap.PAGESIZE)
-    if address != _MAP_FAILED:
-        try:
-            flags = ctypes.create_string_buffer(1)
-            if _libc.mincore(address, mmap.PAGESIZE, flags) == 0:
-                return bool(flags.raw[0] & 1)
-        finally:
-            _libc.munmap(address, mmap.PAGESIZE)
-    return not is_evicted(fd, offset)
+    is_resident = _mincore(fd, offset, 1)
+    return not is_evicted(fd, offset) if is_resident is None else is_resident
+
+
+def find_cache_probe(fd: int) -> CacheProbe | None:
+    """The cheapest probe that works for a file whose first page was just read. None if there is none, as on ZFS.
+
+    Each is tried, because they fail in different ways. cachestat(2) requires Linux 6.5, and finds nothing on overlayfs.
+    mincore(2) reports all pages as cached if the process may not write the file. A system call filter may deny both.
+    """
+    probes = (_is_counted, _is_resident, _are_samples_readable)
+    return next((probe for probe in probes if probe(fd, 0, 1) and not probe(fd, _BEYOND_ANY_FILE, 1)), None)
+
+
+def _is_counted(fd: int, offset: int, length: int) -> bool:
+    """cachestat(2) also counts pages that are still being read, so one of the last to arrive is tested."""
+    counts = _Counts()
+    if _syscall(_CACHESTAT, fd, _Range(offset, length), counts, 0) or counts[0] < _page_count(offset, length):
+        return False
+    return not is_evicted(fd, _late_sample(offset, length))
+
+
+def _is_resident(fd: int, offset: int, length: int) -> bool:
+    return bool(_mincore(fd, offset, length))
+
+
+def _are_samples_readable(fd: int, offset: int, length: int) -> bool:
+    """Tests only two pages, and starts to read the first one that is missing."""
+    return all(fill_without_waiting(fd, at, bytearray(1)) for at in (offset, _late_sample(offset, length)))
+
+
+def _late_sample(offset: int, length: int) -> int:
+    """A byte before the last whole page of a range. That page may be cached alone, to mark the range as read."""
+    return max(offset, offset + length - 2 * mmap.PAGESIZE - 1)
+
+
+def _page_count(offset: int, length: int) -> int:
+    return (offset + length - 1) // mmap.PAGESIZE - offset // mmap.PAGESIZE + 1
+
+
+def _mincore(fd: int, offset: int, length: int) -> bool | None:
+    """Whether all pages of a range are cached. None if a system call fails."""
+    pages = _page_count(offset, length)
+    size = pages * mmap.PAGESIZE
+    address = _libc.mmap64(None, size, mmap.PROT_READ, mmap.MAP_SHARED, fd, offset - offset % mmap.PAGESIZE)
+    if address == _MAP_FAILED:
+        return None
+    try:
+        flags = ctypes.create_string_buffer(pages)
+        return None if _libc.mincore(address, size, flags) else 0 not in flags.raw.translate(_LOWEST_BIT)
+    finally:
+        _libc.munmap(address, size)
 
 
 def read_without_waiting(fd: int, offset: int, length: int) -> bytearray | None:

@@ -33,6 +33,7 @@ def test_a_span_is_verified_again_after_its_segment_changed(tmp_path, damage):
     with opened(device) as store:
         store.put(name_of(1), memoryview(payload_of(1, MIB)))
         with store.open(name_of(1).blob_id) as reader:
+            segment_files(device)[0].read_bytes()  # only a span of the page cache is remembered as verified
             assert reader.span(0, MIB).length == MIB
         time.sleep(0.02)  # file times advance with the kernel's tick
         damage(segment_files(device)[0])

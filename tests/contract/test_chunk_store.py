@@ -4,7 +4,6 @@ A store over the devices of a cluster differs from one of a single machine where
 lease, a chunk is opened with its length, and what stats count is what is stored on devices.
 """
 
-import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from operator import attrgetter
@@ -20,7 +19,7 @@ from app.core.limits import BLOCK_BYTES, CHUNK_BYTES_MAX
 from app.core.placement.cluster_map import ZSTD, Profile, erasure_coded_profile, replicated_profile
 from app.ports.storage import BlobName
 from app.services.placement.store import ClusterChunkStore
-from tests.support.storage.chunk_stores import device_at, name_of, opened, payload_of
+from tests.support.storage.chunk_stores import bytes_of, device_at, name_of, opened, payload_of
 from tests.support.storage.memory_chunk_store import MemoryStore
 from tests.support.storage.memory_cluster import placed, placed_name
 
@@ -116,15 +115,16 @@ def test_stored_blob_is_readable_in_full_and_in_spans(any_store: Any, length: in
 
 @pytest.mark.system
 @pytest.mark.parametrize("length", LENGTHS)
-def test_a_file_span_leads_to_the_same_bytes(any_store: Any, length: int) -> None:
+def test_a_span_leads_to_the_same_bytes(any_store: Any, length: int) -> None:
     data = put(any_store, 1, length)
     with reading(any_store, 1, length) as reader:
         for start, count in {(0, length), (length // 3, length // 2), (length - 1, 1)}:
             at, end = start, start + count
             while at < end and (span := reader.span(at, end - at)) is not None:
-                assert 0 < span.length <= end - at
-                assert os.pread(span.fd, span.length, span.offset) == data[at : at + span.length]
-                at += span.length
+                sent = bytes_of(span)
+                assert 0 < len(sent) <= end - at
+                assert sent == data[at : at + len(sent)]
+                at += len(sent)
             assert at in (start, end)
 
 

@@ -1,17 +1,18 @@
 """Erasure-coded chunks on this node's own devices: sent from their files, and never sent unverified."""
 
-import os
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 from gevent.event import Event
 
+from app.adapters.storage import large_reads
 from app.adapters.storage import store as segment_store
 from app.adapters.storage.device import SegmentDevice
 from app.core import limits
 from app.core.limits import MIB
 from app.core.placement.cluster_map import erasure_coded_profile, fragment_id
-from tests.support.storage.chunk_stores import device_at, flip, opened, segment_files
+from tests.support.storage.chunk_stores import bytes_of, device_at, flip, opened, segment_files
 from tests.support.storage.memory_cluster import placed
 from tests.support.waiting import until
 
@@ -21,6 +22,7 @@ SIZE = 2 * MIB + 1
 @pytest.fixture
 def disks(tmp_path, monkeypatch):
     monkeypatch.setattr(limits, "READ_HEDGE_S", 60.0)  # a busy machine is not a slow disk
+    monkeypatch.setattr(segment_store, "CACHED_READ_BYTES_MAX", SIZE)
     with ExitStack() as held, placed(erasure_coded_profile(9, "S", 2, 2), 4, is_local=lambda number: True) as cluster:
         cluster.now_s = 1000.0
         for number in cluster.devices:
@@ -30,11 +32,11 @@ def disks(tmp_path, monkeypatch):
 
 
 def send(disks, size=SIZE):
-    """The bytes of chunk 1 as a response would send them, and the number of file spans among them."""
+    """The bytes of chunk 1 as a response would send them, and the number of spans among them."""
     sent, spans = b"", 0
     with disks.store.open(disks.name(1).blob_id, size) as reader:
         while len(sent) < size and (span := reader.span(len(sent), size - len(sent))):
-            sent, spans = sent + os.pread(span.fd, span.length, span.offset), spans + 1
+            sent, spans = sent + bytes_of(span), spans + 1
         return sent + reader.read(len(sent), size - len(sent)), spans
 
 
@@ -45,7 +47,7 @@ def segment_of_second_fragment(disks, tmp_path):
 def test_data_fragments_are_verified_once_and_sent_from_their_files(disks, monkeypatch):
     data, verified, verify = disks.put(1, SIZE), [], segment_store._first_damaged
     monkeypatch.setattr(segment_store, "_first_damaged", lambda *args: verified.append(args) or verify(*args))
-    monkeypatch.setattr(segment_store, "is_evicted", lambda fd, offset: False)
+    monkeypatch.setattr(segment_store, "_is_evicted", lambda *_: False)
     assert send(disks) == send(disks) == (data, 2)
     assert len(verified) == 2
 
@@ -60,9 +62,21 @@ def test_damage_on_the_medium_after_a_verification_is_rebuilt(disks, tmp_path, m
     if cause == "time":
         disks.now_s += segment_store._CACHED_S + 1
     else:
-        monkeypatch.setattr(segment_store, "is_evicted", lambda fd, offset: True)
+        monkeypatch.setattr(segment_store, "_is_evicted", lambda *_: True)
     assert send(disks, size) == (data, 0)
     assert disks.suspects.reports == [(disks.name(1).blob_id, "corrupt")]
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_a_cold_fragment_is_read_once_also_if_the_other_is_rebuilt(disks, tmp_path, monkeypatch, is_damaged):
+    data, reads, read = disks.put(1, SIZE), [], large_reads.read_past_cache
+    monkeypatch.setattr(segment_store.SegmentReader, "_is_first_read", lambda *_: True)
+    monkeypatch.setattr(large_reads, "read_past_cache", lambda fd, *rest: reads.append(fd) or read(fd, *rest))
+    if is_damaged:
+        flip(segment_of_second_fragment(disks, tmp_path), 20_000)
+    assert send(disks) == (data, 0 if is_damaged else 2)
+    first = tmp_path.resolve() / str(disks.homes(1)[0])
+    assert sum(Path(f"/proc/self/fd/{fd}").resolve().is_relative_to(first) for fd in reads) == 1
 
 
 def test_a_fragment_on_a_hanging_disk_is_rebuilt_and_its_lease_released(disks, monkeypatch):

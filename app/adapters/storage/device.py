@@ -48,6 +48,7 @@ from app.ports.storage import (
     DiskPosition,
     GroupDigests,
     ScrubPage,
+    Span,
     in_portions,
 )
 from app.runtime import physical_disks
@@ -529,14 +530,13 @@ class IsolatedReader:
         """See ChunkReader."""
         return self._device.call_in_time(lambda: self._reader.read(offset, length))
 
-    def span(self, offset: int, length: int) -> FileSpan | None:
+    def span(self, offset: int, length: int) -> Span | None:
         """See ChunkReader."""
         return self._device.call_in_time(lambda: self._reader.span(offset, length))
 
-    def unverified_span(self, offset: int, length: int) -> FileSpan:
+    def unverified_span(self, offset: int, length: int) -> Span:
         """See LocalReader."""
-        device = self._device
-        return device.call_in_time(lambda: self._reader.unverified_span(offset, length, device.clock()))
+        return self._device.call_in_time(lambda: self._reader.unverified_span(offset, length))
 
     def checksums(self, offset: int, length: int) -> bytes:
         """See LocalReader."""

@@ -28,6 +28,7 @@ from app.core.limits import (
     SLICE_BYTES,
 )
 from app.core.model import BlobId
+from app.runtime.page_cache import find_cache_probe
 
 _ZEROS_BYTES = 32 * PAGE  # of one readahead; the kernel may shorten a larger one
 
@@ -36,12 +37,14 @@ class SegmentFile:
     """A segment opened for reading. `leases`: readers in this process by record offset. `users`: their sum.
 
     The descriptor has no readahead. A small read would otherwise queue megabytes of other records on the disk, and
-    submitting those blocks even a read with RWF_NOWAIT. Large reads use `with_readahead`.
+    submitting those blocks even a read with RWF_NOWAIT. Large reads use large_reads.py.
+
+    `is_cached`: None without `probes_cache`, and if the kernel does not report what it has cached of this file.
     """
 
-    __slots__ = ("fd", "head", "leases", "users")
+    __slots__ = ("fd", "head", "is_cached", "leases", "users")
 
-    def __init__(self, device: DeviceFiles, segment_id: int) -> None:
+    def __init__(self, device: DeviceFiles, segment_id: int, *, probes_cache: bool = False) -> None:
         """Raises FileNotFoundError, Corrupt, Unavailable."""
         self.fd = open_segment(device, segment_id)
         self.leases: dict[int, int] = {}
@@ -56,6 +59,7 @@ class SegmentFile:
             self.close()
             raise Corrupt(f"the first page of segment {segment_id:016x} is damaged")
         self.head = head
+        self.is_cached = find_cache_probe(self.fd) if probes_cache else None
 
     def close(self) -> None:
         """Close the descriptor, which ends every lease. Idempotent."""

@@ -13,7 +13,7 @@ Manual: docs/internals/storage.md.
 import os
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, nullcontext, suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from itertools import islice
 from math import inf
@@ -23,7 +23,7 @@ from typing import Any, TypeVar
 import gevent
 from gevent.event import Event
 
-from app.adapters.storage import disk_order, index_check, recovery, segment_format, segments, system_calls
+from app.adapters.storage import disk_order, index_check, large_reads, recovery, segment_format, system_calls
 from app.adapters.storage.cold_index import IndexLookups
 from app.adapters.storage.compaction import SegmentMaintenance
 from app.adapters.storage.deletion import DeleteOutcome, delete_blobs
@@ -44,6 +44,7 @@ from app.core.limits import (
     BLOCK_BYTES,
     BLOCK_TABLES_MAX,
     BULK_BYTES_MAX,
+    CACHED_READ_BYTES_MAX,
     CHUNK_BYTES_MAX,
     COMMIT_BATCH_MAX,
     DELETION_WAIT_SECONDS_MAX,
@@ -64,9 +65,11 @@ from app.ports.storage import (
     DiskPosition,
     GroupDigests,
     ScrubPage,
+    Span,
 )
 from app.runtime.batches import BatchLimits, BatchQueue
-from app.runtime.page_cache import fill_without_waiting, is_evicted, read_without_waiting
+from app.runtime.page_cache import fill_without_waiting, read_without_waiting
+from app.runtime.read_memory import READ_MEMORY
 from app.runtime.reused_memory import ReusedMemory, new_buffer
 from app.runtime.tasks import ThreadPool
 from app.runtime.telemetry.tolerated import warn
@@ -76,9 +79,8 @@ T = TypeVar("T")
 _INLINE_BYTES_MAX = 2 * BLOCK_BYTES  # what an unaligned read of one block touches
 _SWEEP_S = 10.0  # between two searches for descriptors of deleted segments
 _VERIFIED_AT_ONCE = 4 * BLOCK_BYTES  # fits into a core's cache
-_EXACT_BYTES_MAX = _VERIFIED_AT_ONCE  # read in one call, without readahead
 _LEASE_RETRY_S = 0.002
-_CACHED_S = 10.0  # a block that was verified or sent is assumed to stay in the page cache for this long
+_CACHED_S = 10.0  # a verification of a header, or of blocks that stay in the page cache, is valid for this long
 
 
 class SegmentStore:
@@ -354,11 +356,10 @@ class _KnownBlocks:
     """A record's block table, and what is known about its blocks in the page cache.
 
     `good`: a bit for each block that was verified since `verified_s`, while the segment had the change time
-    `changed_ns`. `cached`: a bit for each block that was read and sent unverified, last at `sent_s`. `head_s`: when the
-    record's header was last read and found intact.
+    `changed_ns`. `head_s`: when the record's header was last read and found intact.
     """
 
-    __slots__ = ("cached", "changed_ns", "good", "head_s", "record", "sent_s", "table", "verified_s")
+    __slots__ = ("changed_ns", "good", "head_s", "record", "table", "verified_s")
 
     def __init__(self, table: bytes, blob_id: BlobId, length: int) -> None:
         self.table = table
@@ -367,27 +368,18 @@ class _KnownBlocks:
         self.good = 0
         self.changed_ns = 0
         self.verified_s = 0.0
-        self.cached = 0
-        self.sent_s = 0.0
 
-    def unverified(self, fd: int, payload_at: int, offset: int, length: int, now_s: float) -> int:
+    def unverified(self, file: SegmentFile, payload_at: int, offset: int, length: int, now_s: float) -> int:
         """The blocks of a range that must be verified before the range is sent from the file. Raises Unavailable.
 
         A verification covers only the copy in the page cache. It expires when that copy may have been evicted, and when
         the segment changes: ZapFS never changes a live record, but another program may overwrite the file.
         """
-        changed_ns, requested = _change_time_ns(fd), _block_bits(offset, length)
+        changed_ns, requested = _change_time_ns(file.fd), _block_bits(offset, length)
         is_valid = changed_ns == self.changed_ns and now_s - self.verified_s <= _CACHED_S
-        if not is_valid or (requested & self.good and is_evicted(fd, payload_at + offset)):
+        if not is_valid or (requested & self.good and _is_evicted(file, payload_at + offset, length)):
             self.good, self.changed_ns, self.verified_s = 0, changed_ns, now_s
         return requested & ~self.good
-
-    def still_cached(self, now_s: float) -> int:
-        """The blocks that a send now finds in the page cache, as far as can be determined."""
-        if now_s - self.sent_s > _CACHED_S:
-            self.cached = 0
-        self.sent_s = now_s
-        return self.cached
 
 
 class BlobReaders:
@@ -428,6 +420,8 @@ class BlobReaders:
             return None
         file, place, blocks = found
         start, stop = covering_blocks(wanted.offset, wanted.length, wanted.size)
+        if stop - start > CACHED_READ_BYTES_MAX and _is_evicted(file, place.offset + PAGE + start, stop - start):
+            return None  # an attempt would start to read a part of it into the page cache
         data = (new_buffer if wanted.length <= SMALL_RANGE_BYTES_MAX else self.take_memory)(stop - start)
         is_intact = _read_if_cached(file.fd, place.offset + PAGE, start, blocks.table, data)
         return data[wanted.offset - start :][: wanted.length] if is_intact else None
@@ -439,7 +433,7 @@ class BlobReaders:
             return None
         file, place, blocks = found
         at = place.offset + PAGE
-        unverified = blocks.unverified(file.fd, at, wanted.offset, wanted.length, self.clock())
+        unverified = blocks.unverified(file, at, wanted.offset, wanted.length, self.clock())
         if unverified or not self._take_lease(file, place.offset):
             return None
         with ExitStack() as held:
@@ -506,7 +500,7 @@ class BlobReaders:
             self._files.move_to_end(segment_id)
             return file
         try:
-            opened = self.offload.call(SegmentFile, self._device, segment_id)
+            opened = self.offload.call(partial(SegmentFile, self._device, segment_id, probes_cache=True))
         except FileNotFoundError:
             return None
         if self._closing:
@@ -593,13 +587,14 @@ class BlobReaders:
 class SegmentReader:
     """app.ports.storage.ChunkReader on a record. IsolatedReader makes a LocalReader of it."""
 
-    __slots__ = ("_blocks", "_file", "_place", "_readers", "length")
+    __slots__ = ("_blocks", "_file", "_on_close", "_place", "_readers", "length")
 
     def __init__(self, readers: BlobReaders, file: SegmentFile, place: RecordLocation, blocks: _KnownBlocks) -> None:
         self._readers = readers
         self._file: SegmentFile | None = file
         self._place = place
         self._blocks = blocks
+        self._on_close: list[Callable[[], None]] = []
         self.length = place.length
 
     def read(self, offset: int, length: int) -> memoryview:
@@ -612,41 +607,73 @@ class SegmentReader:
         if stop - start <= _INLINE_BYTES_MAX:
             data = memoryview(self._readers.fetch(file.fd, at + start, stop - start))
             bad = segment_format.damaged_block(table, start // BLOCK_BYTES, data)
+        elif self._is_first_read(file, start, stop):
+            data, bad = self._read_past_cache(file, start, stop, table), None
         else:
             data = self._readers.take_memory(stop - start)
-            is_intact = length <= FAST_INLINE_BYTES_MAX and _read_if_cached(file.fd, at, start, table, data)
-            bad = None if is_intact else self._first_damaged(file.fd, start, stop, data)
+            is_inline = length <= FAST_INLINE_BYTES_MAX and not _is_evicted(file, at + start, stop - start)
+            is_intact = is_inline and _read_if_cached(file.fd, at, start, table, data)
+            bad = None if is_intact else self._first_damaged(file, start, stop, data)
         if bad is not None:
             raise self._corrupt(bad)
         return data[offset - start : offset - start + length]
 
-    def span(self, offset: int, length: int) -> FileSpan:
+    def span(self, offset: int, length: int) -> Span:
         """See ChunkReader. Blocks that were verified a moment ago are not read again."""
         file, blocks, at = self._check_range(offset, length), self._blocks, self._place.offset + PAGE
-        if length and (unverified := blocks.unverified(file.fd, at, offset, length, self._readers.clock())):
+        if length and (unverified := blocks.unverified(file, at, offset, length, self._readers.clock())):
+            if (data := self._span_in_memory(file, offset, length, blocks.table)) is not None:
+                return data
             begun_s = blocks.verified_s
-            self._verify(file.fd, (unverified & -unverified).bit_length() - 1, unverified.bit_length())
+            self._verify(file, (unverified & -unverified).bit_length() - 1, unverified.bit_length())
             if blocks.verified_s == begun_s:  # another reader may have seen a change meanwhile
                 blocks.good |= unverified
         return FileSpan(file.fd, at + offset, length)
 
-    def unverified_span(self, offset: int, length: int, now_s: float) -> FileSpan:
-        """See LocalReader. `now_s`: seconds of a monotonic clock."""
+    def unverified_span(self, offset: int, length: int) -> Span:
+        """See LocalReader."""
         file = self._check_range(offset, length)
         if length <= _INLINE_BYTES_MAX:  # to verify them takes less than another thread
             return self.span(offset, length)
         at = self._place.offset + PAGE + offset
-        requested = _block_bits(offset, length)
-        if requested & ~self._blocks.still_cached(now_s):
-            try:
-                is_whole = self._readers.offload.call(_read_into_page_cache, file.fd, at, length)
-            except OSError as error:
-                raise system_calls.store_error(error, "reading a segment") from error
-            if not is_whole:
-                place = self._place
-                raise Corrupt(f"segment {place.segment_id:016x} ends within the record at {place.offset}")
-            self._blocks.cached |= requested
+        if file.is_cached is None or not file.is_cached(file.fd, at, length):
+            if (data := self._span_in_memory(file, offset, length, None)) is not None:
+                return data
+            is_repeated = _is_marked(file, at, length)
+            if not self._in_thread(partial(large_reads.read_into_cache, file.fd, at, length, is_repeated=is_repeated)):
+                raise self._truncated()
         return FileSpan(file.fd, at, length)
+
+    def _is_first_read(self, file: SegmentFile, start: int, stop: int) -> bool:
+        """Whether a range of the payload is large, and known not to have been read recently."""
+        if file.is_cached is None or stop - start <= CACHED_READ_BYTES_MAX:
+            return False
+        return not _is_marked(file, self._place.offset + PAGE + start, stop - start)
+
+    def _span_in_memory(self, file: SegmentFile, offset: int, length: int, table: bytes | None) -> memoryview | None:
+        """The bytes of a first read, which count against the budget until `close`. None without memory."""
+        start, stop = covering_blocks(offset, length, self.length)
+        budget = READ_MEMORY.budget
+        if not self._is_first_read(file, start, stop) or not budget.try_take(stop - start):
+            return None
+        self._on_close.append(partial(budget.give, stop - start))
+        return self._read_past_cache(file, start, stop, table)[offset - start :][:length]
+
+    def _read_past_cache(self, file: SegmentFile, start: int, stop: int, table: bytes | None) -> memoryview:
+        """Whole blocks of the payload, verified if there is a `table`. Raises Corrupt, Unavailable."""
+        fd = file.fd
+        length = stop - start
+        room = READ_MEMORY.buffers.lend(length + -length % PAGE)
+
+        def read() -> memoryview:
+            if large_reads.read_past_cache(fd, self._place.offset + PAGE + start, length, room) < length:
+                raise self._truncated()
+            data = room[:length]
+            if table and (bad := segment_format.damaged_block(table, start // BLOCK_BYTES, data)) is not None:
+                raise self._corrupt(bad)
+            return data
+
+        return self._in_thread(read)
 
     def checksums(self, offset: int, length: int) -> bytes:
         """See LocalReader."""
@@ -657,10 +684,12 @@ class SegmentReader:
         """Drop the record from the page cache, so that the next read comes from the device."""
         file = self._check_range(0, 0)
         os.posix_fadvise(file.fd, self._place.offset, PAGE + self.length, os.POSIX_FADV_DONTNEED)
-        self._blocks.good = self._blocks.cached = 0
+        self._blocks.good = 0
 
     def close(self) -> None:
-        """End the lease. Idempotent."""
+        """End the lease, and return the memory of spans to the budget. Idempotent."""
+        while self._on_close:
+            self._on_close.pop()()
         file, self._file = self._file, None
         if file is not None:
             self._readers.release(file, self._place.offset)
@@ -671,22 +700,37 @@ class SegmentReader:
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
         self.close()
 
-    def _verify(self, fd: int, first: int, end: int) -> None:
+    def _verify(self, file: SegmentFile, first: int, end: int) -> None:
         """Verify blocks [first, end). Raises Corrupt, Unavailable."""
         start, stop = first * BLOCK_BYTES, min(end * BLOCK_BYTES, self.length)
         at = self._place.offset + PAGE
         if stop - start <= _INLINE_BYTES_MAX:
-            data = self._readers.fetch(fd, at + start, stop - start)
+            data = self._readers.fetch(file.fd, at + start, stop - start)
             bad = segment_format.damaged_block(self._blocks.table, first, memoryview(data))
         else:
-            bad = self._first_damaged(fd, start, stop, self._readers.take_memory(_VERIFIED_AT_ONCE))
+            bad = self._first_damaged(file, start, stop, self._readers.take_memory(_VERIFIED_AT_ONCE))
         if bad is not None:
             raise self._corrupt(bad)
 
-    def _first_damaged(self, fd: int, start: int, stop: int, room: memoryview) -> int | None:
+    def _first_damaged(self, file: SegmentFile, start: int, stop: int, room: memoryview) -> int | None:
+        fd = file.fd
         at = self._place.offset + PAGE
+        length = stop - start
+        is_cached = file.is_cached is not None and file.is_cached(fd, at + start, length)
+        is_repeated = not is_cached and _is_marked(file, at + start, length)
+
+        def read() -> int | None:
+            if is_repeated:
+                large_reads.read_into_cache(fd, at + start, length, is_repeated=True)
+            elif not is_cached:
+                large_reads.prefetch(fd, at + start, length)
+            return _first_damaged(fd, at, range(start, stop), self._blocks.table, room)
+
+        return self._in_thread(read)
+
+    def _in_thread(self, read: Callable[[], T]) -> T:
         try:
-            return self._readers.offload.call(_first_damaged, fd, at, range(start, stop), self._blocks.table, room)
+            return self._readers.offload.call(read)
         except OSError as error:
             raise system_calls.store_error(error, "reading a segment") from error
 
@@ -700,6 +744,22 @@ class SegmentReader:
     def _corrupt(self, block: int) -> Corrupt:
         place = self._place
         return Corrupt(f"block {block} of the record at {place.offset} in segment {place.segment_id:016x} is damaged")
+
+    def _truncated(self) -> Corrupt:
+        place = self._place
+        return Corrupt(f"segment {place.segment_id:016x} ends within the record at {place.offset}")
+
+
+def _is_evicted(file: SegmentFile, offset: int, length: int) -> bool:
+    """Whether the kernel reports that a part of a range is not in the page cache."""
+    return file.is_cached is not None and not file.is_cached(file.fd, offset, length)
+
+
+def _is_marked(file: SegmentFile, offset: int, length: int) -> bool:
+    """Whether a range is large, and known to have been read recently."""
+    if file.is_cached is None or length <= CACHED_READ_BYTES_MAX:
+        return False
+    return large_reads.is_marked(file.is_cached, file.fd, offset, length)
 
 
 def _head_bytes(place: RecordLocation) -> int:
@@ -736,32 +796,14 @@ def _first_damaged(fd: int, at: int, wanted: range, table: bytes, room: memoryvi
 
     The bytes are left in `room` if it is large enough. Otherwise it has _VERIFIED_AT_ONCE bytes. Raises OSError.
     """
-    with segments.with_readahead(fd) if len(wanted) > _EXACT_BYTES_MAX else nullcontext(fd) as source:
-        for start in wanted[::_VERIFIED_AT_ONCE]:
-            data = room[(start - wanted.start) % len(room) :][: min(_VERIFIED_AT_ONCE, wanted.stop - start)]
-            count = os.preadv(source, [data], at + start)
-            if count < len(data):
-                return (start + count) // BLOCK_BYTES
-            if (bad := segment_format.damaged_block(table, start // BLOCK_BYTES, data)) is not None:
-                return bad
+    for start in wanted[::_VERIFIED_AT_ONCE]:
+        data = room[(start - wanted.start) % len(room) :][: min(_VERIFIED_AT_ONCE, wanted.stop - start)]
+        count = os.preadv(fd, [data], at + start)
+        if count < len(data):
+            return (start + count) // BLOCK_BYTES
+        if (bad := segment_format.damaged_block(table, start // BLOCK_BYTES, data)) is not None:
+            return bad
     return None
-
-
-def _read_into_page_cache(fd: int, offset: int, length: int) -> bool:
-    """Read a range of a file without copying it; False when the file is shorter. Raises OSError. Runs in a native
-    thread."""
-    nowhere = os.open(os.devnull, os.O_WRONLY)
-    try:
-        end = offset + length
-        with segments.with_readahead(fd) as source:
-            while offset < end:
-                count = os.sendfile(nowhere, source, offset, end - offset)
-                if not count:
-                    return False
-                offset += count
-    finally:
-        os.close(nowhere)
-    return True
 
 
 def _call_all(tasks: list[Callable[[], Any]]) -> list[Any]:

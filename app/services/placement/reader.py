@@ -22,7 +22,7 @@ from app.core.errors import Corrupt, Missing, StoreError, Unavailable
 from app.core.model import BlobId, FileSpan
 from app.core.placement.cluster_map import ZSTD, Placement, Profile, fragment_id
 from app.core.placement.group_assignment import handoffs
-from app.ports.storage import BlobRange, ChunkReader, ErasureCodec
+from app.ports.storage import BlobRange, ChunkReader, ErasureCodec, Span
 from app.runtime.buffers import MemoryBudget
 from app.runtime.greenlets import run_beside
 from app.runtime.reused_memory import ReusedMemory
@@ -81,6 +81,7 @@ class FragmentSources:
         self._absent = 0  # those of them that responded that they have nothing of it
         self._idle: dict[FragmentPlace, ChunkReader] = {}
         self._leases: list[ChunkReader] = []  # of the spans that were returned
+        self._in_memory: dict[FragmentPlace, tuple[int, memoryview]] = {}  # those that are in no cache, with offsets
         self._closed = False
 
     def first_successful(
@@ -127,6 +128,8 @@ class FragmentSources:
 
         `until`: what follows will be read from there too, up to this offset. Only for devices of other nodes.
         """
+        if (known := self._from_span(place, offset, offset + length)) is not None:
+            return known
         begun_s = self.deps.now_s()
         reader = self.take_reader(place)
         try:
@@ -146,10 +149,19 @@ class FragmentSources:
 
     def read_cached(self, place: FragmentPlace, start: int, end: int) -> memoryview | None:
         """Bytes [start, end) of a fragment; see DeviceStore.read_cached."""
+        if (known := self._from_span(place, start, end)) is not None:
+            return known
         try:
             return self.deps.device(place[1]).read_cached(self._range_of(place, start, end))
         except Unavailable:
             return None
+
+    def _from_span(self, place: FragmentPlace, start: int, end: int) -> memoryview | None:
+        """Spares a second read from the disk when a span is not sent, because another fragment is damaged or late."""
+        if place not in self._in_memory:
+            return None
+        first, data = self._in_memory[place]
+        return data[start - first : end - first] if first <= start and end <= first + len(data) else None
 
     def span_cached(self, place: FragmentPlace, start: int, end: int) -> FileSpan | None:
         """Bytes [start, end) of a fragment, valid until `close`; see DeviceStore.span_cached."""
@@ -165,7 +177,7 @@ class FragmentSources:
     def _range_of(self, place: FragmentPlace, start: int, end: int) -> BlobRange:
         return BlobRange(fragment_id(self.blob_id, place[0]), start, end - start, self.stored_length)
 
-    def span(self, place: FragmentPlace, start: int, end: int) -> FileSpan | None:
+    def span(self, place: FragmentPlace, start: int, end: int) -> Span | None:
         """Bytes [start, end) of a local fragment, verified and valid until `close`. None after a failure, which is
         reported as in `read`."""
         begun_s = self.deps.now_s()
@@ -184,6 +196,8 @@ class FragmentSources:
             else:
                 self._leases.append(reader)
         self._times.record(place[1], self.deps.now_s() - begun_s, end - start)
+        if isinstance(found, memoryview) and not self._closed:
+            self._in_memory[place] = (start, found)
         return found
 
     def take_reader(self, place: FragmentPlace) -> ChunkReader:
@@ -254,6 +268,7 @@ class FragmentSources:
     def close(self) -> None:
         """Close every device's reader; those still in use are closed when they are returned."""
         self._closed = True
+        self._in_memory.clear()
         readers, self._idle, self._leases = [*self._idle.values(), *self._leases], {}, []
         for reader in readers:
             reader.close()
@@ -312,7 +327,7 @@ class ClusterChunkReader:
         """A range of the chunk as it is stored."""
         return self._ahead.read(offset, length, self.length)
 
-    def span(self, offset: int, length: int) -> FileSpan | None:
+    def span(self, offset: int, length: int) -> Span | None:
         """None: no local file has the bytes. The range is remembered, and readahead fetches it."""
         self._check(offset, length)
         self._ahead.expect(offset, offset + length)
@@ -401,7 +416,7 @@ class CopyReader(ClusterChunkReader):
         self._best: FragmentPlace | None = None
         self._expected = (0, 0)  # to be read in order, from another node
 
-    def span(self, offset: int, length: int) -> FileSpan | None:
+    def span(self, offset: int, length: int) -> Span | None:
         """The range in the file of this node's own copy; else as ClusterChunkReader."""
         self._check(offset, length)
         deps = self._sources.deps
@@ -457,11 +472,11 @@ class ErasureCodedReader(ClusterChunkReader):
         """Set up the reader. `memory` provides buffers for ranges that span several fragments."""
         super().__init__(sources, length, budget, limits.CHUNK_BYTES_MAX, _CODED_CALLS_MAX)
         self._asked: dict[FragmentRange, int] = {}  # the device that each range is being read from
-        self._spans: dict[tuple[int, int], FileSpan] = {}  # verified, by the (offset, length) that asks for each
+        self._spans: dict[tuple[int, int], Span] = {}  # verified, by the (offset, length) that asks for each
         self._memory = memory
         memory.begin()
 
-    def span(self, offset: int, length: int) -> FileSpan | None:
+    def span(self, offset: int, length: int) -> Span | None:
         """The part of a large range that is in its first fragment, if all of the range is on this node's devices.
 
         The first call verifies the whole range. The calls for the rest of the range do not access a device.
@@ -471,7 +486,7 @@ class ErasureCodedReader(ClusterChunkReader):
             self._spans = self._local_spans(offset, offset + length)
         return self._spans.pop((offset, length), None) or super().span(offset, length)
 
-    def _local_spans(self, start: int, end: int) -> dict[tuple[int, int], FileSpan]:
+    def _local_spans(self, start: int, end: int) -> dict[tuple[int, int], Span]:
         """Empty unless every fragment is verified in time. `read` then rebuilds what is damaged or late."""
         sources, size = self._sources, self._sources.stored_length
         parts = _fragment_ranges(start, end, size)
@@ -486,7 +501,7 @@ class ErasureCodedReader(ClusterChunkReader):
         found = {index * size + first: span for (index, first, _), span in spans.items() if span is not None}
         return {(offset, end - offset): span for offset, span in found.items()} if len(found) == len(parts) else {}
 
-    def _verify_at_home(self, part: "FragmentRange") -> FileSpan | None:
+    def _verify_at_home(self, part: "FragmentRange") -> Span | None:
         place = self._home_place(part)
         self._asked[part] = place[1]
         try:

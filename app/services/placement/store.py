@@ -25,6 +25,7 @@ from app.core.placement.zones import zone_of
 from app.ports.storage import BlobFootprint, BlobName, ChunkStoreStats
 from app.runtime.buffers import MemoryBudget
 from app.runtime.greenlets import run_beside
+from app.runtime.read_memory import READ_MEMORY
 from app.runtime.reused_memory import ReusedMemory
 from app.services.placement.deletions import delete_from_devices
 from app.services.placement.footprints import footprints_on_devices, has_all_fragments
@@ -54,7 +55,7 @@ class ClusterChunkStore:
     def __init__(self, deps: PlacementDeps) -> None:
         self.deps = deps
         self._writer = FragmentWriter(deps)
-        self._ahead = MemoryBudget(limits.READ_AHEAD_BYTES_MAX, wait_seconds_max=0)
+        self._ahead = READ_MEMORY.budget
         self._joined = ReusedMemory(limits.RECEIVE_IDLE_BYTES_MAX)
         self._history = ReadHistory(deps)
         self._free_space = FreeSpace(deps)

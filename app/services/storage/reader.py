@@ -39,7 +39,6 @@ from app.core.model import (
     ChunkEntry,
     ChunkId,
     ContentPage,
-    FileSpan,
     Part,
     RefId,
     Task,
@@ -50,7 +49,7 @@ from app.core.read_holds import CONTENT_HOLDS
 from app.core.s3.versions import version_ref_of
 from app.ports.metadata import MetadataStore, VersionCheck
 from app.ports.remotes import Remotes
-from app.ports.storage import ChunkReader, ChunkStore, read_pieces
+from app.ports.storage import ChunkReader, ChunkStore, Span, read_pieces, span_length
 from app.runtime.greenlets import run_beside
 from app.runtime.reused_memory import Allocate, ReusedMemory
 from app.runtime.telemetry.tolerated import warn_on_error
@@ -485,7 +484,7 @@ class ObjectReader:
                 with opened.held:
                     upcoming = next(ranges, None)
                     for piece in opened.pieces(self._plaintext_memory.lend):
-                        is_ending = opened.left <= SLICE_BYTES or isinstance(piece, FileSpan)
+                        is_ending = opened.left <= SLICE_BYTES or opened.is_span
                         if next_opened is None and is_ending and isinstance(upcoming, ChunkRange):
                             next_opened = run_beside(self._open, upcoming, spans)
                         yield piece
@@ -553,24 +552,26 @@ def _require_readable(attributes: Attributes) -> None:
 
 
 class _OpenedRange:
-    """An open chunk and the range to read from it: as verified file spans if the store supports it, otherwise in
-    pieces. `left`: bytes that follow the last piece."""
+    """An open chunk and the range to read from it: as verified spans if the store supports it, otherwise in
+    pieces. `left`: bytes that follow the last piece. `is_span`: that piece is a span, so the rest is verified too."""
 
-    __slots__ = ("_first", "_range", "_reader", "_rest", "_step", "held", "left")
+    __slots__ = ("_first", "_range", "_reader", "_rest", "_step", "held", "is_span", "left")
 
     def __init__(self, reader: ChunkReader, chunk_range: ChunkRange, held: ExitStack) -> None:
         self._reader = reader
         self._range = chunk_range
         self._step = limits.SLICE_BYTES if chunk_range.decryptor is None else SEALED_PIECE_BYTES
-        self._first: BodyPiece | None = None
+        self._first: Span | None = None
         self._rest: deque[memoryview] = deque()
         self.held = held
+        self.is_span = False
         self.left = chunk_range.length
 
     def prepare(self, spans: bool) -> None:
         chunk_range = self._range
         if spans and chunk_range.length > limits.BLOCK_BYTES:
             self._first = self._reader.span(chunk_range.start, chunk_range.length)
+        self.is_span = self._first is not None
         if self._first is None:
             self._first = self._read(chunk_range.start)
 
@@ -593,12 +594,13 @@ class _OpenedRange:
             return
         piece, self._first = self._first, None
         while True:
-            self.left -= piece.length if isinstance(piece, FileSpan) else len(piece)
+            self.left -= span_length(piece)
             yield piece
             if not self.left:
                 return
             offset = self._range.start + self._range.length - self.left
-            span = self._reader.span(offset, self.left) if isinstance(piece, FileSpan) else None
+            span = self._reader.span(offset, self.left) if self.is_span else None
+            self.is_span = span is not None
             piece = span or self._read(offset)
 
 
@@ -670,7 +672,7 @@ class _FailoverReader:
         except StoreError as error:
             return read_pieces(self._switch_to_replacement(error), offset, length)
 
-    def span(self, offset: int, length: int) -> FileSpan | None:
+    def span(self, offset: int, length: int) -> Span | None:
         try:
             return self._reader.span(offset, length)
         except StoreError as error:

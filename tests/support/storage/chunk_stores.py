@@ -12,7 +12,7 @@ from app.adapters.storage.recovery import recover
 from app.adapters.storage.store import SegmentStore
 from app.core.errors import Missing
 from app.core.limits import MIB
-from app.ports.storage import BlobName
+from app.ports.storage import BlobName, Span
 from app.runtime.tasks import ThreadPool
 
 
@@ -62,6 +62,11 @@ def read_all(store: SegmentStore, blob_id: bytes) -> bytes:
     """A blob's bytes."""
     with store.open(blob_id) as reader:
         return bytes(reader.read(0, reader.length))
+
+
+def bytes_of(span: Span) -> bytes:
+    """What a response would send."""
+    return bytes(span) if isinstance(span, memoryview) else os.pread(span.fd, span.length, span.offset)
 
 
 def segment_files(device: DeviceFiles) -> list[Path]:

@@ -1,4 +1,4 @@
-"""What a file host sends without reading it ahead: the blocks that it sent a moment ago."""
+"""Reads of records whose header or file has changed, and of small records."""
 
 import os
 from dataclasses import replace
@@ -14,43 +14,6 @@ from tests.support.storage.chunk_stores import device_at, flip, name_of, opened,
 SIZE = 16 * BLOCK_BYTES
 
 
-@pytest.fixture
-def read_ahead(monkeypatch):
-    """Ranges read into the page cache."""
-    made, real = [], module._read_into_page_cache
-
-    def spy(fd, offset, length):
-        made.append(length // BLOCK_BYTES)
-        return real(fd, offset, length)
-
-    monkeypatch.setattr(module, "_read_into_page_cache", spy)
-    return made
-
-
-def test_blocks_are_read_ahead_unless_they_were_sent_lately(tmp_path, read_ahead):
-    with opened(device_at(tmp_path)) as store:
-        store.put(name_of(1), memoryview(payload_of(1, SIZE)))
-        now_s = 1000.0
-        with store.open(name_of(1).blob_id) as reader:
-            first = reader.unverified_span(0, 8 * BLOCK_BYTES, now_s)
-            assert reader.unverified_span(0, 8 * BLOCK_BYTES, now_s) == first
-            assert read_ahead == [8]
-            reader.unverified_span(4 * BLOCK_BYTES, 12 * BLOCK_BYTES, now_s)  # a half of it is new
-            assert read_ahead == [8, 12]
-        for _ in range(3):  # each send counts again
-            now_s += module._CACHED_S
-            with store.open(name_of(1).blob_id) as reader:
-                reader.unverified_span(0, SIZE, now_s)
-        assert read_ahead == [8, 12]
-        now_s += module._CACHED_S + 1
-        with store.open(name_of(1).blob_id) as reader:
-            reader.unverified_span(0, SIZE, now_s)
-            assert read_ahead == [8, 12, 16]
-            reader.drop_page_cache()
-            reader.unverified_span(0, SIZE, now_s)
-            assert read_ahead == [8, 12, 16, 16]
-
-
 def test_truncated_file_is_not_treated_as_fully_read(tmp_path):
     device = device_at(tmp_path)
     with opened(device) as store:
@@ -59,7 +22,7 @@ def test_truncated_file_is_not_treated_as_fully_read(tmp_path):
             file.truncate(8 * BLOCK_BYTES)
             for _ in range(2):
                 with pytest.raises(Corrupt, match="ends within the record"):
-                    reader.unverified_span(0, SIZE, 1000.0)
+                    reader.unverified_span(0, SIZE)
 
 
 def test_a_small_record_is_read_from_the_disk_in_one_request_without_readahead(tmp_path, monkeypatch):

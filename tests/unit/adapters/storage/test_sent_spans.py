@@ -45,6 +45,7 @@ def test_a_cached_record_that_no_socket_refers_to_is_freed_entirely(tmp_path: Pa
     device = device_at(tmp_path)
     with opened(device) as store:
         store.put_many([(name_of(number), memoryview(payload_of(number, SIZE))) for number in range(3)])
+        segment_files(device)[0].read_bytes()
         with store.open(name_of(1).blob_id) as reader:
             span = reader.span(0, SIZE)
         assert store.delete(name_of(1).blob_id)

@@ -8,6 +8,8 @@ import pytest
 from app.core import limits
 from app.core.errors import Corrupt, Missing, Unavailable
 from app.core.placement.cluster_map import OUT, Profile, fragment_id
+from app.runtime.buffers import MemoryBudget
+from app.runtime.read_memory import READ_MEMORY
 from tests.support.storage.chunk_stores import payload_of
 from tests.support.storage.memory_cluster import MemoryCluster, placed, placement_of
 from tests.support.storage.placement_fixtures import (
@@ -166,7 +168,7 @@ def test_reading_on_gives_the_same_bytes_with_and_without_memory_for_reading_ahe
 ) -> None:
     length = 5 * 100_000 + 7
     for room_ahead in (0, 150_000, limits.MIB):
-        monkeypatch.setattr(limits, "READ_AHEAD_BYTES_MAX", room_ahead)
+        monkeypatch.setattr(READ_MEMORY, "budget", MemoryBudget(room_ahead, 0))
         with placed(profile, profile.width) as env:
             data = env.put(1, length)
             for reported in (True, False):

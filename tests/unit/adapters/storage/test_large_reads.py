@@ -1,0 +1,188 @@
+"""Large reads: the first bypasses the page cache, the second fills it, and a file span is always in it."""
+
+import errno
+import fcntl
+import os
+from contextlib import ExitStack
+from mmap import PAGESIZE
+
+import pytest
+
+from app.adapters.storage import large_reads
+from app.adapters.storage.segment_format import PAGE
+from app.core.errors import Corrupt, Unavailable
+from app.core.limits import MIB
+from app.core.model import FileSpan
+from app.ports.storage import BlobRange
+from app.runtime import page_cache
+from app.runtime.buffers import MemoryBudget
+from app.runtime.read_memory import READ_MEMORY
+from tests.support.storage.chunk_stores import bytes_of, device_at, flip, name_of, opened, payload_of, segment_files
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.real_disk
+
+SIZE = 2 * MIB - 1000
+DATA = payload_of(1, SIZE)
+BLOB = name_of(1).blob_id
+PAYLOAD_AT = 2 * PAGE
+METHODS = ["span", "unverified_span", "read"]
+
+
+class Disk:
+    """A device with a record that is not cached, and another one after it."""
+
+    def __init__(self, root, held):
+        self._held = held
+        self._device = device_at(root)
+        self.store = held.enter_context(opened(self._device))
+        self.store.put_many([(name_of(number), memoryview(DATA)) for number in (1, 2)])
+        (self.path,) = segment_files(self._device)
+        self.fd = held.enter_context(self.path.open("rb")).fileno()
+        self.evict()
+
+    def forget(self):
+        """Continue with a store that knows as little as another worker."""
+        self.store.close()
+        self.store = self._held.enter_context(opened(self._device, recovering=False))
+
+    def evict(self, offset=0, length=0):
+        os.fdatasync(self.fd)
+
+        def is_evicted():
+            os.posix_fadvise(self.fd, offset, length, os.POSIX_FADV_DONTNEED)
+            return not self.cached_pages(offset, length or 4 * MIB)
+
+        until(is_evicted)
+
+    def cached_pages(self, offset=PAYLOAD_AT, length=4 * MIB):
+        return sum(page_cache._is_resident(self.fd, at, 1) for at in range(offset, offset + length, PAGESIZE))
+
+    def fetch(self, method):
+        """Whether the record was a file span."""
+        with self.store.open(BLOB) as reader:
+            found = getattr(reader, method)(0, SIZE)
+            assert not isinstance(found, FileSpan) or page_cache._is_resident(*found)
+            assert bytes_of(found) == DATA
+            return isinstance(found, FileSpan)
+
+
+@pytest.fixture
+def disk(tmp_path):
+    with ExitStack() as held:
+        yield Disk(tmp_path, held)
+
+
+def on_direct_reads(monkeypatch, act):
+    """`act` gets the length of each read with O_DIRECT."""
+    preadv = os.preadv
+
+    def spy(fd, buffers, *rest):
+        if fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_DIRECT:
+            act(len(buffers[0]))
+        return preadv(fd, buffers, *rest)
+
+    monkeypatch.setattr(os, "preadv", spy)
+
+
+def failing(number):
+    def fail(_):
+        raise OSError(number, os.strerror(number))
+
+    return fail
+
+
+@pytest.mark.parametrize("method", METHODS)
+def test_the_first_read_is_one_request_and_the_second_fills_the_cache_in_any_worker(disk, monkeypatch, method):
+    requests = []
+    on_direct_reads(monkeypatch, requests.append)
+    disk.store.open(BLOB).close()
+    assert disk.store.read_cached(BlobRange(BLOB, 0, SIZE, SIZE)) is None
+    assert not disk.fetch(method)
+    assert requests == [2 * MIB]
+    until(lambda: disk.cached_pages() == 1)
+    disk.forget()
+    assert disk.fetch(method) == (method != "read")
+    assert page_cache._is_resident(disk.fd, PAYLOAD_AT, SIZE)
+    assert requests == [2 * MIB]
+
+
+@pytest.mark.parametrize("method", ["span", "unverified_span"])
+def test_a_range_that_was_partly_evicted_a_moment_ago_is_read_before_it_is_sent(disk, monkeypatch, method):
+    monkeypatch.setattr(READ_MEMORY, "budget", MemoryBudget(0, 0))
+    assert disk.fetch(method)
+    disk.evict(MIB // 2, MIB // 2)
+    assert disk.store.span_cached(BlobRange(BLOB, 0, SIZE, SIZE)) is None
+    assert disk.fetch(method)
+
+
+@pytest.mark.parametrize("method", ["span", "unverified_span"])
+def test_beyond_the_budget_exactly_the_range_is_read_into_the_cache(disk, monkeypatch, method):
+    budget = MemoryBudget(SIZE, 0)
+    monkeypatch.setattr(READ_MEMORY, "budget", budget)
+    with disk.store.open(name_of(2).blob_id) as slow_client:
+        assert isinstance(slow_client.span(0, SIZE), memoryview)
+        disk.evict(PAYLOAD_AT + 2 * MIB, 2 * MIB)
+        assert disk.fetch(method)
+        assert disk.cached_pages() == 2 * MIB // PAGESIZE
+    assert budget.try_take(SIZE)
+
+
+@pytest.mark.parametrize("method", METHODS)
+def test_a_file_system_without_direct_io_is_read_through_the_cache(disk, monkeypatch, method):
+    on_direct_reads(monkeypatch, failing(errno.EINVAL))
+    disk.fetch(method)
+    assert disk.cached_pages() == 2 * MIB // PAGESIZE
+
+
+@pytest.mark.parametrize("method", METHODS)
+def test_an_io_error_is_reported_and_the_memory_returned(disk, monkeypatch, method):
+    budget = MemoryBudget(SIZE, 0)
+    monkeypatch.setattr(READ_MEMORY, "budget", budget)
+    on_direct_reads(monkeypatch, failing(errno.EIO))
+    with pytest.raises(Unavailable, match="Input/output error"):
+        disk.fetch(method)
+    assert budget.try_take(SIZE)
+
+
+@pytest.mark.parametrize("method", ["span", "read"])
+def test_a_first_read_is_verified(disk, method):
+    flip(disk.path, PAYLOAD_AT + SIZE - 1)
+    disk.evict()
+    with pytest.raises(Corrupt, match="block 31 "):
+        disk.fetch(method)
+
+
+@pytest.mark.parametrize("method", METHODS)
+def test_a_first_read_notices_a_truncated_file(disk, method):
+    os.truncate(disk.path, MIB + 1)
+    with pytest.raises(Corrupt, match="ends within the record"):
+        disk.fetch(method)
+
+
+def test_an_unaligned_range_has_the_right_bytes(disk):
+    with disk.store.open(BLOB) as reader:
+        assert reader.span(70_001, MIB) == DATA[70_001:][:MIB]
+
+
+def claim_all_pages(_address, size, flags):
+    flags.raw = b"\1" * (size // PAGESIZE)
+    return 0
+
+
+@pytest.mark.parametrize("mincore", [None, lambda *_: -1, claim_all_pages], ids=["works", "is denied", "lies"])
+def test_without_cachestat_another_probe_is_chosen(disk, monkeypatch, mincore):
+    monkeypatch.setattr(page_cache, "_syscall", lambda *_: -1)
+    if mincore:
+        monkeypatch.setattr(page_cache._libc, "mincore", mincore)
+    os.pread(disk.fd, 1, 0)
+    assert page_cache.find_cache_probe(disk.fd) is (
+        page_cache._are_samples_readable if mincore else page_cache._is_resident
+    )
+
+
+@pytest.mark.parametrize("method", METHODS)
+def test_if_the_kernel_reports_nothing_all_reads_use_the_cache(disk, monkeypatch, method):
+    monkeypatch.setattr(large_reads.segments, "find_cache_probe", lambda fd: None)
+    assert disk.fetch(method) == (method != "read")
+    assert disk.cached_pages() == 2 * MIB // PAGESIZE
