@@ -147,7 +147,9 @@ def open_cluster_chunks(
     )
     hosts = DeviceDirectory(lambda: state().placement, identity, offload)
     repair_queue = RemoteRepairQueue(lambda: state().placement, hosts)
-    with closing(cluster_stores.open_chunk_store(hosts, lambda: state().placement, repair_queue, offload)) as chunks:
+    budget = settings.worker_budget
+    store = cluster_stores.open_chunk_store(hosts, lambda: state().placement, repair_queue, offload, budget)
+    with closing(store) as chunks:
         try:
             yield chunks
         finally:

@@ -585,7 +585,6 @@ READ_TIMES_KEPT: Final = 32  # for each device
 READ_TIMES_STEP: Final = 8  # reads between two calculations of a device's percentile
 READ_DOUBLING_BYTES: Final = 512 * KIB  # a read of this size is expected to take twice as long as a tiny one
 FRAGMENTS_IDLE_BYTES_MAX: Final = 12 * MIB  # memory for the next ones, while some are being sent
-FRAGMENTS_IN_FLIGHT_BYTES_MAX: Final = 256 * MIB  # being sent to devices by one worker process
 HEDGES_PER_READ: Final = 0.1  # share of reads that may request a fragment from a second device
 HEDGES_AT_ONCE_MAX: Final = 100  # unused hedges that accumulate, for when a device stops responding
 SLOW_DEVICE_SECONDS: Final = 5.0  # other reads avoid a device for this long after it was slow

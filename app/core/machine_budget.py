@@ -41,13 +41,18 @@ class MachineBudget(NamedTuple):
         """The default of a gateway or file host."""
         return min(self.server_workers, _CLUSTER_WORKERS_MAX)
 
+    @property
+    def is_small(self) -> bool:
+        """Whether saving memory matters more than speed."""
+        return self.memory < 2 * _WORKER_MEMORY_BYTES
+
     def per_worker(self, workers: int) -> WorkerBudget:
         """The buffers of all workers take a quarter of the memory, but each has room for four chunks."""
         shares = max(workers, _FULL_SHARES)
         buffer_bytes = _between(self.memory // 4 // shares // MIB * MIB, _BUFFER_BYTES_MIN, limits.BUFFER_BUDGET_BYTES)
         return WorkerBudget(
             buffer_bytes=buffer_bytes,
-            fragment_bytes=max(buffer_bytes, 6 * limits.CHUNK_BYTES_MAX),  # two chunks of 2+2
+            fragment_bytes=buffer_bytes,
             read_ahead_bytes=buffer_bytes // 2,
             sql_cache_bytes=buffer_bytes // 4,
             offload_threads=_share(limits.OFFLOAD_THREADS, shares),

@@ -7,6 +7,8 @@ from dataclasses import Field
 from pathlib import Path
 from typing import Any, ClassVar, Protocol, TypeVar
 
+from app.core.machine_budget import WorkerBudget
+
 
 class StorageOptions(Protocol):
     """The locations of a node's database and object data."""
@@ -17,6 +19,8 @@ class StorageOptions(Protocol):
     def data_dir(self) -> Path: ...
     @property
     def devices(self) -> tuple[str, ...]: ...
+    @property
+    def worker_budget(self) -> WorkerBudget: ...
     @property
     def index_dir(self) -> Path | None: ...
     @property

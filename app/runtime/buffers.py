@@ -314,6 +314,8 @@ class BufferPool:
             self._idle[size].append(pages)
             self._idle.move_to_end(size)  # so that sizes no longer in use are unmapped first
             self._idle_bytes += size
+        else:
+            pages.free(0, size)  # a view of it may outlive the buffer
         self._keep_idle(max(self._idle_bytes_max, self._lent))  # running uploads reuse each other's buffers
         self._grant()
 

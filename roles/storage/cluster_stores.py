@@ -10,6 +10,7 @@ from app.adapters.storage.remote_device import DeviceDirectory
 from app.adapters.storage.repair_queue import RemoteRepairQueue
 from app.core import limits
 from app.core.cluster import ClusterState
+from app.core.machine_budget import WorkerBudget
 from app.core.placement.cluster_map import NodeHealth, Placement
 from app.operations.database.excluded_machines import ExcludedMachines
 from app.operations.node.data_dir import DataDir
@@ -61,7 +62,18 @@ def open_cluster_stores(
     repair_queue = RemoteRepairQueue(placement, devices)
     running.run_every("suspects", limits.REPAIR_REPORT_SECONDS, repair_queue.send_waiting)
     excluded = ExcludedMachines(DataDir(running.config.settings.data_dir).excluded_machines, monotonic)
-    chunks = open_chunk_store(devices, placement, repair_queue, running.offload, health, excluded.includes)
+
+    def is_up(number: int) -> bool:
+        current = placement()
+        device = current.devices.get(number)
+        node = None if device is None else current.nodes.get(device.node_id)
+        if node is not None and excluded.includes(node.address):
+            return False
+        health_of_node = None if device is None else health().get(device.node_id)
+        return (health_of_node is None or health_of_node.up) and devices.is_node_up(number)
+
+    budget = running.config.settings.worker_budget
+    chunks = open_chunk_store(devices, placement, repair_queue, running.offload, budget, is_up)
     running.at_end(chunks.close)
     return ClusterStores(devices, chunks)
 
@@ -71,20 +83,10 @@ def open_chunk_store(
     placement: Callable[[], Placement],
     suspects: RepairQueue,
     offload: ThreadPool,
-    health: Health = no_health,
-    is_excluded: Callable[[str], bool] = lambda address: False,
+    budget: WorkerBudget,
+    is_up: Callable[[int], bool] | None = None,
 ) -> ClusterChunkStore:
-    """The chunk store. Close it before the devices. `is_excluded`: whether a file host is on a sick machine."""
-
-    def up(number: int) -> bool:
-        current = placement()
-        device = current.devices.get(number)
-        node = None if device is None else current.nodes.get(device.node_id)
-        if node is not None and is_excluded(node.address):
-            return False
-        health_of_node = None if device is None else health().get(device.node_id)
-        return (health_of_node is None or health_of_node.up) and devices.is_node_up(number)
-
+    """The chunk store. Close it before the devices. `is_up`: by default, whether a device's host has responded."""
     return ClusterChunkStore(
         PlacementDeps(
             placement=placement,
@@ -95,6 +97,7 @@ def open_chunk_store(
             offload=offload,
             now_s=monotonic,
             is_local=devices.is_local,
-            is_node_up=up,
+            is_node_up=is_up or devices.is_node_up,
+            fragment_bytes=budget.fragment_bytes,
         )
     )

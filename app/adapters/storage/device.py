@@ -216,7 +216,7 @@ class IsolatedDevice:
         self._device = device
         self._owner = owner
         self.clock = clock
-        self._offload = ThreadPool(limits.DEVICE_THREADS)
+        self._offload = ThreadPool(device.threads)
         self._opened: SegmentDevice | None = None
         self._identity: tuple[int, int] = (0, 0)
         self._health = DeviceHealth(DEVICE_DOWN, 0, "not opened yet")

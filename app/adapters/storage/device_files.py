@@ -9,6 +9,7 @@ from pathlib import Path
 
 from app.adapters.storage.segment_format import KEY_BYTES
 from app.core.limits import (
+    DEVICE_THREADS,
     DISK_NEARLY_FULL_PERCENT,
     DISK_RESERVE_BYTES,
     INDEX_SMALL_BYTES,
@@ -48,6 +49,7 @@ class DeviceFiles:
     overflow: Path | None = None  # takes the index if the disk is too full for a recovery
     crash_log: Path | None = None
     has_groups: bool = True
+    threads: int = DEVICE_THREADS
     small_index_bytes: int = INDEX_SMALL_BYTES
     is_exclusive: bool = False  # during a recovery: only killed processes that cannot end may still lock segments
 

@@ -21,7 +21,7 @@ from app.adapters.kms.local import Sealer
 from app.adapters.standby.link import read_link
 from app.cli.health import write_health_url
 from app.cli.output import print_error, print_line, print_lines
-from app.cli.serve import disk_checks
+from app.cli.serve import disk_checks, prefork
 from app.cli.serve import supervisor as cli_supervisor
 from app.cli.serve.database_watch import DatabaseWatch
 from app.cli.serve.listeners import local_address, open_listeners
@@ -48,6 +48,7 @@ from app.runtime import service_manager
 from app.runtime.ballast import holding_ballast
 from app.runtime.crash_log import record_crashes
 from app.runtime.process import descendants
+from app.runtime.processors import machine_budget
 from app.services.context import ClockAndIds
 from migrations.run import MigrationError
 from roles.control import control_plane
@@ -79,6 +80,8 @@ def run(settings: Settings) -> int:
     roles = [inherited_config.SERVER_S3, inherited_config.MANAGER]
     if settings.devices:
         roles.append(inherited_config.COPY_KEEPER)
+    if machine_budget().is_small:  # saves memory, but delays the checks of the start
+        prefork.share(inherited_config.modules_of(inherited_config.SERVER_S3))
     return cli_supervisor.run_front_process(lambda: _serve(settings), roles)
 
 

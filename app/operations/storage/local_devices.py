@@ -37,6 +37,7 @@ def disk_files(settings: StorageOptions, path: str) -> DeviceFiles:
         indexes=settings.index_dir and settings.index_dir.absolute(),
         overflow=settings.data_dir.resolve() / "overflow",
         crash_log=settings.data_dir / crash_log.FILE,
+        threads=settings.worker_budget.device_threads,
     )
 
 

@@ -10,6 +10,7 @@ from typing import Any
 from app.adapters.metadata import sqlite
 from app.adapters.metadata.buckets import BucketCache
 from app.adapters.metadata.mysql_address import MysqlAddress, parse_mysql_url
+from app.adapters.metadata.sqlite_memory import limit_page_caches
 from app.adapters.metadata.store import SqliteStore, SqlStore
 from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.store import SegmentStore
@@ -99,6 +100,7 @@ def open_metadata(settings: StorageOptions) -> SqlStore:
         store: SqlStore = MysqlStore(database_address(settings), settings.metadata_connections)
         store.is_disk_full = _briefly_cached(DataDir(settings.data_dir).database_full.exists)
         return store
+    limit_page_caches(settings.worker_budget.sql_cache_bytes)
     store, floor = SqliteStore(DataDir(settings.data_dir).database), sqlite_floor(settings.disk_reserve_bytes)
     store.is_disk_full = _briefly_cached(lambda: disk_space.free_bytes(settings.data_dir) < floor)
     return store

@@ -43,7 +43,7 @@ class PlacementDeps:
     when it cannot be reached; it is called for each fragment and must be cheap. `codec` returns the codec of (k, m).
     `is_local`: the device belongs to this node. `is_node_up`: the managers consider the device's node up; only a hint.
     `now_s`: seconds of a monotonic clock. `devices_up`: see `write_quorum`; None in a cluster.
-    `hedge_s_min`: see ReadTimes.
+    `hedge_s_min`: see ReadTimes. `fragment_bytes`: see WorkerBudget.
     """
 
     placement: Callable[[], Placement]
@@ -57,6 +57,7 @@ class PlacementDeps:
     is_node_up: Callable[[int], bool] = lambda number: True
     devices_up: Callable[[], int] | None = None
     hedge_s_min: float = limits.READ_HEDGE_S_MIN
+    fragment_bytes: int = limits.BUFFER_BUDGET_BYTES
 
     def codec_of(self, profile: Profile) -> ErasureCodec | None:
         """The codec of an erasure profile, None for copies."""

@@ -367,12 +367,11 @@ class WriteProgress:
 
 
 class FragmentWriter:
-    """Writes chunks. One per worker process; fragments in flight take at most FRAGMENTS_IN_FLIGHT_BYTES_MAX of
-    memory."""
+    """Writes chunks. One per worker process; fragments in flight take at most `fragment_bytes`, or one chunk's."""
 
     def __init__(self, deps: PlacementDeps) -> None:
         self._deps = deps
-        self._budget = MemoryBudget(limits.FRAGMENTS_IN_FLIGHT_BYTES_MAX, limits.BUFFER_WAIT_SECONDS_MAX)
+        self._budget = MemoryBudget(deps.fragment_bytes, limits.BUFFER_WAIT_SECONDS_MAX)
         self._memory = ReusedMemory(limits.FRAGMENTS_IDLE_BYTES_MAX)
         self._slow_devices = SlowDevices(deps.now_s, limits.SLOW_WRITES_SECONDS_MAX)
         self._in_background: set[gevent.Greenlet[..., None]] = set()
@@ -391,7 +390,7 @@ class FragmentWriter:
             self._deps.devices_up,
             partial(_domains_of, placement),
         )
-        memory = encoding_memory_bytes(profile, len(data))
+        memory = min(encoding_memory_bytes(profile, len(data)), self._deps.fragment_bytes)
         self._budget.take(memory)
         self._memory.begin()
         try:

@@ -140,9 +140,14 @@ def test_a_put_that_is_killed_leaves_nothing(copied: MemoryCluster) -> None:
     assert not copied.holding(1)
 
 
-def test_puts_beyond_the_memory_for_fragments_wait_for_those_before(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "FRAGMENTS_IN_FLIGHT_BYTES_MAX", 2_500)
-    with placed(COPIES, 3) as env:
+def test_chunk_whose_fragments_exceed_the_whole_budget_is_written_alone() -> None:
+    with placed(COPIES, 3, fragment_bytes=500) as env:
+        env.put(1, 1_000)
+        assert len(env.holding(1)) >= 2
+
+
+def test_puts_beyond_the_memory_for_fragments_wait_for_those_before() -> None:
+    with placed(COPIES, 3, fragment_bytes=2_500) as env:
         for device in env.devices.values():
             device.gate.clear()
         putting = [gevent.spawn(env.store.put, env.name(blob), memoryview(bytes(1_000))) for blob in range(3)]
