@@ -31,6 +31,7 @@ _UNSCHEDULED_NOTE: Final = "backup/unscheduled"
 """Exists if the last backup of an installation that was never restored was made without a schedule."""
 _DESTINATIONS_MAX: Final = 1_000  # that the health check considers
 _UNCONFIRMED: Final = "no backup is known to exist; those that a restored database lists may have been pruned"
+_KEY_REMEDY: Final = "if its objects are still needed, follow docs/recovery.md#a-kms-key-was-destroyed before then"
 _DAY_MS: Final = 86_400_000
 _UNSCHEDULED_AGE_MS_MAX: Final = 8 * _DAY_MS  # allows weekly backups by cron
 _SCHEDULED_AGE_MS_MIN: Final = 2 * _DAY_MS  # a failure is reported at once, and a first backup can take long
@@ -298,7 +299,8 @@ def _shrink_conditions(name: str, history: dict[str, int]) -> Iterator[Condition
             text += ". It has only metadata, and deleted data is not held for it: run `zapfs admin gc pause` at once"
         if history.get("kept_damaged"):
             text += ". Some of its data is missing or damaged; in a versioned bucket, restore it with --as-of"
-        yield codes.BACKUP_SHRUNK(text, subject=name)
+        remedy = _KEY_REMEDY if history.get("kept_for_key") else ""
+        yield codes.BACKUP_SHRUNK(text, subject=name, remedy=remedy)
 
 
 def _coverage_conditions(name: str, history: dict[str, int]) -> Iterator[Condition]:
