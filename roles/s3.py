@@ -75,7 +75,7 @@ from roles.jobs import background
 from roles.jobs.read_through import CopierDeps, reading_through
 from roles.jobs.transfers import build_reader, report_reads
 from roles.node.clock import clock_guard
-from roles.node.inherited_config import InheritedConfig
+from roles.node.inherited_config import InheritedConfig, has_committer
 from roles.node.process import Application, WorkerProcess
 from roles.storage import declared_buckets
 from roles.storage.server_storage import open_storage
@@ -315,7 +315,7 @@ def build(config: InheritedConfig) -> Application:
 
         store, _ = gateway_database.open_verified(config.settings, cluster.state)
     else:
-        store = stores.open_metadata(config.settings)
+        store = stores.open_metadata(config.settings, has_committer=has_committer(config.settings))
     running.at_end(store.close)
     chunks = open_storage(running, cluster).chunks
     return build_application(running, S3Deps(cluster, store, chunks))

@@ -14,6 +14,7 @@ from typing import Final
 
 from app.config.settings import Settings
 from app.core.errors import Unavailable
+from app.core.limits import COMMITTER_WORKERS_MIN
 from app.operations.node.data_dir import why_lost
 from app.runtime.durable_files import write_whole
 from app.runtime.memory_file import create_memory_file
@@ -28,6 +29,7 @@ FILE_HOST_AGENT = "file-keeper"
 MANAGER_CORE = "manager-core"
 MANAGER_ADMIN = "manager-admin"
 COPY_KEEPER = "copy-keeper"
+COMMITTER = "committer"
 BUILDERS: Final[Mapping[str, str]] = {
     SERVER_S3: "roles.s3",
     MANAGER: "roles.server_agent",
@@ -38,7 +40,11 @@ BUILDERS: Final[Mapping[str, str]] = {
     MANAGER_ADMIN: "roles.manager_admin",
 }
 """Role -> the module whose `build` makes the application of its workers."""
-PROGRAMS: Final[Mapping[str, str]] = {MANAGER_CORE: "roles.manager_core", COPY_KEEPER: "roles.copy_keeper"}
+PROGRAMS: Final[Mapping[str, str]] = {
+    MANAGER_CORE: "roles.manager_core",
+    COPY_KEEPER: "roles.copy_keeper",
+    COMMITTER: "roles.committer",
+}
 """Role -> its main module, for the roles that gunicorn does not run."""
 MULTI_WORKER_ROLES: Final = frozenset({SERVER_S3, GATEWAY, FILE_HOST})
 """Roles with `workers` processes; the others have one."""
@@ -67,9 +73,9 @@ _BYTES_MAX = 1 << 20
 class InheritedConfig:
     """The configuration of one child process.
 
-    - `role`: a key of BUILDERS, MANAGER_CORE or COPY_KEEPER.
+    - `role`: a key of BUILDERS or PROGRAMS.
     - `master_keys`: the first encrypts, all decrypt; a file host has none.
-    - `listener`: descriptor of the listening socket.
+    - `listener`: descriptor of the listening socket; for the committer, of the socket for its heartbeats.
     - `parent`: process id of the front process.
     - `s3_port`, `admin_port`: the ports in use, also if the setting was 0. On a gateway or file host: the ports of its
       workers and of its agent process.
@@ -84,6 +90,11 @@ class InheritedConfig:
     s3_port: int
     admin_port: int
     lock: int = -1
+
+
+def has_committer(settings: Settings) -> bool:
+    """Whether `zapfs server` runs a committer with these settings."""
+    return not settings.metadata_url and settings.workers >= COMMITTER_WORKERS_MIN
 
 
 def modules_of(role: str) -> tuple[str, ...]:

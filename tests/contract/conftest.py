@@ -1,15 +1,20 @@
 """The metadata stores every suite of this folder that asks for `store` is run on."""
 
+import os
+import traceback
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
+from app.adapters.metadata.committer.server import Committer
 from app.adapters.metadata.mysql import MysqlStore
 from app.adapters.metadata.store import SqliteStore
+from app.core.callbacks import do_nothing
 from app.core.model import Versioning
 from app.ports.metadata import MetadataStore
 from tests.support import shards, sql_server
+from tests.support.committer import always_sharing
 from tests.support.empty_database import ensure_database
 from tests.support.metadata_values import bucket
 from tests.support.partition_check import misplaced_rows
@@ -20,6 +25,26 @@ def sqlite_store(directory: Path) -> MetadataStore:
     path = directory / "zapfs.db"
     ensure_database(path)
     return SqliteStore(path)
+
+
+class StoreWithCommitter(SqliteStore):
+    """Sends every write that it can to a committer in this process."""
+
+    def __init__(self, directory: Path) -> None:
+        path = directory / "zapfs.db"
+        ensure_database(path)
+        self._directory = os.open(directory, os.O_RDONLY)
+        socket = Path(f"/proc/self/fd/{self._directory}/committer")  # the path of a socket must be short
+        self._committer: Committer | None = Committer(str(path), socket, do_nothing, traceback.print_exception)
+        super().__init__(path, socket)
+        always_sharing(self)
+
+    def close(self) -> None:
+        super().close()
+        if self._committer is not None:
+            self._committer.close()
+            self._committer = None
+            os.close(self._directory)
 
 
 def server_store(_: Path) -> MetadataStore:
@@ -44,7 +69,14 @@ ON_SERVER = pytest.param(server_store, id=sql_server.ON.partition("-")[0], marks
 ON_SHARDS = pytest.param(sharded_store, id="shards", marks=pytest.mark.system)
 
 
-@pytest.fixture(params=[pytest.param(sqlite_store, id="sqlite"), ON_SERVER, ON_SHARDS])
+@pytest.fixture(
+    params=[
+        pytest.param(sqlite_store, id="sqlite"),
+        pytest.param(StoreWithCommitter, id="committer"),
+        ON_SERVER,
+        ON_SHARDS,
+    ]
+)
 def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[MetadataStore]:
     make: Callable[[Path], MetadataStore] = request.param
     store = make(tmp_path)

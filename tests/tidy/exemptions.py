@@ -23,6 +23,7 @@ CLOCKS: dict[str, tuple[frozenset[str], str]] = {
     ),
     "app/adapters/metadata/mysql.py": (frozenset({"time.monotonic"}), "ends what it remembers; it dates nothing"),
     "app/adapters/metadata/mysql_pool.py": (frozenset({"time.monotonic"}), "times connections; it dates nothing"),
+    "app/adapters/metadata/sqlite.py": (frozenset({"time.monotonic"}), "times commits; it dates nothing"),
     "app/adapters/metadata/shards.py": (frozenset({"time.monotonic"}), "times retries and probes; it dates nothing"),
     "app/adapters/metadata/mysql_writer.py": (frozenset({"time.monotonic"}), "delays a takeover; it dates nothing"),
     "app/adapters/cluster/local.py": (frozenset({"time.monotonic"}), "limits how often it checks; it dates nothing"),

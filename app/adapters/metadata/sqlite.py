@@ -2,6 +2,7 @@
 
 - All changes of a process that wait at the same time run in one transaction with one sync.
 - Reads run in the calling greenlet, on one read-only connection per process.
+- With many workers, the committer runs their frequent changes in the same way (committer/).
 - A file lock orders the transactions of several processes, because SQLite polls its own lock.
 - Checkpoints run in a native thread of their own, never as part of a commit.
 - The database of `zapfs server` has a position, page checksums and standbys, which each commit updates (log_copy.py).
@@ -14,13 +15,14 @@ import errno
 import fcntl
 import os
 import sqlite3
+import time
 import traceback
 from collections import deque
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Concatenate, Final, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeVar, cast
 
 import gevent
 from gevent.event import Event
@@ -33,6 +35,7 @@ from app.adapters.standby.log_copy import LogCopy
 from app.adapters.standby.page_sums import SUFFIX
 from app.adapters.standby.wal_frames import log_bytes
 from app.adapters.standby.wal_index import WalIndex
+from app.core.callbacks import do_nothing
 from app.core.errors import Conflict, Corrupt, Full, OutcomeUnknown, Overloaded, StoreError, Unavailable
 from app.core.limits import (
     COMMIT_BATCH_MAX,
@@ -61,6 +64,8 @@ T = TypeVar("T")
 _PRIMARY: Final = 0xFF  # the low byte of an extended result code is the primary one
 _UNRESERVED_BYTES: Final = 24 * MIB  # left for other files; an allocation that fails keeps all blocks that it got
 _SYNC_ERRORS: Final = (sqlite3.SQLITE_IOERR_FSYNC, sqlite3.SQLITE_IOERR_DIR_FSYNC)
+_LOG_STEPS: Final = 8  # of WAL_BYTES_MAX
+_LONG_LOG_STEPS: Final = 6  # such a log is restarted; the remaining steps take the commits during its checkpoint
 
 
 class SqliteSession(sqlite3.Connection):
@@ -165,20 +170,40 @@ def _release_cursors(error: Exception) -> None:
     traceback.clear_frames(error.__traceback__ and error.__traceback__.tb_next)
 
 
-class SqliteDatabase:
-    """database.Database on SQLite. `path`: a migrated database."""
+class BatchReport(NamedTuple):
+    """What happened in one transaction of a GroupCommit."""
 
-    def __init__(self, path: str) -> None:
-        commit_lock = f"{path}.commit"
+    operations: int
+    has_waited: bool  # for the commit lock
+    commit_seconds: float = 0.0  # for COMMIT, the sync and the standbys
+    log_frames: tuple[int, int] | None = None  # before and after it; None unless it committed a change
+
+
+class SqliteDatabase:
+    """database.Database on SQLite. `path`: a migrated database. `on_batch` is called after each transaction, before
+    its callers continue."""
+
+    def __init__(self, path: str, on_batch: Callable[[BatchReport], object] = do_nothing) -> None:
         self._path = path
+        self._on_batch = on_batch
         self._aside: tuple[SqliteSession, ThreadPool] | None = None
         self._reader: SqliteSession | None = connect(path, reader=True)
         self._copy = open_copy(path)
-        self._checkpointer = Checkpointer(path, commit_lock, self._copy)
-        self._writer = GroupCommit(connect(path), commit_lock, self._checkpointer.on_commit, self._copy)
-        self.change = self._writer.run
+        self._checkpointer = Checkpointer(path, f"{path}.commit", self._copy)
+        self._writer = GroupCommit(path, self._after_batch, self._copy)
         self.change_aside = self._writer.run_aside
         self.is_failing = self._writer.failure.is_raised
+        self.lock_held_seconds = self._writer.lock_held_seconds
+
+    def change(self, operation: Callable[Concatenate[SqliteSession, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """See Database.change."""
+        return self._writer.run(operation, *args, **kwargs)
+
+    def _after_batch(self, report: BatchReport) -> None:
+        self._on_batch(report)
+        if report.log_frames is not None:
+            self._checkpointer.on_commit(report.operations)
+            self._checkpointer.on_log_growth(*report.log_frames)
 
     def change_stamp(self) -> int | None:
         """See MetadataStore.change_stamp."""
@@ -384,24 +409,17 @@ class GroupCommit:
     Used by greenlets of the thread that created it.
     """
 
-    def __init__(
-        self,
-        connection: SqliteSession,
-        lock_path: str,
-        committed: Callable[[int], None],
-        copy: LogCopy | None = None,
-    ) -> None:
-        """Set up batched commits.
-
-        `committed(operations)` is called after each batch that changed something. `copy`: see open_copy.
-        """
-        self._db = connection
+    def __init__(self, path: str, on_batch: Callable[[BatchReport], None], copy: LogCopy | None = None) -> None:
+        """Set up batched commits to the database at `path`. `copy`: see open_copy."""
+        self._db = connect(path)
+        self._index = WalIndex(path)
         self._copy = copy
         if copy is not None and copy.syncs:
-            connection.execute("PRAGMA synchronous=NORMAL")  # `copy` syncs the log, on all disks at the same time
-        self._lock_fd = os.open(lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        self._committed = committed
-        self.failure = _FailureFlag(Path(lock_path).parent)
+            self._db.execute("PRAGMA synchronous=NORMAL")  # `copy` syncs the log, on all disks at the same time
+        self._lock_fd = os.open(f"{path}.commit", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        self._locked_at: float | None = None
+        self._on_batch = on_batch
+        self.failure = _FailureFlag(Path(path).parent)
         self._native = ThreadPool(1)
         self._queue: deque[_QueuedOperation] = deque()
         self._wake = Event()
@@ -419,6 +437,10 @@ class GroupCommit:
     def run_aside(self, operation: Callable[Concatenate[SqliteSession, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
         """As `run`, for an operation of thousands of statements: it runs in the native thread."""
         return cast("T", self._run_queued(_QueuedOperation(operation, args, aside=True)))
+
+    def lock_held_seconds(self) -> float:
+        """For how long the running transaction has had the commit lock; 0 without one."""
+        return 0.0 if self._locked_at is None else time.monotonic() - self._locked_at
 
     def close(self) -> None:
         """Commit waiting operations, then close the connection. Idempotent."""
@@ -455,39 +477,41 @@ class GroupCommit:
     def _commit_batch(self) -> None:
         """Run one transaction. The batch is taken after the lock, so that it has what was queued during the wait."""
         batch: list[_QueuedOperation] = []
-        changed = False
         try:
-            self._lock()
+            has_waited = self._lock()
+            self._locked_at = time.monotonic()
             if self._copy is not None and self._copy.is_behind():
                 self._native.call(self._copy.ship)
             batch = self._next_batch()
-            changed = self._run_transaction(batch)
+            report = self._run_transaction(batch, has_waited)
         except Exception as error:  # noqa: BLE001 - raised in the waiting greenlets; this one must continue
             batch = batch or self._next_batch()  # without the lock: retrying at once would block every greenlet
             _report_fault(self._copy, error)
             self._fail(batch, error)
             self.failure.set(has_failed=True)
+            report = BatchReport(len(batch), has_waited=False)
         finally:
+            self._locked_at = None
             fcntl.flock(self._lock_fd, fcntl.LOCK_UN)
         resume = gevent.get_hub().loop.run_callback
         for queued in batch:
             resume(queued.done.switch, None)
-        if changed:
+        if report.log_frames is not None:
             self.failure.set(has_failed=False)
-            self._committed(len(batch))
+        self._on_batch(report)
 
     def _next_batch(self) -> list[_QueuedOperation]:
         return [self._queue.popleft() for _ in range(min(len(self._queue), COMMIT_BATCH_MAX))]
 
-    def _run_transaction(self, batch: list[_QueuedOperation]) -> bool:
-        """Run and commit a batch; whether it changed anything. When this raises, nothing was written, unless it is
-        OutcomeUnknown.
+    def _run_transaction(self, batch: list[_QueuedOperation], has_waited: bool) -> BatchReport:
+        """Run and commit a batch. When this raises, nothing was written, unless it is OutcomeUnknown.
 
         Savepoints would add a fifth to the statements' time, and nearly every operation that fails does so before its
         first write. So a batch runs without savepoints first. Only if an operation fails after a write, the batch is
         rolled back and run again with one for each. Operations have no other side effects, so they may run twice.
         """
         db = self._db
+        frames = self._index.committed().frames
         before = db.total_changes
         db.execute("BEGIN IMMEDIATE")
         if not all(self._apply(queued) for queued in batch):
@@ -498,19 +522,22 @@ class GroupCommit:
             for queued in batch:
                 self._apply_with_savepoint(queued)
         # An incremental vacuum changes pages but no rows, and runs aside.
-        changed = db.total_changes != before or any(queued.aside for queued in batch)
-        if changed:
-            self._native.call(self._commit, self._copy, 0 if self._copy is None else advance_position(db))
-        else:
+        if db.total_changes == before and not any(queued.aside for queued in batch):
             self._commit(None, 0)
-        return changed
+            return BatchReport(len(batch), has_waited)
+        position = 0 if self._copy is None else advance_position(db)
+        seconds, frames_after = self._native.call(self._commit, self._copy, position)
+        return BatchReport(len(batch), has_waited, seconds, (frames, frames_after))
 
-    def _lock(self) -> None:
-        """Take the lock between processes. SQLite polls its own lock, which may take seconds."""
+    def _lock(self) -> bool:
+        """Take the lock between processes; whether another one had it. SQLite polls its own lock, which may take
+        seconds."""
         try:
             fcntl.flock(self._lock_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             self._native.call(fcntl.flock, self._lock_fd, fcntl.LOCK_EX)
+            return True
+        return False
 
     def _apply(self, queued: _QueuedOperation) -> bool:
         """Run one operation and keep its result or error. False when it failed after a write."""
@@ -543,8 +570,10 @@ class GroupCommit:
             return self._native.call(_call_operation, queued.operation, self._db, *queued.args)
         return _call_operation(queued.operation, self._db, *queued.args)
 
-    def _commit(self, copy: LogCopy | None, position: int) -> None:
-        """Commit, and release the lock at once: another process may be waiting for it."""
+    def _commit(self, copy: LogCopy | None, position: int) -> tuple[float, int]:
+        """Commit, and release the lock at once: another process may be waiting for it. Returns the seconds that it
+        took, and the frames in the log."""
+        began = time.monotonic()
         try:
             self._db.execute("COMMIT")
         except sqlite3.OperationalError as error:
@@ -552,12 +581,15 @@ class GroupCommit:
                 raise
             _report_fault(self._copy, error)
             raise OutcomeUnknown(str(store_error(error))) from error  # the next start may recover its frames
-        if copy is not None:
-            try:
+        try:
+            if copy is not None:
                 copy.ship(position)
-            except (OSError, StoreError) as error:
-                raise OutcomeUnknown(str(_caller_error(error))) from error
+            frames = self._index.committed().frames
+        except (OSError, StoreError) as error:
+            raise OutcomeUnknown(str(_caller_error(error))) from error
+        seconds = time.monotonic() - began
         fcntl.flock(self._lock_fd, fcntl.LOCK_UN)
+        return seconds, frames
 
     def _fail(self, batch: list[_QueuedOperation], error: Exception) -> None:
         """Roll back, and give the error to every operation of the batch, also to those that failed by themselves."""
@@ -590,7 +622,6 @@ class Checkpointer:
         self._copy = copy
         self._db = connect(path)
         self._db.execute(f"PRAGMA busy_timeout={int(WAL_READERS_SECONDS_MAX * 1000)}")
-        ((self._page_bytes,),) = self._db.execute("PRAGMA page_size").fetchall()
         self._index = WalIndex(path)
         _reserve_log_space(f"{path}-wal")
         self._turn_fd = os.open(f"{path}.checkpoint", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)  # for its lock
@@ -609,7 +640,18 @@ class Checkpointer:
     def on_commit(self, operations: int) -> None:
         """Count operations. After WAL_CHECKPOINT_COMMITS of them, start a checkpoint unless one is running."""
         self._since += operations
-        if self._since >= WAL_CHECKPOINT_COMMITS and (self._job is None or self._job.done):
+        if self._since >= WAL_CHECKPOINT_COMMITS:
+            self._start()
+
+    def on_log_growth(self, frames_before: int, frames_after: int) -> None:
+        """Start a checkpoint if a commit has made a long log one step longer. Only one process sees each step, so
+        neither the size of the log nor the number of attempts depends on the number of processes."""
+        steps = _log_steps(frames_after)
+        if steps >= _LONG_LOG_STEPS and steps > _log_steps(frames_before):
+            self._start()
+
+    def _start(self) -> None:
+        if self._job is None or self._job.done:
             self._since = 0
             self._job = self._native.submit(self._step)
 
@@ -672,10 +714,10 @@ class Checkpointer:
             if self.has_failed or read_fault(self._path):
                 return
             if self._index.is_copied():
-                pages = self._checkpoint_without_commits("PASSIVE")
+                self._checkpoint_without_commits("PASSIVE")
             else:
-                pages = self._checkpoint("PASSIVE")
-            if pages * self._page_bytes > WAL_BYTES_MAX:
+                self._checkpoint("PASSIVE")
+            if _log_steps(self._index.committed().frames) >= _LONG_LOG_STEPS:
                 self._checkpoint_without_commits("RESTART")
         except sqlite3.DatabaseError as error:
             self.has_failed = _fault_of(error) == DISK_FAILED
@@ -691,17 +733,19 @@ class Checkpointer:
         finally:
             fcntl.flock(self._commit_fd, fcntl.LOCK_UN)
 
-    def _checkpoint_without_commits(self, mode: str) -> int:
+    def _checkpoint_without_commits(self, mode: str) -> None:
         fcntl.flock(self._commit_fd, fcntl.LOCK_EX)
         try:
-            return self._checkpoint(mode)
+            self._checkpoint(mode)
         finally:
             fcntl.flock(self._commit_fd, fcntl.LOCK_UN)
 
-    def _checkpoint(self, mode: str) -> int:
-        """Run a checkpoint; the number of pages in the log, copied or not."""
-        ((_, pages, _),) = self._db.execute(f"PRAGMA wal_checkpoint({mode})").fetchall()
-        return int(pages)
+    def _checkpoint(self, mode: str) -> None:
+        self._db.execute(f"PRAGMA wal_checkpoint({mode})").fetchall()
+
+
+def _log_steps(frames: int) -> int:
+    return log_bytes(frames) * _LOG_STEPS // WAL_BYTES_MAX
 
 
 def prepare_for_full_disk(database: Path) -> None:

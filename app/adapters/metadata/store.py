@@ -7,6 +7,7 @@ The port, app/ports/metadata.py, says what each operation promises. Manual: docs
 import os
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
+from pathlib import Path
 from typing import Self, TypeVar
 
 from app.adapters.metadata import (
@@ -29,6 +30,7 @@ from app.adapters.metadata import (
     version_reads,
 )
 from app.adapters.metadata.buckets import BucketCache
+from app.adapters.metadata.committer.client import SharingDatabase
 from app.adapters.metadata.database import BucketResolver, Database
 from app.adapters.metadata.search import SqlScans
 from app.adapters.metadata.sqlite import SqliteDatabase
@@ -580,11 +582,15 @@ class SqlStore:
 
 
 class SqliteStore(SqlStore):
-    """On a migrated SQLite database, shared by any number of processes on one machine. Created after the fork."""
+    """On a migrated SQLite database, shared by any number of processes on one machine. Created after the fork.
 
-    def __init__(self, path: str | os.PathLike[str]) -> None:
+    `committer`: the socket of a process that commits the writes of several processes together.
+    """
+
+    def __init__(self, path: str | os.PathLike[str], committer: Path | None = None) -> None:
         path = os.fspath(path)
-        super().__init__(SqliteDatabase(path), BucketCache(f"{path}.namespace"))
+        database = SqliteDatabase(path) if committer is None else SharingDatabase(path, committer)
+        super().__init__(database, BucketCache(f"{path}.namespace"))
 
 
 class ServerAgentStore(SqlStore):

@@ -23,6 +23,7 @@ from app.cli.health import write_health_url
 from app.cli.output import print_error, print_line, print_lines
 from app.cli.serve import disk_checks, prefork
 from app.cli.serve import supervisor as cli_supervisor
+from app.cli.serve.committer_process import CommitterProcess
 from app.cli.serve.database_watch import DatabaseWatch
 from app.cli.serve.listeners import local_address, open_listeners
 from app.cli.serve.probes import Probe, warn_about_certificates
@@ -80,6 +81,8 @@ def run(settings: Settings) -> int:
     roles = [inherited_config.SERVER_S3, inherited_config.MANAGER]
     if settings.devices:
         roles.append(inherited_config.COPY_KEEPER)
+    if inherited_config.has_committer(settings):
+        roles.append(inherited_config.COMMITTER)
     if machine_budget().is_small:  # saves memory, but delays the checks of the start
         prefork.share(inherited_config.modules_of(inherited_config.SERVER_S3))
     return cli_supervisor.run_front_process(lambda: _serve(settings), roles)
@@ -182,6 +185,9 @@ def _supervise(
     supervisor = cli_supervisor.Supervisor(
         _children(prepared), settings.shutdown_timeout_s, ready_seconds, lambda: why_lost() or prepared.why_stop()
     )
+    if inherited_config.has_committer(settings):
+        config = InheritedConfig(inherited_config.COMMITTER, settings, (), -1, os.getpid(), *prepared.ports)
+        supervisor.replaceable.append(CommitterProcess(config, prepared.lock, prepared.directory.metrics))
     supervisor.at_stop = sockets.close
     if scrub is not None:
         supervisor.before_drain = scrub.stop

@@ -1,6 +1,6 @@
 """The front process of every role: opens its sockets, then starts, watches and stops its child processes.
 
-If one child ends by itself, all are stopped. No child is ever left running.
+If one child ends by itself, all are stopped, unless it is replaceable. No child is ever left running.
 """
 
 import os
@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final
+from typing import Final, Protocol
 
 import app
 from app.cli.output import print_error
@@ -79,6 +79,18 @@ class ChildProcess:
         return True
 
 
+class ReplaceableChild(Protocol):
+    """A child process that the server can run without. The supervisor stops its `process` with the others."""
+
+    process: Process | None
+
+    def check(self, *, may_start: bool) -> None:
+        """Start or replace the process, and kill it if it hangs. Called at least once a second; never waits."""
+
+    def close(self) -> None:
+        """Called after the process has ended."""
+
+
 class ServerFailed(Exception):
     """The server must end; the text says why. `code`: exit code. `at_once`: kill the children instead of draining
     them."""
@@ -108,6 +120,7 @@ class Supervisor:
         self._drain_seconds = drain_seconds
         self._ready_seconds = ready_seconds
         self._why_lost = lost
+        self.replaceable: list[ReplaceableChild] = []
         self.at_stop: Callable[[], object] = do_nothing
         """Called when a signal asks for a stop, before the children drain."""
         self.before_drain: Callable[[], object] = do_nothing
@@ -122,6 +135,7 @@ class Supervisor:
         `announce` is called once every probe succeeds. Returns 0 after a signal and a drained stop,
         EXIT_NO_RESTART if a restart would not help, else EXIT_FAILED.
         """
+        self._check_replaceable(may_start=True)
         prefork.discard_unused()
         signal.set_wakeup_fd(self._wake_w, warn_on_full_buffer=False)
         for number in _STOPS:
@@ -144,6 +158,8 @@ class Supervisor:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
         _reap_all(patience)
+        for child in self.replaceable:
+            child.close()
         return code
 
     @property
@@ -196,12 +212,16 @@ class Supervisor:
         self._check_directories()
         for child in self._children:
             if child.process is not None and (code := child.process.poll()) is not None:
-                how = f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
                 raise ServerFailed(
-                    f"the {child.role} process {how}{then}",
+                    f"the {child.role} process {describe_exit(code)}{then}",
                     EXIT_NO_RESTART if code in _NO_RESTART_CODES else EXIT_FAILED,
                 )
-        reap_orphans({child.process.pid for child in self._children if child.process is not None})
+        self._check_replaceable(may_start=not self._stops)
+        reap_orphans({process.pid for process in self._processes()})
+
+    def _check_replaceable(self, *, may_start: bool) -> None:
+        for child in self.replaceable:
+            child.check(may_start=may_start)
 
     def _check_hanging(self) -> None:
         """Raises ServerFailed for a child that hangs, when a service manager watches over the server."""
@@ -233,14 +253,19 @@ class Supervisor:
         deadline = time.monotonic() + allowed
         while self._living() and time.monotonic() < deadline and self._stops <= max(asked, 1):
             self._pause(0.1)
+            self._check_replaceable(may_start=False)
             self._check_directories()
         self._signal(signal.SIGQUIT)
         deadline = time.monotonic() + _QUICK_SECONDS
         while self._living() and time.monotonic() < deadline:
             self._pause(0.05)
 
+    def _processes(self) -> list[Process]:
+        processes = [child.process for child in self._children] + [child.process for child in self.replaceable]
+        return [process for process in processes if process is not None]
+
     def _living(self) -> list[Process]:
-        return [c.process for c in self._children if c.process is not None and c.process.poll() is None]
+        return [process for process in self._processes() if process.poll() is None]
 
     def _signal(self, number: signal.Signals) -> None:
         for process in self._living():
@@ -255,6 +280,11 @@ class Supervisor:
             os.read(self._wake_r, 4096)
         except BlockingIOError:
             return
+
+
+def describe_exit(code: int) -> str:
+    """How a process ended, as the predicate of a sentence."""
+    return f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
 
 
 def _reap_all(patience: float) -> None:

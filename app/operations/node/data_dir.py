@@ -91,6 +91,11 @@ class DataDir:
         return self.run / "metrics"
 
     @property
+    def committer(self) -> Path:
+        """The socket of the committer."""
+        return self.run / "committer"
+
+    @property
     def ballast(self) -> Path:
         """Holds space for the next start."""
         return self.run / "ballast"

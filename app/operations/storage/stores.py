@@ -92,7 +92,7 @@ def shard_cursor(address: MysqlAddress) -> AbstractContextManager[Any]:
     return mysql.cursor(address)
 
 
-def open_metadata(settings: StorageOptions) -> SqlStore:
+def open_metadata(settings: StorageOptions, *, has_committer: bool = False) -> SqlStore:
     """The database of `metadata_url`, or the SQLite database of the data directory. Raises StoreError."""
     if settings.metadata_url:
         from app.adapters.metadata.mysql import MysqlStore  # see shard_addresses
@@ -101,7 +101,9 @@ def open_metadata(settings: StorageOptions) -> SqlStore:
         store.is_disk_full = _briefly_cached(DataDir(settings.data_dir).database_full.exists)
         return store
     limit_page_caches(settings.worker_budget.sql_cache_bytes)
-    store, floor = SqliteStore(DataDir(settings.data_dir).database), sqlite_floor(settings.disk_reserve_bytes)
+    directory = DataDir(settings.data_dir)
+    store = SqliteStore(directory.database, directory.committer if has_committer else None)
+    floor = sqlite_floor(settings.disk_reserve_bytes)
     store.is_disk_full = _briefly_cached(lambda: disk_space.free_bytes(settings.data_dir) < floor)
     return store
 

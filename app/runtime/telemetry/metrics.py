@@ -54,6 +54,9 @@ _limited = [
     for name in ("zapfs_requests_limited", "zapfs_limited")  # the second is the name in earlier releases
 ]
 _audit_dropped = Counter("zapfs_audit_dropped", "Audit log entries that were dropped.", ("sink",), registry=_own)
+_committer_requests = Counter(
+    "zapfs_committer_requests", "Writes that workers sent to the committer, by outcome.", ("outcome",), registry=_own
+)
 _activity = ActivityCounts()
 
 
@@ -183,6 +186,12 @@ def expect_audit_sink(sink: str) -> None:
 def count_audit_dropped(sink: str) -> None:
     """Count one line that the audit log lost; `sink`: "file" or "webhook"."""
     _audit_dropped.labels(sink).inc()
+
+
+def committer_counter(outcomes: Iterable[str]) -> Callable[[str], None]:
+    """Show the requests to the committer before there are any; returns the function that counts one."""
+    counters = {outcome: _committer_requests.labels(outcome) for outcome in outcomes}
+    return lambda outcome: counters[outcome].inc()
 
 
 def reserve_files(directory: Path) -> bool:

@@ -1,0 +1,4 @@
+"""The committer: one process that runs the frequent writes of all workers in shared SQLite transactions.
+
+Manual: docs/internals/committer.md.
+"""
