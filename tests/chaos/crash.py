@@ -1,6 +1,7 @@
 """Kill -9 under load, restart, read everything back: `python -m tests.chaos.crash [--seeds N] [--first SEED]`.
 
 Each round kills every process of the server at a random moment, or a random single one, while writers keep ledgers.
+The server has eight workers, which send their writes to the committer.
 After the restart every key must be in a state its ledger allows, every listed object must be whole, and at the end
 `zapfs fsck` must find nothing unreadable. A failing seed is printed and can be run again alone.
 """
@@ -23,14 +24,17 @@ from pathlib import Path
 from tests.chaos.ledger import ABSENT, STACKS, Model, lines_of
 from tests.chaos.stacker import STACKED, work
 from tests.chaos.writer import Assignment, md5
+from tests.support.committer import committer_pid, shared_writes, sharing_server
 from tests.support.raw_requests import keys_of
 from tests.support.server import Server, temporary_directory
+from tests.support.waiting import wait_until
 from tests.support.wire.connection import Connection, RawClient
 from tests.support.wire.signer import escape
 
 BUCKET = "crash"
 VERSION = re.compile(r"<Version>.*?<Key>([^<]+)</Key>.*?<VersionId>([^<]+)</VersionId>", re.DOTALL)
 NEXT = re.compile(r"<NextKeyMarker>([^<]+)</NextKeyMarker>.*?<NextVersionIdMarker>([^<]+)</NextVersionIdMarker>")
+SETTINGS = {"ZAPFS_GC_GRACE_S": "1", "ZAPFS_GC_INTERVAL_S": "1"}
 WRITERS = 4
 ROUNDS = 3
 ROUND_SECONDS = (0.4, 2.5)
@@ -56,9 +60,7 @@ class Crash:
     def run(self) -> str:
         """All rounds and the final check; a line of what was done. Raises Violation."""
         dice = random.Random(self.seed)
-        server = Server(
-            self.root / "data", workers=2, dev=True, environment={"ZAPFS_GC_GRACE_S": "1", "ZAPFS_GC_INTERVAL_S": "1"}
-        )
+        server = self._server()
         try:
             server.start()
             locked = {"x-amz-bucket-object-lock-enabled": "true"}
@@ -67,6 +69,7 @@ class Crash:
                 assert response.status == 200, response.body
             for number in range(self.rounds):
                 self._round(server, dice, number)
+                self._after_kill()
                 server.start()
                 self._check(server)
             server.stop()
@@ -76,13 +79,20 @@ class Crash:
         done = f"{self.kills} kills, {self.model.acknowledged} acknowledged changes, {len(self.model.keys)} keys"
         return f"seed {self.seed}: {done}, all as allowed"
 
+    def _server(self) -> Server:
+        return sharing_server(self.root / "data", environment=SETTINGS)
+
+    def _after_kill(self) -> None:
+        """What else happens before the restart."""
+
     def _round(self, server: Server, dice: random.Random, number: int) -> None:
         """Writers at work until the whole server is dead."""
         with self._writers(server, number) as paths:
+            wait_until(lambda: shared_writes(server.console), describe=server.log_tail)
             time.sleep(dice.uniform(*ROUND_SECONDS))
             if dice.random() < SINGLE_KILL_RATIO and (pids := server.worker_pids()):
                 with contextlib.suppress(ProcessLookupError):
-                    os.kill(dice.choice(pids), signal.SIGKILL)
+                    os.kill(dice.choice((dice.choice(pids), committer_pid(server) or pids[0])), signal.SIGKILL)
                 self.kills += 1
                 time.sleep(dice.uniform(*ROUND_SECONDS))
             server.kill()

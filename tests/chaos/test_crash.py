@@ -1,4 +1,4 @@
-"""Two seeds of the crash test in every run of the suite; `python -m tests.chaos.crash` runs many."""
+"""One seed of the crash test in every run of the suite; `python -m tests.chaos.crash` runs many."""
 
 from pathlib import Path
 
@@ -10,9 +10,8 @@ from tests.chaos.ledger import ABSENT, Model
 pytestmark = pytest.mark.real_disk
 
 
-@pytest.mark.parametrize("seed", [20261122, 7])
-def test_acknowledged_writes_survive_killing_every_process(tmp_path: Path, seed: int) -> None:
-    assert "all as allowed" in Crash(seed, tmp_path, rounds=2).run()
+def test_acknowledged_writes_survive_killing_every_process(tmp_path: Path) -> None:
+    assert "all as allowed" in Crash(7, tmp_path, rounds=2).run()
 
 
 def test_ledger_allows_settled_state_or_any_unacknowledged_write() -> None:

@@ -12,8 +12,10 @@ from pathlib import Path
 import pytest
 
 from app.core.limits import KIB
+from tests.support.committer import shared_writes, sharing_server
 from tests.support.payloads import MIB, noise
 from tests.support.server import Server
+from tests.support.waiting import wait_until
 
 DISK_BYTES = 600 * MIB
 RESERVES = {"reserve kept": 64 * MIB, "to the last byte": 0}
@@ -51,7 +53,7 @@ def test_a_start_on_a_full_disk_says_so_in_a_line_and_succeeds_once_there_is_roo
 @pytest.mark.parametrize("reserve", RESERVES)
 def test_a_full_disk_refuses_writes_serves_reads_and_recovers(small_disk: Path, reserve: str) -> None:
     settings = {"ZAPFS_DISK_RESERVE_BYTES": str(RESERVES[reserve]), "ZAPFS_GC_GRACE_S": "0", "ZAPFS_GC_INTERVAL_S": "1"}
-    server = Server(small_disk / "data", workers=1, dev=True, environment=settings)
+    server = sharing_server(small_disk / "data", environment=settings)
     with server:
         raw = server.raw()
         assert raw.call("PUT", "/full").status == 200
@@ -66,9 +68,11 @@ def test_a_full_disk_refuses_writes_serves_reads_and_recovers(small_disk: Path, 
             assert (response.status, hashlib.md5(response.body).hexdigest()) == (200, digest)
         assert raw.call("GET", "/full/more").status == 404
         assert raw.call("GET", "/full?list-type=2").status == 200
+        shared = shared_writes(server.console)
         for key in list(stored)[: len(stored) // 2]:
             assert raw.call("DELETE", f"/full/{key}").status == 204, "a full disk must still let go"
             del stored[key]
+        wait_until(lambda: shared_writes(server.console) >= shared + len(stored) - 1)
         deadline = time.monotonic() + 40
         while raw.call("PUT", "/full/again", noise(8 * MIB, 1000)).status != 200:
             assert time.monotonic() < deadline, "room made by deleting was not given back"
@@ -83,7 +87,7 @@ def test_a_full_disk_refuses_writes_serves_reads_and_recovers(small_disk: Path, 
 
 def test_small_objects_leave_the_reserve_to_deletions_and_configurations(small_disk: Path) -> None:
     settings = {"ZAPFS_DISK_RESERVE_BYTES": str(64 * MIB), "ZAPFS_GC_GRACE_S": "0", "ZAPFS_GC_INTERVAL_S": "1"}
-    with Server(small_disk / "data", workers=1, dev=True, environment=settings) as server:
+    with sharing_server(small_disk / "data", environment=settings) as server:
         raw, workers = server.raw(), set(server.worker_pids())
         on = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
         assert raw.call("PUT", "/full").status == 200
@@ -94,6 +98,7 @@ def test_small_objects_leave_the_reserve_to_deletions_and_configurations(small_d
             written += 1
             assert written < 2_000, "small objects were written into the reserve"
         assert status == 507
+        assert shared_writes(server.console)
         tags = b"<Tagging><TagSet><Tag><Key>full</Key><Value>yes</Value></Tag></TagSet></Tagging>"
         assert raw.call("PUT", "/full?tagging", tags).status == 204
         assert raw.call("DELETE", "/full/k000").status == 204, "no room for a delete marker"

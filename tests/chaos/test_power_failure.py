@@ -1,4 +1,4 @@
-"""Real power failures of a device's file system. Needs root."""
+"""Real power failures of the file systems of a device, and of a whole server. Needs root."""
 
 import errno
 import os
@@ -9,6 +9,7 @@ import pytest
 from app.runtime.durable_files import writeback_error
 from tests.chaos.accidents.sandbox import call, run_in_sandbox
 from tests.chaos.power_failure import PHASES, survive
+from tests.chaos.server_power_failure import PowerFailure
 from tests.support.storage.chunk_stores import device_at, name_of, opened, read_all
 from tests.support.storage.loop_disk import LoopDisk
 from tests.support.waiting import wait_until
@@ -22,6 +23,10 @@ def test_power_failure_in_each_phase_keeps_acknowledged_changes(tmp_path):
 def test_power_failure_during_deletion_or_compaction_keeps_acknowledged_changes(tmp_path, file_system):
     phases = ["delete", "compact"]
     assert run_in_sandbox(survive, tmp_path, [*range(6)], phases, file_system).keys() == set(phases)
+
+
+def test_power_failure_of_a_server_keeps_writes_that_the_committer_acknowledged(tmp_path):
+    assert "all as allowed" in PowerFailure(20261122, tmp_path, rounds=2).run()
 
 
 def recover_on_a_full_disk(directory):

@@ -2,6 +2,7 @@
 
 The data directory is on a thin volume: ext4 in a loop image on tmpfs, which needs root. Some blocks of the image are
 unallocated while the tmpfs is full, so write() succeeds and the kernel fails to write the pages later.
+The server of this release has eight workers, which send their writes to the committer.
 """
 
 import argparse
@@ -23,6 +24,7 @@ from app.core.limits import MIB, WAL_CHECKPOINT_COMMITS
 from tests.chaos.accidents.client import BUCKET, INLINE, Client
 from tests.chaos.accidents.layouts import DISKS, SingleServer
 from tests.chaos.accidents.sandbox import call, run_in_sandbox
+from tests.support.committer import shared_writes, wait_for_committer
 from tests.support.server import ROOT
 from tests.support.waiting import wait_until
 
@@ -37,7 +39,7 @@ class ServerOnThinVolume(SingleServer):
     def __init__(self, directory: Path, release: Path, disks: int) -> None:
         self._pool = directory / "pool"
         self._image = self._pool / "image"
-        super().__init__(directory, release, DISKS[:disks])
+        super().__init__(directory, release, DISKS[:disks], shares=release == ROOT)
         self.file = self.disks / DISKS[0] / "zapfs/metadata/zapfs.db"
 
     def mount(self, path: Path) -> None:
@@ -165,6 +167,10 @@ def survive(directory: Path, case: str, release: str = str(ROOT)) -> None:
     server.install()
     for bucket in (BUCKET, "filler"):
         assert server.s3().call("PUT", f"/{bucket}").status == 200
+    if Path(release) == ROOT:
+        wait_for_committer(server.file.parents[1])
+        assert client.put("shared", INLINE)
+        wait_until(lambda: shared_writes(server.admin_url), describe=server.log)
     accident(server, client)
     _verify(server, client)
     server.stop("server")

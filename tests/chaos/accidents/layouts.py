@@ -13,6 +13,7 @@ from app.cli.admin.client import AdminClient, AdminCredentials
 from app.cli.serve.local_cluster import ClusterSize, LocalCluster, PlanOptions, write_plan
 from app.cli.serve.role_processes import ClusterProcess
 from tests.chaos.accidents.sandbox import mount_tmpfs, program
+from tests.support.committer import ALWAYS_SHARING, METRICS_TOKEN, WORKERS
 from tests.support.server import Server, pids_of_group
 from tests.support.wire.connection import RawClient
 from tests.support.wire.signer import Credentials
@@ -121,9 +122,12 @@ class Layout:
 
 
 class SingleServer(Layout):
-    """One `zapfs server`. `disks`: the first has the data directory, the others are devices; each is a file system."""
+    """One `zapfs server`. `disks`: the first has the data directory, the others are devices; each is a file system.
 
-    def __init__(self, directory: Path, release: Path, disks: Sequence[str]) -> None:
+    `shares`: it has eight workers, which send their writes to the committer.
+    """
+
+    def __init__(self, directory: Path, release: Path, disks: Sequence[str], *, shares: bool = False) -> None:
         super().__init__(directory)
         for disk in disks:
             self.mount(self.disks / disk)
@@ -131,10 +135,14 @@ class SingleServer(Layout):
         self.roots = {self.disks / disk / "zapfs": "server" for disk in disks}
         data_dir, *devices = self.roots
         server = Server(data_dir, workers=1, zapfs=program(release), s3_port=_S3_PORT, admin_port=_ADMIN_PORT)
+        if shares:
+            server.workers, server.zapfs = WORKERS, (*server.zapfs[:-1], ALWAYS_SHARING[-1])
+        self.admin_url = server.console
         server.arguments = ["--devices", ",".join(map(str, devices))] if devices else []
         settings = [
             f"ZAPFS_ROOT_ACCESS_KEY={_ROOT_KEYS.access_key}",
             f"ZAPFS_ROOT_SECRET_KEY={_ROOT_KEYS.secret_key}",
+            *([f"ZAPFS_METRICS_TOKEN={METRICS_TOKEN}"] if shares else []),
             *(["ZAPFS_CHECKPOINT_INTERVAL_S=2"] if (release / "app/cli/backup").is_dir() else []),  # not in 0.2.0
         ]
         self.processes["server"] = ClusterProcess(

@@ -1,0 +1,49 @@
+"""Power failures under a loaded server: `python -m tests.chaos.server_power_failure [--seeds N]`. Needs root.
+
+As the crash test, but the database and two devices with its standbys are on file systems of their own, which lose
+everything that was not synced after each kill.
+"""
+
+import sys
+from contextlib import ExitStack, closing
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from tests.chaos.accidents.sandbox import run_in_sandbox
+from tests.chaos.crash import SETTINGS, Crash, main
+from tests.support.committer import sharing_server
+from tests.support.server import Server
+from tests.support.storage.loop_disk import LoopDisk
+
+_DISK_BYTES = 2 << 30  # sparse
+
+
+@dataclass(slots=True)
+class _OnLoopDisks(Crash):
+    disks: list[LoopDisk] = field(default_factory=list)
+
+    def _server(self) -> Server:
+        data_dir, *devices = (disk.path for disk in self.disks)
+        return sharing_server(data_dir, arguments=["--devices", ",".join(map(str, devices))], environment=SETTINGS)
+
+    def _after_kill(self) -> None:
+        for disk in self.disks:
+            disk.fail_power()
+
+
+def _survive(directory: Path, seed: int, rounds: int) -> str:
+    with ExitStack() as stack:
+        disks = [stack.enter_context(closing(LoopDisk(directory / name, _DISK_BYTES))) for name in ("data", "a", "b")]
+        return _OnLoopDisks(seed, directory, rounds, disks=disks).run()
+
+
+class PowerFailure(Crash):
+    """One seeded run, in a sandbox: a mount namespace of another program would keep public mounts shut down."""
+
+    def run(self) -> str:
+        """See Crash.run."""
+        return str(run_in_sandbox(_survive, self.root, self.seed, self.rounds))
+
+
+if __name__ == "__main__":
+    sys.exit(main(kind=PowerFailure))
