@@ -1,6 +1,6 @@
 """Cold and warm GETs of this tree and of earlier releases, in turn: `python -m tests.bench.reads`.
 
-Requires root. The file hosts share the machine's disk, and their cluster needs MariaDB. Servers that wait for their
+Requires root. The file hosts share the machine's disk, and their cluster needs MariaDB with Galera. Servers that wait for their
 turn are stopped. Clusters are not, because they would then spend their turn on recovering from missed heartbeats.
 """
 
@@ -39,7 +39,7 @@ def deployed(layout: Layout, root: Path, releases: Sequence[str], seconds: float
                 disk.mkdir()
         sides = {}
         for name in ("tree", *releases):
-            site = Site(layout, root / name, [disk / name for disk in disks], databases=1)
+            site = Site(layout, root / name, [disk / name for disk in disks])
             for directory in (site.root, *site.disks):
                 directory.mkdir()
             if name in releases:
