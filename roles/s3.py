@@ -178,9 +178,9 @@ def _handler_table(
     builder = NewObjectBuilder(guard, ownership, sealing, settings.storage_classes, profiles, quotas)
     spill = SpillDirectory(DataDir(settings.data_dir).run)
     running.at_end(spill.close)
-    blobs = ObjectWriter(
-        store, chunks, BufferPool(settings.buffer_pool_bytes, spill_directory=spill), running.offload, CLOCK_AND_IDS
-    )
+    idle_bytes = settings.worker_budget.idle_buffer_bytes
+    buffers = BufferPool(settings.buffer_pool_bytes, idle_bytes_max=idle_bytes, spill_directory=spill)
+    blobs = ObjectWriter(store, chunks, buffers, running.offload, CLOCK_AND_IDS)
     reading = build_reader(running, store, chunks, remotes)
     report_reads(running, reading, "reads")
     objects = Objects(store, blobs, reading, guard, builder, settings.inline_bytes)

@@ -114,7 +114,7 @@ class RuntimeSettings(BucketSettings):
         form.size(32 * limits.MIB, limits.TIB),
         processors.machine_budget().per_worker(1).buffer_bytes,
         "bytes",
-        "Memory that one worker uses to buffer uploads and downloads.",
+        "Memory that one worker uses to buffer uploads.",
         old="buffer_budget_bytes",
         shown_default="1/16 of the memory, less with over 4 workers; from 32MiB to 256MiB",
     )

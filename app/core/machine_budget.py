@@ -15,7 +15,8 @@ _DATABASE_CONNECTIONS: Final = 16
 class WorkerBudget(NamedTuple):
     """The share of one worker. `rate_columns` is that of all: a reload runs two generations of workers at once."""
 
-    buffer_bytes: int  # of uploads and downloads
+    buffer_bytes: int  # of uploads
+    idle_buffer_bytes: int  # kept for the next upload
     fragment_bytes: int  # encoded, on their way to the devices
     read_ahead_bytes: int
     sql_cache_bytes: int  # of all its SQLite connections
@@ -52,8 +53,9 @@ class MachineBudget(NamedTuple):
         buffer_bytes = _between(self.memory // 4 // shares // MIB * MIB, _BUFFER_BYTES_MIN, limits.BUFFER_BUDGET_BYTES)
         return WorkerBudget(
             buffer_bytes=buffer_bytes,
+            idle_buffer_bytes=2 * MIB if self.is_small else limits.BUFFER_IDLE_BYTES_MAX,
             fragment_bytes=buffer_bytes,
-            read_ahead_bytes=buffer_bytes // 2,
+            read_ahead_bytes=limits.CHUNK_BYTES_MAX if self.is_small else buffer_bytes // 2,
             sql_cache_bytes=buffer_bytes // 4,
             offload_threads=_share(limits.OFFLOAD_THREADS, shares),
             device_threads=_share(limits.DEVICE_THREADS, shares),

@@ -16,11 +16,12 @@ from collections.abc import Callable, Container
 from contextlib import suppress
 from pathlib import Path
 
-from app.core.limits import CONNECTIONS_MAX, OPEN_FILES_RESERVED, OPEN_FILES_WANTED, WORKER_SILENT_SECONDS_MAX
+from app.core.limits import CONNECTIONS_MAX, MIB, OPEN_FILES_RESERVED, OPEN_FILES_WANTED, WORKER_SILENT_SECONDS_MAX
 
 _PR_SET_PDEATHSIG = 1
 _PR_SET_DUMPABLE = 4
 _PR_SET_CHILD_SUBREAPER = 36
+_M_MMAP_THRESHOLD = -3
 _M_ARENA_MAX = -8
 
 
@@ -50,6 +51,13 @@ def limit_malloc_arenas() -> None:
     """
     if mallopt := getattr(ctypes.CDLL(None), "mallopt", None):
         mallopt(_M_ARENA_MAX, 1)
+
+
+def return_large_blocks() -> None:
+    """Let freed blocks of 1 MiB or more go back to the kernel at once, in this process and its forks. glibc would
+    raise that threshold to the size of the largest one, and keep them."""
+    if mallopt := getattr(ctypes.CDLL(None), "mallopt", None):
+        mallopt(_M_MMAP_THRESHOLD, MIB)
 
 
 def prepare_fork() -> None:

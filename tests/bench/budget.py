@@ -1,6 +1,6 @@
 """A default server under a memory limit, and the spread of connections over workers. Requires root.
 
-    python -m tests.bench.budget [--memory 256] [--clients 32] [--size 64]
+    python -m tests.bench.budget [--memory 256 384] [--clients 32] [--size 64]
 
 The server runs in a control group below that of the benchmark, without swap, on one directory and then on four. The
 clients upload and verify one object each, at the same time, and then a backup is made. The exit code is 1 if a
@@ -111,9 +111,9 @@ def marked(data: bytes, number: int) -> bytes:
     return bytes(body)
 
 
-def under_limit(root: Path, disks: int, options: argparse.Namespace) -> bool:
+def under_limit(root: Path, disks: int, limit_mib: int, options: argparse.Namespace) -> bool:
     """Print one row for each phase. Returns whether all passed."""
-    group = MemoryGroup(options.memory * MIB)
+    group = MemoryGroup(limit_mib * MIB)
     devices = [root / f"disk{number}" for number in range(disks)]
     for directory in (*devices, root / "backups"):
         directory.mkdir(parents=True)
@@ -137,7 +137,15 @@ def under_limit(root: Path, disks: int, options: argparse.Namespace) -> bool:
                 began = time.monotonic()
                 with sampling(group) as samples:
                     failed = run().count(False)
-                cells = disks, name, max(samples) // MIB, f"{time.monotonic() - began:.0f}", failed, group.kills()
+                cells = (
+                    disks,
+                    limit_mib,
+                    name,
+                    max(samples) // MIB,
+                    f"{time.monotonic() - began:.0f}",
+                    failed,
+                    group.kills(),
+                )
                 print(f"| {' | '.join(map(str, cells))} |", flush=True)
                 is_good = is_good and not failed and not group.kills()
     finally:
@@ -165,15 +173,16 @@ def serving_workers(server: Server) -> int:
 def main() -> None:
     """Print the results."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--memory", type=int, default=256, help="the limit in MiB")
+    parser.add_argument("--memory", type=int, nargs=2, default=(256, 384), help="the two limits in MiB")
     parser.add_argument("--clients", type=int, default=32)
     parser.add_argument("--size", type=int, default=64, help="of each object, in MiB")
     options = parser.parse_args()
-    print("| disks | phase | peak anonymous MiB | seconds | failed | processes killed |\n|---|---|---|---|---|---|")
+    print("| disks | limit | phase | peak anonymous MiB | seconds | failed | processes killed |")
+    print("|---" * 7 + "|")
     results = []
-    for disks in (1, 4):
+    for disks, limit_mib in zip((1, 4), options.memory, strict=True):
         with tempfile.TemporaryDirectory(dir="/var/tmp") as name:
-            results.append(under_limit(Path(name), disks, options))
+            results.append(under_limit(Path(name), disks, limit_mib, options))
     with tempfile.TemporaryDirectory(dir="/var/tmp") as name, Server(Path(name, "data"), WORKERS, dev=True) as server:
         time.sleep(10)  # until all workers accept
         counts = [serving_workers(server) for _ in range(ROUNDS)]

@@ -8,7 +8,7 @@ import gevent
 
 from app.core import limits
 from app.core.callbacks import do_nothing
-from app.runtime.processors import usable_memory
+from app.runtime.processors import machine_budget, usable_memory
 from app.runtime.transfer_activity import on_activity
 
 Item = TypeVar("Item")
@@ -73,6 +73,8 @@ class ConcurrentRequests:
         """Start a change of the destination as soon as there is room. Raises the error of an earlier one."""
         self._await_writes((self._packs_max if is_large else self._requests_max) - 1)
         self._writes.append(gevent.spawn(self._attempt, change))
+        if is_large and machine_budget().is_small:  # it has no memory to fill the next pack meanwhile
+            self.flush()
 
     def flush(self) -> None:
         """Wait for all changes. Raises the first error."""

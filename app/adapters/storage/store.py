@@ -708,11 +708,12 @@ class SegmentReader:
             data = self._readers.fetch(file.fd, at + start, stop - start)
             bad = segment_format.damaged_block(self._blocks.table, first, memoryview(data))
         else:
-            bad = self._first_damaged(file, start, stop, self._readers.take_memory(_VERIFIED_AT_ONCE))
+            bad = self._first_damaged(file, start, stop, None)
         if bad is not None:
             raise self._corrupt(bad)
 
-    def _first_damaged(self, file: SegmentFile, start: int, stop: int, room: memoryview) -> int | None:
+    def _first_damaged(self, file: SegmentFile, start: int, stop: int, room: memoryview | None) -> int | None:
+        """Without `room` for the bytes, memory is taken only in the thread, so that waiting requests hold none."""
         fd = file.fd
         at = self._place.offset + PAGE
         length = stop - start
@@ -724,7 +725,8 @@ class SegmentReader:
                 large_reads.read_into_cache(fd, at + start, length, is_repeated=True)
             elif not is_cached:
                 large_reads.prefetch(fd, at + start, length)
-            return _first_damaged(fd, at, range(start, stop), self._blocks.table, room)
+            scratch = new_buffer(_VERIFIED_AT_ONCE) if room is None else room
+            return _first_damaged(fd, at, range(start, stop), self._blocks.table, scratch)
 
         return self._in_thread(read)
 

@@ -48,7 +48,7 @@ from app.operations.storage.disk_preparation import abandon_disk_locks, prepare_
 from app.runtime import service_manager
 from app.runtime.ballast import holding_ballast
 from app.runtime.crash_log import record_crashes
-from app.runtime.process import descendants
+from app.runtime.process import descendants, return_large_blocks
 from app.runtime.processors import machine_budget
 from app.services.context import ClockAndIds
 from migrations.run import MigrationError
@@ -83,8 +83,9 @@ def run(settings: Settings) -> int:
         roles.append(inherited_config.COPY_KEEPER)
     if inherited_config.has_committer(settings):
         roles.append(inherited_config.COMMITTER)
-    if machine_budget().is_small:  # saves memory, but delays the checks of the start
+    if machine_budget().is_small:  # both save memory, and cost time
         prefork.share(inherited_config.modules_of(inherited_config.SERVER_S3))
+        return_large_blocks()
     return cli_supervisor.run_front_process(lambda: _serve(settings), roles)
 
 

@@ -51,6 +51,7 @@ from app.ports.metadata import MetadataStore, VersionCheck
 from app.ports.remotes import Remotes
 from app.ports.storage import ChunkReader, ChunkStore, Span, read_pieces, span_length
 from app.runtime.greenlets import run_beside
+from app.runtime.processors import machine_budget
 from app.runtime.reused_memory import Allocate, ReusedMemory
 from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.context import ClockAndIds
@@ -58,6 +59,7 @@ from app.services.storage.active_reads import ActiveRead, ActiveReads
 from app.services.storage.decryption import FrameDecryptor
 from app.services.storage.remote_ranges import SEALED_PIECE_BYTES, RemoteRange
 
+_SMALL_PIECE_BYTES: Final = 256 * limits.KIB  # every download holds a few pieces, outside any budget
 _DELETED: Final = "the object was deleted or replaced while it was read"
 
 
@@ -560,7 +562,8 @@ class _OpenedRange:
     def __init__(self, reader: ChunkReader, chunk_range: ChunkRange, held: ExitStack) -> None:
         self._reader = reader
         self._range = chunk_range
-        self._step = limits.SLICE_BYTES if chunk_range.decryptor is None else SEALED_PIECE_BYTES
+        plain_step = _SMALL_PIECE_BYTES if machine_budget().is_small else limits.SLICE_BYTES
+        self._step = plain_step if chunk_range.decryptor is None else SEALED_PIECE_BYTES
         self._first: Span | None = None
         self._rest: deque[memoryview] = deque()
         self.held = held
