@@ -26,9 +26,9 @@ WRITES_BYTES_MAX: Final = BLOB_BATCH_BYTES_MAX + BLOB_BATCH_MAX * _WRITE.size
 READS_BYTES_MAX: Final = BLOB_BATCH_MAX * _READ.size
 
 
-def pack_writes(writes: Sequence[tuple[Name, memoryview]]) -> bytes:
-    """The body of a `put` request."""
-    return b"".join([piece for name, data in writes for piece in (_WRITE.pack(b"".join(name), len(data)), data)])
+def pack_writes(writes: Sequence[tuple[Name, memoryview]]) -> list[bytes | memoryview]:
+    """The body of a `put` request, in pieces, so that the fragments are not copied."""
+    return [piece for name, data in writes for piece in (_WRITE.pack(b"".join(name), len(data)), data)]
 
 
 def unpack_writes(body: memoryview) -> list[tuple[Name, memoryview]]:

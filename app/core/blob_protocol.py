@@ -53,9 +53,14 @@ def error_name(error: StoreError) -> str:
     return next(name for name, kind in ERRORS.items() if isinstance(error, kind))
 
 
-def transfer_checksum(body: bytes | memoryview) -> str:
-    """XXH3-128 in hex. Detects damage in transit, not forgery."""
-    return xxhash.xxh3_128_hexdigest(body)
+def transfer_checksum(*pieces: bytes | memoryview) -> str:
+    """XXH3-128 of a body, in hex. Detects damage in transit, not forgery."""
+    if len(pieces) == 1:
+        return xxhash.xxh3_128_hexdigest(pieces[0])
+    checksum = xxhash.xxh3_128()
+    for piece in pieces:
+        checksum.update(piece)
+    return checksum.hexdigest()
 
 
 def covering_blocks(offset: int, length: int, size: int) -> tuple[int, int]:

@@ -127,11 +127,11 @@ def _with_flipped_byte(respond, body):
 
 
 NAME = (bytes(16), bytes(32), bytes(16))
-ONE_WRITE = blob_batches.pack_writes([(NAME, memoryview(b"abc"))])
+ONE_WRITE = b"".join(blob_batches.pack_writes([(NAME, memoryview(b"abc"))]))
 INVALID = {
     "truncated write": ("put", ONE_WRITE[:-1]),
     "bytes after the last write": ("put", ONE_WRITE + b"x"),
-    "empty fragment": ("put", blob_batches.pack_writes([(NAME, memoryview(b""))])),
+    "empty fragment": ("put", b"".join(blob_batches.pack_writes([(NAME, memoryview(b""))]))),
     "too many writes": ("put", ONE_WRITE * (limits.BLOB_BATCH_MAX + 1)),
     "truncated range": ("read", bytes(27)),
     "range outside its fragment": ("read", blob_batches.pack_reads([(bytes(16), 5, 6, 10)])),

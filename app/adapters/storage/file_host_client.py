@@ -33,6 +33,9 @@ from app.core.limits import BLOCK_BYTES
 from app.ports.bulk_messages import BODY_BYTES_MAX
 from app.runtime.reused_memory import ReusedMemory
 
+Pieces = list[bytes | memoryview]
+Body = bytes | memoryview | Pieces
+
 _STATUS: Final = re.compile(rb"HTTP/1\.1 ([1-5][0-9]{2})(?: [^\r\n]*)?")
 _RECEIVE_BYTES: Final = 16 * limits.KIB
 DIGITS_MAX: Final = 19  # of a size in a header
@@ -122,21 +125,21 @@ class BlobConnection:
 
     def offers_tls(self, address: str) -> bool:
         """Ask the host in plaintext whether it accepts TLS. Raises ConnectionLost."""
-        self.send(f"HEAD /health HTTP/1.1\r\nhost: {address}\r\n\r\n".encode("latin-1"), b"")
+        self.send(f"HEAD /health HTTP/1.1\r\nhost: {address}\r\n\r\n".encode("latin-1"), [])
         head = self.receive_head(bodyless=True)
         if head.status != 200:
             raise ConnectionLost(f"/health responded with status {head.status}", answering=True)
         return blob_protocol.TLS_HEADER in head.headers
 
-    def send(self, head: bytes, body: bytes | memoryview) -> None:
+    def send(self, head: bytes, body: Pieces) -> None:
         """Send head and body without copying them. Raises ConnectionLost.
 
         Returns early, without an error, when the host has responded and closed the connection before the body's end.
         """
         self._socket.settimeout(limits.BLOB_STALL_SECONDS_MAX)
-        pieces = [memoryview(head), memoryview(body)]
-        if self._encrypted and len(body) <= limits.TLS_SEND_BYTES:
-            pieces = [memoryview(head + body)]  # the copy is cheaper than a separate record and packet
+        pieces = [memoryview(piece) for piece in (head, *body)]
+        if self._encrypted and (len(body) != 1 or len(body[0]) <= limits.TLS_SEND_BYTES):
+            pieces = [memoryview(b"".join(pieces))]  # the copy is cheaper than separate records and packets
         try:
             while pieces:
                 sent = self._socket.send(pieces[0]) if self._encrypted else self._socket.sendmsg(pieces)
@@ -320,15 +323,16 @@ class FileHostClient:
         """Whether calls are refused at once because the host was down lately."""
         return bool(self._failed) and self._identity.clock() < self._down_until_s
 
-    def call(self, method: str, target: str, body: bytes | memoryview = b"", body_checksum: str = "") -> BlobResponse:
+    def call(self, method: str, target: str, body: Body = b"", body_checksum: str = "") -> BlobResponse:
         """Send a signed request; the whole response, its body not verified.
 
         `body_checksum`: computed here when empty. Raises the StoreError the host responded with, and Unavailable when
         the host cannot be reached, does not respond in time or refuses the request.
         """
+        pieces = body if isinstance(body, list) else [body]
         self._take_place()
         try:
-            response = self._answer(self._begin(method, target, body, body_checksum))
+            response = self._answer(self._begin(method, target, pieces, body_checksum))
         except ConnectionLost as lost:
             raise self._down(lost) from lost
         finally:
@@ -337,7 +341,7 @@ class FileHostClient:
             raise self._error_of(response)
         return response
 
-    def call_batch(self, target: str, body: bytes) -> list[blob_batches.Outcome] | None:
+    def call_batch(self, target: str, body: Body) -> list[blob_batches.Outcome] | None:
         """The outcomes of a batch; None if the host does not accept batches. Raises as `call`, and Corrupt."""
         try:
             response = self.call("POST", target, body)
@@ -370,7 +374,7 @@ class FileHostClient:
         self._streams += 1
         stream = None
         try:
-            begun = self._begin("GET", target, b"", "")
+            begun = self._begin("GET", target, [], "")
             if begun.head.status >= 300:
                 raise self._error_of(self._answer(begun))
             stream = BodyStream(self, begun)
@@ -427,9 +431,10 @@ class FileHostClient:
         self._down_until_s = self._identity.clock() + limits.BLOB_HOST_RETRY_SECONDS
         return Unavailable(f"file host {self._address}: {lost}")
 
-    def _head(self, method: str, target: str, body: bytes | memoryview, body_checksum: str) -> bytes:
+    def _head(self, method: str, target: str, body: Pieces, body_checksum: str) -> bytes:
         sender = self._identity
-        checksum = (body_checksum or transfer_checksum(body)) if body else ""
+        length = sum(map(len, body))
+        checksum = (body_checksum or transfer_checksum(*body)) if length else ""
         proof = blob_protocol.sign_request(sender.key, sender.node_id, sender.now_ms(), (method, target, checksum))
         lines = [
             f"{method} {target} HTTP/1.1",
@@ -438,11 +443,11 @@ class FileHostClient:
             f"{blob_protocol.PROOF_HEADER}: {proof}",
             f"{blob_protocol.INCARNATION_HEADER}: {sender.restored() or blob_protocol.FIRST_INCARNATION}",
         ]
-        if body:
-            lines += [f"content-length: {len(body)}", f"{blob_protocol.CHECKSUM_HEADER}: {checksum}"]
+        if length:
+            lines += [f"content-length: {length}", f"{blob_protocol.CHECKSUM_HEADER}: {checksum}"]
         return "\r\n".join([*lines, "", ""]).encode("latin-1")
 
-    def _begin(self, method: str, target: str, body: bytes | memoryview, body_checksum: str) -> "BegunResponse":
+    def _begin(self, method: str, target: str, body: Pieces, body_checksum: str) -> "BegunResponse":
         """Send a request and receive the head of its response. Uses an idle connection if there is one, and a new one
         when the host had closed it meanwhile."""
         head = self._head(method, target, body, body_checksum)
@@ -478,7 +483,7 @@ class FileHostClient:
         return connection
 
     def _exchange(
-        self, connection: BlobConnection, method: str, head: bytes, body: bytes | memoryview, *, repeated: bool
+        self, connection: BlobConnection, method: str, head: bytes, body: Pieces, *, repeated: bool
     ) -> "BegunResponse":
         try:
             connection.send(head, body)

@@ -16,6 +16,7 @@ from gevent import wait
 from app.adapters.storage.file_host_client import (
     DIGITS_MAX,
     BlobResponse,
+    Body,
     BodyStream,
     FileHostClient,
     NodeIdentity,
@@ -112,7 +113,7 @@ class RemoteDevice:
         return self._call_batch("read", ranges, blob_batches.pack_reads, self._read_one)
 
     def _call_batch(
-        self, route: str, items: list[T], pack: Callable[[list[T]], bytes], call_one: Callable[[T], memoryview]
+        self, route: str, items: list[T], pack: Callable[[list[T]], Body], call_one: Callable[[T], memoryview]
     ) -> list[blob_batches.Outcome]:
         """One outcome for each item. A single item, and the items for a host of an older release, use `call_one`."""
         try:
@@ -414,7 +415,7 @@ def _lengths(count: int, body: memoryview) -> list[int]:
     return [int.from_bytes(body[at : at + 4], "big") for at in range(0, len(body), 4)]
 
 
-def _pack_writes(writes: list[_Write]) -> bytes:
+def _pack_writes(writes: list[_Write]) -> Body:
     return blob_batches.pack_writes([((name.blob_id, name.chunk_id, name.ref_id), data) for name, data in writes])
 
 
