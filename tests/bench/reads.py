@@ -1,7 +1,7 @@
 """Cold and warm GETs of this tree and of earlier releases, in turn: `python -m tests.bench.reads`.
 
-Requires root. The file hosts share the machine's disk, and their cluster needs MariaDB with Galera. Servers that wait for their
-turn are stopped. Clusters are not, because they would then spend their turn on recovering from missed heartbeats.
+Requires root, and MariaDB with Galera. Servers that wait for their turn are stopped. Clusters are not, because they
+would then spend their turn on recovering from missed heartbeats. Their file hosts share the machine's disk.
 """
 
 import argparse
@@ -22,7 +22,7 @@ from tests.bench.layouts.workload import LARGE, SIZES, Workload
 from tests.bench.machine import load_average, processor
 from tests.chaos.upgrade.releases import COMMITS, unpack
 
-COLD_ROUNDS = 3  # for each warm round, because a cold round is short
+COLD_ROUNDS = 2  # for each warm round, because a cold round is short
 
 
 @contextlib.contextmanager
@@ -78,10 +78,10 @@ def compare(title: str, size: int, sides: dict[str, Workload], run: Callable[[Wo
 
 
 def measure(layout: Layout, sides: dict[str, Workload], rounds: int) -> None:
-    """Each object is read and compared, and then read again, which fills the page cache."""
+    """Print the rows of one layout."""
     for size in (MIB, LARGE):
         for side in sides.values():
-            side.measured(replace(side.verified(side.reads(size)), once=True, checks_all=True, seconds=60.0))
+            side.verified(side.reads(size))
         compare(f"{layout.title}, warm {SIZES[size]}", size, sides, partial(Workload.get, size=size), rounds)
     compare(f"{layout.title}, cold 64 MiB", LARGE, sides, partial(Workload.get_cold, size=LARGE), COLD_ROUNDS * rounds)
 

@@ -68,7 +68,8 @@ class Side:
             for number in range(count):
                 target, body = f"/bench/get/{size}/{number}", os.urandom(size)
                 assert raw.call("PUT", target, body).status == 200
-                assert raw.call("GET", target).body == body  # and in the page cache now
+                for _ in range(2):  # the second read fills the page cache
+                    assert raw.call("GET", target).body == body
         names = [f"/listed/file-{number:05}" for number in range(LISTED + 1)]
         with ThreadPoolExecutor(FILLERS) as pool:
             assert {response.status for response in pool.map(lambda name: raw.call("PUT", name, b"x"), names)} == {200}

@@ -172,11 +172,12 @@ class Workload:
         return _md5(body.view)
 
     def verified(self, shot: Shot) -> Shot:
-        """The first time, read every target once and compare all bytes. That also fills the caches."""
+        """The first time, read every target twice and compare all bytes. The second read fills the page cache."""
         key = (*shot.targets, *shot.ranges)
         if key not in self._verified:
             self._verified.add(key)
-            self.measured(replace(shot, once=True, checks_all=True, seconds=60.0))
+            for _ in range(2):
+                self.measured(replace(shot, once=True, checks_all=True, seconds=60.0))
         return shot
 
     def get(self, size: int, *, encrypted: bool = False) -> Score:
