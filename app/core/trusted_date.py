@@ -9,6 +9,7 @@ from app.core.health.conditions import Condition
 
 _HOUR_MS: Final = 3_600_000
 _DAY_MS: Final = 24 * _HOUR_MS
+_BEHIND_SHOWN_MS: Final = 300_000
 CONFIRM_DATE: Final = "correct the clock, or if it is correct, run zapfs admin gc resume --clock"
 
 
@@ -69,6 +70,7 @@ class TrustedDate(NamedTuple):
     reached_ms: int  # for deletions by age; 0 while the date is in doubt
     jump_ms: int = 0  # an unconfirmed jump of the clock; negative if it went back
     gaps: tuple[Gap, ...] = ()  # since the date was last confirmed
+    behind_ms: int = 0  # by which a trusted clock is behind the measured date
 
     @classmethod
     def exact(cls, now_ms: int) -> "TrustedDate":
@@ -84,6 +86,11 @@ class TrustedDate(NamedTuple):
     def trusted_ms(self) -> int:
         """The date, or 0 while it is in doubt, so that a wrong clock rejects no client's date as past."""
         return self.now_ms if self.is_trusted else 0
+
+    @property
+    def lock_start_ms(self) -> int:
+        """The date from which a period of retention counts, so that correcting the clock does not shorten it."""
+        return self.now_ms + self.behind_ms
 
     @property
     def lag_ms(self) -> int:
@@ -118,6 +125,9 @@ class TrustedDate(NamedTuple):
         }
         if texts := [text.format(_span(delay_ms)) for text, delay_ms in delays.items() if delay_ms > _DAY_MS]:
             yield codes.CLOCK_UNCONFIRMED(f"after downtime or a step of the clock, {', and '.join(texts)}")
+        elif self.behind_ms > _BEHIND_SHOWN_MS:
+            text = f"the clock is {_span(self.behind_ms)} behind the measured date, so new locks last that much longer"
+            yield codes.CLOCK_UNCONFIRMED(text, remedy=CONFIRM_DATE)
 
 
 class EstimatedPeriod(NamedTuple):

@@ -22,7 +22,9 @@ def clock_guard(running: WorkerProcess, store: MetadataStore, *, saves: bool = T
     def read_clock() -> ClockReading:
         return ClockReading(now_ms(), boot, time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000)
 
-    guard = ClockGuard(store, running.config.settings.node_id or "manager", read_clock, saves=saves)
+    settings = running.config.settings
+    is_shared = bool(settings.cluster_secret and settings.metadata_url)
+    guard = ClockGuard(store, settings.node_id or "manager", read_clock, saves=saves, is_shared=is_shared)
     running.clock_guard = guard
     PROCESS_CLOCK.follow(guard.date)
     running.at_end(lambda: PROCESS_CLOCK.follow(None))

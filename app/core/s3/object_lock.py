@@ -81,7 +81,7 @@ def lock_of_new_version(bucket: Bucket, requested: ObjectLock, now_ms: int) -> O
 
 def settable_lock(bucket: Bucket, requested: ObjectLock, date: TrustedDate) -> ObjectLock:
     """As `lock_of_new_version`, for a version that will be stored. Also raises ServiceUnavailable."""
-    lock = lock_of_new_version(bucket, requested, date.now_ms)
+    lock = lock_of_new_version(bucket, requested, date.lock_start_ms)
     check_settable(lock, date)
     return lock
 
@@ -136,7 +136,8 @@ def _check_shortening(version: Version, date: TrustedDate, bypass: bool) -> None
         return
     if lock.until_ms > date.now_ms:
         raise _protected()
-    if lock.until_ms > date.reached_since(version.modified_ms):
+    is_inherited = lock.until_ms <= version.modified_ms  # by a copy, whose stamp says nothing about its lock's age
+    if lock.until_ms > date.reached_since(0 if is_inherited else version.modified_ms):
         cause = date.doubt or f"the date is unconfirmed after downtime or a step of the clock; {CONFIRM_DATE}"
         raise S3Error("AccessDenied", f"{_protected().message} Its retention cannot end yet: {cause}.")
 

@@ -37,11 +37,19 @@ class _Saved(NamedTuple):
 class ClockGuard:
     """The guard of one process on the node `holder`. Only one process of a node `saves`; its S3 workers only read.
 
-    `confirmed_ms`: the date that an operator last confirmed, as of the last `jump_ms`; 0 for none.
+    `is_shared`: other machines use the database. The measured time is then saved every minute; otherwise only once a
+    day, because a commit would wake idle disks. `confirmed_ms`: the date that an operator last confirmed, as of the
+    last `jump_ms`; 0 for none.
     """
 
     def __init__(
-        self, store: MetadataStore, holder: str, read_clock: Callable[[], ClockReading], *, saves: bool = True
+        self,
+        store: MetadataStore,
+        holder: str,
+        read_clock: Callable[[], ClockReading],
+        *,
+        saves: bool = True,
+        is_shared: bool = False,
     ) -> None:
         self._store = store
         self._jump_note = _JUMP_NOTE_PREFIX + holder
@@ -57,6 +65,7 @@ class ClockGuard:
         self._believed_ms = 0  # the part of `_reached` that no uptime has measured; a correction may take it back
         self._recorded: tuple[int, int] | None = None  # the date at which this node noticed a forward jump; its size
         self._record = GapRecord(store)
+        self._record_interval_ms = limits.CLOCK_STEP_MS_MAX if is_shared else DAY_MS
         self._loaded_uptime_ms = 0
         self._saved_uptime_ms: int | None = None
         self._has_unsaved_lag = False
@@ -77,14 +86,15 @@ class ClockGuard:
             self.jump_ms()
             return
         date = self.date()
-        is_due = self._saves and self.read_clock().uptime_ms - self._loaded_uptime_ms >= limits.CLOCK_SAVE_MS
-        if is_due or date.reached_ms != date.now_ms or (date.gaps and self._record.has_news()):
+        age_ms = self.read_clock().uptime_ms - self._loaded_uptime_ms
+        is_due = self._saves and age_ms >= min(limits.CLOCK_SAVE_MS, self._record_interval_ms)
+        if is_due or date.reached_ms != date.now_ms or ((date.gaps or date.behind_ms) and self._record.has_news()):
             self.jump_ms()
 
     def close(self) -> None:
         """Save the measured time, so that only the real downtime delays locks. Raises StoreError."""
         if self._saves and self._is_loaded and not self.jump_ms():
-            self._record.save(is_last=True)
+            self._record.save(self.read_clock(), limits.CLOCK_STEP_MS_MAX)
 
     def jump_ms(self) -> int:
         """By how much the clock is ahead now, or behind if negative; 0 when it is plausible. Dates read before this
@@ -111,8 +121,8 @@ class ClockGuard:
             if date.is_trusted:
                 self._record.compare(now)
             if self._saves:
-                if date.is_trusted:
-                    self._record.save()  # first, because without it the other readings count as measured
+                if date.is_trusted:  # first, because without that note the other readings count as measured
+                    self._record.save(now, self._record_interval_ms)
                 self._record_jump(now, date, reached.reading or saved.reading)
                 if date.is_trusted and not self._is_settling(now):
                     self._save(now, saved.reading, has_reached=reached.reading is not None)
@@ -149,7 +159,7 @@ class ClockGuard:
             self._believed_ms = 0 if is_settled else max(0, earlier_ms + unmeasured_ms)
             self._has_unsaved_correction |= self._saves and unmeasured_ms < -limits.CLOCK_STEP_MS_MAX
         self._record.advance(now)
-        return TrustedDate(now.date_ms, reached_ms, 0, self._record.gaps)
+        return TrustedDate(now.date_ms, reached_ms, 0, self._record.gaps, self._record.behind_ms(now))
 
     def _ahead_ms(self, now: ClockReading, reached_ms: int) -> int:
         if jump_ms := now.jump_ms(self._trusted or now):

@@ -6,7 +6,6 @@ from typing import Final
 from app.core import limits
 from app.core.errors import Missing
 from app.core.measured_time import MeasuredTime
-from app.core.s3.lifecycle import DAY_MS
 from app.core.trusted_date import ClockReading, Gap
 from app.ports.metadata import MetadataStore
 
@@ -28,6 +27,11 @@ class GapRecord:
     def gaps(self) -> tuple[Gap, ...]:
         """As of the last `advance`."""
         return self._own.gaps if self._own else ()
+
+    def behind_ms(self, now: ClockReading) -> int:
+        """After `advance`: by how much the clock is behind the measured date; 0 within the tolerance."""
+        behind_ms = self._own.reading.date_ms - now.date_ms if self._own else 0
+        return behind_ms if behind_ms > limits.CLOCK_STEP_MS_MAX else 0
 
     def advance(self, now: ClockReading) -> None:
         """Move to a plausible reading. Uses only memory."""
@@ -51,25 +55,21 @@ class GapRecord:
         if self._own and self._saved and (saved := self._saved.at(now)).is_better_than(self._own):
             self._own = saved
 
-    def save(self, *, is_last: bool = False) -> None:
-        """Once a day, when the gaps differ, and at the end of the process: each commit would wake idle disks."""
+    def save(self, now: ClockReading, interval_ms: int) -> None:
+        """After `compare`. Writes if the note is that old, lacks a gap, or can be improved for other machines."""
         own = self._own
         saved = self._saved
         if own is None:
             return
-        age_ms = own.reading.date_ms - saved.reading.date_ms if saved else DAY_MS
-        is_stale = age_ms >= (limits.CLOCK_STEP_MS_MAX if is_last else DAY_MS)
-        if is_stale or (saved and self._adds_to(own, saved)):
-            document = json.dumps([own.reading, own.gaps, self._confirmed_ms]).encode()
-            self._store.note_put(_NOTE, document)
-            self._document = document
-            self._saved = own
-
-    @staticmethod
-    def _adds_to(own: MeasuredTime, saved: MeasuredTime) -> bool:
-        """Either another machine can take this record over, or the workers of this one need its new gap."""
-        has_new_gap = saved.is_better_than(own) and own.gaps[-1].end_ms > saved.reading.date_ms
-        return has_new_gap or own.is_better_than(saved)
+        if saved is not None and own.reading.date_ms - saved.reading.date_ms < interval_ms:
+            is_new_gap = bool(own.gaps) and own.gaps[-1].end_ms > saved.reading.date_ms
+            is_corrected = saved.reading.date_ms > own.reading.date_ms + limits.CLOCK_STEP_MS_MAX
+            if not (is_new_gap or is_corrected or own.is_better_than(saved.at(now))):
+                return
+        document = json.dumps([own.reading, own.gaps, self._confirmed_ms]).encode()
+        self._store.note_put(_NOTE, document)
+        self._document = document
+        self._saved = own
 
     def confirm(self, now: ClockReading) -> None:
         """Replace the note, also a damaged one, by a record without gaps."""

@@ -55,14 +55,15 @@ class Snapshots:
             self._leave_room_for_schedules(bucket)
         require_upgraded(self._store, self._state())
         needs_clock = lock_ms or (keep_ms and origin != ORIGIN_RESTORE)  # a late expiry is better than no restore
-        now_ms = (self._trusted_date() if needs_clock else self.date()).now_ms
-        until_ms, expires_ms = lock_ms and now_ms + lock_ms, keep_ms and now_ms + keep_ms
+        date = self._trusted_date() if needs_clock else self.date()
+        until_ms = lock_ms and date.lock_start_ms + lock_ms
+        expires_ms = keep_ms and date.lock_start_ms + keep_ms
         new = Snapshot(
             bucket.bucket_id,
             bucket.name,
             beside(self._sources.new_id(), bucket.bucket_id),
             name,
-            now_ms,
+            date.now_ms,
             until_ms,
             expires_ms,
             origin,
@@ -96,7 +97,7 @@ class Snapshots:
         """Lock a snapshot for `lock_ms` from now, unless that would shorten its lock."""
         snapshot = self.find(bucket, name)
         try:
-            return self._store.snapshot_lock(snapshot, self._trusted_date().now_ms + lock_ms)
+            return self._store.snapshot_lock(snapshot, self._trusted_date().lock_start_ms + lock_ms)
         except Missing:
             raise no_such_entity(bucket.name, name) from None
         except SnapshotLocked:

@@ -10,10 +10,11 @@ import pytest
 from app.core.callbacks import always_false, do_nothing
 from app.core.cluster.state import FORMATS
 from app.core.errors import CommandRefused, S3Error, Unavailable
+from app.core.measured_time import MeasuredTime
 from app.core.model import NO_LOCK, ObjectLock, Version, Versioning
 from app.core.s3.lifecycle import DAY_MS, LifecycleClock
 from app.core.s3.versions import version_ref_of
-from app.core.trusted_date import ClockReading
+from app.core.trusted_date import ClockReading, TrustedDate
 from app.services.background.clock_guard import ClockGuard
 from app.services.background.lifecycle import (
     LifecycleActions,
@@ -219,6 +220,45 @@ def test_confirmation_reaches_a_worker_whose_only_doubt_is_a_short_gap(machine):
     agent.confirm()
     machine.clock.refresh()
     machine.remove(version)
+
+
+@pytest.mark.parametrize(("change", "days"), [(Machine.reboot, 0.95), (Machine.set_clock, 0.03)])
+def test_lock_that_is_set_while_the_clock_is_slightly_behind_gets_its_whole_period(machine, change, days):
+    true_ms = machine.now_ms
+    change(machine, -days)
+    assert machine.codes() == ["clock_unconfirmed"]
+    version = machine.write("locked")
+    snapshot = machine.snapshots.create(machine.store.bucket_get("locked"), "s", 0, 30 * DAY_MS)
+    assert version.attributes.lock.until_ms == snapshot.locked_until_ms == true_ms + 30 * DAY_MS
+    machine.set_clock(days)
+    assert machine.codes() == []
+
+
+def test_gateway_that_starts_with_its_clock_behind_gets_the_date_of_the_others(machine):
+    running = ClockGuard(machine.store, "running", machine.clock.read_clock, is_shared=True)
+    running.refresh()
+    machine.later(80_000)
+    running.refresh()
+    late = ClockGuard(machine.store, "late", lambda: ClockReading(machine.now_ms - 80_000_000, "other", 10**6))
+    assert late.date().lock_start_ms == machine.now_ms
+
+
+def test_copy_of_a_lock_that_has_ended_only_by_the_clock_stays_locked(machine):
+    lock = ObjectLock("COMPLIANCE", machine.now_ms + DAY_MS)
+    machine.set_clock(2)
+    copy = machine.write("locked", lock=lock)
+    with pytest.raises(S3Error, match="gc resume --clock"):
+        machine.remove(copy)
+
+
+def test_years_of_nightly_downtime_do_not_delay_a_new_lock():
+    record = MeasuredTime(ClockReading(0, "0", 0))
+    for day in range(1, 731):
+        record = record.at(ClockReading(day * DAY_MS, str(day), 0))
+        record = record.at(ClockReading(day * DAY_MS + DAY_MS // 2, str(day), DAY_MS // 2))
+    date = TrustedDate(record.reading.date_ms, 1, 0, record.gaps)
+    assert record.certain_ms == 365 * DAY_MS
+    assert date.reached_since(729 * DAY_MS) == date.now_ms - DAY_MS // 2
 
 
 def test_clean_stop_saves_the_measured_time(machine):
