@@ -315,7 +315,8 @@ def build(config: InheritedConfig) -> Application:
 
         store, _ = gateway_database.open_verified(config.settings, cluster.state)
     else:
-        store = stores.open_metadata(config.settings, has_committer=has_committer(config.settings))
+        sharing_workers = config.settings.workers if has_committer(config.settings) else 0
+        store = stores.open_metadata(config.settings, sharing_workers=sharing_workers)
     running.at_end(store.close)
     chunks = open_storage(running, cluster).chunks
     return build_application(running, S3Deps(cluster, store, chunks))

@@ -36,7 +36,7 @@ class StoreWithCommitter(SqliteStore):
         self._directory = os.open(directory, os.O_RDONLY)
         socket = Path(f"/proc/self/fd/{self._directory}/committer")  # the path of a socket must be short
         self._committer: Committer | None = Committer(str(path), socket, do_nothing, traceback.print_exception)
-        super().__init__(path, socket)
+        super().__init__(path, socket, workers=8)
         always_sharing(self)
 
     def close(self) -> None:

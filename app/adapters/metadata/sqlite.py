@@ -64,6 +64,7 @@ T = TypeVar("T")
 _PRIMARY: Final = 0xFF  # the low byte of an extended result code is the primary one
 _UNRESERVED_BYTES: Final = 24 * MIB  # left for other files; an allocation that fails keeps all blocks that it got
 _SYNC_ERRORS: Final = (sqlite3.SQLITE_IOERR_FSYNC, sqlite3.SQLITE_IOERR_DIR_FSYNC)
+_TIMED_COMMITS: Final = 16  # the fastest of them shows what the disks need; others also waited for a CPU
 _LOG_STEPS: Final = 8  # of WAL_BYTES_MAX
 _LONG_LOG_STEPS: Final = 6  # such a log is restarted; the remaining steps take the commits during its checkpoint
 
@@ -175,7 +176,7 @@ class BatchReport(NamedTuple):
 
     operations: int
     has_waited: bool  # for the commit lock
-    commit_seconds: float = 0.0  # for COMMIT, the sync and the standbys
+    commit_seconds: float = 0.0  # for COMMIT, the sync and the standbys, in the fastest recent transaction
     log_frames: tuple[int, int] | None = None  # before and after it; None unless it committed a change
 
 
@@ -418,6 +419,7 @@ class GroupCommit:
             self._db.execute("PRAGMA synchronous=NORMAL")  # `copy` syncs the log, on all disks at the same time
         self._lock_fd = os.open(f"{path}.commit", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         self._locked_at: float | None = None
+        self._commit_seconds: deque[float] = deque(maxlen=_TIMED_COMMITS)
         self._on_batch = on_batch
         self.failure = _FailureFlag(Path(path).parent)
         self._native = ThreadPool(1)
@@ -527,7 +529,8 @@ class GroupCommit:
             return BatchReport(len(batch), has_waited)
         position = 0 if self._copy is None else advance_position(db)
         seconds, frames_after = self._native.call(self._commit, self._copy, position)
-        return BatchReport(len(batch), has_waited, seconds, (frames, frames_after))
+        self._commit_seconds.append(seconds)
+        return BatchReport(len(batch), has_waited, min(self._commit_seconds), (frames, frames_after))
 
     def _lock(self) -> bool:
         """Take the lock between processes; whether another one had it. SQLite polls its own lock, which may take

@@ -584,12 +584,12 @@ class SqlStore:
 class SqliteStore(SqlStore):
     """On a migrated SQLite database, shared by any number of processes on one machine. Created after the fork.
 
-    `committer`: the socket of a process that commits the writes of several processes together.
+    `committer`: the socket of a process that commits the writes of `workers` processes together.
     """
 
-    def __init__(self, path: str | os.PathLike[str], committer: Path | None = None) -> None:
+    def __init__(self, path: str | os.PathLike[str], committer: Path | None = None, workers: int = 1) -> None:
         path = os.fspath(path)
-        database = SqliteDatabase(path) if committer is None else SharingDatabase(path, committer)
+        database = SqliteDatabase(path) if committer is None else SharingDatabase(path, committer, workers)
         super().__init__(database, BucketCache(f"{path}.namespace"))
 
 

@@ -92,8 +92,11 @@ def shard_cursor(address: MysqlAddress) -> AbstractContextManager[Any]:
     return mysql.cursor(address)
 
 
-def open_metadata(settings: StorageOptions, *, has_committer: bool = False) -> SqlStore:
-    """The database of `metadata_url`, or the SQLite database of the data directory. Raises StoreError."""
+def open_metadata(settings: StorageOptions, *, sharing_workers: int = 0) -> SqlStore:
+    """The database of `metadata_url`, or the SQLite database of the data directory. Raises StoreError.
+
+    `sharing_workers`: in a worker of a server that has a committer, the number of its workers.
+    """
     if settings.metadata_url:
         from app.adapters.metadata.mysql import MysqlStore  # see shard_addresses
 
@@ -102,7 +105,7 @@ def open_metadata(settings: StorageOptions, *, has_committer: bool = False) -> S
         return store
     limit_page_caches(settings.worker_budget.sql_cache_bytes)
     directory = DataDir(settings.data_dir)
-    store = SqliteStore(directory.database, directory.committer if has_committer else None)
+    store = SqliteStore(directory.database, directory.committer if sharing_workers else None, sharing_workers)
     floor = sqlite_floor(settings.disk_reserve_bytes)
     store.is_disk_full = _briefly_cached(lambda: disk_space.free_bytes(settings.data_dir) < floor)
     return store

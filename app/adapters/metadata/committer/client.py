@@ -24,7 +24,7 @@ from app.runtime.telemetry.tolerated import warn
 P = ParamSpec("P")
 T = TypeVar("T")
 
-REQUEST_COST_SECONDS: Final = 0.0003  # a request must save more than this to be worth sending
+REQUEST_COST_SECONDS: Final = 0.00025  # a request must save more than this to be worth sending
 _BALANCE_SECONDS_MAX: Final = 8 * REQUEST_COST_SECONDS  # so 8 lone requests end the use of the committer
 _NUMBERS: Final = {operation: number for number, operation in enumerate(messages.OPERATIONS)}
 _NOT_RUN: Final = WriteReply(messages.RETURNED)
@@ -33,7 +33,9 @@ _NOT_RUN: Final = WriteReply(messages.RETURNED)
 class Payoff:
     """Whether the committer saves more time than it costs, judging by the latest transactions."""
 
-    def __init__(self) -> None:
+    def __init__(self, workers: int) -> None:
+        # The committer alternates between two batches, where each of the workers would commit one.
+        self._saved_share = 1 - 2 / workers
         self._balance_seconds = -_BALANCE_SECONDS_MAX
 
     def is_positive(self) -> bool:
@@ -45,8 +47,8 @@ class Payoff:
         self._balance_seconds = max(-_BALANCE_SECONDS_MAX, min(_BALANCE_SECONDS_MAX, balance))
 
     def add_own_batch(self, report: BatchReport) -> None:
-        """A batch that waited for the lock could have shared the commit of another process."""
-        self.add(report.commit_seconds if report.has_waited else 0.0, report.operations)
+        """A batch that waited for the lock could have shared its commit with other workers."""
+        self.add(self._saved_share * report.commit_seconds if report.has_waited else 0.0, report.operations)
 
 
 class _Call(NamedTuple):
@@ -111,10 +113,11 @@ class _Connection:
 
 
 class SharingDatabase(SqliteDatabase):
-    """database.Database on SQLite. `committer`: the path of its socket, which need not exist."""
+    """database.Database on SQLite. `committer`: the path of its socket, which need not exist. `workers`: the
+    number of processes that use it."""
 
-    def __init__(self, path: str, committer: Path) -> None:
-        self.payoff = Payoff()
+    def __init__(self, path: str, committer: Path, workers: int) -> None:
+        self.payoff = Payoff(workers)
         super().__init__(path, self.payoff.add_own_batch)
         self._committer = committer
         self._connection: _Connection | None = None

@@ -47,7 +47,7 @@ class Machine:
         return Committer(DATABASE, SOCKET, lambda outcome: self.outcomes.update([outcome]), self.bugs.append)
 
     def worker(self):
-        return self._stack.enter_context(closing(always_sharing(SqliteStore(DATABASE, SOCKET))))
+        return self._stack.enter_context(closing(always_sharing(SqliteStore(DATABASE, SOCKET, 8))))
 
     def keys(self):
         return [listed.key for listed in self.direct.currents_scan(BUCKET, b"", True, None, 100)]
@@ -258,12 +258,12 @@ def test_every_record_in_an_operation_can_be_sent():
 
 
 @pytest.mark.parametrize(
-    ("operations", "has_waited", "commit_seconds", "pays"),
-    [(1, False, 0.008, False), (8, True, 0.008, True), (8, True, 0.0005, False), (1, True, 0.001, True)],
-    ids=["lone request", "slow disk", "fast disk and large batches", "fast disk and many workers"],
+    ("workers", "operations", "has_waited", "commit_seconds", "pays"),
+    [(16, 1, False, 0.008, False), (4, 8, True, 0.008, True), (4, 8, True, 0.003, False), (16, 2, True, 0.001, True)],
+    ids=["lone request", "slow disk", "fast disk and few workers", "fast disk and many workers"],
 )
-def test_committer_is_used_only_where_it_saves_time(operations, has_waited, commit_seconds, pays):
-    payoff = Payoff()
+def test_committer_is_used_only_where_it_saves_time(workers, operations, has_waited, commit_seconds, pays):
+    payoff = Payoff(workers)
     assert not payoff.is_positive()
     for _ in range(20):
         payoff.add_own_batch(BatchReport(operations, has_waited, commit_seconds))
@@ -275,14 +275,23 @@ def test_workers_that_wait_for_slow_commits_begin_and_continue_to_share(machine,
     monkeypatch.setattr(GroupCommit, "_commit", lambda *args: (0.008, commit(*args)[1]))
     lock = GroupCommit._lock
     monkeypatch.setattr(GroupCommit, "_lock", lambda writer: lock(writer) or True)
-    with closing(SqliteStore(DATABASE, SOCKET)) as one, closing(SqliteStore(DATABASE, SOCKET)) as other:
+    with closing(SqliteStore(DATABASE, SOCKET, 8)) as one, closing(SqliteStore(DATABASE, SOCKET, 8)) as other:
         for _ in range(20):
             gevent.joinall([gevent.spawn(worker.commit, inline(b"key")) for worker in (one, other)], raise_error=True)
     assert machine.outcomes == {"committed": 38}
 
 
+def test_commits_that_were_delayed_do_not_make_a_fast_disk_count_as_slow(machine, monkeypatch):
+    commit, durations, reports = GroupCommit._commit, iter([0.001, 0.05, 0.05]), []
+    monkeypatch.setattr(GroupCommit, "_commit", lambda *args: (next(durations), commit(*args)[1]))
+    with closing(sqlite.SqliteDatabase(DATABASE, reports.append)) as database:
+        for _ in range(3):
+            database.change(objects.commit, inline(b"key"))
+    assert [report.commit_seconds for report in reports] == [0.001] * 3
+
+
 def test_worker_commits_by_itself_again_after_a_few_lone_requests(machine, committer):
-    with closing(SqliteStore(DATABASE, SOCKET)) as worker:
+    with closing(SqliteStore(DATABASE, SOCKET, 8)) as worker:
         worker.commit(inline(b"key"))
         assert not machine.outcomes
         worker._database.payoff.add(1000 * REQUEST_COST_SECONDS, 1)
