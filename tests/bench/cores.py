@@ -54,9 +54,9 @@ class Figures(NamedTuple):
 
 @contextlib.contextmanager
 def started(
-    root: Path, disks: Sequence[Path], variants: Sequence[Variant], seconds: float
+    root: Path, disks: Sequence[Path], variants: Sequence[Variant], options: argparse.Namespace
 ) -> Iterator[dict[Variant, Workload]]:
-    """A server for each variant, with its logs filled once."""
+    """A server for each variant, with its logs filled once unless they are to be fresh."""
     with contextlib.ExitStack() as stack:
         sides = {}
         for variant in variants:
@@ -65,10 +65,11 @@ def started(
                 directory.mkdir()
             site = Site(replace(DISKS, workers=variant.workers), root, directories, program=program(root, variant))
             site = replace(site, settings={"metrics_token": METRICS_TOKEN})
-            sides[variant] = Workload(stack.enter_context(servers.zapfs(site)), seconds)
-            sides[variant].age()
+            sides[variant] = Workload(stack.enter_context(servers.zapfs(site)), options.seconds)
         for side in sides.values():
             side.waiting = [other.server for other in sides.values() if other is not side]
+            if not options.fresh:
+                side.age()
         yield sides
 
 
@@ -124,7 +125,7 @@ def slow_disks(root: Path, options: argparse.Namespace) -> Iterator[str]:
     mounts = [root / f"slow-{number}" for number in range(DISKS.width)]
     with contextlib.ExitStack() as stack:
         disks = [stack.enter_context(simulated_disk(mount)) for mount in mounts]
-        sides = stack.enter_context(started(root, mounts, variants, options.seconds))
+        sides = stack.enter_context(started(root, mounts, variants, options))
         for disk in disks:
             disk.delay(SLOW_DISKS.flush_s)
         yield f"\nFour disks with flushes of {SLOW_DISKS.flush_s * 1000:g} ms:\n"
@@ -137,7 +138,7 @@ def fast_disks(root: Path, options: argparse.Namespace) -> Iterator[str]:
     variants = [Variant(release, workers) for workers in counts for release in (TODAY, options.commit)]
     with contextlib.ExitStack() as stack:
         mounts = [stack.enter_context(sandbox.loop_disk(root / f"fast-{number}")) for number in range(DISKS.width)]
-        sides = stack.enter_context(started(root, mounts, variants, options.seconds))
+        sides = stack.enter_context(started(root, mounts, variants, options))
         yield "\nFour loop devices on the disk of this machine:\n"
         yield from table(sides, [PUT, LONE_PUT], (), options)
 
@@ -151,6 +152,7 @@ def main() -> None:
     parser.add_argument("--workers", type=int, action="append", help="can be repeated")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=1.0, help="of each measurement")
+    parser.add_argument("--fresh", action="store_true", help="do not fill the logs first: quicker, with more flushes")
     options = parser.parse_args()
     root = sandbox.enter()
     print(f"{processor()}, load {load_average()}, baseline {options.commit}. 32 clients, or one for a lone PUT.")
