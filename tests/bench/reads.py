@@ -77,12 +77,18 @@ def compare(title: str, size: int, sides: dict[str, Workload], run: Callable[[Wo
         print(f"| {title} | {name} | {rate:,.1f} | {cpu_ms:.2f} | {per_byte:.2f} | {ratio:.2f} |", flush=True)
 
 
+def get_warm(side: Workload, size: int) -> Score:
+    """A worker verifies cached data again after 10 s. A short round that included this would be up to twice as slow."""
+    side.measured(replace(side.reads(size), seconds=0.5))
+    return side.get(size)
+
+
 def measure(layout: Layout, sides: dict[str, Workload], rounds: int) -> None:
     """Print the rows of one layout."""
     for size in (MIB, LARGE):
         for side in sides.values():
             side.verified(side.reads(size))
-        compare(f"{layout.title}, warm {SIZES[size]}", size, sides, partial(Workload.get, size=size), rounds)
+        compare(f"{layout.title}, warm {SIZES[size]}", size, sides, partial(get_warm, size=size), rounds)
     compare(f"{layout.title}, cold 64 MiB", LARGE, sides, partial(Workload.get_cold, size=LARGE), COLD_ROUNDS * rounds)
 
 
