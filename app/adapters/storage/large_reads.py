@@ -10,7 +10,7 @@ Except for `is_marked`, functions block, run in native threads and raise OSError
 import errno
 import os
 from contextlib import suppress
-from mmap import PAGESIZE
+from mmap import MAP_PRIVATE, PAGESIZE, mmap
 from typing import Final
 
 from app.adapters.storage import segments
@@ -19,7 +19,7 @@ from app.runtime.page_cache import CacheProbe, fill_without_waiting
 
 _REQUEST_BYTES: Final = MIB
 _ADVICE_BYTES: Final = (_REQUEST_BYTES, 128 * KIB)  # the kernel shortens each advice to the disk's largest request
-_DISCARDED: Final = memoryview(bytearray(_REQUEST_BYTES))  # written by all threads, never read
+_DISCARDED: Final = memoryview(mmap(-1, _REQUEST_BYTES, MAP_PRIVATE))  # written by all threads, never read
 
 
 def is_marked(is_cached: CacheProbe, fd: int, offset: int, length: int) -> bool:
