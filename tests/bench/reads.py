@@ -96,7 +96,7 @@ def main() -> None:
     """Print a table."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--layout", action="append", choices=[ONE_DISK.name, DISKS.name, HOSTS.name])
-    parser.add_argument("--release", action="append", help="or a commit; by default 0.4.0 and 0.3.0")
+    parser.add_argument("--release", action="append", help="or a commit; by default 0.4.0, and on one machine 0.3.0")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=1.0, help="of each warm round")
     options = parser.parse_args()
@@ -105,8 +105,10 @@ def main() -> None:
     print("| GET | server | per second | CPU, ms | disk bytes per byte | rate of the tree, relative |")
     print("|---|---|---|---|---|---|")
     for name in dict.fromkeys(options.layout or (DISKS.name, HOSTS.name)):
-        with deployed(LAYOUTS[name], root / name, options.release or ("0.4.0", "0.3.0"), options.seconds) as sides:
-            measure(LAYOUTS[name], sides, options.rounds)
+        layout = LAYOUTS[name]
+        releases = ["0.4.0"] if layout.is_cluster else ["0.4.0", "0.3.0"]  # three clusters overload two cores
+        with deployed(layout, root / name, options.release or releases, options.seconds) as sides:
+            measure(layout, sides, options.rounds)
 
 
 if __name__ == "__main__":
