@@ -362,7 +362,7 @@ def _object(event: str, origin: EventOrigin, version: Version) -> dict[str, Any]
             described |= {"contentType": metadata.get("content-type", ""), "userMetadata": metadata}
     if version.version_id != NULL_VERSION:
         described["versionId"] = version_text(version)
-    # For one key, later commits have a higher sequencer, and a removal a higher one than the commit it removes.
+    # For one key, later requests have a higher sequencer, and a removal a higher one than the commit it removes.
     last = 1 if event.startswith(_REMOVED) else 0
     described["sequencer"] = f"{max(origin.now_ms, version.modified_ms):012X}{version.seq:08X}{last}"
     return described

@@ -17,7 +17,7 @@ from gevent.event import AsyncResult
 from app.core import limits
 from app.core.callbacks import do_nothing
 from app.core.content_checks import verify_chunk_list, verify_inline
-from app.core.encryption import DataKey, stored_size
+from app.core.encryption import STORED_FRAME_BYTES, DataKey, stored_size
 from app.core.errors import (
     ArchivedAtRemote,
     Corrupt,
@@ -57,7 +57,7 @@ from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.context import ClockAndIds
 from app.services.storage.active_reads import ActiveRead, ActiveReads
 from app.services.storage.decryption import FrameDecryptor
-from app.services.storage.remote_ranges import SEALED_PIECE_BYTES, RemoteRange
+from app.services.storage.remote_ranges import RemoteRange
 
 _SMALL_PIECE_BYTES: Final = 256 * limits.KIB  # every download holds a few pieces, outside any budget
 _DELETED: Final = "the object was deleted or replaced while it was read"
@@ -562,8 +562,8 @@ class _OpenedRange:
     def __init__(self, reader: ChunkReader, chunk_range: ChunkRange, held: ExitStack) -> None:
         self._reader = reader
         self._range = chunk_range
-        plain_step = _SMALL_PIECE_BYTES if machine_budget().is_small else limits.SLICE_BYTES
-        self._step = plain_step if chunk_range.decryptor is None else SEALED_PIECE_BYTES
+        step = _SMALL_PIECE_BYTES if machine_budget().is_small else limits.SLICE_BYTES
+        self._step = step if chunk_range.decryptor is None else step // STORED_FRAME_BYTES * STORED_FRAME_BYTES
         self._first: Span | None = None
         self._rest: deque[memoryview] = deque()
         self.held = held

@@ -74,7 +74,7 @@ def disk(tmp_path):
 
 
 def on_direct_reads(monkeypatch, act):
-    """`act` gets the length of each read with O_DIRECT."""
+    """Call `act` with the length of each read with O_DIRECT."""
     preadv = os.preadv
 
     def spy(fd, buffers, *rest):
