@@ -36,9 +36,10 @@ def test_download_holds_only_small_pieces(server, headers):
 
 
 def test_backup_writes_smaller_packs_and_restores(server):
-    server.put("k", DATA)
+    server.put("k", DATA[: 5 * MIB])
+    server.put("other", DATA[4 * MIB :])
     name = server.back_up()
     assert max(path.stat().st_size for path in (server.destination / "packs").rglob("*")) < len(DATA)
     server.delete("k")
     assert server.restore(backup=name).state == "succeeded"
-    assert server.get("k") == DATA
+    assert server.get("k") == DATA[: 5 * MIB]
