@@ -12,7 +12,7 @@ from app.core.limits import COMMITTER_HEARTBEATS_MISSED_MAX
 
 
 class Watched(CommitterProcess):
-    """`starts`: the second of each start. `exit_code`: of every process, None while they run."""
+    """Starts nothing. `starts`: the second of each start. `exit_code`: of every process, None while they run."""
 
     def __init__(self):
         super().__init__(Mock(), -1, Mock())
