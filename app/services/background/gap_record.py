@@ -4,10 +4,10 @@ import json
 from typing import Final
 
 from app.core import limits
-from app.core.errors import Missing
 from app.core.measured_time import MeasuredTime
 from app.core.trusted_date import ClockReading, Gap
 from app.ports.metadata import MetadataStore
+from app.services.lookups import read_note
 
 _NOTE: Final = "gc/clock-gaps"
 
@@ -76,10 +76,7 @@ class GapRecord:
         self._store.note_put(_NOTE, json.dumps([now, (), now.date_ms]).encode())
 
     def _read(self) -> bytes:
-        try:
-            return self._store.note_get(_NOTE)
-        except Missing:
-            return b""
+        return read_note(self._store, _NOTE, bytes, b"")
 
 
 def _parse(document: bytes, confirmed_ms: int) -> MeasuredTime | None:

@@ -154,7 +154,7 @@ def _suspects(claim: str, named: Mapping[str, str], gained: set[str], had: Mappi
 
 
 def _without_known_people(dns: Mapping[str, str], account: Account) -> Mapping[str, str]:
-    """The last DN of a user whom the directory no longer has is nobody else's former name."""
+    """Omit the DNs of suspended users, which cannot be the former DN of another user."""
     if not dns:
         return dns
     removed = (user.external for user in account.users.values() if user.external.removed)
