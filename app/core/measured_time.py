@@ -1,4 +1,4 @@
-"""The advances of the clock that no uptime has measured. Each was downtime or a wrong date; locks ignore it."""
+"""The advances of the clock that no uptime has measured. Each was downtime or a wrong date; no data ages by it."""
 
 from typing import Final, NamedTuple
 
@@ -6,6 +6,7 @@ from app.core import limits
 from app.core.trusted_date import ClockReading, Gap
 
 _GAPS_MAX: Final = 32
+_RECENT_MS: Final = 86_400_000
 
 
 class MeasuredTime(NamedTuple):
@@ -29,14 +30,18 @@ class MeasuredTime(NamedTuple):
         if now.date_ms - date_ms > limits.CLOCK_STEP_MS_MAX:
             return MeasuredTime(now, _bounded((*self.gaps, Gap(now.date_ms, now.date_ms - date_ms))))
         gaps = list(self.gaps)
-        # A correction of the clock cancels the gaps whose end is in the future again.
-        while gaps and gaps[-1].end_ms > now.date_ms and date_ms - now.date_ms > limits.CLOCK_STEP_MS_MAX:
+        # A correction of the clock cancels the gaps whose end is recent, or in the future again.
+        while gaps and gaps[-1].end_ms > now.date_ms - _RECENT_MS and date_ms - now.date_ms > limits.CLOCK_STEP_MS_MAX:
             gap = gaps.pop()
             back_ms = min(gap.span_ms, date_ms - now.date_ms)
             date_ms -= back_ms
             if back_ms < gap.span_ms:
-                gaps.append(Gap(now.date_ms, gap.span_ms - back_ms))
+                gaps.append(Gap(min(gap.end_ms, now.date_ms), gap.span_ms - back_ms))
         return MeasuredTime(now._replace(date_ms=date_ms), tuple(gaps))
+
+    def without_clock(self, now: ClockReading) -> "MeasuredTime":
+        """As `at`, for a reading whose date is not believed."""
+        return self._replace(reading=now._replace(date_ms=now.earliest_date_ms(self.reading)))
 
     def is_better_than(self, other: "MeasuredTime") -> bool:
         """Whether more time was measured, as by a machine that ran while the other one was down."""
@@ -44,7 +49,7 @@ class MeasuredTime(NamedTuple):
 
 
 def _bounded(gaps: tuple[Gap, ...]) -> tuple[Gap, ...]:
-    """One gap is added to its successor. That delays the locks of data between them, so both should be old."""
+    """One gap is added to its successor. That delays the expiry of data between them, so both should be old."""
     if len(gaps) <= _GAPS_MAX:
         return gaps
 

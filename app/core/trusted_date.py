@@ -10,7 +10,9 @@ from app.core.health.conditions import Condition
 _HOUR_MS: Final = 3_600_000
 _DAY_MS: Final = 24 * _HOUR_MS
 _BEHIND_SHOWN_MS: Final = 300_000
+UNREPORTED_DELAY_MS: Final = _DAY_MS
 CONFIRM_DATE: Final = "correct the clock, or if it is correct, run zapfs admin gc resume --clock"
+UNCONFIRMED_DATE: Final = f"the date is unconfirmed after downtime or a step of the clock; {CONFIRM_DATE}"
 
 
 class ClockReading(NamedTuple):
@@ -37,24 +39,6 @@ class ClockReading(NamedTuple):
         allowed_ms = limits.CLOCK_JUMP_MS_MAX if self.is_same_boot(earlier) else limits.CLOCK_DOWNTIME_MS_MAX
         return ahead_ms if ahead_ms > allowed_ms else 0
 
-    def behind_ms(self, earlier: "ClockReading") -> int:
-        """By how much the date has gone back since `earlier`; 0 within the tolerance."""
-        behind_ms = self.earliest_date_ms(earlier) - self.date_ms
-        allowed_ms = limits.CLOCK_DIFFERENCE_MS_MAX if self.is_same_boot(earlier) else limits.CLOCK_REBOOT_MS_MAX
-        return behind_ms if behind_ms > allowed_ms else 0
-
-    def reached_ms(self, reached: "ClockReading", lag_ms: int) -> int:
-        """The date that counts as passed now, if `reached` did while the clock was `lag_ms` ahead of it.
-
-        A wrong date looks like downtime. So time that the uptime did not measure counts only gradually: one day for
-        each day that the clock runs without being corrected.
-        """
-        earliest_ms = self.earliest_date_ms(reached)
-        if not self.is_same_boot(reached):
-            return min(self.date_ms, earliest_ms + limits.CLOCK_REBOOT_MS_MAX)
-        earliest_ms += min(lag_ms, self.uptime_ms - reached.uptime_ms)
-        return self.date_ms if self.date_ms - earliest_ms <= limits.CLOCK_STEP_MS_MAX else earliest_ms
-
 
 class Gap(NamedTuple):
     """An advance of the clock that no uptime has measured. `end_ms`: the date at which it was noticed."""
@@ -67,7 +51,7 @@ class TrustedDate(NamedTuple):
     """What one process knows about the date. Each uncertainty is resolved toward keeping data."""
 
     now_ms: int  # for stamps: the clock, or while that is behind, the last trusted date plus the uptime since
-    reached_ms: int  # for deletions by age; 0 while the date is in doubt
+    is_trusted: bool  # whether locks may be set and data may expire
     jump_ms: int = 0  # an unconfirmed jump of the clock; negative if it went back
     gaps: tuple[Gap, ...] = ()  # since the date was last confirmed
     behind_ms: int = 0  # by which a trusted clock is behind the measured date
@@ -75,12 +59,7 @@ class TrustedDate(NamedTuple):
     @classmethod
     def exact(cls, now_ms: int) -> "TrustedDate":
         """A date that nothing calls into doubt."""
-        return cls(now_ms, now_ms)
-
-    @property
-    def is_trusted(self) -> bool:
-        """Whether locks may be set and data may expire."""
-        return bool(self.reached_ms)
+        return cls(now_ms, is_trusted=True)
 
     @property
     def trusted_ms(self) -> int:
@@ -93,9 +72,9 @@ class TrustedDate(NamedTuple):
         return self.now_ms + self.behind_ms
 
     @property
-    def lag_ms(self) -> int:
-        """The unmeasured time that does not count as passed yet."""
-        return self.now_ms - self.reached_ms if self.is_trusted else 0
+    def unmeasured_ms(self) -> int:
+        """The sum of the gaps."""
+        return sum(gap.span_ms for gap in self.gaps)
 
     @property
     def doubt(self) -> str:
@@ -107,9 +86,9 @@ class TrustedDate(NamedTuple):
         return f"{describe_jump(self.jump_ms)}; {CONFIRM_DATE}"
 
     def reached_since(self, stamp_ms: int) -> int:
-        """The date for the end of a lock on data with this stamp; 0 while the date is in doubt.
+        """The date by which data with this stamp expires, and its lock ends; 0 while the date is in doubt.
 
-        Only measured time counts, so no wrong date shortens a lock. Gaps before the data was written do not matter.
+        Only measured time counts, so no wrong date shortens a period. Gaps before the data was written do not matter.
         """
         if not self.is_trusted:
             return 0
@@ -117,14 +96,18 @@ class TrustedDate(NamedTuple):
         unmeasured_ms = sum(gap.span_ms for gap in self.gaps if is_from_future or gap.end_ms > stamp_ms)
         return max(0, self.now_ms - unmeasured_ms)
 
+    def extended_ms(self, period_ms: int) -> int:
+        """How far back the latest stamp is since which `period_ms` have been measured."""
+        for gap in reversed(self.gaps):
+            if gap.end_ms > self.now_ms - period_ms:
+                period_ms += gap.span_ms
+        return period_ms
+
     def lag_conditions(self) -> Iterator[Condition]:
         """Report a delay that an operator may notice."""
-        delays = {
-            "earlier locks end up to {} late": sum(gap.span_ms for gap in self.gaps),
-            "data expires {} late": self.lag_ms,
-        }
-        if texts := [text.format(_span(delay_ms)) for text, delay_ms in delays.items() if delay_ms > _DAY_MS]:
-            yield codes.CLOCK_UNCONFIRMED(f"after downtime or a step of the clock, {', and '.join(texts)}")
+        if self.unmeasured_ms > UNREPORTED_DELAY_MS:
+            delay = f"earlier data expires, and its locks end, up to {_span(self.unmeasured_ms)} late"
+            yield codes.CLOCK_UNCONFIRMED(f"after downtime or a step of the clock, {delay}")
         elif self.behind_ms > _BEHIND_SHOWN_MS:
             text = f"the clock is {_span(self.behind_ms)} behind the measured date, so new locks last that much longer"
             yield codes.CLOCK_UNCONFIRMED(text, remedy=CONFIRM_DATE)

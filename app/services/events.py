@@ -352,7 +352,7 @@ class EventDelivery:
     def _retry_task(self, task: Task, delivery: QueuedEvent, reason: str) -> Task | None:
         """The task for the next attempt, None when the record has been attempted for `keep_ms` and is dropped."""
         now_ms = self._sources.now_ms()
-        if self._sources.date().reached_ms - delivery.first_ms >= self._settings.keep_ms:
+        if self._sources.date().reached_since(delivery.first_ms) - delivery.first_ms >= self._settings.keep_ms:
             self._drop(f"{delivery.arn}: {reason}")
             return None
         tried = delivery._replace(attempts=delivery.attempts + 1)

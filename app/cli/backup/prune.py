@@ -23,7 +23,7 @@ from app.core.backup.manifests import BackupManifest
 from app.core.backup.recovery_file import RecoveryFile
 from app.core.harm import DELETED, Harm, parse_kinds
 from app.operations.backup.pruning import PruneRules
-from app.operations.clock import now_ms
+from app.operations.clock import now_ms, trusted_date
 from app.operations.node.data_dir import CannotStart
 from app.runtime.process import act_as_owner
 from app.runtime.tasks import ThreadPool
@@ -46,7 +46,7 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
         assert opened.file is not None
         repository = opened.repository
         settings = _with_retention(settings, opened.file)
-        rules = PruneRules.read(repository, settings, now_ms())
+        rules = PruneRules.read(repository, settings, trusted_date())
         backups, unreadable = repository.list_backups()
         if unreadable:
             raise CannotStart(f"nothing was pruned: {unreadable[0]}")
@@ -114,7 +114,7 @@ def _prune(repository: Repository, settings: Settings, offload: ThreadPool, *, i
         closing(BlockStore(repository.files, catalog, offload.call, os.urandom)) as blocks,
         shown_progress("prune") as progress,
     ):
-        rules = PruneRules.read(repository, settings, now_ms())  # under the lock, after which no backup can follow
+        rules = PruneRules.read(repository, settings, trusted_date())  # under the lock, so that no backup can follow
         blocks.before_write = lock.renew
         progress.begin("reading the destination")
         blocks.load(progress)

@@ -26,7 +26,7 @@ from app.operations.backup.master_keys import select_keys
 from app.operations.backup.published_holds import PublishedHolds
 from app.operations.backup.restore import unfinished_backup
 from app.operations.backup.restore_source import RestoreRequest
-from app.operations.clock import now_ms
+from app.operations.clock import now_ms, trusted_date
 from app.operations.node.data_dir import CannotStart
 from app.runtime.process import act_as_owner
 from app.runtime.tasks import ThreadPool
@@ -74,7 +74,7 @@ def _before_losses(repository: Repository) -> dict[str, str]:
         print_error(f"warning: {error}")
         return {}
     incidents = [incident for incident in turnover.incidents if not incident.is_regular] if turnover else []
-    return backups_before_losses(incidents, now_ms())
+    return backups_before_losses(incidents, trusted_date())
 
 
 def _list(repository: Repository, listing: BackupListing[BackupManifest], *, as_json: bool) -> int:

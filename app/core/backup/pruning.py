@@ -7,6 +7,7 @@ from app.core.backup.manifests import BackupManifest
 from app.core.backup.retention import Retention, retained
 from app.core.backup.turnover import Incident
 from app.core.model import iso_time
+from app.core.trusted_date import TrustedDate
 
 
 def retained_backups(backups: Sequence[BackupManifest], retention: Retention) -> set[str]:
@@ -25,30 +26,30 @@ def _retained(backups: Sequence[BackupManifest], retention: Retention) -> set[st
     return names
 
 
-def young_backups(backups: Sequence[BackupManifest], now_ms: int, min_age_ms: int) -> dict[str, str]:
+def young_backups(backups: Sequence[BackupManifest], date: TrustedDate, min_age_ms: int) -> dict[str, str]:
     """Name and explanation of the backups below the minimum age.
 
     A backup that was made under a wrong date is no younger than its successor, and no older than its predecessor."""
     times_ms = []
-    successor_ms = now_ms
+    successor_ms = date.now_ms
     for backup in backups:
-        if backup.created_ms <= now_ms:
+        if backup.created_ms <= date.now_ms:
             successor_ms = backup.created_ms
         times_ms.append(successor_ms)
     oldest_first = zip(reversed(backups), accumulate(reversed(times_ms), max), strict=True)
     return {
         backup.name: f"below the minimum age until {iso_time(time_ms + min_age_ms)}"
         for backup, time_ms in oldest_first
-        if now_ms - time_ms < min_age_ms
+        if max(0, date.reached_since(time_ms) - time_ms) < min_age_ms
     }
 
 
-def backups_before_losses(incidents: Iterable[Incident], now_ms: int) -> dict[str, str]:
+def backups_before_losses(incidents: Iterable[Incident], date: TrustedDate) -> dict[str, str]:
     """Name and explanation of the backups that are kept because no later one can restore their data."""
     return {
         incident.backup: f"{later_loss(incident)}; {kept_until(incident.until_ms)}"
         for incident in incidents
-        if not incident.until_ms or now_ms < incident.until_ms
+        if incident.is_kept(date)
     }
 
 

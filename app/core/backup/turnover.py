@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 
 from app.core.backup.manifests import BackupManifest
 from app.core.limits import MIB
+from app.core.trusted_date import TrustedDate
 
 DAY_MS: Final = 86_400_000
 KEPT_MS: Final = 30 * DAY_MS
@@ -81,6 +82,10 @@ class Incident(NamedTuple):
     is_regular: bool = False  # a provisional one that has recurred since; the backup is still kept
     lost_key: str = ""  # the id of a destroyed KMS key, if that was the change
 
+    def is_kept(self, date: TrustedDate) -> bool:
+        """Whether the backup must still be kept."""
+        return not self.until_ms or date.reached_since(self.until_ms - KEPT_MS) < self.until_ms
+
 
 class Turnover(NamedTuple):
     """The record of a destination."""
@@ -105,7 +110,7 @@ class NewBackup(NamedTuple):
     missing: Callable[[Sequence[SampledVersion]], Sequence[SampledVersion]]  # those of a sample that it lacks
     earlier: Sequence[BackupManifest]  # at the destination, newest first
     interval_ms: int  # of the schedule
-    is_date_trusted: bool
+    date: TrustedDate
 
 
 def observed(turnover: Turnover, new: NewBackup) -> Turnover:
@@ -129,9 +134,9 @@ def observed(turnover: Turnover, new: NewBackup) -> Turnover:
                 incidents = _with_incident(incidents, Incident(name, 0, change, is_learning))
     if not has_incident and max(recent_change + judged_change) >= _MOST_PERCENT:
         incidents = [_judged_again(incident, habits) for incident in incidents]
-    if new.is_date_trusted:
+    if new.date.is_trusted:
         incidents = [incident._replace(until_ms=incident.until_ms or now_ms + KEPT_MS) for incident in incidents]
-        incidents = [incident for incident in incidents if now_ms < incident.until_ms]
+        incidents = [incident for incident in incidents if incident.is_kept(new.date)]
 
     is_day_over = not _is_same_period(daily.baseline.created_ms, now_ms, DAY_MS)
     has_new_day = has_incident or is_day_over or not (daily.baseline.is_watched and daily.baseline.sample)

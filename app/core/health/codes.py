@@ -678,7 +678,7 @@ SINGLE_POINT_OF_FAILURE: Final = ConditionKind(
 CLOCK_UNCONFIRMED: Final = ConditionKind(
     "clock_unconfirmed",
     INFO,
-    "after downtime or a step of the clock, locks end and data expires late",
+    "after downtime or a step of the clock, earlier data expires and its locks end late",
     "if the date is correct, run `zapfs admin gc resume --clock`",
 )
 NO_BACKUP: Final = ConditionKind(

@@ -15,7 +15,7 @@ from app.core import limits
 from app.core.errors import S3Error
 from app.core.model import NO_LOCK, Bucket, ObjectLock, Version, iso_time
 from app.core.s3.xml import Choice, Field, Grammar, Record, Writer, XmlNode, unimplemented_element, word_leaf
-from app.core.trusted_date import CONFIRM_DATE, TrustedDate
+from app.core.trusted_date import UNCONFIRMED_DATE, UNREPORTED_DELAY_MS, TrustedDate
 
 OBJECT_LOCK_CONFIG: Final = "object-lock"
 GOVERNANCE: Final = "GOVERNANCE"
@@ -86,6 +86,28 @@ def settable_lock(bucket: Bucket, requested: ObjectLock, date: TrustedDate) -> O
     return lock
 
 
+def active_lock(version: Version, date: TrustedDate) -> ObjectLock:
+    """The legal hold, and the retention unless it has certainly ended."""
+    lock = version.attributes.lock
+    retention = lock if lock.until_ms > _reached_ms(version, date) else NO_LOCK
+    return ObjectLock(retention.mode, retention.until_ms, lock.legal_hold)
+
+
+def lock_of_copy(source: Version, date: TrustedDate) -> ObjectLock:
+    """A lock that does not end before that of `source`, for a copy with a new stamp.
+
+    Earlier gaps do not delay the copy's retention, so its date is moved by them. That cannot be undone, so a delay of
+    more than a day raises InvalidRequest.
+    """
+    lock = active_lock(source, date)
+    if not lock.mode or not date.is_trusted:  # `check_settable` refuses the latter
+        return lock
+    delay_ms = date.now_ms - _reached_ms(source, date)
+    if delay_ms > UNREPORTED_DELAY_MS:
+        raise S3Error("InvalidRequest", f"The retention cannot be copied: {UNCONFIRMED_DATE}.")
+    return lock._replace(until_ms=min(lock.until_ms + -(-delay_ms // 1000) * 1000, _LAST_SECOND * 1000))
+
+
 def check_settable(lock: ObjectLock, date: TrustedDate) -> None:
     """Raises ServiceUnavailable for a retention while the date is in doubt. It could end at once or last for years,
     also if the client has chosen it: the signature shows that the client uses the same date."""
@@ -136,10 +158,15 @@ def _check_shortening(version: Version, date: TrustedDate, bypass: bool) -> None
         return
     if lock.until_ms > date.now_ms:
         raise _protected()
-    is_inherited = lock.until_ms <= version.modified_ms  # by a copy, whose stamp says nothing about its lock's age
-    if lock.until_ms > date.reached_since(0 if is_inherited else version.modified_ms):
-        cause = date.doubt or f"the date is unconfirmed after downtime or a step of the clock; {CONFIRM_DATE}"
+    if lock.until_ms > _reached_ms(version, date):
+        cause = date.doubt or UNCONFIRMED_DATE
         raise S3Error("AccessDenied", f"{_protected().message} Its retention cannot end yet: {cause}.")
+
+
+def _reached_ms(version: Version, date: TrustedDate) -> int:
+    """The date by which the version's retention ends."""
+    is_inherited = version.attributes.lock.until_ms <= version.modified_ms  # so the stamp says nothing about its age
+    return date.reached_since(0 if is_inherited else version.modified_ms)
 
 
 def _is_known(lock: ObjectLock) -> bool:

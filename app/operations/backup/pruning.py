@@ -9,6 +9,7 @@ from app.core.backup.manifests import BackupManifest
 from app.core.backup.pruning import backups_before_losses, retained_backups, young_backups
 from app.core.backup.retention import Retention
 from app.core.backup.turnover import Incident
+from app.core.trusted_date import TrustedDate
 from app.operations.options import ServerBackupOptions
 
 CANNOT_DELETE: Final = (
@@ -23,22 +24,22 @@ class PruneRules(NamedTuple):
     retention: Retention
     min_age_ms: int
     incidents: Sequence[Incident]
-    reached_ms: int  # a date that has certainly passed
+    date: TrustedDate
 
     @classmethod
-    def read(cls, repository: Repository, settings: ServerBackupOptions, reached_ms: int) -> "PruneRules":
+    def read(cls, repository: Repository, settings: ServerBackupOptions, date: TrustedDate) -> "PruneRules":
         """Raises StoreError."""
         turnover = read_turnover(repository)
         retention = Retention(
             settings.server_backup_keep, settings.server_backup_keep_days, settings.server_backup_keep_weeks
         )
         incidents = turnover.incidents if turnover else ()
-        return cls(retention, settings.server_backup_min_age_s * 1000, incidents, reached_ms)
+        return cls(retention, settings.server_backup_min_age_s * 1000, incidents, date)
 
     def spared(self, backups: Sequence[BackupManifest]) -> Mapping[str, str]:
         """Name and explanation of the backups that are kept although the retention settings would delete them."""
-        reasons = young_backups(backups, self.reached_ms, self.min_age_ms)
-        reasons |= backups_before_losses(self.incidents, self.reached_ms)
+        reasons = young_backups(backups, self.date, self.min_age_ms)
+        reasons |= backups_before_losses(self.incidents, self.date)
         expired = {backup.name for backup in backups} - retained_backups(backups, self.retention)
         return {name: reason for name, reason in reasons.items() if name in expired}
 

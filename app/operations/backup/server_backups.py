@@ -331,7 +331,7 @@ class ServerBackups:
         with self.sessions.locked(job, destination, initialize=None) as session:
             if not session.repository.may_delete():
                 raise Conflict(CANNOT_DELETE)
-            rules = PruneRules.read(session.repository, self._settings, trusted_date().reached_ms)
+            rules = PruneRules.read(session.repository, self._settings, trusted_date())
             self._prune(job, session, rules._replace(min_age_ms=0))
 
     def _prune_after_backup(self, job: BackupJob, session: BackupSession) -> None:
@@ -344,7 +344,7 @@ class ServerBackups:
         elif not session.repository.may_delete():
             job.warn(CANNOT_DELETE)
         else:
-            self._prune(job, session, PruneRules.read(session.repository, self._settings, date.reached_ms))
+            self._prune(job, session, PruneRules.read(session.repository, self._settings, date))
 
     def _prune(self, job: BackupJob, session: BackupSession, rules: PruneRules) -> None:
         job.progress.begin("pruning")

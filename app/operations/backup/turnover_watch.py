@@ -54,7 +54,7 @@ class TurnoverWatch:
             is_new = self._earlier and key.key_id not in (before.destroyed_keys or ())
             if is_new and offload.call(copy.snapshot.needs_key, key.arn, job.should_stop):
                 before = with_lost_key(before, self._earlier, key.key_id, key.deletion_ms)
-        new = NewBackup(contents, missing, self._earlier, interval_s * 1000, trusted_date().is_trusted)
+        new = NewBackup(contents, missing, self._earlier, interval_s * 1000, trusted_date())
         self._turnover = observed(before, new)._replace(destroyed_keys=[key.key_id for key in destroyed])
 
     def save(self) -> list[tuple[BackupManifest, Incident]]:

@@ -1,8 +1,8 @@
 """Compares the clock with the uptime and with the last trusted date, and derives the TrustedDate of a process.
 
-Two readings are kept, in memory and in notes that all nodes share. The *trusted* one is the latest plausible date. It
-never moves back, so correcting a clock that was behind is no jump. The *reached* one is the date that counts as passed.
-Locks are stricter, and count only measured time: see GapRecord. Manual: docs/garbage-collection.md.
+Two records are kept, in memory and in notes that all nodes share. The *trusted* reading is the latest plausible date.
+It never moves back, so correcting a clock that was behind is no jump. The GapRecord has the time that was measured,
+by which alone data ages. Manual: docs/garbage-collection.md.
 """
 
 import json
@@ -20,7 +20,6 @@ from app.ports.metadata import MetadataStore
 from app.services.background.gap_record import GapRecord
 
 _NOTE: Final = "gc/clock"
-_REACHED_NOTE: Final = "gc/clock-reached"
 _JUMP_NOTE_PREFIX: Final = "gc/clock-jump/"
 _BEHIND_NOTE_PREFIX: Final = "gc/clock-behind/"
 _PERIODS_MAX: Final = 32  # for each node; beyond that, the two oldest are merged
@@ -31,7 +30,6 @@ class _Saved(NamedTuple):
 
     reading: ClockReading | None = None
     confirmed_ms: int = 0  # the last confirmation before it
-    believed_ms: int = 0  # of the reached reading: see ClockGuard
 
 
 class ClockGuard:
@@ -60,16 +58,11 @@ class ClockGuard:
         self.confirmed_ms = 0
         self._is_loaded = False
         self._trusted: ClockReading | None = None
-        self._reached: ClockReading | None = None
-        self._lag_ms = 0  # as of `_reached`
-        self._believed_ms = 0  # the part of `_reached` that no uptime has measured; a correction may take it back
         self._recorded: tuple[int, int] | None = None  # the date at which this node noticed a forward jump; its size
         self._record = GapRecord(store)
         self._record_interval_ms = limits.CLOCK_STEP_MS_MAX if is_shared else DAY_MS
         self._loaded_uptime_ms = 0
         self._saved_uptime_ms: int | None = None
-        self._has_unsaved_lag = False
-        self._has_unsaved_correction = False
         self._was_behind: bool | None = None  # according to this node's note
 
     def date(self) -> TrustedDate:
@@ -78,21 +71,22 @@ class ClockGuard:
             with suppress(StoreError):  # the date stays in doubt, and `refresh` reports the error
                 self.jump_ms()
         now = self.read_clock()
-        return self._advance(now) if self._is_loaded else TrustedDate(now.date_ms, 0)
+        return self._advance(now) if self._is_loaded else TrustedDate(now.date_ms, is_trusted=False)
 
     def refresh(self) -> None:
         """Read the notes if a confirmation would change the date. Raises StoreError."""
-        if not self._is_loaded or self._was_behind or self._recorded or self._has_unsaved_correction:
+        if not self._is_loaded or self._was_behind or self._recorded:
             self.jump_ms()
             return
         date = self.date()
         age_ms = self.read_clock().uptime_ms - self._loaded_uptime_ms
         is_due = self._saves and age_ms >= min(limits.CLOCK_SAVE_MS, self._record_interval_ms)
-        if is_due or date.reached_ms != date.now_ms or ((date.gaps or date.behind_ms) and self._record.has_news()):
+        is_delayed = bool(date.gaps or date.behind_ms)
+        if is_due or not date.is_trusted or (is_delayed and self._record.has_news()):
             self.jump_ms()
 
     def close(self) -> None:
-        """Save the measured time, so that only the real downtime delays locks. Raises StoreError."""
+        """Save the measured time, so that only the real downtime delays expiry. Raises StoreError."""
         if self._saves and self._is_loaded and not self.jump_ms():
             self._record.save(self.read_clock(), limits.CLOCK_STEP_MS_MAX)
 
@@ -100,20 +94,13 @@ class ClockGuard:
         """By how much the clock is ahead now, or behind if negative; 0 when it is plausible. Dates read before this
         call are covered by it. Reads and updates the notes. Raises StoreError."""
         with self._lock:
-            saved = self._load(_NOTE)
-            reached = self._load(_REACHED_NOTE)
+            saved = self._load()
             self._recorded = self._recorded_jump()
-            if reached.confirmed_ms != saved.confirmed_ms:
-                reached = _Saved()
-            self._record.load(saved.confirmed_ms, reached.reading or saved.reading)
+            self._record.load(saved.confirmed_ms, saved.reading)
             if saved.confirmed_ms != self.confirmed_ms:
-                self._trusted = self._reached = None
-                self._lag_ms = 0
+                self._trusted = None
                 self.confirmed_ms = saved.confirmed_ms
             self._trusted = self._trusted or saved.reading
-            if self._reached is None:
-                self._reached = reached.reading or saved.reading
-                self._believed_ms = reached.believed_ms
             self._is_loaded = True
             now = self.read_clock()
             self._loaded_uptime_ms = now.uptime_ms
@@ -121,11 +108,11 @@ class ClockGuard:
             if date.is_trusted:
                 self._record.compare(now)
             if self._saves:
-                if date.is_trusted:  # first, because without that note the other readings count as measured
+                if date.is_trusted:  # first, because without that note the trusted reading counts as measured
                     self._record.save(now, self._record_interval_ms)
-                self._record_jump(now, date, reached.reading or saved.reading)
+                self._record_jump(now, date, saved.reading)
                 if date.is_trusted and not self._is_settling(now):
-                    self._save(now, saved.reading, has_reached=reached.reading is not None)
+                    self._save(now, saved.reading)
             return date.jump_ms
 
     def confirm(self) -> None:
@@ -140,62 +127,42 @@ class ClockGuard:
             self.jump_ms()
 
     def _advance(self, now: ClockReading) -> TrustedDate:
-        """Judge a reading, and move both readings to it if it is plausible. Uses only memory."""
-        reached = self._reached or now
-        if now.behind_ms(reached._replace(date_ms=reached.date_ms - self._believed_ms)):
-            behind_ms = now.behind_ms(reached)
-            self._reached = now._replace(date_ms=now.earliest_date_ms(reached))  # so that estimates advance
-            return TrustedDate(self._reached.date_ms, 0, -behind_ms)
-        reached_ms = now.reached_ms(reached, self._lag_ms)
-        if ahead_ms := self._ahead_ms(now, reached_ms):
-            return TrustedDate(now.date_ms, 0, ahead_ms)
+        """Judge a reading, and move both records to it if it is plausible. Uses only memory."""
+        behind_ms = self._record.behind_ms(now)
+        if behind_ms > limits.CLOCK_BEHIND_MS_MAX:
+            estimate_ms = self._record.estimate_ms(now)
+            return TrustedDate(estimate_ms, is_trusted=False, jump_ms=now.date_ms - estimate_ms)
+        if ahead_ms := self._ahead_ms(now):
+            return TrustedDate(now.date_ms, is_trusted=False, jump_ms=ahead_ms)
         if not self._is_settling(now):
             self._trusted = now._replace(date_ms=max(now.date_ms, now.earliest_date_ms(self._trusted or now)))
-            self._reached = now._replace(date_ms=reached_ms)
-            self._lag_ms = now.date_ms - reached_ms
-            unmeasured_ms = reached_ms - now.earliest_date_ms(reached)
-            earlier_ms = self._believed_ms if now.is_same_boot(reached) else 0
-            is_settled = not self._lag_ms and now.uptime_ms > DAY_MS
-            self._believed_ms = 0 if is_settled else max(0, earlier_ms + unmeasured_ms)
-            self._has_unsaved_correction |= self._saves and unmeasured_ms < -limits.CLOCK_STEP_MS_MAX
         self._record.advance(now)
-        return TrustedDate(now.date_ms, reached_ms, 0, self._record.gaps, self._record.behind_ms(now))
+        return TrustedDate(now.date_ms, is_trusted=True, gaps=self._record.gaps, behind_ms=behind_ms)
 
-    def _ahead_ms(self, now: ClockReading, reached_ms: int) -> int:
+    def _ahead_ms(self, now: ClockReading) -> int:
         if jump_ms := now.jump_ms(self._trusted or now):
             return jump_ms
-        if self._recorded is not None:  # a reboot does not turn a jump into downtime
-            seen_ms, recorded_ms = self._recorded
-            if now.date_ms > seen_ms - recorded_ms // 2:
-                return recorded_ms
-        lag_ms = now.date_ms - reached_ms  # the sum of gaps that were each tolerated
-        return lag_ms if lag_ms > limits.CLOCK_DOWNTIME_MS_MAX else 0
+        if self._recorded is None:
+            return 0
+        seen_ms, recorded_ms = self._recorded  # a reboot does not turn a jump into downtime
+        return recorded_ms if now.date_ms > seen_ms - recorded_ms // 2 else 0
 
     def _is_settling(self, now: ClockReading) -> bool:
         """A machine without a hardware clock gets the date soon after its boot: that is downtime."""
         return not now.is_same_boot(self._trusted or now) and now.uptime_ms < limits.CLOCK_SETTLE_MS
 
-    def _save(self, now: ClockReading, saved: ClockReading | None, *, has_reached: bool) -> None:
-        """Once a day and after a boot, unless there is a lag: a commit would wake idle disks."""
+    def _save(self, now: ClockReading, saved: ClockReading | None) -> None:
+        """Only once a day and after a boot, because a commit would wake idle disks."""
         trusted = self._trusted or now
-        reached = self._reached or now
-        confirmed_ms = self.confirmed_ms
         last_ms = self._saved_uptime_ms
         is_current = (
             saved is not None
             and saved.date_ms // DAY_MS == trusted.date_ms // DAY_MS
             and (now.is_same_boot(saved) or last_ms is not None)
-            and not (self._lag_ms or self._has_unsaved_lag)
         )
-        is_due = not is_current and (last_ms is None or abs(now.uptime_ms - last_ms) >= limits.CLOCK_SAVE_MS)
-        # First, because without it the trusted reading counts as reached.
-        if is_due or self._has_unsaved_correction or not has_reached:
-            self._store.note_put(_REACHED_NOTE, json.dumps([*reached, confirmed_ms, self._believed_ms]).encode())
-            self._has_unsaved_correction = False
-        if is_due:
-            self._store.note_put(_NOTE, json.dumps([*trusted, confirmed_ms]).encode())
+        if not is_current and (last_ms is None or abs(now.uptime_ms - last_ms) >= limits.CLOCK_SAVE_MS):
+            self._store.note_put(_NOTE, json.dumps([*trusted, self.confirmed_ms]).encode())
             self._saved_uptime_ms = now.uptime_ms
-            self._has_unsaved_lag = bool(self._lag_ms)
 
     def _record_jump(self, now: ClockReading, date: TrustedDate, saved: ClockReading | None) -> None:
         """Note the beginning and the end of a jump. No estimated stamp is before the `saved` date."""
@@ -223,12 +190,11 @@ class ClockGuard:
         except Missing:
             return []
 
-    def _load(self, note: str) -> _Saved:
+    def _load(self) -> _Saved:
         """A damaged note reads as 1970, which is a jump."""
         try:
-            date_ms, boot_id, uptime_ms, confirmed_ms, *believed = json.loads(self._store.note_get(note))
-            reading = ClockReading(int(date_ms), str(boot_id), int(uptime_ms))
-            return _Saved(reading, int(confirmed_ms), int(believed[0]) if believed else 0)
+            date_ms, boot_id, uptime_ms, confirmed_ms = json.loads(self._store.note_get(_NOTE))
+            return _Saved(ClockReading(int(date_ms), str(boot_id), int(uptime_ms)), int(confirmed_ms))
         except Missing:
             return _Saved()
         except (ValueError, TypeError):

@@ -29,9 +29,14 @@ class GapRecord:
         return self._own.gaps if self._own else ()
 
     def behind_ms(self, now: ClockReading) -> int:
-        """After `advance`: by how much the clock is behind the measured date; 0 within the tolerance."""
-        behind_ms = self._own.reading.date_ms - now.date_ms if self._own else 0
+        """By how much the clock is behind the measured date; 0 within the tolerance. Uses only memory."""
+        behind_ms = self._own.at(now).reading.date_ms - now.date_ms if self._own else 0
         return behind_ms if behind_ms > limits.CLOCK_STEP_MS_MAX else 0
+
+    def estimate_ms(self, now: ClockReading) -> int:
+        """The measured date at a reading that is far behind it. Uses only memory."""
+        self._own = (self._own or MeasuredTime(now)).without_clock(now)
+        return self._own.reading.date_ms
 
     def advance(self, now: ClockReading) -> None:
         """Move to a plausible reading. Uses only memory."""

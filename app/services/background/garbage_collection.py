@@ -233,7 +233,8 @@ class GarbageCollector:
         if not (report.more and report.blobs_removed):
             self.holds.end_for_space()
         if not safety.clock_jump_s:
-            self.holds.end_overdue(self._settings.clock.read_clock().uptime_ms)
+            clock = self._settings.clock
+            self.holds.end_overdue(clock.read_clock().uptime_ms, clock.date())
         return bool(self.holds.release_step())
 
     def status(self) -> GcStatus:
@@ -348,7 +349,7 @@ class GarbageCollector:
 
         with self._scanning:
             has_advanced = self._scan.run(now_ms, admit, hurry=hurry)
-        duration_ms = self._settings.quarantine_ms + self._settings.clock.date().lag_ms
+        duration_ms = self._settings.clock.date().extended_ms(self._settings.quarantine_ms)
         if not (has_advanced or hurry or self._quarantine.is_due(now_ms, duration_ms)):
             return report
         incomplete = [blob for _, blobs in pages for blob in blobs]

@@ -34,6 +34,7 @@ from app.core.partitions import created_ms_of
 from app.core.placement.cluster_map import blob_id_time_ms
 from app.core.read_holds import NO_READ_MS, READ_NUMBERS, split_ids
 from app.core.s3.tiers import OBJECT_QUEUE
+from app.core.trusted_date import TrustedDate
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore, ReadTracker
 from app.runtime.telemetry.tolerated import warn_on_error
@@ -53,7 +54,7 @@ _ALIVE_SECONDS: Final = 15
 _EXPIRY_MS: Final = 120_000  # of a running backup whose counter stays the same
 _WARNING_NOTE: Final = "backup/hold-warning"
 _BROKEN: Final = "data that this backup needs was released while it ran; see `zapfs admin gc status`"
-_CHANCE_MS: Final = 3_600_000  # of running time, for a backup that is overdue after a downtime or a clock jump
+_CHANCE_MS: Final = 3_600_000  # of running time, for a backup that is overdue after a suspend or a confirmed downtime
 _FIRST_ID_MS: Final = 1_500_000_000_000  # before the first release
 _FREE_PERCENT_MIN: Final = 5  # of each device
 
@@ -340,10 +341,10 @@ class HoldKeeper:
             self._announce(holds[0], f"a device has less than {_FREE_PERCENT_MIN} % free space")
             _release_blobs(self._store, holds[0])
 
-    def end_overdue(self, uptime_ms: int) -> None:
+    def end_overdue(self, uptime_ms: int, date: TrustedDate) -> None:
         """End the holds that this process has seen overdue for long enough that a backup could have replaced them,
         and those of backups whose process has died."""
-        holds, now_ms = read_holds(self._store), self._now_ms()
+        holds = read_holds(self._store)
         counters = {
             hold: read_note(self._store, _note_of(hold) + _ALIVE, bytes, b"") for hold in holds if hold.is_running
         }
@@ -354,7 +355,8 @@ class HoldKeeper:
             hold: self._overdue_since.get(hold, uptime_ms)
             for hold in holds
             if not hold.is_running
-            and now_ms > (hold.blobs_until_ms if hold.keeps_blobs else hold.tiers_until_ms(holds))
+            and date.reached_since(hold.created_ms)
+            > (hold.blobs_until_ms if hold.keeps_blobs else hold.tiers_until_ms(holds))
         }
         for hold, since_ms in self._overdue_since.items():
             if uptime_ms - since_ms >= max(_CHANCE_MS, *(2 * each.duration_ms for each in holds)):

@@ -603,15 +603,15 @@ class LifecycleSweeper:
         if not self._claim(bucket):
             return None
         begun_ms = self._sources.now_ms()
-        reached_ms = self._sources.date().reached_ms
+        date = self._sources.date()
         state = LifecyclePass.read(self._store, bucket)  # again, because the previous holder may have advanced it
         evaluator = self._evaluator(bucket)  # raises Corrupt: nothing is deleted by rules that cannot be read
         if not state.resume(bucket, begun_ms):
             return None
-        if self._is_paused() or not reached_ms:  # after the clock was read: `reached_ms` alone decides what is due
+        if self._is_paused() or not date.is_trusted:  # after the clock was read: `date` alone decides what is due
             return None
         act = self._versions if state.phase == PHASE_VERSIONS else self._uploads
-        rows, ended = act(bucket, evaluator, state, reached_ms)
+        rows, ended = act(bucket, evaluator, state, date)
         if ended:
             state.next_phase(begun_ms, self._next_ms(begun_ms))
         state.write(self._store, bucket)
@@ -626,9 +626,11 @@ class LifecycleSweeper:
         return self._shares[crc32(bucket.bucket_id) % _SHARES].hold()
 
     def _next_ms(self, now_ms: int) -> int:
-        """When the next pass begins: at midnight UTC, since actions become due only then; at once when days are
-        shortened for tests."""
-        return 0 if self._settings.clock.day_ms else (now_ms // DAY_MS + 1) * DAY_MS
+        """When the next pass begins: at midnight UTC by the measured time, since actions become due only then; at once
+        when days are shortened for tests."""
+        if self._settings.clock.day_ms:
+            return 0
+        return now_ms + DAY_MS - (now_ms - self._sources.date().unmeasured_ms) % DAY_MS
 
     def _page(
         self, bucket: Bucket, place: ScanPosition, periods: Sequence[EstimatedPeriod], stop: bytes | None = None
@@ -641,13 +643,14 @@ class LifecycleSweeper:
         return found, ended
 
     def _versions(
-        self, bucket: Bucket, evaluator: LifecycleEvaluator, state: LifecyclePass, now_ms: int
+        self, bucket: Bucket, evaluator: LifecycleEvaluator, state: LifecyclePass, date: TrustedDate
     ) -> tuple[int, bool]:
         found, ended = self._page(bucket, state.place, estimated_periods(self._store))
         deletes: list[tuple[Version, DueAction]] = []
         emptied = None  # the key whose versions were just deleted
         for each in found:
-            actions = () if each.version.key == emptied else evaluator.due_actions(each.facts, now_ms)
+            reached_ms = date.reached_since(evaluator.counted_from_ms(each.facts)) if date.gaps else date.now_ms
+            actions = () if each.version.key == emptied else evaluator.due_actions(each.facts, reached_ms)
             if actions and actions[0].kind == lifecycle.EXPIRE_ALL:
                 outcome = self._expire_all_versions(bucket, each.version, actions[0])
                 if outcome is None:
@@ -664,7 +667,7 @@ class LifecycleSweeper:
                     state.count(action.rule_id, self._run_transition(bucket, each.version, action))
                 else:
                     deletes.append((each.version, action))
-            state.note_due(self._due_next(evaluator, each.facts, now_ms))
+            state.note_due(self._due_next(evaluator, each.facts, reached_ms))
             state.place = each.place
         for (_, action), outcome in self._run_in_batches(partial(self._actions.delete, bucket), deletes):
             state.count(action.rule_id, outcome)
@@ -696,7 +699,7 @@ class LifecycleSweeper:
         return min((due_ms for due_ms in evaluator.due_times(facts) if due_ms > now_ms), default=None)
 
     def _uploads(
-        self, bucket: Bucket, evaluator: LifecycleEvaluator, state: LifecyclePass, now_ms: int
+        self, bucket: Bucket, evaluator: LifecycleEvaluator, state: LifecyclePass, date: TrustedDate
     ) -> tuple[int, bool]:
         key, after = state.upload_place
         page = self._store.uploads_scan(bucket.bucket_id, key, after, None, limits.SWEEP_STEP_ROWS)
@@ -704,7 +707,7 @@ class LifecycleSweeper:
         due = []
         for upload in page:
             action = _next_abort(evaluator, upload, periods)
-            if action is not None and action.due_ms <= now_ms:
+            if action is not None and action.due_ms <= date.reached_since(upload.initiated_ms):
                 state.count(action.rule_id, "matched")
                 due.append((upload, action.rule_id))
             elif action is not None:

@@ -370,12 +370,13 @@ class VersionCopier:
                 raise Conflict("the version changed concurrently")
             return replace(found.attributes, tags=changed.tags, lock=changed.lock)
 
-        replicate = change_tasks(bucket, "ObjectLock:Put", self.now_ms(), MIGRATE.name)  # sends whatever has changed
+        now_ms = self._sources.now_ms()
+        replicate = change_tasks(bucket, "ObjectLock:Put", now_ms, MIGRATE.name)  # sends whatever has changed
         return self._store.version_amend(bucket.bucket_id, copy.key, version_ref_of(copy), apply, replicate)
 
-    def now_ms(self) -> int:
-        """The time that decides whether a retention is in force."""
-        return self._sources.now_ms()
+    def is_in_force(self, lock: ObjectLock) -> bool:
+        """Whether a retention may not have ended. When it began is unknown, so every gap counts."""
+        return lock.until_ms > self._sources.date().reached_since(0)
 
     def _options(self, bucket: Bucket, found: SourceObject, origin: VersionOrigin) -> WriteOptions:
         attributes = attributes_of(found.headers, found.tags, self._writers.is_class)
@@ -385,7 +386,7 @@ class VersionCopier:
         """Raises SourceFault if the copy would lose its protection."""
         if bucket.object_lock:
             return found.lock
-        if found.lock.legal_hold or found.lock.until_ms > self._sources.date().reached_ms:
+        if found.lock.legal_hold or self.is_in_force(found.lock):
             raise SourceFault(
                 "it is locked at the source, but the local bucket has no Object Lock; enable Object Lock, or grant the "
                 "remote's access key s3:GetBucketObjectLockConfiguration"

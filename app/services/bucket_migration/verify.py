@@ -216,7 +216,7 @@ class _Comparison:
         return faults
 
     def _in_force(self, lock: ObjectLock) -> ObjectLock:
-        return lock if lock.until_ms > self._copier.now_ms() else lock._replace(mode="", until_ms=0)
+        return lock if self._copier.is_in_force(lock) else lock._replace(mode="", until_ms=0)
 
     def _repaired(self, copy: Version, wanted: Attributes, amended: Sequence[str]) -> Version:
         """The copy with the source's tags and lock, except for those that a client changed locally."""

@@ -4,7 +4,7 @@ The data is always written again, so a restored version shares neither a tier's 
 deletion. As in a restore from a snapshot, a key is replaced only while it is as in the undo snapshot.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -26,7 +26,7 @@ from app.core.model import NO_LOCK, NULL_VERSION_REF, Attributes, Bucket, Object
 from app.core.s3 import acl
 from app.core.s3.buckets import check_bucket_name
 from app.core.s3.inheritance import SNAPSHOT_RESTORE
-from app.core.s3.object_lock import settable_lock
+from app.core.s3.object_lock import active_lock, lock_of_copy, settable_lock
 from app.core.s3.versions import version_ref_of
 from app.core.snapshot_model import Snapshot
 from app.core.snapshot_rules import without_grants
@@ -51,6 +51,8 @@ from app.services.storage.reader import ObjectReader
 _ACTION: Final = "RestoreFromBackup"
 _RESTORED: Final = "restored"
 _REPLACED: Final = Harm(harm.OUTDATED, "objects that are replaced, and kept in the undo snapshot", allowed=True)
+
+_LockOf = Callable[[Version, TrustedDate], ObjectLock]
 
 
 def prepare_restore(
@@ -185,7 +187,7 @@ class BackupRestoration:
 
     def _make_current(self, call: RequestContext, source: _Source, version: Version, target: Bucket) -> KeyOutcome:
         expected = self._expected(target, version.key)
-        wanted = self._authorize_write(call, version, target, expected)
+        wanted = self._authorize_write(call, version, target, expected, lock_of_copy)
         if expected and is_restored(expected, version, wanted.attributes) and self._is_readable(expected):
             return KeyOutcome(UNCHANGED)
         harms = [_REPLACED] if expected else []
@@ -210,7 +212,7 @@ class BackupRestoration:
         head = top if top and not top.delete_marker else None
         if version.delete_marker:
             self._services.guard.require_permission(call, target, "s3:DeleteObject", version.key)
-        wanted = self._authorize_write(call, version, target, head)
+        wanted = self._authorize_write(call, version, target, head, active_lock)  # it keeps its stamp
         if self._has_version(target, version):
             return KeyOutcome(UNCHANGED)
 
@@ -262,12 +264,12 @@ class BackupRestoration:
         return KeyOutcome(_RESTORED, allowed)
 
     def _authorize_write(
-        self, call: RequestContext, version: Version, target: Bucket, expected: Version | None
+        self, call: RequestContext, version: Version, target: Bucket, expected: Version | None, lock_of: _LockOf
     ) -> Duplicate:
         """An object is private in any bucket but its own."""
         is_private = target.bucket_id != version.bucket_id
         owner, attributes = restored_attributes(self._services, call, target, version, is_private=is_private)
-        lock = _active_lock(version, call.date) if target.object_lock else NO_LOCK
+        lock = lock_of(version, call.date) if target.object_lock else NO_LOCK
         grants = acl.decode(attributes.acl, owner) if attributes.acl else ()
         condition = {"if-match": f'"{expected.etag}"'} if expected else {"if-none-match": "*"}
         call = with_headers(call, write_headers(replace(attributes, lock=lock), grants) | condition)
@@ -287,7 +289,7 @@ class BackupRestoration:
         yield from access_harm(target, written, replaced)
         yield from encryption_harm(target, version, replaced)
         yield from expiry_harm(target, written, call.now_ms)
-        if not target.object_lock and _active_lock(version, call.date) != NO_LOCK:
+        if not target.object_lock and active_lock(version, call.date) != NO_LOCK:
             text = "locked objects that are restored into a bucket without object lock"
             yield Harm(harm.UNLOCKED, text, allowed=target.name != saved.name)
 
@@ -319,12 +321,6 @@ def _noncurrent_expiry(source: _Source, version: Version, target: Bucket, *, is_
     is_covered = any(rule.covers(version.key, version.size, version.attributes.tags) for rule in rules)
     if is_covered and not (is_top and find_version(source.backup.store, source.bucket, version.key) == version):
         yield Harm(harm.EXPIRED, "noncurrent versions that a lifecycle rule of the bucket may expire at once")
-
-
-def _active_lock(version: Version, date: TrustedDate) -> ObjectLock:
-    lock = version.attributes.lock
-    is_active = lock.until_ms > date.reached_since(version.modified_ms)
-    return (lock if is_active else NO_LOCK)._replace(legal_hold=lock.legal_hold, hold_off=False)
 
 
 def _refuse_place() -> NoReturn:

@@ -15,11 +15,12 @@ from app.core import limits
 from app.core.checksums import DEFAULT_ALGORITHM
 from app.core.errors import Missing, S3Error
 from app.core.harm import Harm
-from app.core.model import NO_LOCK, Attributes, Bucket, ObjectLock, Version
+from app.core.model import NO_LOCK, Attributes, Bucket, Version
 from app.core.s3 import acl
 from app.core.s3.encryption import SSE_C, parse_encryption_headers
 from app.core.s3.headers import RENAME_CLIENT_HEADER, STANDARD, WriteOptions
 from app.core.s3.inheritance import CONSOLE_MOVE
+from app.core.s3.object_lock import lock_of_copy
 from app.core.s3.versions import least_seq
 from app.core.s3.write_headers import grants_of as grants_of
 from app.core.s3.write_headers import requested_grant
@@ -208,8 +209,7 @@ class Transfer:
         if old.encryption is not None and old.encryption.scheme == SSE_C:
             raise S3Error("InvalidRequest", "The object is encrypted with a customer-provided key (SSE-C).")
         if not self._request.defaults:
-            retention = old.lock if old.lock.until_ms > call.date.reached_since(source.modified_ms) else NO_LOCK
-            lock = ObjectLock(retention.mode, retention.until_ms, old.lock.legal_hold)
+            lock = lock_of_copy(source, call.date)
             attributes = replace(attributes, storage_class=old.storage_class, lock=lock, encryption=old.encryption)
             grants = grants_of(source, bucket)
         lock = attributes.lock

@@ -126,7 +126,7 @@ class Snapshots:
         """A wrong clock would end locks early, or set new ones that last for years."""
         date = self.date()
         if jump_ms := self._jump_ms():
-            date = TrustedDate(date.now_ms, 0, jump_ms)
+            date = TrustedDate(date.now_ms, is_trusted=False, jump_ms=jump_ms)
         if not date.is_trusted:
             raise CommandRefused("ClockJumped", f"Locks and expiry dates cannot be set or checked: {date.doubt}.")
         return date

@@ -65,7 +65,7 @@ class SnapshotWorker:
         self._gate = IdleGate(store)
         self.taken = 0
         self.expired = 0
-        self._still_locked = 0  # expired snapshots whose lock is delayed by unconfirmed downtime
+        self._delayed = 0  # expired snapshots whose lock is delayed by unconfirmed downtime
 
     @property
     def schedule_count(self) -> int:
@@ -100,10 +100,12 @@ class SnapshotWorker:
         """Delete some expired snapshots; returns whether more may be waiting. Raises StoreError."""
         settings = self._settings
         date = self._snapshots.date()
-        limit = self._still_locked + _EXPIRED_PER_STEP
-        listed = self._store.snapshots_expired(date.reached_ms, limit)
-        found = [each for each in listed if each.locked_until_ms <= date.reached_since(each.created_ms)]
-        self._still_locked = len(listed) - len(found)
+        limit = self._delayed + _EXPIRED_PER_STEP
+        listed = self._store.snapshots_expired(date.trusted_ms, limit)
+        found = [
+            each for each in listed if max(each.expires_ms, each.locked_until_ms) <= date.reached_since(each.created_ms)
+        ]
+        self._delayed = len(listed) - len(found)
         if not found:
             return len(listed) == limit
         if settings.is_paused() or settings.jump_ms() or not self._lease.take():

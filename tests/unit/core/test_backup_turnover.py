@@ -7,6 +7,7 @@ import pytest
 from app.core.backup.manifests import BackupManifest, CopyCounts, DatabaseSummary, KeyTree
 from app.core.backup.pruning import backups_before_losses, young_backups
 from app.core.backup.turnover import DAY_MS, KEPT_MS, BackupContents, NewBackup, SampledVersion, Turnover, observed
+from app.core.trusted_date import Gap, TrustedDate
 
 HOUR_MS = DAY_MS // 24
 START_MS = 20_000 * DAY_MS
@@ -25,6 +26,7 @@ class Store:
         self.now_ms = START_MS
         self.backups = []
         self.turnover = None
+        self.gaps = ()
         self.back_up(0)
 
     def back_up(self, after_ms=None, *, is_trusted=True):
@@ -33,7 +35,8 @@ class Store:
         sequence = len(self.backups) + 1
         contents = BackupContents(sequence, self.now_ms, len(sample), sum(version.size for version in sample), sample)
         present = set(sample)
-        new = NewBackup(contents, lambda old: list(set(old) - present), self.backups, self.interval_ms, is_trusted)
+        date = TrustedDate(self.now_ms, is_trusted, gaps=self.gaps)
+        new = NewBackup(contents, lambda old: list(set(old) - present), self.backups, self.interval_ms, date)
         self.turnover = observed(self.turnover or Turnover.begin("own", contents), new)
         self.backups.insert(0, replace(MANIFEST, name=f"b{sequence}", sequence=sequence, created_ms=self.now_ms))
 
@@ -53,7 +56,7 @@ class Store:
         return [incident.backup for incident in self.turnover.incidents if not incident.is_regular]
 
     def kept(self):
-        return list(backups_before_losses(self.turnover.incidents, self.now_ms))
+        return list(backups_before_losses(self.turnover.incidents, TrustedDate(self.now_ms, True, gaps=self.gaps)))
 
 
 @pytest.mark.parametrize(("changed", "alarms"), [(50, []), (51, ["b6"]), (100, ["b6"])])
@@ -142,6 +145,17 @@ def test_a_tiny_store_is_not_watched():
     assert store.alarms() == []
 
 
+def test_the_thirty_days_are_measured_time():
+    store = Store()
+    store.delete(100)
+    store.back_up()
+    store.gaps = (Gap(store.now_ms + 50 * DAY_MS, 50 * DAY_MS),)
+    store.back_up(79 * DAY_MS)
+    assert store.kept() == ["b1"]
+    store.back_up(DAY_MS)
+    assert store.kept() == []
+
+
 def test_the_thirty_days_begin_when_the_date_is_trusted():
     store = Store()
     store.delete(100)
@@ -168,4 +182,11 @@ def test_a_wrong_date_neither_ages_a_backup_nor_keeps_it_for_years(ages_in_hours
         replace(MANIFEST, name=str(number), created_ms=START_MS - hours * HOUR_MS)
         for number, hours in enumerate(ages_in_hours)
     ]
-    assert sorted(young_backups(backups, START_MS, DAY_MS)) == young
+    assert sorted(young_backups(backups, TrustedDate.exact(START_MS), DAY_MS)) == young
+
+
+def test_time_that_was_not_measured_does_not_count_toward_the_minimum_age():
+    backups = [replace(MANIFEST, created_ms=START_MS)]
+    gaps = (Gap(START_MS + 50 * DAY_MS, 50 * DAY_MS),)
+    dates = [TrustedDate(START_MS + 50 * DAY_MS + hours * HOUR_MS, True, gaps=gaps) for hours in (23, 24)]
+    assert [len(young_backups(backups, date, DAY_MS)) for date in dates] == [1, 0]

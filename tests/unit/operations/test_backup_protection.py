@@ -134,7 +134,7 @@ def test_without_the_record_of_changes_nothing_is_pruned(server):
 def test_scheduled_pruning_waits_for_the_minimum_age_and_for_a_trusted_date(server, monkeypatch):
     made = [server.back_up(), server.back_up()]
     assert names(server) == made
-    set_date(monkeypatch, TrustedDate(now_ms() + 1_100 * DAY_MS, 0, 1_100 * DAY_MS))
+    set_date(monkeypatch, TrustedDate(now_ms() + 1_100 * DAY_MS, False, 1_100 * DAY_MS))
     made.append(server.back_up())
     assert names(server) == made
     assert "the clock jumped" in server.writer.jobs.latest()[0].result["warnings"][0]
@@ -144,7 +144,7 @@ def test_scheduled_pruning_waits_for_the_minimum_age_and_for_a_trusted_date(serv
 
 def test_a_backup_gets_the_trusted_date_while_the_clock_is_behind(server, monkeypatch):
     trusted_ms = now_ms() + 3_000 * DAY_MS
-    set_date(monkeypatch, TrustedDate(trusted_ms, 0, -3_000 * DAY_MS))
+    set_date(monkeypatch, TrustedDate(trusted_ms, False, -3_000 * DAY_MS))
     assert server.back_up() == copy_name(trusted_ms, 1)
     assert [server.writer.timing().is_due(now_ms() + days * DAY_MS) for days in (0, 1.1)] == [False, True]
 

@@ -39,7 +39,7 @@ class Schedule:
         source = ControlSource(lambda: (7, b"a whole document"), lambda: self.leads, None)
         self.backups = ControlBackups(ControlTarget.of_directory(directory, run), source, 3_600, Retention(2, 0, 0))
         monkeypatch.setattr(control_backups, "now_ms", lambda: self.now_ms)
-        monkeypatch.setattr(control_backups, "trusted_date", lambda: TrustedDate(1, int(self.is_trusted)))
+        monkeypatch.setattr(control_backups, "trusted_date", lambda: TrustedDate(1, self.is_trusted))
 
     def run(self, hours=1):
         for _ in range(hours):

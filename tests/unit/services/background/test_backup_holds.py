@@ -138,6 +138,15 @@ def test_clock_jump_ends_no_hold(zapfs):
     assert collect(zapfs, 400 * DAY_S) == collect(zapfs, DAY_S) == (1, SIZE)
 
 
+def test_date_that_could_be_downtime_ends_no_hold(zapfs):
+    back_up(zapfs)
+    zapfs.delete(b"k")
+    collect(zapfs)
+    zapfs.clock_error_ms = 50 * DAY_S * 1000
+    zapfs.boot_id = "second"
+    assert collect(zapfs, 50 * DAY_S) == collect(zapfs, 2 * HOUR_S) == collect(zapfs, 2 * HOUR_S) == (1, SIZE)
+
+
 def test_full_store_ends_the_hold_of_a_backup_only_after_it_has_finished(zapfs):
     def delete_and_collect():
         zapfs.delete(b"large")

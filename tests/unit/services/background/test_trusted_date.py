@@ -11,10 +11,11 @@ from app.core.callbacks import always_false, do_nothing
 from app.core.cluster.state import FORMATS
 from app.core.errors import CommandRefused, S3Error, Unavailable
 from app.core.measured_time import MeasuredTime
-from app.core.model import NO_LOCK, ObjectLock, Version, Versioning
+from app.core.model import NO_LOCK, ObjectLock, Version, Versioning, iso_time
 from app.core.s3.lifecycle import DAY_MS, LifecycleClock
+from app.core.s3.object_lock import lock_of_copy
 from app.core.s3.versions import version_ref_of
-from app.core.trusted_date import ClockReading, TrustedDate
+from app.core.trusted_date import ClockReading, Gap, TrustedDate
 from app.services.background.clock_guard import ClockGuard
 from app.services.background.lifecycle import (
     LifecycleActions,
@@ -72,7 +73,7 @@ class Machine(InProcessServer):
         self.boot_id += "'"
         self.start()
 
-    def run_for(self, days: int) -> None:
+    def run_for(self, days: int, day_s: float = 86_400) -> None:
         """Also runs lifecycle rules and expires snapshots."""
         actions = LifecycleActions(
             self.store, self.sources, StorageClassTransitions(self.store, ()), system_event_tasks
@@ -81,7 +82,7 @@ class Machine(InProcessServer):
         expiry = WorkerSettings("test", self.sources.now_ms, self.clock.jump_ms, always_false, do_nothing, pytest.fail)
         for _ in range(days):
             self.clock.refresh()
-            self.later(86_400)
+            self.later(day_s)
             LifecycleSweeper(self.store, self.sources, actions, settings).run()
             SnapshotWorker(self.store, self.snapshots, expiry).expire()
 
@@ -177,14 +178,63 @@ def test_correcting_a_clock_that_was_ahead_since_the_boot_is_no_jump(machine, wr
     assert machine.codes() == ["clock_jumped"]
 
 
-def test_after_weeks_of_downtime_rules_catch_up_and_new_locks_are_not_delayed(machine):
-    machine.write("ruled")
+def test_after_weeks_of_downtime_only_earlier_data_is_delayed(machine):
+    machine.write("ruled", b"earlier")
     machine.reboot(35)
     short = machine.write("locked", b"new", ObjectLock("COMPLIANCE", machine.now_ms + 5_000))
     machine.later(5)
     machine.remove(short)
-    machine.run_for(35)
-    assert machine.ruled() == (0, 0, 0)
+    machine.write("ruled", b"later")
+    machine.run_for(19)
+    assert machine.ruled() == (2, 0, 0)
+    machine.run_for(3)
+    assert machine.ruled() == (2, 2, 0)
+
+
+@pytest.mark.parametrize(("change", "days", "times"), [(Machine.reboot, 50, 1), (Machine.reboot, 0.9, 40)])
+def test_rules_and_snapshots_get_their_whole_period_under_a_date_that_is_never_corrected(machine, change, days, times):
+    bucket = machine.store.bucket_get("ruled")
+    machine.write("ruled")
+    machine.write("ruled")
+    machine.multipart.create(machine.call(), ObjectRef("ruled", b"big"), NO_WRITE_OPTIONS, "", "")
+    machine.snapshots.create(bucket, "s", 10 * DAY_MS, 0)
+    for _ in range(times):
+        change(machine, days)
+    machine.run_for(9)
+    assert (machine.ruled(), len(machine.store.snapshots_list(bucket.bucket_id))) == ((2, 0, 1), 1)
+    machine.run_for(2)
+    assert (machine.ruled(), machine.store.snapshots_list(bucket.bucket_id)) == ((1, 0, 0), [])
+    machine.run_for(8)
+    assert machine.ruled() == (1, 0, 0)
+    machine.run_for(2)
+    assert machine.ruled() == (1, 1, 0)
+
+
+def test_rule_with_a_date_is_delayed_by_gaps_before_the_data_was_written(machine):
+    date = iso_time((machine.now_ms // DAY_MS + 30) * DAY_MS)
+    rules = {"lifecycle": RULES.replace(b"<Days>20</Days>", f"<Date>{date}</Date>".encode())}
+    machine.store.bucket_amend(machine.store.bucket_get("ruled").bucket_id, lambda old: replace(old, configs=rules))
+    machine.reboot(50)
+    machine.write("ruled")
+    machine.run_for(29)
+    assert machine.ruled() == (1, 0, 0)
+    machine.run_for(1)
+    assert machine.ruled() == (1, 1, 0)
+
+
+def test_short_reboot_does_not_delay_a_rule_by_a_day(machine):
+    due_ms = LifecycleClock().due_ms(machine.write("ruled").modified_ms, 20)
+    machine.reboot(5 / 1_440)
+    machine.run_for(19)
+    for now_ms in (due_ms - DAY_MS // 2, due_ms, due_ms + 300_000):
+        assert machine.ruled() == (1, 0, 0)
+        machine.run_for(1, (now_ms - machine.now_ms) // 1000)
+    assert machine.ruled() == (1, 1, 0)
+
+
+def test_quarantine_is_extended_only_by_the_gaps_within_it():
+    date = TrustedDate(100, True, gaps=(Gap(30, 20), Gap(80, 10), Gap(95, 10)))
+    assert [date.extended_ms(period_ms) for period_ms in (5, 6, 11, 51)] == [5, 16, 31, 91]
 
 
 @pytest.mark.parametrize(
@@ -222,7 +272,7 @@ def test_confirmation_reaches_a_worker_whose_only_doubt_is_a_short_gap(machine):
     machine.remove(version)
 
 
-@pytest.mark.parametrize(("change", "days"), [(Machine.reboot, 0.95), (Machine.set_clock, 0.03)])
+@pytest.mark.parametrize(("change", "days"), [(Machine.reboot, 0.01), (Machine.set_clock, 0.01)])
 def test_lock_that_is_set_while_the_clock_is_slightly_behind_gets_its_whole_period(machine, change, days):
     true_ms = machine.now_ms
     change(machine, -days)
@@ -237,9 +287,9 @@ def test_lock_that_is_set_while_the_clock_is_slightly_behind_gets_its_whole_peri
 def test_gateway_that_starts_with_its_clock_behind_gets_the_date_of_the_others(machine):
     running = ClockGuard(machine.store, "running", machine.clock.read_clock, is_shared=True)
     running.refresh()
-    machine.later(80_000)
+    machine.later(800)
     running.refresh()
-    late = ClockGuard(machine.store, "late", lambda: ClockReading(machine.now_ms - 80_000_000, "other", 10**6))
+    late = ClockGuard(machine.store, "late", lambda: ClockReading(machine.now_ms - 800_000, "other", 10**6))
     assert late.date().lock_start_ms == machine.now_ms
 
 
@@ -251,12 +301,34 @@ def test_copy_of_a_lock_that_has_ended_only_by_the_clock_stays_locked(machine):
         machine.remove(copy)
 
 
+def test_copy_after_a_gap_is_locked_as_long_as_its_source(machine):
+    source = machine.write("locked")
+    machine.reboot(0.5)
+    copy = machine.write("locked", b"copy", lock_of_copy(source, machine.clock.date()))
+    machine.later(30 * 86_400 - 1)
+    for version in (source, copy):
+        with pytest.raises(S3Error, match="AccessDenied"):
+            machine.remove(version)
+    machine.later(1)
+    machine.remove(source)
+    machine.remove(copy)
+
+
+def test_retention_is_copied_after_days_of_downtime_only_once_the_date_is_confirmed(machine):
+    source = machine.write("locked")
+    machine.reboot(10)
+    with pytest.raises(S3Error, match="gc resume --clock"):
+        lock_of_copy(source, machine.clock.date())
+    machine.gc.resume(clock=True)
+    assert lock_of_copy(source, machine.clock.date()) == source.attributes.lock
+
+
 def test_years_of_nightly_downtime_do_not_delay_a_new_lock():
     record = MeasuredTime(ClockReading(0, "0", 0))
     for day in range(1, 731):
         record = record.at(ClockReading(day * DAY_MS, str(day), 0))
         record = record.at(ClockReading(day * DAY_MS + DAY_MS // 2, str(day), DAY_MS // 2))
-    date = TrustedDate(record.reading.date_ms, 1, 0, record.gaps)
+    date = TrustedDate(record.reading.date_ms, True, gaps=record.gaps)
     assert record.certain_ms == 365 * DAY_MS
     assert date.reached_since(729 * DAY_MS) == date.now_ms - DAY_MS // 2
 
@@ -279,13 +351,14 @@ def test_gateway_that_was_down_takes_over_the_time_that_another_has_measured(mac
     assert returned.date().reached_since(began_ms) == machine.now_ms
 
 
-def test_snapshots_whose_lock_is_delayed_do_not_block_the_expiry_of_others(machine, monkeypatch):
+def test_delayed_snapshots_do_not_block_the_expiry_of_others(machine, monkeypatch):
     monkeypatch.setattr(snapshot_worker, "_EXPIRED_PER_STEP", 2)
     bucket = machine.store.bucket_get("ruled")
-    for name, lock_ms in ("a", 60_000), ("b", 60_000), ("c", 60_000), ("d", 0):
-        machine.snapshots.create(bucket, name, 120_000, lock_ms)
-        machine.later(1)
+    for name in "abc":
+        machine.snapshots.create(bucket, name, 120_000, 0)
     machine.reboot(0.5)
+    machine.snapshots.create(bucket, "d", 60_000, 0)
+    machine.later(60)
     settings = WorkerSettings("t", machine.sources.now_ms, machine.clock.jump_ms, always_false, do_nothing, pytest.fail)
     worker = SnapshotWorker(machine.store, machine.snapshots, settings)
     assert [worker.expire() for _ in range(3)] == [True, True, False]
@@ -311,17 +384,18 @@ def test_downtime_of_months_needs_one_command(machine):
     assert not worker.date().is_trusted
     machine.gc.resume(clock=True)
     worker.refresh()
-    assert worker.date().reached_ms == machine.now_ms
+    assert worker.date().reached_since(0) == machine.now_ms
     machine.remove(version)
     machine.write("locked")
     machine.run_for(1)
     assert (machine.codes(), machine.ruled()) == ([], (1, 1, 0))
 
 
-def test_tolerated_gaps_add_up_to_a_jump(machine):
-    machine.reboot(50)
-    machine.reboot(50)
-    assert machine.codes() == ["clock_jumped"]
+def test_machine_that_is_mostly_switched_off_never_has_a_jump(machine):
+    for _ in range(4):
+        machine.reboot(50)
+        machine.later(3_600)
+    assert machine.codes() == ["clock_unconfirmed"]
 
 
 @pytest.mark.parametrize("downtime_days", [0, 40, 200])
@@ -357,7 +431,7 @@ def test_gateway_with_a_wrong_date_does_not_affect_the_others(machine):
         machine.new_clock_guard("wrong").jump_ms()
         machine.set_clock(-days)
         machine.boot_id = "first"
-        assert machine.new_clock_guard("right").date().reached_ms == machine.now_ms
+        assert machine.new_clock_guard("right").date().reached_since(0) == machine.now_ms
 
 
 def test_date_needs_the_database_only_once_and_is_in_doubt_until_then(machine, monkeypatch):

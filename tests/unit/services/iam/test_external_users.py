@@ -146,7 +146,7 @@ def test_removal_ends_every_derived_credential(company, ending):
 
 def test_no_key_is_created_while_the_date_is_in_doubt(company, monkeypatch):
     call = company.by(company.sign_in())
-    monkeypatch.setattr(company.commands, "date", lambda: TrustedDate(call.now_ms, 0, 1_100 * 86_400_000))
+    monkeypatch.setattr(company.commands, "date", lambda: TrustedDate(call.now_ms, False, 1_100 * 86_400_000))
     with pytest.raises(Unavailable, match="the clock jumped"):
         company.keys(call).create("laptop", 1)
 
