@@ -6,7 +6,7 @@ import pytest
 
 from app.core.cluster import Limits
 from app.core.errors import CommandRefused, Unavailable
-from app.core.model import Versioning
+from app.core.model import Versioning, iso_time
 from app.services.s3.buckets import NewBucket
 from tests.support.in_process_server import MIB, noise
 from tests.support.job_server import SSE_C, SSE_KMS
@@ -143,6 +143,24 @@ def test_a_copy_fails_for_a_key_whose_protection_or_quota_cannot_be_kept(zapfs):
     )
     zapfs.run("move", bucket="locked", target_bucket="bucket", keys=("held",), defaults=True)
     assert zapfs.contents() == {"held": b"held"}
+
+
+def test_a_copied_retention_is_moved_by_a_short_downtime_and_refused_after_a_long_one(zapfs):
+    server = zapfs.zapfs
+    server.clock = server.new_clock_guard()
+    server.buckets.create(zapfs.call(), "locked", NewBucket(object_lock=True))
+    until = {"x-amz-object-lock-mode": "COMPLIANCE", "x-amz-object-lock-retain-until-date": "2030-01-01T00:00:00Z"}
+    zapfs.put("k", headers=until, bucket="locked")
+
+    def copy_after(downtime_s, prefix):
+        server.clock_error_ms += downtime_s * 1000
+        server.later(downtime_s)
+        return zapfs.run("copy", bucket="locked", keys=("k",), to=prefix)
+
+    assert copy_after(3_600, "first/").problems == []
+    copy = zapfs.store.current(zapfs.bucket("locked").bucket_id, b"first/k")
+    assert iso_time(copy.attributes.lock.until_ms).startswith("2030-01-01T01:00:00")
+    assert "gc resume --clock" in copy_after(86_400, "second/").problems[0].reason
 
 
 @pytest.mark.parametrize("operation", ["copy", "move"])
