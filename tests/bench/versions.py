@@ -5,44 +5,34 @@
 
 With `--disks` each server has a device on each of these file systems, and with them the standbys of its database.
 
-CPU is that of all processes of a server for one request. Ratios are of today's version to the earlier one. The last
-column compares the speed's ratio with that in docs/benchmarks.md, which has the table of an earlier run.
+CPU is that of all processes of a server for one request. Ratios are of today's version to the earlier one.
 """
 
 import argparse
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
 from tests.bench.machine import load_average, processor
 from tests.bench.turns import ALL_STEPS, STEPS, Found, Side, in_turn
 from tests.chaos.upgrade.releases import FIRST, unpack
-from tests.support.server import ROOT, Server
+from tests.support.server import Server
 from tests.support.wire.signer import Credentials
 
 KEYS = Credentials("AKIABENCHBENCHBENCH0", "bench-secret-bench-secret-bench-secret-0")
-KEPT = ROOT / "docs/benchmarks.md"
 HEAD = "| | requests/s | relative to baseline | CPU | relative to baseline | p99 | baseline p99 |"
 
 
-def kept_ratios(page: str) -> dict[str, float]:
-    """The speed's ratio by step, of the table in a page; {} for a page without it."""
-    lines = page.partition(HEAD)[2].partition("\n|---")[2].partition("\n\n")[0].splitlines()[1:]
-    rows = [[cell.strip() for cell in line.strip("|").split("|")] for line in lines]
-    return {row[0]: float(row[2]) for row in rows}
-
-
-def table(found: Iterator[tuple[str, list[Found]]], kept: Mapping[str, float]) -> Iterator[str]:
-    """A line for each step, as it is measured. `kept`: the speed's ratios of an earlier run."""
-    yield f"{HEAD} relative to the documented ratio |"
-    yield "|---|---|---|---|---|---|---|---|"
+def table(found: Iterator[tuple[str, list[Found]]]) -> Iterator[str]:
+    """A line for each step, as it is measured."""
+    yield HEAD
+    yield "|---|---|---|---|---|---|---|"
     for name, (before, now) in found:
         ratio = now.rate / before.rate
-        since = f"{ratio / kept[name]:.2f}" if name in kept else ""
         yield (
             f"| {name} | {now.rate:,.0f} | {ratio:.2f} | {now.cpu_us:,.0f} µs | {now.cpu_us / before.cpu_us:.2f} "
-            f"| {now.p99_s * 1000:.0f} ms | {before.p99_s * 1000:.0f} ms | {since} |"
+            f"| {now.p99_s * 1000:.0f} ms | {before.p99_s * 1000:.0f} ms |"
         )
 
 
@@ -75,8 +65,7 @@ def main() -> None:
         with old, new:
             versions = [Side(server, options.seconds) for server in (old, new)]
             print(f"{processor()}, load {load_average()}, {options.workers} workers, baseline: {options.commit}")
-            kept = kept_ratios(KEPT.read_text()) if options.commit == FIRST else {}
-            for line in table(in_turn(versions, options.only or [*STEPS], options.rounds), kept):
+            for line in table(in_turn(versions, options.only or [*STEPS], options.rounds)):
                 print(line, flush=True)
 
 
