@@ -15,9 +15,8 @@ _DATABASE_CONNECTIONS: Final = 16
 class WorkerBudget(NamedTuple):
     """The share of one worker. `rate_columns` is that of all: a reload runs two generations of workers at once."""
 
-    buffer_bytes: int  # of uploads
+    buffer_bytes: int  # of uploads, and as much again for their encoded fragments
     idle_buffer_bytes: int  # kept for the next upload
-    fragment_bytes: int  # encoded, on their way to the devices
     read_ahead_bytes: int
     sql_cache_bytes: int  # of all its SQLite connections
     offload_threads: int
@@ -54,7 +53,6 @@ class MachineBudget(NamedTuple):
         return WorkerBudget(
             buffer_bytes=buffer_bytes,
             idle_buffer_bytes=2 * MIB if self.is_small else limits.BUFFER_IDLE_BYTES_MAX,
-            fragment_bytes=buffer_bytes,
             read_ahead_bytes=limits.CHUNK_BYTES_MAX if self.is_small else buffer_bytes // 2,
             sql_cache_bytes=buffer_bytes // 4,
             offload_threads=_share(limits.OFFLOAD_THREADS, shares),

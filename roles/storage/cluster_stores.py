@@ -98,6 +98,6 @@ def open_chunk_store(
             now_s=monotonic,
             is_local=devices.is_local,
             is_node_up=is_up or devices.is_node_up,
-            fragment_bytes=budget.fragment_bytes,
+            fragment_bytes=budget.buffer_bytes,
         )
     )

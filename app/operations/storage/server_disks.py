@@ -234,7 +234,7 @@ def open_chunks(
             is_local=lambda _: True,
             is_node_up=disks.is_up,
             devices_up=disks.count_up,
-            fragment_bytes=settings.worker_budget.fragment_bytes,
+            fragment_bytes=settings.worker_budget.buffer_bytes,
         )
     )
     if not DataDir(settings.data_dir).device.exists():

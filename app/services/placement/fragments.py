@@ -43,7 +43,7 @@ class PlacementDeps:
     when it cannot be reached; it is called for each fragment and must be cheap. `codec` returns the codec of (k, m).
     `is_local`: the device belongs to this node. `is_node_up`: the managers consider the device's node up; only a hint.
     `now_s`: seconds of a monotonic clock. `devices_up`: see `write_quorum`; None in a cluster.
-    `hedge_s_min`: see ReadTimes. `fragment_bytes`: see WorkerBudget.
+    `hedge_s_min`: see ReadTimes. `fragment_bytes`: the limit for fragments on their way to the devices.
     """
 
     placement: Callable[[], Placement]

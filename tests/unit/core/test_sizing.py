@@ -51,7 +51,7 @@ def test_defaults_follow_the_number_of_workers_unless_they_are_set(monkeypatch):
 def test_all_default_workers_together_fit_into_the_memory(cores, memory):
     machine = MachineBudget(cores, memory)
     each = machine.per_worker(machine.server_workers)
-    worker_bytes = each.buffer_bytes + each.fragment_bytes + each.read_ahead_bytes + each.sql_cache_bytes
+    worker_bytes = 2 * each.buffer_bytes + each.read_ahead_bytes + each.sql_cache_bytes
     assert machine.server_workers * worker_bytes < 0.7 * memory
     assert each.rate_columns > machine.server_workers
 
