@@ -157,7 +157,7 @@ def test_a_copied_retention_is_moved_by_a_short_downtime_and_refused_after_a_lon
         server.later(downtime_s)
         return zapfs.run("copy", bucket="locked", keys=("k",), to=prefix)
 
-    assert copy_after(3_600, "first/").problems == []
+    assert copy_after(3_600, "first/").problems == ()
     copy = zapfs.store.current(zapfs.bucket("locked").bucket_id, b"first/k")
     assert iso_time(copy.attributes.lock.until_ms).startswith("2030-01-01T01:00:00")
     assert "gc resume --clock" in copy_after(86_400, "second/").problems[0].reason
