@@ -744,7 +744,10 @@ class SegmentReader:
         return self._file
 
     def _corrupt(self, block: int) -> Corrupt:
+        """Also evicts the record, because another worker may have verified an earlier copy of its pages."""
         place = self._place
+        with suppress(OSError, ValueError):  # the damage is the error to report
+            self.drop_page_cache()
         return Corrupt(f"block {block} of the record at {place.offset} in segment {place.segment_id:016x} is damaged")
 
     def _truncated(self) -> Corrupt:

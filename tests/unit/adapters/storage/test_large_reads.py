@@ -153,6 +153,20 @@ def test_a_first_read_is_verified(disk, method):
         disk.fetch(method)
 
 
+def test_damage_does_not_stay_in_the_cache_for_other_workers(disk):
+    flip(disk.path, PAYLOAD_AT + MIB)
+    disk.evict()
+
+    def is_evicted_by_a_read():
+        with pytest.raises(Corrupt):
+            disk.fetch("span")
+        return not disk.cached_pages(PAYLOAD_AT + MIB, PAGESIZE)
+
+    os.pread(disk.fd, SIZE, PAYLOAD_AT)
+    assert disk.cached_pages(PAYLOAD_AT + MIB, PAGESIZE)
+    until(is_evicted_by_a_read)  # the kernel does not evict pages that it has not yet put on its lists
+
+
 @pytest.mark.parametrize("method", METHODS)
 def test_a_first_read_notices_a_truncated_file(disk, method):
     os.truncate(disk.path, MIB + 1)
