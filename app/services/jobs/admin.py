@@ -13,6 +13,7 @@ from app.core.model import Bucket, Versioning, iso_basic, iso_time
 from app.core.s3.buckets import check_bucket_name
 from app.core.s3.headers import check_tags
 from app.core.s3.versions import MIGRATION_CONFIG
+from app.core.search import NUMBER_MAX
 from app.core.snapshot_model import ORIGIN_RESTORE, Snapshot
 from app.core.snapshot_rules import ALIAS_SUFFIX, snapshot_arn
 from app.services.auth.authorization import AuthorizationRequest, evaluate, require_allowed, require_snapshot_read
@@ -77,6 +78,8 @@ class Jobs:
     def submit(self, call: RequestContext, request: JobRequest) -> JobStatus:
         """Queue a job. A restore takes its undo snapshot, and a clone creates its bucket, before this returns."""
         _check_request(request)
+        if request.filter.get("modified_max_ms", NUMBER_MAX) < NUMBER_MAX and not call.date.is_trusted:
+            raise CommandRefused("ClockJumped", f"A job cannot select objects by their age: {call.date.doubt}.")
         job_id, submitter = self._sources.new_id().hex(), submitter_of(call, self._deps.state())
         job = JobDefinition(request, submitter, self._sources.now_ms(), "")
         self._require_room(job)

@@ -145,6 +145,17 @@ def test_a_copy_fails_for_a_key_whose_protection_or_quota_cannot_be_kept(zapfs):
     assert zapfs.contents() == {"held": b"held"}
 
 
+def test_no_job_selects_by_age_while_the_date_is_in_doubt(zapfs):
+    server = zapfs.zapfs
+    server.clock = server.new_clock_guard()
+    before = zapfs.fill("k")
+    server.clock_error_ms += 400 * 86_400_000
+    server.later(400 * 86_400)
+    with pytest.raises(CommandRefused, match="the clock jumped 400 days ahead"):
+        zapfs.run("delete", filter={"modified_max_ms": server.now_ms - 90 * 86_400_000})
+    assert zapfs.contents() == before
+
+
 def test_a_copied_retention_is_moved_by_a_short_downtime_and_refused_after_a_long_one(zapfs):
     server = zapfs.zapfs
     server.clock = server.new_clock_guard()
