@@ -3,10 +3,11 @@
 from typing import Final, NamedTuple
 
 from app.core import limits
-from app.core.trusted_date import ClockReading, Gap
+from app.core.trusted_date import ClockReading, Gap, LateStart
 
 _GAPS_MAX: Final = 32
-_RECENT_MS: Final = 86_400_000
+_START_MS: Final = 86_400_000  # of uptime; a later step is taken for a paused virtual machine
+_NODES_DIFFER_MS_MAX: Final = 3 * limits.CLOCK_STEP_MS_MAX
 
 
 class MeasuredTime(NamedTuple):
@@ -18,6 +19,7 @@ class MeasuredTime(NamedTuple):
 
     reading: ClockReading
     gaps: tuple[Gap, ...] = ()
+    late_starts: tuple[LateStart, ...] = ()
 
     @property
     def certain_ms(self) -> int:
@@ -28,16 +30,32 @@ class MeasuredTime(NamedTuple):
         """The record at a later reading, which may be that of another machine."""
         date_ms = now.earliest_date_ms(self.reading)
         if now.date_ms - date_ms > limits.CLOCK_STEP_MS_MAX:
-            return MeasuredTime(now, _bounded((*self.gaps, Gap(now.date_ms, now.date_ms - date_ms))))
+            new = Gap(now.date_ms, now.date_ms - date_ms)
+            return MeasuredTime(now, _bounded((*self.gaps, new)), self._with_late_start(now, new))
         gaps = list(self.gaps)
-        # A correction of the clock cancels the gaps whose end is recent, or in the future again.
-        while gaps and gaps[-1].end_ms > now.date_ms - _RECENT_MS and date_ms - now.date_ms > limits.CLOCK_STEP_MS_MAX:
+        late_starts = self.late_starts
+        # A correction of the clock cancels the gaps whose end is in the future again.
+        while gaps and gaps[-1].end_ms > now.date_ms and date_ms - now.date_ms > limits.CLOCK_STEP_MS_MAX:
             gap = gaps.pop()
             back_ms = min(gap.span_ms, date_ms - now.date_ms)
             date_ms -= back_ms
+            if gap.span_ms - back_ms <= limits.CLOCK_STEP_MS_MAX:
+                late_starts = tuple(late for late in late_starts if late.end_ms != gap.end_ms)
             if back_ms < gap.span_ms:
-                gaps.append(Gap(min(gap.end_ms, now.date_ms), gap.span_ms - back_ms))
-        return MeasuredTime(now._replace(date_ms=date_ms), tuple(gaps))
+                gaps.append(Gap(now.date_ms, gap.span_ms - back_ms))
+        return MeasuredTime(now._replace(date_ms=date_ms), tuple(gaps), late_starts)
+
+    def _with_late_start(self, now: ClockReading, gap: Gap) -> tuple[LateStart, ...]:
+        """Beyond the limit, the two oldest are merged."""
+        before = self.reading
+        if not now.is_same_boot(before) or now.uptime_ms > _START_MS:
+            return self.late_starts
+        boot_ms = before.date_ms - before.uptime_ms
+        first_ms = min((late.first_ms for late in self.late_starts if late.end_ms > boot_ms), default=boot_ms)
+        found = [*self.late_starts, LateStart(min(first_ms, boot_ms - limits.CLOCK_BEHIND_MS_MAX), *gap)]
+        if len(found) > _GAPS_MAX:
+            found[:2] = [LateStart(found[0].first_ms, found[1].end_ms, max(found[0].span_ms, found[1].span_ms))]
+        return tuple(found)
 
     def without_clock(self, now: ClockReading) -> "MeasuredTime":
         """As `at`, for a reading whose date is not believed."""
@@ -46,6 +64,17 @@ class MeasuredTime(NamedTuple):
     def is_better_than(self, other: "MeasuredTime") -> bool:
         """Whether more time was measured, as by a machine that ran while the other one was down."""
         return self.certain_ms - other.certain_ms > limits.CLOCK_STEP_MS_MAX
+
+    def has_later_gap_than(self, other: "MeasuredTime") -> bool:
+        """Whether both have gaps, but this record's last one also delays newer data."""
+        return (
+            bool(self.gaps and other.gaps) and self.gaps[-1].end_ms - other.gaps[-1].end_ms > limits.CLOCK_STEP_MS_MAX
+        )
+
+    def is_ahead_of(self, peer: "MeasuredTime") -> bool:
+        """Whether another machine, which has just saved its record, stamps data with an earlier date."""
+        is_other = not self.reading.is_same_boot(peer.reading)
+        return is_other and self.reading.date_ms - peer.reading.date_ms > _NODES_DIFFER_MS_MAX
 
 
 def _bounded(gaps: tuple[Gap, ...]) -> tuple[Gap, ...]:

@@ -47,6 +47,15 @@ class Gap(NamedTuple):
     span_ms: int
 
 
+class LateStart(NamedTuple):
+    """A step of the clock soon after a boot, as on a machine without a hardware clock. If the new date is right, the
+    stamps from `first_ms` to `end_ms` are `span_ms` too early. So a confirmation of the date does not end it."""
+
+    first_ms: int
+    end_ms: int
+    span_ms: int
+
+
 class TrustedDate(NamedTuple):
     """What one process knows about the date. Each uncertainty is resolved toward keeping data."""
 
@@ -55,6 +64,7 @@ class TrustedDate(NamedTuple):
     jump_ms: int = 0  # an unconfirmed jump of the clock; negative if it went back
     gaps: tuple[Gap, ...] = ()  # since the date was last confirmed
     behind_ms: int = 0  # by which a trusted clock is behind the measured date
+    late_starts: tuple[LateStart, ...] = ()
 
     @classmethod
     def exact(cls, now_ms: int) -> "TrustedDate":
@@ -94,14 +104,17 @@ class TrustedDate(NamedTuple):
             return 0
         is_from_future = stamp_ms > self.now_ms
         unmeasured_ms = sum(gap.span_ms for gap in self.gaps if is_from_future or gap.end_ms > stamp_ms)
-        return max(0, self.now_ms - unmeasured_ms)
+        early_ms = sum(late.span_ms for late in self.late_starts if late.first_ms <= stamp_ms < late.end_ms)
+        return max(0, self.now_ms - max(unmeasured_ms, early_ms))
 
     def extended_ms(self, period_ms: int) -> int:
         """How far back the latest stamp is since which `period_ms` have been measured."""
+        early_ms = sum(late.span_ms for late in self.late_starts if late.end_ms > self.now_ms - period_ms)
+        extended_ms = period_ms
         for gap in reversed(self.gaps):
-            if gap.end_ms > self.now_ms - period_ms:
-                period_ms += gap.span_ms
-        return period_ms
+            if gap.end_ms > self.now_ms - extended_ms:
+                extended_ms += gap.span_ms
+        return max(extended_ms, period_ms + early_ms)
 
     def lag_conditions(self) -> Iterator[Condition]:
         """Report a delay that an operator may notice."""

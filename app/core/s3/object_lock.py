@@ -103,7 +103,7 @@ def lock_of_copy(source: Version, date: TrustedDate) -> ObjectLock:
     if not lock.mode or not date.is_trusted:  # `check_settable` refuses the latter
         return lock
     delay_ms = date.now_ms - _reached_ms(source, date)
-    if delay_ms > UNREPORTED_DELAY_MS:
+    if min(delay_ms, date.unmeasured_ms) > UNREPORTED_DELAY_MS:
         raise S3Error("InvalidRequest", f"The retention cannot be copied: {UNCONFIRMED_DATE}.")
     return lock._replace(until_ms=min(lock.until_ms + -(-delay_ms // 1000) * 1000, _LAST_SECOND * 1000))
 
@@ -159,7 +159,7 @@ def _check_shortening(version: Version, date: TrustedDate, bypass: bool) -> None
     if lock.until_ms > date.now_ms:
         raise _protected()
     if lock.until_ms > _reached_ms(version, date):
-        cause = date.doubt or UNCONFIRMED_DATE
+        cause = date.doubt or (UNCONFIRMED_DATE if date.gaps else "the clock was behind when the object was written")
         raise S3Error("AccessDenied", f"{_protected().message} Its retention cannot end yet: {cause}.")
 
 

@@ -118,9 +118,10 @@ class ClockGuard:
     def confirm(self) -> None:
         """Declare the present date to be right, for every node whose clock agrees. Raises StoreError."""
         with self._lock:
+            self.jump_ms()  # loads the late starts, which are kept
             now = self.read_clock()
+            self._record.confirm(now)  # first, so that a process that sees the confirmation finds them
             self._store.note_put(_NOTE, json.dumps([*now, now.date_ms]).encode())
-            self._record.confirm(now)
             while page := self._store.notes_scan(_JUMP_NOTE_PREFIX, "", limits.SWEEP_ROWS):
                 for name, _ in page:
                     self._store.note_put(name, None)
@@ -136,8 +137,11 @@ class ClockGuard:
             return TrustedDate(now.date_ms, is_trusted=False, jump_ms=ahead_ms)
         if not self._is_settling(now):
             self._trusted = now._replace(date_ms=max(now.date_ms, now.earliest_date_ms(self._trusted or now)))
-        self._record.advance(now)
-        return TrustedDate(now.date_ms, is_trusted=True, gaps=self._record.gaps, behind_ms=behind_ms)
+        record = self._record
+        record.advance(now)
+        return TrustedDate(
+            now.date_ms, is_trusted=True, gaps=record.gaps, behind_ms=behind_ms, late_starts=record.late_starts
+        )
 
     def _ahead_ms(self, now: ClockReading) -> int:
         if jump_ms := now.jump_ms(self._trusted or now):

@@ -5,7 +5,7 @@ from typing import Final
 
 from app.core import limits
 from app.core.measured_time import MeasuredTime
-from app.core.trusted_date import ClockReading, Gap
+from app.core.trusted_date import ClockReading, Gap, LateStart
 from app.ports.metadata import MetadataStore
 from app.services.lookups import read_note
 
@@ -22,11 +22,17 @@ class GapRecord:
         self._own: MeasuredTime | None = None
         self._saved: MeasuredTime | None = None
         self._document = b""
+        self._is_news = False  # whether another process wrote the note between the last two reads
 
     @property
     def gaps(self) -> tuple[Gap, ...]:
         """As of the last `advance`."""
         return self._own.gaps if self._own else ()
+
+    @property
+    def late_starts(self) -> tuple[LateStart, ...]:
+        """As of the last `advance`."""
+        return self._own.late_starts if self._own else ()
 
     def behind_ms(self, now: ClockReading) -> int:
         """By how much the clock is behind the measured date; 0 within the tolerance. Uses only memory."""
@@ -48,16 +54,28 @@ class GapRecord:
 
     def load(self, confirmed_ms: int, fallback: ClockReading | None) -> None:
         """A confirmation voids earlier records. `fallback`: a date that counts as passed if there is no record."""
-        self._document = self._read()
+        document = self._read()
+        self._is_news = document != self._document
+        self._document = document
+        late_starts = self.late_starts
         if confirmed_ms != self._confirmed_ms:
             self._confirmed_ms = confirmed_ms
             self._own = None
         self._saved = _parse(self._document, confirmed_ms)
-        self._own = self._own or self._saved or (fallback and MeasuredTime(fallback))
+        self._own = self._own or self._saved or (fallback and MeasuredTime(fallback, (), late_starts))
 
     def compare(self, now: ClockReading) -> None:
-        """After `advance`, take over the saved record if it is better."""
-        if self._own and self._saved and (saved := self._saved.at(now)).is_better_than(self._own):
+        """After `advance`, take over the saved record if it is better, or if it protects more data.
+
+        While another node has an earlier date, the difference thus remains a gap that ends now, and delays all data.
+        """
+        own = self._own
+        if own is None or self._saved is None:
+            return
+        saved = self._saved.at(now)
+        is_current = now.is_same_boot(self._saved.reading) or not own.is_better_than(saved)
+        is_stricter = is_current and saved.has_later_gap_than(own)
+        if is_stricter or saved.is_better_than(own) or (self._is_news and own.is_ahead_of(self._saved)):
             self._own = saved
 
     def save(self, now: ClockReading, interval_ms: int) -> None:
@@ -71,14 +89,15 @@ class GapRecord:
             is_corrected = saved.reading.date_ms > own.reading.date_ms + limits.CLOCK_STEP_MS_MAX
             if not (is_new_gap or is_corrected or own.is_better_than(saved.at(now))):
                 return
-        document = json.dumps([own.reading, own.gaps, self._confirmed_ms]).encode()
+        document = json.dumps([own.reading, own.gaps, self._confirmed_ms, own.late_starts]).encode()
         self._store.note_put(_NOTE, document)
         self._document = document
         self._saved = own
 
     def confirm(self, now: ClockReading) -> None:
         """Replace the note, also a damaged one, by a record without gaps."""
-        self._store.note_put(_NOTE, json.dumps([now, (), now.date_ms]).encode())
+        late_starts = self._own.at(now).late_starts if self._own else ()
+        self._store.note_put(_NOTE, json.dumps([now, (), now.date_ms, late_starts]).encode())
 
     def _read(self) -> bytes:
         return read_note(self._store, _NOTE, bytes, b"")
@@ -89,9 +108,13 @@ def _parse(document: bytes, confirmed_ms: int) -> MeasuredTime | None:
     if not document:
         return None
     try:
-        (date_ms, boot_id, uptime_ms), gaps, saved_confirmed_ms = json.loads(document)
+        (date_ms, boot_id, uptime_ms), gaps, saved_confirmed_ms, late_starts = json.loads(document)
         reading = ClockReading(int(date_ms), str(boot_id), int(uptime_ms))
-        found = MeasuredTime(reading, tuple(Gap(int(end_ms), int(span_ms)) for end_ms, span_ms in gaps))
+        found = MeasuredTime(
+            reading,
+            tuple(Gap(*map(int, gap)) for gap in gaps),
+            tuple(LateStart(*map(int, late)) for late in late_starts),
+        )
     except (ValueError, TypeError):
         return MeasuredTime(ClockReading(0, "", 0))
     return found if saved_confirmed_ms == confirmed_ms else None

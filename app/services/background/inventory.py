@@ -37,6 +37,7 @@ NOTE_PREFIX: Final = "inventory/"
 LEASE: Final = "inventory"
 LEASE_MS: Final = 120_000
 _WEEK: Final = 7
+_WAIT_MS_MAX = 8 * 86_400_000  # a later run was planned while the clock was ahead
 
 
 class _Run(NamedTuple):
@@ -136,7 +137,7 @@ class InventoryWriter:
         if not config.enabled or config.file_format != inventory.CSV:
             return False
         self._due_ms = min(self._due_ms, run.next_ms)
-        if not run.begun_ms and now_ms < run.next_ms:
+        if not run.begun_ms and now_ms < run.next_ms <= now_ms + _WAIT_MS_MAX:
             return False
         if not run.begun_ms:
             run = _Run(begun_ms=now_ms)

@@ -106,7 +106,7 @@ class LifecyclePass:
     def begin(self, document: bytes, now_ms: int) -> bool:
         """Begin a pass when one is due, or when the rules have changed; returns whether it began."""
         digest = sha256(document).hexdigest()[:32]
-        if digest == self.digest and now_ms < self.next_ms:
+        if digest == self.digest and now_ms < self.next_ms <= now_ms + 2 * DAY_MS:  # else the clock was ahead
             return False
         self.digest, self.phase, self.place, self.upload_place = digest, PHASE_VERSIONS, START, (b"", b"")
         self.started_ms, self.rules, self.due_ms = now_ms, {}, 0
@@ -649,7 +649,7 @@ class LifecycleSweeper:
         deletes: list[tuple[Version, DueAction]] = []
         emptied = None  # the key whose versions were just deleted
         for each in found:
-            reached_ms = date.reached_since(evaluator.counted_from_ms(each.facts)) if date.gaps else date.now_ms
+            reached_ms = date.reached_since(evaluator.counted_from_ms(each.facts))
             actions = () if each.version.key == emptied else evaluator.due_actions(each.facts, reached_ms)
             if actions and actions[0].kind == lifecycle.EXPIRE_ALL:
                 outcome = self._expire_all_versions(bucket, each.version, actions[0])

@@ -293,6 +293,70 @@ def test_gateway_that_starts_with_its_clock_behind_gets_the_date_of_the_others(m
     assert late.date().lock_start_ms == machine.now_ms
 
 
+@pytest.mark.parametrize("off_days", [40, 100])
+def test_data_written_before_the_date_arrives_after_a_boot_keeps_its_periods(machine, off_days):
+    earlier = machine.write("locked", b"earlier")
+    machine.later(3_600)
+    machine.clock.close()
+    machine.boot_id = "without a hardware clock"
+    machine.clock_error_ms = machine.now_ms  # the uptime is 0
+    machine.start()
+    machine.later(60)
+    version = machine.write("locked")
+    machine.write("ruled")
+    machine.later(180)
+    machine.set_clock(off_days)
+    machine.gc.resume(clock=True)
+    machine.start()
+    machine.remove(earlier)
+    machine.run_for(19)
+    assert (machine.codes(), machine.ruled()) == ([], (1, 0, 0))
+    machine.run_for(10)
+    with pytest.raises(S3Error, match="the clock was behind"):
+        machine.remove(version)
+    machine.run_for(1)
+    machine.remove(version)
+
+
+def test_rules_run_again_once_a_clock_that_was_ahead_is_corrected(machine):
+    machine.write("ruled")
+    machine.reboot(50)
+    machine.run_for(1)
+    machine.set_clock(-50)
+    machine.run_for(21)
+    assert machine.ruled() == (1, 1, 0)
+
+
+@pytest.mark.parametrize(("downtime_ms", "error_ms"), [(0, 2 * DAY_MS), (DAY_MS, -DAY_MS // 2)])
+def test_data_from_a_gateway_with_an_earlier_date_gets_its_whole_period(machine, downtime_ms, error_ms):
+    errors = {"first": 0, "second": 0}
+
+    def guard(name, *, saves):
+        def read_clock():
+            return ClockReading(machine.now_ms + errors[name], name, machine.now_ms)
+
+        return ClockGuard(machine.store, name, read_clock, saves=saves, is_shared=True)
+
+    guards = [guard(name, saves=saves) for name in errors for saves in (True, False)]
+
+    def run(seconds):
+        machine.later(seconds)
+        for _ in range(3):
+            machine.later(61)
+            for each in guards:
+                each.refresh()
+
+    run(0)
+    errors.update(first=downtime_ms, second=downtime_ms)
+    run(0)
+    errors["second"] += error_ms
+    run(0)
+    run(3 * 86_400)
+    stamp_ms = min(each.date().now_ms for each in guards)
+    assert all(each.date().is_trusted for each in guards)
+    assert max(each.date().reached_since(stamp_ms) for each in guards) <= stamp_ms + 180_000
+
+
 def test_copy_of_a_lock_that_has_ended_only_by_the_clock_stays_locked(machine):
     lock = ObjectLock("COMPLIANCE", machine.now_ms + DAY_MS)
     machine.set_clock(2)
