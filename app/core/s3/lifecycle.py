@@ -207,11 +207,15 @@ class LifecycleEvaluator(NamedTuple):
         move = self._due_transition(facts, now_ms)
         return tuple(action for action in (move, removal) if action is not None)
 
-    def counted_from_ms(self, facts: VersionFacts) -> int:
-        """The stamp from which the rules count the version's age; 0 if one expires it at a fixed date."""
+    def counted_from_ms(self, facts: VersionFacts, now_ms: int) -> int:
+        """The stamp from which the rules count the version's age; 0 if the fixed date of one has come."""
         if facts.noncurrent_since_ms is not None:
             return facts.noncurrent_since_ms
-        dated = (rule for rule in self.rules if rule.expiration is not None and rule.expiration.days is None)
+        dated = (
+            rule
+            for rule in self.rules
+            if rule.expiration and rule.expiration.days is None and rule.expiration.date_ms <= now_ms
+        )
         return 0 if any(rule.covers(facts.key, facts.size, facts.tags) for rule in dated) else facts.since_ms
 
     def due_times(self, facts: VersionFacts) -> Iterator[int]:

@@ -649,7 +649,7 @@ class LifecycleSweeper:
         deletes: list[tuple[Version, DueAction]] = []
         emptied = None  # the key whose versions were just deleted
         for each in found:
-            reached_ms = date.reached_since(evaluator.counted_from_ms(each.facts))
+            reached_ms = date.reached_since(evaluator.counted_from_ms(each.facts, date.now_ms))
             actions = () if each.version.key == emptied else evaluator.due_actions(each.facts, reached_ms)
             if actions and actions[0].kind == lifecycle.EXPIRE_ALL:
                 outcome = self._expire_all_versions(bucket, each.version, actions[0])
