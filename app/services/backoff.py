@@ -26,8 +26,8 @@ class Backoff:
         self._pruned_ms = 0
 
     def is_waiting(self, item: Hashable) -> bool:
-        """Whether the item must not be tried yet."""
-        return self._waits.get(item, _NO_WAIT).until_ms > self._now_ms()
+        """Whether the item must not be tried yet. A wait ends when the clock is set far back."""
+        return 0 < self._waits.get(item, _NO_WAIT).until_ms - self._now_ms() <= 2 * self._most_ms
 
     def failures(self, item: Hashable) -> int:
         """Failures since the item's last success."""

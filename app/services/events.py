@@ -25,6 +25,7 @@ from app.core.s3.notifications import EVENT_BRIDGE_TARGET, EventOrigin, QueuedEv
 from app.ports.metadata import EVENT_QUEUE, Announce, MetadataStore
 from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.context import ClockAndIds, RequestContext
+from app.services.due_tasks import DueTasks
 from app.services.leases import Lease
 
 LEASE: Final = "notifications"
@@ -212,6 +213,7 @@ class EventDelivery:
         self._store = store
         self._sources = sources
         self._settings = settings
+        self._due = DueTasks(store)
         self._send = send
         self._dropped = dropped
         self._failing = failing
@@ -239,9 +241,9 @@ class EventDelivery:
         lease = Lease(self._store, LEASE, holder, self._sources.now_ms, LEASE_MS)
         for _ in range(limits.DELIVERY_PAGES_MAX):
             now_ms = self._sources.now_ms()
-            if now_ms < self._left_ms + _LEFT_MS:
+            if self._left_ms <= now_ms < self._left_ms + _LEFT_MS:
                 break
-            due = self._store.tasks_due(EVENT_QUEUE, now_ms, limits.DELIVERY_PAGE, is_hint=True)
+            due = self._due.of(EVENT_QUEUE, now_ms, limits.DELIVERY_PAGE)
             if not due or not lease.take():
                 break
             delivered += self._deliver(due, now_ms)
@@ -276,7 +278,9 @@ class EventDelivery:
     def _deliver(self, due: list[Task], now_ms: int) -> int:
         tasks_by_target = self._authorized(due)
         self._met_unknown = any(self._settings.target(arn) is None for arn in tasks_by_target)
-        postponed = {arn: next_ms for arn in tasks_by_target if (next_ms := self._next_attempt_ms.get(arn, 0)) > now_ms}
+        latest_ms = now_ms + 2 * limits.DELIVERY_BACKOFF_MS_MAX  # a later attempt was planned by a clock that was ahead
+        planned = {arn: self._next_attempt_ms.get(arn, 0) for arn in tasks_by_target}
+        postponed = {arn: next_ms for arn, next_ms in planned.items() if now_ms < next_ms <= latest_ms}
         started = {
             arn: gevent.spawn(self._deliver_to_target, arn, share)
             for arn, share in tasks_by_target.items()

@@ -24,6 +24,7 @@ from app.ports.metadata import MetadataStore
 from app.ports.remotes import RemoteStore
 from app.services.backoff import Backoff
 from app.services.context import ClockAndIds
+from app.services.due_tasks import DueTasks
 from app.services.leases import Lease
 from app.services.lookups import IdleGate
 from app.services.replication.access import ReplicationAccess
@@ -131,6 +132,7 @@ class _Lane:
         self._tasks = ReplicationTasks(
             deps.store, deps.sender, deps.sources.now_ms, self._count_refusal, deps.remote, deps.access
         )
+        self._due = DueTasks(deps.store)
         self._standings = Standings(deps.store, deps.sources.now_ms)
         self._backoff = Backoff(deps.sources.now_ms, limits.BACKOFF_MS_FIRST, limits.REPLICATION_REST_MS_MAX)
         self._routes: list[Route] = []
@@ -215,7 +217,7 @@ class _Lane:
 
     def _due_tasks(self, route: Route, limit: int) -> list[Task]:
         queue = queue_name(route.bucket_id, route.destination)
-        return self._deps.store.tasks_due(queue, self._deps.sources.now_ms(), limit, is_hint=True)
+        return self._due.of(queue, self._deps.sources.now_ms(), limit)
 
     def _due_loads(self) -> list[_Load]:
         """Due versions by key, from all buckets in turn."""

@@ -236,6 +236,19 @@ def test_failing_target_is_probed_with_one_record_regardless_of_backlog(
     assert desk.deliveries.run("one") == 20
 
 
+def test_delivery_resumes_once_a_clock_that_was_ahead_is_corrected(desk: Desk) -> None:
+    desk.deliveries._settings = desk.deliveries._settings._replace(keep_ms=100 * 86_400_000)
+    desk.now_ms += 50 * 86_400_000
+    desk.sick = True
+    desk.queue(b"a")
+    desk.deliveries.run("one")
+    desk.deliveries.run("one")
+    desk.now_ms -= 50 * 86_400_000
+    desk.sick = False
+    desk.queue(b"b")
+    assert desk.deliveries.run("one") == 2
+
+
 def test_target_that_keeps_failing_is_a_condition_until_it_recovers(desk: Desk) -> None:
     desk.deliveries._settings = desk.deliveries._settings._replace(keep_ms=86_400_000)
     desk.queue(b"a")
