@@ -60,7 +60,7 @@ def scrub_page(device: DeviceFiles, index: Index, start: DiskPosition, bytes_max
 
 def _scrub_segment(device: DeviceFiles, index: Index, file: SegmentFile, at: DiskPosition, size: int) -> ScrubPage:
     if at.offset == PAGE:
-        os.posix_fadvise(file.fd, 0, 0, os.POSIX_FADV_DONTNEED)
+        segments.prepare_disk_read(file.fd)
         if segments.read_head(file.fd) != file.head:
             raise Corrupt("the first page of the segment is damaged")
         _refresh_allocated(index, file)
@@ -78,6 +78,8 @@ def _scrub_segment(device: DeviceFiles, index: Index, file: SegmentFile, at: Dis
             intact.append(_fragment(entry))
         elif _is_damaged(device, index, entry):
             damaged.append(entry.name)
+    if damaged:
+        segments.expire_verifications(file.fd)
     if stop < end:
         return ScrubPage(intact, damaged, len(data), at._replace(offset=stop))
     is_complete = _table(device, index, file) is not None or _count_headers(device, index, file)

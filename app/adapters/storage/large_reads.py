@@ -78,10 +78,10 @@ def _advise(fd: int, offset: int, length: int) -> None:
 def read_into_cache(fd: int, offset: int, length: int, *, is_repeated: bool) -> bool:
     """Return once a range is in the page cache; False if the file ends before.
 
-    A range that `is_repeated` goes through the kernel's readahead, although that continues beyond its end. Only
-    readahead creates large folios, from which every later sendfile takes a fifth less CPU time.
+    A range that `is_repeated` goes through the kernel's readahead. Only readahead creates large folios, from which
+    every later sendfile takes a fifth less CPU time. It also loads the following records, which are not verified.
     """
-    if not is_repeated:
+    if not (is_repeated and segments.expire_verifications(fd)):
         prefetch(fd, offset, length)
         return _read_all(fd, offset, length)
     with segments.with_readahead(fd) as source:

@@ -2,6 +2,7 @@
 
 import errno
 import os
+import stat
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -116,6 +117,24 @@ def with_readahead(fd: int) -> Iterator[int]:
     finally:
         if other != fd:
             os.close(other)
+
+
+def expire_verifications(fd: int) -> bool:
+    """Make all processes verify a segment's pages again before they send them. False if that is impossible.
+
+    A reader cannot tell that a page was evicted and loaded again since it verified it. It notices a new change time.
+    """
+    try:
+        os.fchmod(fd, stat.S_IMODE(os.fstat(fd).st_mode))
+    except OSError:  # as on a read-only file system
+        return False
+    return True
+
+
+def prepare_disk_read(fd: int, offset: int = 0, length: int = 0) -> None:
+    """Evict a range, by default the whole segment, so that the next read comes from the disk. Raises OSError."""
+    os.posix_fadvise(fd, offset, length, os.POSIX_FADV_DONTNEED)
+    expire_verifications(fd)
 
 
 def read_head(fd: int) -> SegmentHead | None:

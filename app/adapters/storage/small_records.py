@@ -15,7 +15,7 @@ from app.adapters.storage import segment_format
 from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index import Index
 from app.adapters.storage.segment_format import PAGE, RecordLocation, record_size
-from app.adapters.storage.segments import SegmentFile
+from app.adapters.storage.segments import SegmentFile, prepare_disk_read
 from app.core import limits
 from app.core.errors import StoreError
 from app.core.model import BlobId
@@ -108,7 +108,7 @@ def _read_run(file: SegmentFile, run: list[_Record], how: SmallRead) -> Iterator
     """The verified payloads of a run. The gaps are not kept in memory. Raises OSError."""
     start = run[0][1].offset
     if how.from_disk:
-        os.posix_fadvise(file.fd, start, _end(run[-1][1]) - start, os.POSIX_FADV_DONTNEED)
+        prepare_disk_read(file.fd, start, _end(run[-1][1]) - start)
     gaps = [0, *(after.offset - _end(before) for (_, before), (_, after) in pairwise(run))]
     discarded = memoryview(bytearray(max(gaps)))
     bounds = [0, *accumulate(record_size(place.length) for _, place in run)]

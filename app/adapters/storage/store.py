@@ -372,10 +372,11 @@ class _KnownBlocks:
     def unverified(self, file: SegmentFile, payload_at: int, offset: int, length: int, now_s: float) -> int:
         """The blocks of a range that must be verified before the range is sent from the file. Raises Unavailable.
 
-        A verification covers only the copy in the page cache. It expires when that copy may have been evicted, and when
-        the segment changes: ZapFS never changes a live record, but another program may overwrite the file.
+        A verification covers only the copy in the page cache. It expires when that copy may have been evicted, and with
+        a new change time: another program may overwrite the file, and see `expire_verifications`.
         """
-        changed_ns, requested = _change_time_ns(file.fd), _block_bits(offset, length)
+        changed_ns = _change_time_ns(file.fd)
+        requested = _block_bits(offset, length)
         is_valid = changed_ns == self.changed_ns and now_s - self.verified_s <= _CACHED_S
         if not is_valid or (requested & self.good and _is_evicted(file, payload_at + offset, length)):
             self.good, self.changed_ns, self.verified_s = 0, changed_ns, now_s

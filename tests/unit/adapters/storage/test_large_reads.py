@@ -3,6 +3,7 @@
 import errno
 import fcntl
 import os
+import time
 from contextlib import ExitStack
 from mmap import PAGESIZE
 
@@ -13,7 +14,7 @@ from app.adapters.storage.segment_format import PAGE
 from app.core.errors import Corrupt, Unavailable
 from app.core.limits import MIB
 from app.core.model import FileSpan
-from app.ports.storage import BlobRange
+from app.ports.storage import BlobRange, DiskPosition
 from app.runtime import page_cache
 from app.runtime.buffers import MemoryBudget
 from app.runtime.read_memory import READ_MEMORY
@@ -151,6 +152,44 @@ def test_a_first_read_is_verified(disk, method):
     disk.evict()
     with pytest.raises(Corrupt, match="block 31 "):
         disk.fetch(method)
+
+
+def read_preceding_record(store):
+    with store.open(BLOB) as reader:
+        reader.span(0, SIZE)
+
+
+def scrub_first_page(store):
+    store.scrub(DiskPosition(), PAGE)
+
+
+def read_in_bulk(store):
+    store.read_bulk([BLOB])
+
+
+@pytest.mark.parametrize("load", [read_preceding_record, scrub_first_page, read_in_bulk])
+def test_a_verification_ends_when_other_work_may_have_loaded_the_record_again(disk, load):
+    following = BlobRange(name_of(2).blob_id, 0, SIZE, SIZE)
+
+    def is_verified():
+        found = disk.store.span_cached(following)
+        if found:
+            found[0].close()
+        return found is not None
+
+    def verify():
+        with disk.store.open(following.blob_id) as reader:
+            reader.span(0, SIZE)
+        return is_verified()
+
+    read_preceding_record(disk.store)
+    until(disk.cached_pages)  # its mark
+    until(verify)
+    changed_ns = os.fstat(disk.fd).st_ctime_ns
+    until(lambda: time.time_ns() > changed_ns + 20_000_000)  # the resolution of change times
+    load(disk.store)
+    os.pread(disk.fd, 5 * MIB, 0)
+    assert not is_verified()
 
 
 def test_damage_does_not_stay_in_the_cache_for_other_workers(disk):
