@@ -213,8 +213,8 @@ class RequestContext(NamedTuple):
 
     @property
     def date(self) -> TrustedDate:
-        """The date by which locks are set and checked."""
-        return self.guarded_date or TrustedDate.exact(self.now_ms)
+        """The date by which locks are set and checked. Without `at`, it is in doubt."""
+        return self.guarded_date or TrustedDate(self.now_ms, is_trusted=False)
 
     def at(self, date: TrustedDate) -> "RequestContext":
         """The call with the date that it needs to change data."""

@@ -78,9 +78,9 @@ class Jobs:
     def submit(self, call: RequestContext, request: JobRequest) -> JobStatus:
         """Queue a job. A restore takes its undo snapshot, and a clone creates its bucket, before this returns."""
         _check_request(request)
-        date = self._sources.date()  # the context of an admin request has no guarded date
-        if request.filter.get("modified_max_ms", NUMBER_MAX) < NUMBER_MAX and not date.is_trusted:
-            raise CommandRefused("ClockJumped", f"A job cannot select objects by their age: {date.doubt}.")
+        call = call.at(self._sources.date())
+        if request.filter.get("modified_max_ms", NUMBER_MAX) < NUMBER_MAX and not call.date.is_trusted:
+            raise CommandRefused("ClockJumped", f"A job cannot select objects by their age: {call.date.doubt}.")
         job_id, submitter = self._sources.new_id().hex(), submitter_of(call, self._deps.state())
         job = JobDefinition(request, submitter, self._sources.now_ms(), "")
         self._require_room(job)
