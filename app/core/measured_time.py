@@ -3,10 +3,11 @@
 from typing import Final, NamedTuple
 
 from app.core import limits
+from app.core.s3.lifecycle import DAY_MS
 from app.core.trusted_date import ClockReading, Gap, LateStart
 
 _GAPS_MAX: Final = 32
-_START_MS: Final = 86_400_000  # of uptime; a later step is taken for a paused virtual machine
+_START_MS: Final = DAY_MS  # of uptime; a later step is taken for a paused virtual machine
 _NODES_DIFFER_MS_MAX: Final = 3 * limits.CLOCK_STEP_MS_MAX
 
 
@@ -39,22 +40,36 @@ class MeasuredTime(NamedTuple):
             gap = gaps.pop()
             back_ms = min(gap.span_ms, date_ms - now.date_ms)
             date_ms -= back_ms
+            undone = [late for late in late_starts if late.end_ms == gap.end_ms]
             if gap.span_ms - back_ms <= limits.CLOCK_STEP_MS_MAX:
-                late_starts = tuple(late for late in late_starts if late.end_ms != gap.end_ms)
+                late_starts = tuple(late for late in late_starts if late not in undone)
+            if back_ms > limits.CLOCK_BEHIND_MS_MAX:
+                first_ms = min([now.date_ms, *(late.first_ms for late in undone)])
+                late_starts = _with_step_back(late_starts, first_ms, back_ms)
             if back_ms < gap.span_ms:
                 gaps.append(Gap(now.date_ms, gap.span_ms - back_ms))
         return MeasuredTime(now._replace(date_ms=date_ms), tuple(gaps), late_starts)
 
+    def confirmed_late_starts(self) -> tuple[LateStart, ...]:
+        """Those that remain after a confirmation, which shows that a step back was a correction."""
+        return tuple(late for late in self.late_starts if late.end_ms)
+
     def _with_late_start(self, now: ClockReading, gap: Gap) -> tuple[LateStart, ...]:
         """Beyond the limit, the two oldest are merged."""
         before = self.reading
-        if not now.is_same_boot(before) or now.uptime_ms > _START_MS:
-            return self.late_starts
-        boot_ms = before.date_ms - before.uptime_ms
-        first_ms = min((late.first_ms for late in self.late_starts if late.end_ms > boot_ms), default=boot_ms)
-        found = [*self.late_starts, LateStart(min(first_ms, boot_ms - limits.CLOCK_BEHIND_MS_MAX), *gap)]
+        found = list(self.confirmed_late_starts())
+        step_back = next((late for late in self.late_starts if not late.end_ms), None)
+        if now.is_same_boot(before) and now.uptime_ms <= _START_MS:
+            boot_ms = before.date_ms - before.uptime_ms
+            first_ms = min((late.first_ms for late in found if late.end_ms > boot_ms), default=boot_ms)
+            first_ms = min(first_ms, boot_ms - limits.CLOCK_BEHIND_MS_MAX, step_back.first_ms if step_back else boot_ms)
+            found.append(LateStart(first_ms, gap.end_ms, gap.span_ms))
+        elif step_back:
+            found.append(LateStart(step_back.first_ms, gap.end_ms, min(step_back.span_ms, gap.span_ms)))
         if len(found) > _GAPS_MAX:
             found[:2] = [LateStart(found[0].first_ms, found[1].end_ms, max(found[0].span_ms, found[1].span_ms))]
+        if step_back and step_back.span_ms - gap.span_ms > limits.CLOCK_STEP_MS_MAX:
+            found.append(step_back._replace(span_ms=step_back.span_ms - gap.span_ms))
         return tuple(found)
 
     def without_clock(self, now: ClockReading) -> "MeasuredTime":
@@ -75,6 +90,13 @@ class MeasuredTime(NamedTuple):
         """Whether another machine, which has just saved its record, stamps data with an earlier date."""
         is_other = not self.reading.is_same_boot(peer.reading)
         return is_other and self.reading.date_ms - peer.reading.date_ms > _NODES_DIFFER_MS_MAX
+
+
+def _with_step_back(late_starts: tuple[LateStart, ...], first_ms: int, back_ms: int) -> tuple[LateStart, ...]:
+    """All steps back since the last confirmation share one entry."""
+    earlier = next((late for late in late_starts if not late.end_ms), LateStart(first_ms, 0, 0))
+    merged = LateStart(min(first_ms, earlier.first_ms), 0, earlier.span_ms + back_ms)
+    return (*(late for late in late_starts if late.end_ms), merged)
 
 
 def _bounded(gaps: tuple[Gap, ...]) -> tuple[Gap, ...]:

@@ -49,7 +49,10 @@ class Gap(NamedTuple):
 
 class LateStart(NamedTuple):
     """A step of the clock soon after a boot, as on a machine without a hardware clock. If the new date is right, the
-    stamps from `first_ms` to `end_ms` are `span_ms` too early. So a confirmation of the date does not end it."""
+    stamps from `first_ms` to `end_ms` are `span_ms` too early. So a confirmation of the date does not end it.
+
+    A step back that was taken for a correction has `end_ms` 0. If the clock advances again, it was a mistake.
+    """
 
     first_ms: int
     end_ms: int
@@ -123,6 +126,9 @@ class TrustedDate(NamedTuple):
             yield codes.CLOCK_UNCONFIRMED(f"after downtime or a step of the clock, {delay}")
         elif self.behind_ms > _BEHIND_SHOWN_MS:
             text = f"the clock is {_span(self.behind_ms)} behind the measured date, so new locks last that much longer"
+            yield codes.CLOCK_UNCONFIRMED(text, remedy=CONFIRM_DATE)
+        elif back_ms := sum(late.span_ms for late in self.late_starts if not late.end_ms):
+            text = f"the clock was set back by {_span(back_ms)}, which was taken for a correction"
             yield codes.CLOCK_UNCONFIRMED(text, remedy=CONFIRM_DATE)
 
 

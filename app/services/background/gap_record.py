@@ -57,7 +57,7 @@ class GapRecord:
         document = self._read()
         self._is_news = document != self._document
         self._document = document
-        late_starts = self.late_starts
+        late_starts = self._own.confirmed_late_starts() if self._own else ()
         if confirmed_ms != self._confirmed_ms:
             self._confirmed_ms = confirmed_ms
             self._own = None
@@ -96,7 +96,7 @@ class GapRecord:
 
     def confirm(self, now: ClockReading) -> None:
         """Replace the note, also a damaged one, by a record without gaps."""
-        late_starts = self._own.at(now).late_starts if self._own else ()
+        late_starts = self._own.at(now).confirmed_late_starts() if self._own else ()
         self._store.note_put(_NOTE, json.dumps([now, (), now.date_ms, late_starts]).encode())
 
     def _read(self) -> bytes:

@@ -37,7 +37,7 @@ NOTE_PREFIX: Final = "inventory/"
 LEASE: Final = "inventory"
 LEASE_MS: Final = 120_000
 _WEEK: Final = 7
-_WAIT_MS_MAX = 8 * 86_400_000  # a later run was planned while the clock was ahead
+_WAIT_MS_MAX: Final = (_WEEK + 1) * DAY_MS  # a later run was planned while the clock was ahead
 
 
 class _Run(NamedTuple):

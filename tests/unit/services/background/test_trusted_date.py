@@ -173,7 +173,7 @@ def test_correcting_a_clock_that_was_ahead_since_the_boot_is_no_jump(machine, wr
         assert machine.new_clock_guard().date().is_trusted
         machine.clock.refresh()
         machine.write("locked")
-        assert machine.codes() == []
+        assert machine.codes() == ["clock_unconfirmed"]
     machine.set_clock(-0.5)
     assert machine.codes() == ["clock_jumped"]
 
@@ -316,6 +316,49 @@ def test_data_written_before_the_date_arrives_after_a_boot_keeps_its_periods(mac
         machine.remove(version)
     machine.run_for(1)
     machine.remove(version)
+
+
+@pytest.mark.parametrize("steps", [[("set_clock", 2)], [("reboot", 2)], [("set_clock", 0.5), ("reboot", 1.5)]])
+def test_lock_that_is_set_after_a_mistaken_step_back_gets_its_whole_period(machine, steps):
+    machine.reboot(5)
+    machine.run_for(1)
+    machine.set_clock(-2)
+    machine.clock.jump_ms()
+    version = machine.write("locked")
+    for change, days in steps:
+        machine.clock.close()
+        getattr(machine, change)(days)
+        machine.clock.jump_ms()
+    machine.gc.resume(clock=True)
+    machine.run_for(29)
+    with pytest.raises(S3Error, match="the clock was behind"):
+        machine.remove(version)
+    machine.run_for(1)
+    machine.later(300)
+    machine.remove(version)
+
+
+def test_confirmed_correction_delays_nothing_after_a_later_downtime(machine):
+    machine.reboot(5)
+    machine.set_clock(-5)
+    assert [condition.code for condition in machine.gc.conditions() if "set back by 5 days" in str(condition)] == [
+        "clock_unconfirmed"
+    ]
+    version = machine.write("locked")
+    machine.gc.resume(clock=True)
+    assert machine.codes() == []
+    machine.reboot(31)
+    machine.gc.resume(clock=True)
+    machine.remove(version)
+
+
+def test_context_without_the_guarded_date_ends_no_lock(machine):
+    version = machine.write("locked")
+    machine.run_for(31)
+    request = DeleteRequest(ObjectRef("locked", version.key, version_ref_of(version)))
+    with pytest.raises(S3Error, match="cannot end yet"):
+        machine.deleting.delete(machine.call()._replace(guarded_date=None), request)
+    machine.deleting.delete(machine.call(), request)
 
 
 def test_rules_run_again_once_a_clock_that_was_ahead_is_corrected(machine):
