@@ -141,8 +141,8 @@ s3-tests: $(TEST) ## run ceph/s3-tests against a temporary server: make s3-tests
 	$(BIN)/python -m tests.integration.s3_tests $(SUITE)
 
 .PHONY: qualify dist
-qualify: needs $(TEST) ## run all suites that CI does not, resumably, and print one table: make qualify ONLY='mysql sdks'
-	$(BIN)/python -m tests.qualify --s3-tests $(SUITE) $(ONLY)
+qualify: needs $(TEST) ## run the suites that CI does not, resumably, and print one table: make qualify FULL=1 ONLY=mysql
+	$(BIN)/python -m tests.qualify --s3-tests $(SUITE) $(if $(FULL),--full) $(ONLY)
 
 dist: $(TEST) ## build the wheel, source archive, chart and images in build/dist; needs Docker or Podman
 	$(BIN)/python -m deploy.dist --helm "$$($(BIN)/python -m tests.support.helm)" $(IMAGE_OPTIONS)

@@ -1,6 +1,6 @@
-"""`make qualify [ONLY='NAME ...']`: runs the suites that have no result for this commit yet, or the named ones.
+"""`make qualify [FULL=1] [ONLY='NAME ...']`: runs the suites without a result for this commit, or the named ones.
 
-Writes build/qualify/COMMIT/results.md. The exit code is 0 only if every suite has passed.
+Writes build/qualify/COMMIT/results.md. Exits with 0 if all suites passed, and with 3 if they only missed goals.
 """
 
 import argparse
@@ -8,7 +8,7 @@ import subprocess
 import sys
 
 from tests.qualify import results
-from tests.qualify.suites import all_suites
+from tests.qualify.suites import all_suites, default_suites
 from tests.support.server import ROOT
 
 
@@ -23,8 +23,10 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("names", nargs="*")
     parser.add_argument("--s3-tests", default="../s3-tests", metavar="PATH")
+    parser.add_argument("--full", action="store_true", help="all seeds, sizes and versions")
     options = parser.parse_args()
-    suites, folder = all_suites(options.s3_tests), ROOT / "build/qualify" / clean_commit()
+    suites = (all_suites if options.full else default_suites)(options.s3_tests)
+    folder = ROOT / "build/qualify" / clean_commit()
     if unknown := set(options.names) - {name for suite in suites for name in (suite.name, suite.family)}:
         parser.error(f"unknown suite {min(unknown)}; choose from {', '.join(suite.name for suite in suites)}")
     folder.mkdir(parents=True, exist_ok=True)
@@ -40,7 +42,7 @@ def main() -> int:
     finally:
         (folder / "results.md").write_text(table := results.table(folder, suites))
         print(table)
-    return int(any(results.verdict(folder, suite) != results.PASSED for suite in suites))
+    return results.exit_code(folder, suites)
 
 
 if __name__ == "__main__":

@@ -8,14 +8,17 @@ from pathlib import Path
 
 from deploy.needs import PATH
 from tests.qualify.suites import Suite
+from tests.scale.goals import GOAL_MISSED
 
-PASSED, FAILED = "passed", "FAILED"
+PASSED = "passed"
+MISSED = "goal missed"
+FAILED = "FAILED"
 
 
 def attempts(folder: Path, suite: Suite) -> list[list[str]]:
     """The verdict and the seconds of each run that ended."""
     path = folder / f"{suite.name}.result"
-    return [line.split() for line in path.read_text().splitlines()] if path.exists() else []
+    return [line.rsplit(maxsplit=1) for line in path.read_text().splitlines()] if path.exists() else []
 
 
 def run(folder: Path, suite: Suite) -> None:
@@ -26,8 +29,9 @@ def run(folder: Path, suite: Suite) -> None:
     with (folder / f"{suite.name}.log").open("ab") as log:
         command = ["bash", "-c", suite.command]
         done = subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log, check=False)
+    outcomes = {0: PASSED, GOAL_MISSED: MISSED} if suite.has_goals else {0: PASSED}
     with (folder / f"{suite.name}.result").open("a") as results:
-        results.write(f"{FAILED if done.returncode else PASSED} {time.monotonic() - begun:.0f}\n")
+        results.write(f"{outcomes.get(done.returncode, FAILED)} {time.monotonic() - begun:.0f}\n")
 
 
 def verdict(folder: Path, suite: Suite) -> str:
@@ -35,7 +39,18 @@ def verdict(folder: Path, suite: Suite) -> str:
     verdicts = [each[0] for each in attempts(folder, suite)]
     if not verdicts:
         return f"not run: {suite.obstacle()}".removesuffix(": ")
-    return verdicts[0] if len(set(verdicts)) == 1 else f"{FAILED} in {verdicts.count(FAILED)} of {len(verdicts)} runs"
+    if len(set(verdicts)) == 1:
+        return verdicts[0]
+    worst = FAILED if FAILED in verdicts else MISSED
+    return f"{worst} in {verdicts.count(worst)} of {len(verdicts)} runs"
+
+
+def exit_code(folder: Path, suites: Sequence[Suite]) -> int:
+    """1 if a suite has failed or has not run, otherwise GOAL_MISSED if one has missed a goal."""
+    others = [text for suite in suites if (text := verdict(folder, suite)) != PASSED]
+    if not others:
+        return 0
+    return GOAL_MISSED if all(text.startswith(MISSED) for text in others) else 1
 
 
 def table(folder: Path, suites: Sequence[Suite]) -> str:

@@ -18,7 +18,10 @@ PYTHON = shlex.quote(sys.executable)
 
 
 class Suite(NamedTuple):
-    """A shell command. `programs`, `paths` and `free_gb` of temporary space: what it needs, and cannot install."""
+    """A shell command. `programs`, `paths` and `free_gb` of temporary space: what it needs, and cannot install.
+
+    `has_goals`: the command measures speed or cost, and exits with GOAL_MISSED if that is its only finding.
+    """
 
     name: str
     command: str
@@ -26,6 +29,7 @@ class Suite(NamedTuple):
     programs: tuple[str, ...] = ()
     paths: tuple[str, ...] = ()
     free_gb: int = 0
+    has_goals: bool = False
 
     @property
     def family(self) -> str:
@@ -65,7 +69,12 @@ def _scales() -> Iterator[Suite]:
     for module in _make_variable("SCALE"):
         part = module.partition(".")[2]
         free_gb = {"starts": 50, "checkpoints": 10}.get(part, 0)
-        yield Suite(f"scale/{part}", f"make scale SCALE={module}", needs_root=True, free_gb=free_gb)
+        yield _module(f"scale/{part}", module)._replace(free_gb=free_gb)
+
+
+def _module(name: str, arguments: str) -> Suite:
+    command = f"{PYTHON} -u -m tests.{arguments}"
+    return Suite(name, command, needs_root=True, has_goals=arguments.startswith("scale."))
 
 
 def all_suites(s3_tests: str) -> list[Suite]:
@@ -82,7 +91,7 @@ def all_suites(s3_tests: str) -> list[Suite]:
         **{
             f"accidents/{at}-{at + 24}": f"chaos.accidents --first {at} --seeds 25 --jobs 2" for at in range(1, 101, 25)
         },
-        **{f"operators/{at}-{at + 19}": f"chaos.operators {{{at}..{at + 19}}}" for at in range(1, 121, 20)},
+        **{f"operators/{at}-{at + 19}": f"chaos.operators {{{at}..{at + 19}}}" for at in range(1, 141, 20)},
         **{
             f"churn/{layout}-{kind}": f"chaos.churn {layout} {kind}"
             for layout in ("disk", "disks", "cluster")
@@ -107,5 +116,37 @@ def all_suites(s3_tests: str) -> list[Suite]:
         *(Suite(target, f"make {target}", needs_root=True) for target in ("brokers", "providers", "setups")),
         *_rollouts(),
         *_scales(),
-        *(Suite(name, f"{PYTHON} -u -m tests.{module}", needs_root=True) for name, module in modules.items()),
+        *(_module(name, arguments) for name, arguments in modules.items()),
     ]
+
+
+def default_suites(s3_tests: str) -> list[Suite]:
+    """Every family of `all_suites`, with fewer seeds, sizes and versions. A shortened part has a name of its own, so
+    its result does not count for the full set."""
+    latest = list(releases.COMMITS)[-1]
+    chosen = {
+        f"python/{PYTHONS[-1]}",
+        f"mysql/{_make_variable('MYSQL')[-1]}",
+        "rollout/nodes",
+        "rollout/systemd",
+        "scale/healing",
+        "scale/jobs",
+        f"upgrade/server-{latest}",
+        f"upgrade/cluster-{latest}",
+        "secrets/nodes",
+        "churn/disks-xfs",
+    }
+    shortened = [
+        Suite("chaos/1", "make chaos SEEDS=1"),
+        _module("scale/starts-small", "scale.starts --scale 0.1 --idle-seconds 60")._replace(free_gb=5),
+        _module("scale/deletions-xfs", "scale.deletions --file-systems xfs"),
+        _module("scale/checkpoints-small", "scale.checkpoints --megabytes 200"),
+        _module("scale/power_failure-10", "chaos.power_failure --seeds 10"),
+        _module("accidents/1-6", "chaos.accidents --first 1 --seeds 6 --jobs 2"),
+        _module("operators/short", "chaos.operators 1 61 121 140"),
+        _module("failovers/1", "chaos.database --seeds 1"),
+        _module("soak/disks-short", "soak disks --minutes 8"),
+    ]
+    divided = {name.partition("/")[0] for name in chosen} | {suite.family for suite in shortened}
+    kept = [suite for suite in all_suites(s3_tests) if suite.name in chosen or suite.family not in divided]
+    return kept + shortened

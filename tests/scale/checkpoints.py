@@ -1,4 +1,4 @@
-"""Measures checkpoints, backups, standbys and starts at two database sizes, and exits with 1 if a goal is missed.
+"""Measures checkpoints, backups, standbys and starts at two database sizes, and exits with 3 if a goal is missed.
 
     python -m tests.scale.checkpoints [--megabytes 2000] [--directory DIR]
 
@@ -42,6 +42,7 @@ from app.operations.node import credentials
 from app.ports.metadata import Commit
 from app.runtime.tasks import ThreadPool
 from app.services.backup.jobs import BackupJob
+from tests.scale import goals
 from tests.scale.database_fill import bucket_name, fill_database
 from tests.support.stopped_server import Machine
 
@@ -198,8 +199,7 @@ def main() -> int:
             for name, (read, written, cpu_s, memory) in costs.items():
                 print(f"{size // MB:11}  {name:22}{read / MB:10.1f}{written / MB:12.2f}{cpu_s:8.2f}{memory // MB:11}")
     missed += missed_ratios(*results, sizes[0])
-    print("\n".join(f"missed: {line}" for line in missed) or "all goals are met")
-    return int(bool(missed))
+    return goals.report(missed)
 
 
 if __name__ == "__main__":

@@ -27,6 +27,7 @@ from app.ports.storage import BlobName
 from app.runtime.durable_files import sync_file_system
 from app.runtime.tasks import ThreadPool
 from tests.chaos.accidents.sandbox import call, run_in_sandbox
+from tests.scale import goals
 from tests.support.server import temporary_directory
 from tests.support.storage.chunk_stores import opened
 from tests.support.storage.loop_disk import LoopDisk
@@ -155,8 +156,8 @@ def main():
                 figures["deletions/s of a hard disk"] = _SEEKS_PER_S / (figures["seeks"] + figures["flushes"])
             label = f"{file_system}, {trial.__name__}, {size}"
             print(f"{label}: " + ", ".join(f"{name} {value:.3g}" for name, value in figures.items()), flush=True)
-            missed += [f"missed on {label}: {name}" for name, goal in GOALS.items() if figures.get(name, 0) > goal]
-    sys.exit("\n".join(missed) or 0)
+            missed += [f"{label}: {name}" for name, goal in GOALS.items() if figures.get(name, 0) > goal]
+    sys.exit(goals.report(missed))
 
 
 if __name__ == "__main__":

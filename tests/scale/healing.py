@@ -2,7 +2,7 @@
 
 python -m tests.scale.healing [--blobs 5000] [--disks 5] [--data 2] [--parity 2] [--fragment-kib 100]
 
-Exits with 1 if a goal is missed. The counts hold on a busy machine; the rates need an idle one. The model of the disks
+Exits with 3 if a goal is missed. The counts hold on a busy machine; the rates need an idle one. The model of the disks
 and of the clients is in tests/support/storage/hard_disks.py.
 """
 
@@ -41,6 +41,7 @@ from app.services.placement.fragments import PlacementDeps
 from app.services.placement.store import ClusterChunkStore
 from migrations.run import migrate_sqlite
 from tests.model.healing_members import Memo, Reports
+from tests.scale import goals
 from tests.support.metadata_values import bucket, chunked
 from tests.support.storage.file_host import guarded_at
 from tests.support.storage.hard_disks import BYTES_PER_S, HardDisks
@@ -267,7 +268,8 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     for field, default in Shape._field_defaults.items():
         parser.add_argument("--" + field.replace("_", "-"), type=int, default=default)
-    shape, failed = Shape(**vars(parser.parse_args())), False
+    shape = Shape(**vars(parser.parse_args()))
+    all_missed = []
     print(f"{shape}\ngoals: rate >= {RATE_PERCENT_MIN} %, seeks <= {SEEKS_MAX}, p99 <= {P99_RATIO_MAX} times")
     print(f"{'':18}  rate %  ceiling %  seeks/fragment  disks read  p99 ratio   CPU s  missed")
     with tempfile.TemporaryDirectory() as root, ExitStack() as stack:
@@ -277,8 +279,8 @@ def main() -> int:
             rate, p99 = f"{result.rate:.0f}" if result.reads else "-", f"{result.p99:.2f}" if result.p99 else "-"
             row = f"{name:18}{rate:>8}{result.ceiling:11.0f}{result.seeks:16.3f}{result.reads:12.2f}{p99:>11}"
             print(f"{row}{result.cpu_s:8.2f}  {', '.join(missed)}", flush=True)
-            failed |= bool(missed)
-    return int(failed)
+            all_missed += [f"{name}: {goal}" for goal in missed]
+    return goals.report(all_missed)
 
 
 if __name__ == "__main__":

@@ -35,6 +35,7 @@ from app.services.replication.admin import ReplicationStatus
 from app.services.replication.worker import ReplicationDeps, Replicator
 from app.services.snapshots.admin import Snapshots
 from app.services.snapshots.worker import SnapshotWorker, WorkerSettings
+from tests.scale import goals
 from tests.support import in_process_server
 from tests.support.in_process_server import InProcessServer
 from tests.support.metadata_values import bucket
@@ -158,9 +159,7 @@ def main() -> int:
     for job in small:
         print(f"{job:<20}", *(f"{small[job][name]} / {large[job][name]}".rjust(16) for name in columns))
     slower = [f"{job}: CPU time grows" for job in small if large[job]["cpu_us"] > 3 * small[job]["cpu_us"] + 100_000]
-    for line in (found := violations(small, large) + slower):
-        print("FAILED", line)
-    return int(bool(found))
+    return goals.report(violations(small, large) + slower)
 
 
 if __name__ == "__main__":

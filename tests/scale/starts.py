@@ -30,6 +30,7 @@ from tests.bench import machine
 from tests.bench.rebuild import FourDisks, SixHosts, wait_for
 from tests.bench.rebuild_fill import BUCKET, Dataset, chunk_of
 from tests.chaos.accidents.sandbox import run_in_sandbox
+from tests.scale import goals
 from tests.scale.database_fill import fill_database
 from tests.support.server import ZAPFS, parents_of, temporary_directory
 from tests.support.storage.loop_disk import DiskCounts, LoopDisk
@@ -259,8 +260,8 @@ def main():
         with ThreadPoolExecutor(2) as pool:
             small, large = pool.map(run, [layout] * 2, (0.1, 1))
         _print_table(layout, size, small, large)
-        missed += [f"missed on a {layout}: {line}" for line in missed_goals(small, large)]
-    sys.exit("\n".join(missed) or 0)
+        missed += [f"{layout}: {line}" for line in missed_goals(small, large)]
+    sys.exit(goals.report(missed))
 
 
 if __name__ == "__main__":

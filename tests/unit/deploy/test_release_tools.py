@@ -11,7 +11,7 @@ import pytest
 
 from deploy import dist
 from tests.qualify import results
-from tests.qualify.suites import Suite, all_suites
+from tests.qualify.suites import Suite, all_suites, default_suites
 from tests.soak import resources
 from tests.support.fetched import fetch_from_conda_forge
 from tests.support.server import ROOT
@@ -26,6 +26,26 @@ def test_a_suite_counts_as_passed_only_if_it_ran_and_never_failed(tmp_path):
     verdicts = [line.split(" | ")[1] for line in results.table(tmp_path, suites).splitlines()[2:]]
     assert verdicts == ["passed", "FAILED", "FAILED in 1 of 2 runs", "not run", "not run: needs no-such-program"]
     assert Suite("large", "true", free_gb=10**9).obstacle().endswith("GB of free space")
+
+
+def test_a_missed_goal_is_reported_apart_from_a_failure(tmp_path):
+    good = Suite("good", "true", has_goals=True)
+    slow = Suite("slow", "exit 3", has_goals=True)
+    crashed = Suite("crashed", "exit 1", has_goals=True)
+    other = Suite("other", "exit 3")
+    suites = [good, slow, crashed, other]
+    for suite in suites:
+        results.run(tmp_path, suite)
+    assert [results.verdict(tmp_path, suite) for suite in suites] == ["passed", "goal missed", "FAILED", "FAILED"]
+    assert [results.exit_code(tmp_path, suites[:count]) for count in (1, 2, 3)] == [0, 3, 1]
+    assert results.exit_code(tmp_path, [slow, Suite("later", "true")]) == 1
+
+
+def test_default_qualification_has_every_family_and_no_shortened_part_counts_for_the_full_set():
+    full = {suite.name: suite for suite in all_suites("")}
+    default = default_suites("")
+    assert {suite.family for suite in default} == {suite.family for suite in full.values()}
+    assert all(full.get(suite.name, suite) == suite for suite in default)
 
 
 def test_qualification_includes_every_test_target_outside_ci():
