@@ -99,7 +99,7 @@ class BackupSettings:
         "",
         "DESTINATION",
         "Destination of scheduled backups of the database in metadata_url: the URL of a bucket, "
-        "remote:NAME/BUCKET[/PREFIX], or a directory that all gateways mount. See docs/database-backups.md.",
+        "remote:NAME/BUCKET[/PREFIX], or a directory that all gateways mount. See docs/partial-backups.md.",
     )
     database_backup_interval_s: int = setting(
         _OF_GATEWAY, form.whole_number(1, 2_678_400), 21_600, "seconds", "Interval between database backups.", rare=True

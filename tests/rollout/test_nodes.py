@@ -24,8 +24,8 @@ pytestmark = pytest.mark.timeout(3600)
 
 
 def install(run: Run, host: Host) -> None:
-    """As docs/one-machine.md does. The hosts have the Debian packages already, and cannot reach a registry."""
-    script = re.search(r"^```sh server\n(.*?)^```$", (ROOT / "docs/one-machine.md").read_text(), re.M | re.S)[1]
+    """As docs/server.md does. The hosts have the Debian packages already, and cannot reach a registry."""
+    script = re.search(r"^```sh server\n(.*?)^```$", (ROOT / "docs/server.md").read_text(), re.M | re.S)[1]
     run.call("scp", *run.ssh_options, "-r", ROOT / "build/wheelhouse", f"root@{host.address}:")
     host.ssh(f"set -e\n{script}\n{page_block('sh packages')}")
     host.ssh("printf 'workers = 1\\ndatabase_memory = \"64MiB\"\\nraft_election_ms = 1000\\n' > /etc/zapfs/node.toml")

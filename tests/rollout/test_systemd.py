@@ -1,4 +1,4 @@
-"""docs/one-machine.md, run as it stands on a fresh host, and what the unit of `zapfs server` does when things go wrong.
+"""docs/server.md, run as it stands on a fresh host, and what the unit of `zapfs server` does when things go wrong.
 
 The tests build on each other in their order: each finds the server that the ones before it left.
 """
@@ -17,8 +17,8 @@ import pytest
 from tests.rollout.hosts import Host, Run
 
 ROOT: Final = Path(__file__).parents[2]
-PAGE: Final = ROOT / "docs" / "one-machine.md"
-SECTION: Final = re.compile(r"^## (.+?)\n(.*?)(?=^## |\Z)", re.MULTILINE | re.DOTALL)
+PAGE: Final = ROOT / "docs" / "server.md"
+SECTION: Final = re.compile(r"^### (.+?)\n(.*?)(?=^### |\Z)", re.MULTILINE | re.DOTALL)
 BLOCK: Final = re.compile(r"^```sh (\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 UNIT: Final = "zapfs-server"
 OVERRIDES: Final = f"/run/systemd/system/{UNIT}.service.d"

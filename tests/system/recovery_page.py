@@ -17,7 +17,7 @@ def blocks(page: str) -> dict[str, list[str]]:
     return {name: text.splitlines() for name, text in _BLOCK.findall((ROOT / "docs" / page).read_text())}
 
 
-SCENARIOS = blocks("backup.md") | blocks("recovery.md") | {"deleted": blocks("checkpoints.md")["deleted"]}
+SCENARIOS = blocks("backup.md") | blocks("recovery.md") | {"deleted": blocks("partial-backups.md")["deleted"]}
 
 
 def run_line(line: str, directory: Path, programs: Path, variables: Mapping[str, str]) -> str:

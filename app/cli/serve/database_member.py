@@ -1,6 +1,6 @@
 """`zapfs database serve`, `members` and `continue-without`: the commands of the replicated database.
 
-Manual: docs/replicated-database.md.
+Manual: docs/database.md.
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""Scheduled backups of the control state to one target. Manual: docs/control-state-backups.md."""
+"""Scheduled backups of the control state to one target. Manual: docs/partial-backups.md."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

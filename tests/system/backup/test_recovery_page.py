@@ -250,7 +250,7 @@ def test_a_file_copy_of_a_stopped_server_restores_its_data_directory_and_devices
     }
 
     def follow(name: str) -> None:
-        text = "\n".join(blocks("checkpoints.md")[name]).replace("do\n", "do ").replace("\ndone", "; done")
+        text = "\n".join(blocks("partial-backups.md")[name]).replace("do\n", "do ").replace("\ndone", "; done")
         for documented, actual in paths.items():
             text = text.replace(documented, str(actual))
         several.run(*text.splitlines())

@@ -55,7 +55,7 @@ zapfs_backup_to: ""
 # Copy no object data. Such a backup can replace a lost database, but not lost disks.
 zapfs_backup_metadata_only: false
 zapfs_backup_interval_s: 86400
-# Destination of separate backups of a cluster's database (docs/database-backups.md). zapfs_backup_to includes the database.
+# Destination of separate backups of a cluster's database (docs/partial-backups.md). zapfs_backup_to includes the database.
 zapfs_database_backup_to: ""
 # Credentials for a destination that is a URL. The secret key is a secret.
 zapfs_backup_access_key: ""
