@@ -145,6 +145,11 @@ def latest_write_ms(stamp_ms: int, periods: Iterable[EstimatedPeriod]) -> int:
     return max((end_ms for first_ms, end_ms in periods if first_ms <= stamp_ms < end_ms), default=stamp_ms)
 
 
+def is_pending(due_ms: int, now_ms: int, wait_ms_max: int) -> bool:
+    """Whether work must still wait. A date beyond the longest wait was set while the clock was ahead, so it is due."""
+    return now_ms < due_ms <= now_ms + wait_ms_max
+
+
 def describe_jump(jump_ms: int) -> str:
     """A jump in either direction, as the beginning of a message."""
     return f"the clock jumped {_span(abs(jump_ms))} {'ahead' if jump_ms > 0 else 'back'}"

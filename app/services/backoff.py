@@ -3,6 +3,8 @@
 from collections.abc import Callable, Hashable
 from typing import Final, NamedTuple
 
+from app.core.trusted_date import is_pending
+
 _FORGET_MS: Final = 600_000  # after its wait has ended; bounds the memory for items that never come back
 
 
@@ -27,7 +29,7 @@ class Backoff:
 
     def is_waiting(self, item: Hashable) -> bool:
         """Whether the item must not be tried yet. A wait ends when the clock is set far back."""
-        return 0 < self._waits.get(item, _NO_WAIT).until_ms - self._now_ms() <= 2 * self._most_ms
+        return is_pending(self._waits.get(item, _NO_WAIT).until_ms, self._now_ms(), 2 * self._most_ms)
 
     def failures(self, item: Hashable) -> int:
         """Failures since the item's last success."""

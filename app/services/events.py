@@ -22,6 +22,7 @@ from app.core.model import Bucket, Task, Version
 from app.core.s3 import notifications, replication
 from app.core.s3.inheritance import RENAME, Write
 from app.core.s3.notifications import EVENT_BRIDGE_TARGET, EventOrigin, QueuedEvent, is_event_bridge
+from app.core.trusted_date import is_pending
 from app.ports.metadata import EVENT_QUEUE, Announce, MetadataStore
 from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.context import ClockAndIds, RequestContext
@@ -241,7 +242,7 @@ class EventDelivery:
         lease = Lease(self._store, LEASE, holder, self._sources.now_ms, LEASE_MS)
         for _ in range(limits.DELIVERY_PAGES_MAX):
             now_ms = self._sources.now_ms()
-            if self._left_ms <= now_ms < self._left_ms + _LEFT_MS:
+            if is_pending(self._left_ms + _LEFT_MS, now_ms, _LEFT_MS):
                 break
             due = self._due.of(EVENT_QUEUE, now_ms, limits.DELIVERY_PAGE)
             if not due or not lease.take():
@@ -278,9 +279,9 @@ class EventDelivery:
     def _deliver(self, due: list[Task], now_ms: int) -> int:
         tasks_by_target = self._authorized(due)
         self._met_unknown = any(self._settings.target(arn) is None for arn in tasks_by_target)
-        latest_ms = now_ms + 2 * limits.DELIVERY_BACKOFF_MS_MAX  # a later attempt was planned by a clock that was ahead
+        wait_ms_max = 2 * limits.DELIVERY_BACKOFF_MS_MAX
         planned = {arn: self._next_attempt_ms.get(arn, 0) for arn in tasks_by_target}
-        postponed = {arn: next_ms for arn, next_ms in planned.items() if now_ms < next_ms <= latest_ms}
+        postponed = {arn: next_ms for arn, next_ms in planned.items() if is_pending(next_ms, now_ms, wait_ms_max)}
         started = {
             arn: gevent.spawn(self._deliver_to_target, arn, share)
             for arn, share in tasks_by_target.items()

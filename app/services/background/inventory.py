@@ -22,6 +22,7 @@ from app.core.s3 import inventory
 from app.core.s3.headers import WriteOptions
 from app.core.s3.inventory import InventoryConfig, InventoryFile
 from app.core.s3.lifecycle import DAY_MS, LifecycleClock
+from app.core.trusted_date import is_pending
 from app.ports.metadata import MetadataStore
 from app.services.auth.authorization import RequestedAction
 from app.services.background.access_logs import BytesBody, ServiceWrite, same_bucket
@@ -37,7 +38,6 @@ NOTE_PREFIX: Final = "inventory/"
 LEASE: Final = "inventory"
 LEASE_MS: Final = 120_000
 _WEEK: Final = 7
-_WAIT_MS_MAX: Final = (_WEEK + 1) * DAY_MS  # a later run was planned while the clock was ahead
 
 
 class _Run(NamedTuple):
@@ -137,7 +137,7 @@ class InventoryWriter:
         if not config.enabled or config.file_format != inventory.CSV:
             return False
         self._due_ms = min(self._due_ms, run.next_ms)
-        if not run.begun_ms and now_ms < run.next_ms <= now_ms + _WAIT_MS_MAX:
+        if not run.begun_ms and is_pending(run.next_ms, now_ms, (_WEEK + 1) * DAY_MS):
             return False
         if not run.begun_ms:
             run = _Run(begun_ms=now_ms)

@@ -42,7 +42,7 @@ from app.core.s3.versions import (
     least_seq,
     version_ref_of,
 )
-from app.core.trusted_date import EstimatedPeriod, TrustedDate, latest_write_ms
+from app.core.trusted_date import EstimatedPeriod, TrustedDate, is_pending, latest_write_ms
 from app.ports.metadata import (
     AbortUpload,
     Announce,
@@ -106,7 +106,7 @@ class LifecyclePass:
     def begin(self, document: bytes, now_ms: int) -> bool:
         """Begin a pass when one is due, or when the rules have changed; returns whether it began."""
         digest = sha256(document).hexdigest()[:32]
-        if digest == self.digest and now_ms < self.next_ms <= now_ms + 2 * DAY_MS:  # else the clock was ahead
+        if digest == self.digest and is_pending(self.next_ms, now_ms, 2 * DAY_MS):
             return False
         self.digest, self.phase, self.place, self.upload_place = digest, PHASE_VERSIONS, START, (b"", b"")
         self.started_ms, self.rules, self.due_ms = now_ms, {}, 0
