@@ -391,6 +391,7 @@ class BlobReaders:
         self._index = index
         self._lookups = IndexLookups(index, offload, device.clock)
         self.offload = offload
+        self.path = str(device.root)
         self.clock = device.clock
         self.take_memory = ReusedMemory(RECEIVE_IDLE_BYTES_MAX).lend
         self._files: OrderedDict[int, SegmentFile] = OrderedDict()
@@ -749,11 +750,19 @@ class SegmentReader:
         place = self._place
         with suppress(OSError, ValueError):  # the damage is the error to report
             self.drop_page_cache()
-        return Corrupt(f"block {block} of the record at {place.offset} in segment {place.segment_id:016x} is damaged")
+        return self._damage(
+            f"block {block} of the record at {place.offset} in segment {place.segment_id:016x} is damaged"
+        )
 
     def _truncated(self) -> Corrupt:
         place = self._place
-        return Corrupt(f"segment {place.segment_id:016x} ends within the record at {place.offset}")
+        return self._damage(f"segment {place.segment_id:016x} ends within the record at {place.offset}")
+
+    def _damage(self, text: str) -> Corrupt:
+        """Also logs it, because a read that other fragments can serve reports no error."""
+        error = Corrupt(text)
+        warn("a read found damaged data", error, path=self._readers.path)
+        return error
 
 
 def _is_evicted(file: SegmentFile, offset: int, length: int) -> bool:

@@ -147,11 +147,12 @@ def test_an_io_error_is_reported_and_the_memory_returned(disk, monkeypatch, meth
 
 
 @pytest.mark.parametrize("method", ["span", "read"])
-def test_a_first_read_is_verified(disk, method):
+def test_a_first_read_is_verified(disk, method, caplog):
     flip(disk.path, PAYLOAD_AT + SIZE - 1)
     disk.evict()
     with pytest.raises(Corrupt, match="block 31 "):
         disk.fetch(method)
+    assert f"a read found damaged data, path {disk.path.parents[1]}" in caplog.text
 
 
 def read_preceding_record(store):
