@@ -66,7 +66,7 @@ def serving(shell, name):
             process.terminate()
 
 
-def test_iceberg(server, shell):
+def test_iceberg_table_is_written_and_read(server, shell):
     with fetched_once("pyiceberg-0.12.0") as (place, is_complete):
         if not is_complete:
             subprocess.run([sys.executable, "-m", "venv", place], check=True)
@@ -75,12 +75,12 @@ def test_iceberg(server, shell):
     assert any(key.endswith(".parquet") for key in keys_below(server, "iceberg/"))
 
 
-def test_delta_lake(server, shell):
+def test_delta_table_is_appended_to_twice(server, shell):
     assert [shell.run(sys.executable, "-c", recipe(server, "delta")) for _ in range(2)] == ["3\n", "6\n"]
     assert len(keys_below(server, "delta/_delta_log/")) == 2
 
 
-def test_duckdb(server):
+def test_duckdb_queries_a_file_that_it_wrote(server):
     database = duckdb.connect(config={"autoinstall_known_extensions": False})
     [extension] = Path(duckdb_extension_httpfs.__path__[0]).rglob("httpfs.duckdb_extension")
     database.load_extension(str(extension))
@@ -88,7 +88,7 @@ def test_duckdb(server):
     assert keys_below(server, "orders") == ["orders.parquet"]
 
 
-def test_sftp(server, shell):
+def test_sftp_serves_only_an_authorized_key(server, shell):
     for name in ("known", "unknown"):
         shell.run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", name)
     (shell.home / "known.pub").rename(shell.home / "authorized_keys")
@@ -104,7 +104,7 @@ def test_sftp(server, shell):
     assert keys_below(server, "sftp") == ["sftp-2"]
 
 
-def test_webdav(server, shell):
+def test_webdav_stores_files_after_a_password(server, shell):
     shell.environment["RCLONE_PASS"] = "a password"
     with serving(shell, "webdav") as port, requests.Session() as session:
         base = f"http://127.0.0.1:{port}"
