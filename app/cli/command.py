@@ -303,8 +303,11 @@ def build_parser(only: str = "") -> argparse.ArgumentParser:
     else:
         from importlib.metadata import version
 
+        from app.cli.top_help import group_commands
+
         top.add_argument("--version", action="version", version=f"zapfs {version('zapfs')}")
         _add_all_commands(commands)
+        group_commands(top, commands)
     return top
 
 
