@@ -8,11 +8,12 @@ ARG BASE=docker.io/library/debian:12-slim
 
 # Debian's Python is fully optimized, as is the Python of the official images. /data is also writable by group 0,
 # because OpenShift runs containers as an arbitrary user in that group. A new volume inherits the owner of its mount
-# point, so the usual ones of MinIO's Compose files exist too. Their health checks need curl. The official Python
-# images have no compiled standard library, so every process would compile it again.
+# point, so the usual ones of MinIO's Compose files exist too. Their health checks need curl or wget. The
+# official Python images have no compiled standard library, so every process would compile it again.
 FROM ${BASE} AS python
 RUN apt-get update \
-    && apt-get install --yes --no-install-recommends ca-certificates curl $(command -v python3 >/dev/null || echo python3) \
+    && apt-get install --yes --no-install-recommends ca-certificates curl wget \
+        $(command -v python3 >/dev/null || echo python3) \
     && rm -rf /var/lib/apt/lists/* /var/cache/apt/* /var/log/apt /var/log/dpkg.log \
     && python3 -c "import compileall, os; compileall.compile_dir(os.path.dirname(os.__file__), quiet=2)" \
     && groupadd --gid 10001 zapfs \

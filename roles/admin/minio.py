@@ -38,7 +38,12 @@ from roles.node.process import WorkerProcess
 
 if TYPE_CHECKING:
     from flask import Flask
+    from werkzeug.wrappers import Response
 
+_CONSOLE_PAGES: Final = (
+    *("/minio", "/minio/", "/minio/index.html", "/minio/login"),
+    *("/index.html", "/login", "/browser", "/browser/", "/browser/<path:rest>"),
+)
 _PATH: Final = "/availability"
 _TOKEN_HEADER: Final = "x-zapfs-worker"  # noqa: S105 -- the header's name
 _TOKEN_PURPOSE: Final = "availability"  # noqa: S105 -- not a secret
@@ -85,6 +90,7 @@ def serve_availability(
 
     flask.add_url_rule(_PATH, view_func=availability)
     _serve_probes(flask)
+    _redirect_console_pages(flask)
 
 
 @cache
@@ -181,3 +187,15 @@ def _serve_probes(flask: "Flask") -> None:
     endpoints = {rule.rule: rule.endpoint for rule in flask.url_map.iter_rules()}
     flask.add_url_rule("/minio/health/live", endpoints["/health"])
     flask.add_url_rule("/minio/health/ready", endpoints["/ready"])
+
+
+def _redirect_console_pages(flask: "Flask") -> None:
+    """Health checks and bookmarks name pages of MinIO's console. The redirect is temporary, because a browser would
+    still follow a permanent one after a return to MinIO."""
+    from flask import redirect
+
+    def to_console(**_: str) -> "Response":
+        return redirect("/console/")
+
+    for path in _CONSOLE_PAGES:
+        flask.add_url_rule(path, "page of MinIO's console", to_console)

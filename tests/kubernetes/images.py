@@ -32,7 +32,7 @@ _BASE: Final = """\
 FROM localhost/minbase
 RUN update-ca-certificates && apt-get update \
     && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends \
-        python3 curl mariadb-server galera-4 mariadb-backup socat openssl iproute2 \
+        python3 curl wget mariadb-server galera-4 mariadb-backup socat openssl iproute2 \
     && rm -rf /var/lib/apt/lists/* /var/cache/apt/* && find /var/lib/mysql -mindepth 1 -delete
 """
 _PACKAGE: Final = "/opt/zapfs/.venv/lib/python3.11/site-packages/zapfs"

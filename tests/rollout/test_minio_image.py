@@ -137,6 +137,7 @@ def test_environment_file_keeps_the_data_in_its_volume(engine, tmp_path):
     Setup(engine, tmp_path, run=run, env={"CONFIG_ENV_FILE": "/etc/config.env"}).start().check_objects()
     assert ((tmp_path / "data").stat().st_uid, (tmp_path / "data/.zapfs").stat().st_uid) == (0, 10001)
     engine.podman("exec", "minio", "curl", "-f", "http://localhost:9090/minio/health/live")
+    engine.podman("exec", "minio", "wget", "-q", "--spider", "http://localhost:9090/minio/health/live")
     engine.podman("exec", "minio", "zapfs", "health")
     assert "created" in engine.podman("exec", "minio", "zapfs", "admin", "bucket", "list", "--data-dir=/mnt/data")
     engine.podman("stop", "minio")

@@ -20,7 +20,7 @@ from app.core.auth.sigv4 import SignedRequest, parse_signature
 from app.core.errors import S3Error
 from app.core.s3.buckets import check_bucket_name
 from app.core.s3.conditions import any_etag_check
-from app.core.s3.xml import local_name, parse_xml
+from app.core.s3.xml import NAMESPACE, local_name, parse_any_xml
 from app.ports.metadata import VersionCheck
 
 SUCCESS_STATUSES: Final = {"PutBucketTagging": 200}
@@ -29,6 +29,8 @@ _DROPPED_IF_UNSIGNED: Final = frozenset({"x-amz-acl", "x-amz-cf-id", "x-amz-cf-p
 """Browsers and proxies add these, and MinIO ignores them. It acts on other unsigned headers, which remain errors."""
 _EMPTY_SHA256: Final = sha256().hexdigest()
 _COPY_SOURCE: Final = "x-amz-copy-source"
+_SHORT_NAMESPACE: Final = NAMESPACE.removesuffix("/")
+_COMPLETE: Final = "CompleteMultipartUpload"
 
 
 def _remove(parent: Element, is_surplus: Callable[[Element], bool]) -> bool:
@@ -55,12 +57,25 @@ def _add_empty_filter(rule: Element) -> bool:
     return bool(empty)
 
 
+def _has_short_namespace(document: bytes) -> bool:
+    """Whether S3's namespace may occur without its final slash. Cheaper than parsing."""
+    return any(f"{_SHORT_NAMESPACE}{quote}".encode() in document for quote in "\"'")
+
+
+def _drop_short_namespace(root: Element) -> bool:
+    prefix = "{" + _SHORT_NAMESPACE + "}"
+    affected = [element for element in root.iter() if element.tag.startswith(prefix)]
+    for element in affected:
+        element.tag = element.tag.removeprefix(prefix)
+    return bool(affected)
+
+
 _DOCUMENTS: Final = {
-    "DeleteObjects": ("Delete", "Object", _drop_empty_version),
-    "CompleteMultipartUpload": ("CompleteMultipartUpload", "Part", _drop_listed_details),
-    "PutBucketLifecycleConfiguration": ("LifecycleConfiguration", "Rule", _add_empty_filter),
+    "DeleteObjects": ("Object", _drop_empty_version),
+    _COMPLETE: ("Part", _drop_listed_details),
+    "PutBucketLifecycleConfiguration": ("Rule", _add_empty_filter),
 }
-"""Operation -> its root element, its entries, and a function that corrects one and returns whether it did."""
+"""Operation -> the entries of its document, and a function that corrects one and returns whether it did."""
 
 
 class MinioRules(RequestRules):
@@ -86,11 +101,17 @@ class MinioRules(RequestRules):
         return signed._replace(body_sha256=_EMPTY_SHA256) if is_implied and request.body.length == 0 else signed
 
     def document(self, operation: str, document: bytes) -> bytes:
-        if operation not in _DOCUMENTS:
+        if operation == "PutBucketPolicy" or not (operation in _DOCUMENTS or _has_short_namespace(document)):
             return document
-        name, entry_name, correct = _DOCUMENTS[operation]
-        root = parse_xml(document, name, 2 * limits.XML_COMPLETE_ELEMENTS_MAX)
-        if not sum(correct(entry) for entry in root if local_name(entry) == entry_name):
+        root = parse_any_xml(document, 2 * limits.XML_COMPLETE_ELEMENTS_MAX)  # the handler checks the root's name
+        is_changed = _drop_short_namespace(root)
+        if operation == _COMPLETE and local_name(root) != _COMPLETE:
+            root.tag = _COMPLETE
+            is_changed = True
+        if operation in _DOCUMENTS:
+            entry_name, correct = _DOCUMENTS[operation]
+            is_changed |= sum(correct(entry) for entry in root if local_name(entry) == entry_name) > 0
+        if not is_changed:
             return document
         # A parser would read a literal carriage return in a key as a line feed.
         return tostring(root, "unicode").replace("\r", "&#13;").encode()

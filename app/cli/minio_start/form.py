@@ -314,10 +314,10 @@ def _credentials(environ: Mapping[str, str], values: Mapping[str, str], found: M
     ):
         secrets = {f"MINIO_{name.upper()}_FILE": name for name in ("access_key", "secret_key")}
         keys = minio_root_keys({name: file for name, file in secrets.items() if Path("/run/secrets", file).exists()})
-        if keys is None and _is_new(found):
+        if keys is None:
             found.notices.append(
-                "warning: ZapFS has no default credentials such as minioadmin, and generates random ones. To choose "
-                "them, set MINIO_ROOT_USER and MINIO_ROOT_PASSWORD"
+                "warning: ZapFS has no default credentials such as minioadmin. A new installation generates random "
+                "ones, and an existing one keeps its own. To choose them, set MINIO_ROOT_USER and MINIO_ROOT_PASSWORD"
             )
     if keys is None:
         return
@@ -328,11 +328,6 @@ def _credentials(environ: Mapping[str, str], values: Mapping[str, str], found: M
             f"warning: the root password is short or well known. Use at least {_STRONG_PASSWORD_CHARS} random "
             "characters in MINIO_ROOT_PASSWORD if other machines can reach this server"
         )
-
-
-def _is_new(found: MinioForm) -> bool:
-    directories = [found.settings.get("data_dir"), *found.settings.get("devices", ())]
-    return all(one and not (os.path.exists(one) and os.listdir(one)) for one in directories)
 
 
 def master_key_setting(environ: Mapping[str, str], data_dir: Path) -> dict[str, Any]:

@@ -199,14 +199,20 @@ class _BoundedBuilder(TreeBuilder):
         return super().end(tag)
 
 
-def parse_xml(document: bytes, root: str, elements_max: int = limits.XML_ELEMENTS_MAX) -> Element:
-    """The root element of a client's document, which must be `root`. Raises MalformedXML."""
+def parse_any_xml(document: bytes, elements_max: int) -> Element:
+    """The root element of a client's document, whatever its name. Raises MalformedXML."""
     parser = DefusedXMLParser(target=_BoundedBuilder(elements_max), forbid_dtd=True)
     try:
         parser.feed(document)
         element: Element = parser.close()
     except (ParseError, DefusedXmlException, ValueError, LookupError) as error:
         raise S3Error("MalformedXML", reason=f"{type(error).__name__}: {error}") from error
+    return element
+
+
+def parse_xml(document: bytes, root: str, elements_max: int = limits.XML_ELEMENTS_MAX) -> Element:
+    """The root element of a client's document, which must be `root`. Raises MalformedXML."""
+    element = parse_any_xml(document, elements_max)
     if local_name(element) != root and local_name(element) not in _OTHER_ROOTS.get(root, ()):
         raise S3Error("MalformedXML", reason=f"the root element is not {root}")
     return element

@@ -136,6 +136,32 @@ def test_variations_of_documents_are_accepted_unless_they_could_widen_a_rule(pai
         assert f"unexpected element {'filter' if '<filter>' in mistake else 'prefix'}".encode() in response.data
 
 
+def test_namespace_without_its_slash_and_any_root_of_a_part_list_are_accepted(pair):
+    namespace = 'xmlns="http://s3.amazonaws.com/doc/2006-03-01"'
+
+    def script(side):
+        s3 = side.boto3()
+        upload = f"uploadId={s3.create_multipart_upload(Bucket='raw', Key='lenient')['UploadId']}"
+        etag = send(side, "PUT", f"/raw/lenient?partNumber=1&{upload}", b"x").headers["etag"]
+        parts = f"<Parts><Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part></Parts>"
+        send(side, "POST", f"/raw/lenient?{upload}", parts.encode())
+        tags = f"<Tagging {namespace}><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Tagging>"
+        send(side, "PUT", "/raw/lenient?tagging", tags.encode())
+        stored = send(side, "GET", "/raw/lenient").data, s3.get_object_tagging(Bucket="raw", Key="lenient")["TagSet"]
+        send(side, "POST", "/raw?delete", f"<Delete {namespace}><Object><Key>lenient</Key></Object></Delete>".encode())
+        return *stored, send(side, "GET", "/raw/lenient").status
+
+    assert pair.same(script) == (b"x", [{"Key": "a", "Value": "b"}], 404)
+    other_root = f"<Keep {namespace}><Object><Key>p+q</Key></Object></Keep>"
+    assert b"MalformedXML" in send(pair.zapfs, "POST", "/raw?delete", other_root.encode()).data
+
+
+@pytest.mark.parametrize("path", ["/minio/index.html", "/minio/", "/login", "/browser/raw/open"])
+def test_pages_of_minios_console_lead_to_the_console(pair, path):
+    first = urllib3.request("GET", pair.server.console + path, redirect=False)
+    assert (first.status, first.headers["location"]) == (302, "/console/")
+
+
 def test_unsigned_header_is_dropped_or_refused_and_never_takes_effect(pair):
     def upload(side, bucket, headers):
         return urllib3.request("PUT", side.sdk().presigned_put_object(bucket, "up"), body=b"up", headers=headers).status

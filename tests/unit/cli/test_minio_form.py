@@ -69,7 +69,11 @@ def test_configuration_directory_supplies_all_certificates(tmp_path):
 def test_the_image_has_no_well_known_credentials_and_says_how_to_set_them(tmp_path, image):
     settings, notices = start(str(tmp_path), REPLACED_IMAGE=image)
     assert settings.root_keys is None
-    assert "set MINIO_ROOT_USER and MINIO_ROOT_PASSWORD" in str(notices)
+    assert "set MINIO_ROOT_USER and MINIO_ROOT_PASSWORD" in notices
+    settings.data_dir.mkdir()
+    (settings.data_dir / "zapfs.json").touch()
+    assert "set MINIO_ROOT_USER and MINIO_ROOT_PASSWORD" in start(str(tmp_path), REPLACED_IMAGE=image)[1]
+    assert "no default credentials" not in start(str(tmp_path), REPLACED_IMAGE=image, **STRONG)[1]
 
 
 def test_ldap_variables_become_settings_unless_they_are_disabled():
