@@ -56,6 +56,8 @@ PAGES: Final = {
     "remotes": "/remotes",
     "backups": "/backups",
     "keys": "/keys",
+    "health": "/health",
+    "losses": "/health/losses",
     "machines": "/machines",
     "live": "/live",
     "requests": "/live/requests",

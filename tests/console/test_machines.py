@@ -181,7 +181,7 @@ def test_single_disk_server_explains_effect_of_disk_loss(
     expect(root.get_by_role("main")).to_contain_text("Garbage collection is paused")
     server.admin("gc", "resume")
     root.reload()
-    expect(root.get_by_role("status")).to_contain_text("Running with no failure tolerance.")
+    expect(root.get_by_role("status")).to_contain_text("Healthy, with no failure tolerance.")
     expect(root.get_by_role("link", name="Maintenance")).to_have_count(0)
     accessible(root)
 

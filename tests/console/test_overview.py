@@ -1,6 +1,9 @@
 """The overview page, the health banner, and the console below a path."""
 
+import json
 import re
+import shlex
+from html import unescape
 from types import SimpleNamespace
 
 import gevent
@@ -9,6 +12,7 @@ from gevent.event import Event
 from playwright.sync_api import Page, expect
 
 from app.api.console.backups.index import with_attempts
+from app.api.console.formats import with_code
 from app.api.console.health import Banner
 from app.api.console.machines import headline
 from app.api.console.operations.replication import routes_of
@@ -17,6 +21,7 @@ from app.core.errors import Unavailable
 from app.core.health import codes
 from app.core.health.verdict import judge
 from tests.console.browsing import sign_in
+from tests.support.console_user import Person
 from tests.support.identity.iam_users import user_with_policy
 from tests.support.server import DEVELOPMENT, Server
 from tests.support.shell import Shell
@@ -31,14 +36,27 @@ def server(tmp_path_factory):
         yield server
 
 
+def test_the_endpoint_is_quoted_for_a_shell(server):
+    person = Person(server)
+    page = person.get("overview", headers={"Host": "[::1]:1"}, cookies=person.cookies.get_dict()).text
+    copied = [unescape(text) for text in re.findall(r'data-copy="([^"]*(?:--endpoint-url|export)[^"]*)"', page)]
+    assert len(copied) == 3
+    assert all(shlex.quote(f"http://[::1]:{server.s3_port}") in text for text in copied)
+
+
 def test_a_new_user_follows_the_first_steps_below_a_path(server, page: Page, accessible, tmp_path):
     requested = []
     page.on("request", lambda request: requested.append(request.url.removeprefix(server.console)))
     page.goto("/storage/")
     page.get_by_label("Access key").fill(DEVELOPMENT.access_key)
     page.get_by_role("button", name="Sign in").click()
-    expect(page.get_by_role("heading", name="Running with no failure tolerance.")).to_be_visible()
+    expect(page.get_by_role("heading", name="Healthy, with no failure tolerance.")).to_be_visible()
     expect(page.get_by_role("region", name="Last backup")).to_contain_text("No backups are scheduled.")
+    expect(page.locator(".health.good")).not_to_contain_text("`")
+    expect(page.get_by_role("link", name="Create the first bucket")).to_be_visible()
+    page.get_by_text("Configuration to copy").click()
+    expect(page.locator(".clients pre").first).to_contain_text(f"export AWS_ENDPOINT_URL={server.endpoint}")
+    assert DEVELOPMENT.secret_key not in page.content()
     accessible(page)
     for command in page.locator(".start li code").all_inner_texts()[1:]:
         Shell(server, tmp_path).run("sh", "-c", command)
@@ -56,6 +74,44 @@ def test_a_new_user_follows_the_first_steps_below_a_path(server, page: Page, acc
     page.get_by_role("button", name="Sign out").click()
     expect(page).to_have_url(re.compile("/storage/console/sign-in$"))
     assert [url for url in requested if not url.startswith("/storage/")] == []
+
+
+def test_commands_become_code_and_other_text_stays_escaped():
+    assert with_code("<b> run `ls <a>` or ` x") == "&lt;b&gt; run <code>ls &lt;a&gt;</code> or ` x"
+
+
+def test_a_condition_is_silenced_and_restored_by_those_who_may(server, root: Page, accessible):
+    def silences() -> list[tuple[str, str, int]]:
+        listed = json.loads(server.admin("check", "--json"))["silences"]
+        return [(each["code"], each["reason"], round((each["until_ms"] - each["since_ms"]) / 3.6e6)) for each in listed]
+
+    root.goto("/console/health")
+    condition = root.locator("#conditions").get_by_text("single_point_of_failure").first
+    expect(condition).to_be_visible()
+    root.get_by_label("Condition", exact=True).select_option("single_point_of_failure")
+    root.get_by_label("Reason").fill("a <test> machine")
+    root.get_by_label("Duration").fill("soon")
+    root.get_by_role("button", name="Silence", exact=True).click()
+    expect(root.get_by_role("alert")).to_contain_text("The duration must be a whole number")
+    root.get_by_label("Duration").fill(" 2 Days ")
+    root.get_by_role("button", name="Silence", exact=True).click()
+    expect(root.locator("#silences")).to_contain_text("a <test> machine")
+    expect(condition).to_have_count(0)
+    accessible(root)
+
+    viewer = Person(server, user_with_policy(server, "viewer", {"Action": "admin:GetHealth", "Resource": "*"}))
+    shown = viewer.get("health").text
+    assert "a &lt;test&gt; machine" in shown
+    assert 'name="do"' not in shown
+    assert "health/losses" not in shown
+    viewer.post("health", data={"csrf": viewer.csrf, "do": "unsilence", "which": "single_point_of_failure"})
+    assert silences() == [("single_point_of_failure", "a <test> machine", 48)]
+
+    root.get_by_role("button", name="End silence").click()
+    expect(condition).to_be_visible()
+    root.get_by_role("link", name="Unreadable objects").click()
+    expect(root.get_by_text("No such objects are known.")).to_be_visible()
+    accessible(root)
 
 
 def test_manual_and_failed_backups_are_reported():

@@ -314,6 +314,14 @@ class ExternalShape(Shape):
     problem: str
 
 
+class ServiceAccountShape(Shape):
+    """`of_account`: it belongs to the account itself, and is an administrator; otherwise it acts as its parent.
+    `restricted`: a policy of its own narrows those permissions."""
+
+    of_account: bool
+    restricted: bool
+
+
 class UserShape(Shape):
     """A user. `inline_policies`: names. `attached_policies`, `boundary`: ARNs of managed policies. `parent`, `expires`:
     of a user's service account, such as a key of an external user."""
@@ -333,6 +341,7 @@ class UserShape(Shape):
     parent: str
     expires: str
     external: ExternalShape | None
+    service_account: ServiceAccountShape | None
 
 
 class GroupShape(Shape):
@@ -522,7 +531,13 @@ def user_shape(account: Account, user: User) -> UserShape:
         parent=parent.name if parent else "",
         expires=iso_time_or_empty(user.service.expires_ms),
         external=_external_shape(account, user) if user.external.provider else None,
+        service_account=_service_account_shape(account, user) if user.service.parent else None,
     )
+
+
+def _service_account_shape(account: Account, user: User) -> ServiceAccountShape:
+    terms = user.service
+    return ServiceAccountShape(of_account=terms.parent == account.account_id, restricted=bool(terms.policy))
 
 
 def _external_shape(account: Account, user: User) -> ExternalShape:

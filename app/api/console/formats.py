@@ -1,6 +1,8 @@
 """Formats sizes, numbers and times. Times are rendered in UTC, and a script converts them to the browser's time
 zone."""
 
+import re
+import shlex
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Final
@@ -55,11 +57,16 @@ def time(moment: float | str | datetime | None) -> Markup:
     return Markup('<time datetime="{}">{}</time>').format(iso, f"{moment:%Y-%m-%d %H:%M} UTC")
 
 
+def with_code(text: str) -> Markup:
+    """Escaped text with its `commands` as code. A backtick without a partner remains."""
+    pieces = re.split("`([^`]+)`", text)
+    return Markup().join(Markup("<code>{}</code>").format(each) if at % 2 else each for at, each in enumerate(pieces))
+
+
 def sentence(text: str) -> Markup:
     """A remark of the API with a capital letter and a full stop, and with its `commands` as code."""
     is_word = text.partition(" ")[0].rstrip(":").isalpha()  # not a setting or a URL
-    pieces = f"{text[:1].upper() if is_word else text[:1]}{text[1:].removesuffix('.')}.".split("`")
-    return Markup().join(Markup("<code>{}</code>").format(each) if at % 2 else each for at, each in enumerate(pieces))
+    return with_code(f"{text[:1].upper() if is_word else text[:1]}{text[1:].removesuffix('.')}.")
 
 
 FILTERS: Final[Mapping[str, object]] = {
@@ -68,5 +75,7 @@ FILTERS: Final[Mapping[str, object]] = {
     "span": span,
     "time": time,
     "sentence": sentence,
+    "with_code": with_code,
+    "shell": shlex.quote,
 }
 """By their names in templates."""

@@ -187,7 +187,8 @@ def headline(health: Row, redundancy: Row, unit: str, *, is_cluster: bool) -> He
     elif verdict.state != HEALTHY:
         kind, level = "plain", _TITLES.get(kind_of(verdict.conditions[0]), "unreported")
     else:
-        kind, level = ("good", "full") if may_fail else ("warn", "single_metadata" if data else "single")
+        kind = "good"  # as `zapfs admin check` says; the title still names a missing redundancy
+        level = "full" if may_fail else "healthy_single_metadata" if data else "single"
     text = texts_below("machines.verdict_more").get(level)
     if not text and not redundancy["may_fail_known"]:
         text = say("machines.may_fail.unknown")

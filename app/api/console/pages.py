@@ -4,7 +4,7 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
-from app.api.console import jobs, live, machine_steps, machines, overview
+from app.api.console import conditions, jobs, live, machine_steps, machines, overview
 from app.api.console.backups import contents as backup_contents
 from app.api.console.backups import index as backups
 from app.api.console.buckets import bucket_documents, bucket_settings, lifecycle, policies, policy_editor
@@ -156,6 +156,10 @@ PAGES: Final[Sequence[Page]] = (
     Page("POST", "/buckets/<bucket>/settings/policy", policies.save_policy),
     Page("POST", "/buckets/<bucket>/settings/policy/preview", policies.preview_policy),
     Page("POST", "/policy-fault", policy_editor.check_policy),
+    Page("GET", "/health", conditions.show_conditions),
+    Page("POST", "/health", conditions.change_silences),
+    Page("GET", "/health/losses", conditions.show_losses),
+    Page("POST", "/health/losses", conditions.acknowledge_losses),
     Page("GET", "/machines", machines.show_overview),
     Page("GET", "/machines/hosts/<node_id>", machines.show_host),
     Page("GET", "/machines/redundancy", machines.show_redundancy),
@@ -205,6 +209,7 @@ MENU: Final[Sequence[MenuSection]] = (
     MenuSection("remotes", "/remotes", _may("ListRemotes"), group="data"),
     MenuSection("backups", "/backups", backups.is_visible, group="data"),
     MenuSection("keys", "/keys", _may("ListKmsKeys"), group="system"),
+    MenuSection("health", "/health", conditions.is_visible, group="system"),
     MenuSection("machines", "/machines", machines.is_visible, group="system"),
     MenuSection("live", "/live", live.is_visible, group="system"),
 )

@@ -9,6 +9,7 @@ import pytest
 from botocore.exceptions import ClientError
 from minio.error import MinioAdminException
 
+from tests.support.console_user import Person
 from tests.support.minio.minio_server import ROOT_KEYS
 from tests.support.minio.parity import ALIAS, Side, running_pair
 from tests.support.waiting import eventually
@@ -246,3 +247,12 @@ def test_bucket_named_minio_works_except_for_reserved_keys(pair):
     with pytest.raises(ClientError, match="501"):
         client.put_object(Bucket="minio", Key="health/live", Body=b"")
     assert [each["Key"] for each in client.list_objects_v2(Bucket="minio")["Contents"]] == ["health/report"]
+
+
+def test_the_console_shows_a_service_account_of_root_as_an_administrator(pair):
+    keys = ("--access-key", "of-root", "--secret-key", "a-secret-of-root")
+    pair.zapfs.mc("admin", "user", "svcacct", "add", ALIAS, pair.server.credentials.access_key, *keys)
+    person = Person(pair.server, pair.server.credentials)
+    for path in ("people/users?q=of-root", "people/users/of-root"):
+        assert "Administrator (service account of root)" in person.get(path).text
+    assert 'value="attach"' not in person.get("people/users/of-root").text
