@@ -130,7 +130,7 @@ def open_every_section(root: Page) -> None:
         expect(root.get_by_role("heading", level=1)).to_contain_text(section)
         expect(root.get_by_role("main")).to_contain_text(text)
         expect(root.get_by_role("alert")).to_have_count(0)
-    for path in ("migrations/new", "buckets/photos/settings/replication"):
+    for path in ("health", "health/losses", "migrations/new", "buckets/photos/settings/replication"):
         assert root.request.get(f"/console/{path}").status == 200
 
 

@@ -80,7 +80,7 @@ def test_commands_become_code_and_other_text_stays_escaped():
     assert with_code("<b> run `ls <a>` or ` x") == "&lt;b&gt; run <code>ls &lt;a&gt;</code> or ` x"
 
 
-def test_a_condition_is_silenced_and_restored_by_those_who_may(server, root: Page, accessible):
+def test_a_silence_is_added_and_ended_only_with_permission(server, root: Page, accessible):
     def silences() -> list[tuple[str, str, int]]:
         listed = json.loads(server.admin("check", "--json"))["silences"]
         return [(each["code"], each["reason"], round((each["until_ms"] - each["since_ms"]) / 3.6e6)) for each in listed]

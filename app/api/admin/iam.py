@@ -315,8 +315,8 @@ class ExternalShape(Shape):
 
 
 class ServiceAccountShape(Shape):
-    """`of_account`: it belongs to the account itself, and is an administrator; otherwise it acts as its parent.
-    `restricted`: a policy of its own narrows those permissions."""
+    """The permissions of a service account. `of_account`: it belongs to the account itself, and is an administrator;
+    otherwise it acts as its parent. `restricted`: a policy of its own narrows those permissions."""
 
     of_account: bool
     restricted: bool
