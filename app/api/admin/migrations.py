@@ -38,6 +38,15 @@ class FinishShape(Shape):
     force: bool = False
 
 
+class CancelMigrationShape(Shape):
+    """A request to cancel a bucket migration.
+
+    `force`: also cancel the takeover of a MinIO volume, which drops the objects that have not been copied yet.
+    """
+
+    force: bool = False
+
+
 class FailureShape(Shape):
     """Why a key could not be copied. `version`: the newest one that was missing."""
 
@@ -152,6 +161,9 @@ def migration_endpoints(migrations: Migrations) -> list[Endpoint]:
     def finish(request: AdminRequest) -> MigrationShape:
         return _shape(migrations.finish(request.path_parameters["name"], force=request.body.force))
 
+    def cancel(request: AdminRequest) -> MigrationShape:
+        return _shape(migrations.cancel(request.path_parameters["name"], force=request.body.force))
+
     def verify(request: AdminRequest) -> MigrationReportShape:
         return _report(migrations.verify(request.path_parameters["name"]))
 
@@ -170,7 +182,7 @@ def migration_endpoints(migrations: Migrations) -> list[Endpoint]:
         ("POST", _ONE + "/pause", "PauseMigration", "Pause a migration.", change(migrations.pause), None, one),
         ("POST", _ONE + "/resume", "ResumeMigration", "Resume a migration.", change(migrations.resume), None, one),
         ("POST", _ONE + "/finish", "FinishMigration", ending, finish, FinishShape, one),
-        ("POST", _ONE + "/cancel", "CancelMigration", "Cancel a migration.", change(migrations.cancel), None, one),
+        ("POST", _ONE + "/cancel", "CancelMigration", "Cancel a migration.", cancel, CancelMigrationShape, one),
         ("POST", _ONE + "/verify", "VerifyMigration", comparing, verify, None, compared),
         ("GET", _ONE + "/report", "GetMigrationReport", "Get the last comparison.", report, None, compared),
     )
@@ -201,7 +213,7 @@ def _shape(view: MigrationView) -> MigrationShape:
     return MigrationShape(
         name=migration.name,
         remote=migration.remote,
-        state=migration.state,
+        state=view.shown_state,
         created=iso_time_or_empty(migration.created_ms),
         buckets=buckets,
         remarks=list(migration.remarks.get("", ())),

@@ -145,5 +145,12 @@ MIGRATION_COMMANDS: Final[Mapping[str, AdminCommand]] = {
         options=("force!",),
         content=lambda given: {"force": bool(given.get("force"))},
     ),
-    "cancel": _command("cancel a migration; its buckets keep their local objects", "POST", _ONE + "/cancel"),
+    "cancel": _command(
+        "cancel a migration; its buckets keep only the objects that have been copied or written locally",
+        "POST",
+        _ONE + "/cancel",
+        options=("force!",),
+        helps={"force": "also cancel the takeover of a MinIO volume"},
+        content=lambda given: {"force": True} if given.get("force") else {},
+    ),
 }

@@ -71,9 +71,14 @@ def _run_job(client: AdminClient, path: str, given: argparse.Namespace) -> int:
     print_lines([json.dumps(job, indent=1)] if given.json else _result_lines(job))
     for line in attention_lines(job):
         print_error(line)
+    if migrations := job["result"].get("unfinished_migrations"):
+        print_error(
+            f"the backup lacks the objects that the migration {', '.join(migrations)} had not copied yet. Keep the "
+            "source until the migration has finished, and then repeat the backup"
+        )
     if job["error"]:
         print_error(job["error"])
-    return 1 if job["error"] else 0
+    return 1 if job["error"] or migrations else 0
 
 
 def _wait(client: AdminClient, path: str, job: Job) -> Job:

@@ -174,7 +174,7 @@ class BackupHistory:
         locked = {"locked_until_ms": history.get("locked_until_ms", 0) if history.get("lock_period_ms") else 0}
         if not last_ms or name not in present:
             return {"protected": "nothing", "protected_at": "", "protected_ms": 0, **locked}
-        is_partial = history.get("tiered") or self._migrations_after(last_ms) or self._is_outdated(last_ms)
+        is_partial = history.get("tiered") or self.migrations_after(last_ms) or self._is_outdated(last_ms)
         extent = "metadata" if not has_data else "partly" if is_partial else "everything"
         return {"protected": extent, "protected_at": name, "protected_ms": last_ms, **locked}
 
@@ -203,7 +203,7 @@ class BackupHistory:
                 yield codes.NO_BACKUP(_UNCONFIRMED if self._has_unconfirmed() else "")
             elif all(each.get("same_disk") for each in with_data):
                 yield codes.NO_BACKUP("every backup of the object data is on one of the server's own disks")
-            elif names := self._migrations_after(
+            elif names := self.migrations_after(
                 max(each.get("data_ms", each.get("complete_ms", 0)) for each in with_data)
             ):
                 yield codes.NO_BACKUP(
@@ -268,7 +268,7 @@ class BackupHistory:
             return False
         return history.get("writer") != crc32(read_note(self._store, DATABASE_NOTE, bytes, b""))
 
-    def _migrations_after(self, backup_ms: int) -> list[str]:
+    def migrations_after(self, backup_ms: int) -> list[str]:
         """The bucket migrations that had not ended when a backup began, or whose state cannot be read."""
         names = []
         for note, document in self._store.notes_scan(MIGRATION_NOTES, "", LIST_KEYS_MAX):

@@ -319,6 +319,7 @@ class ServerBackups:
             "metadata_only": manifest.metadata_only,
             "objects": manifest.database.objects,
             "tiered_objects": manifest.database.tiered_objects,
+            "unfinished_migrations": self.history.migrations_after(manifest.created_ms),
             "damaged_names": manifest.database.damaged_names,
             "database_bytes": manifest.database.file_bytes,
             **asdict(manifest.counts),

@@ -67,6 +67,13 @@ class MigrationView(NamedTuple):
     quotas: Mapping[str, int] = MappingProxyType({})
     incomplete: Sequence[str] = ()
 
+    @property
+    def shown_state(self) -> str:
+        """A takeover is stored as `finishing` throughout, but is `running` until each bucket has had one pass."""
+        is_copying = any(not (bucket.passes or bucket.closed) for bucket in self.progress.values())
+        is_takeover = self.migration.remote == VOLUME_REMOTE and not self.migration.forced
+        return "running" if is_takeover and is_copying and self.migration.state == "finishing" else self.migration.state
+
 
 class MigrationRequest(NamedTuple):
     """A migration to start. `account`: name of the owner of its buckets. `buckets`: () for all. `paused`: copy only
@@ -332,8 +339,19 @@ class Migrations:
         migrated = {name for other in others if other.state != "cancelled" for name in other.buckets}
         return sorted(list_buckets(self._parts.remotes.get(migration.remote)) - migrated - set(migration.buckets))
 
-    def cancel(self, name: str) -> MigrationView:
-        """End a migration as it is. Its buckets keep what is here."""
+    def cancel(self, name: str, *, force: bool = False) -> MigrationView:
+        """End a migration as it is. Its buckets keep what is here. A takeover cannot be started again without losing
+        the writes since, so it needs `force`."""
+        migration, progress, *_ = self.find(name)
+        if migration.remote == VOLUME_REMOTE and migration.state not in (*_ENDED, "cancelling") and not force:
+            unfinished = [bucket for bucket, state in progress.items() if not state.closed]
+            raise CommandRefused(
+                "InvalidInput",
+                f"Cancelling the takeover permanently drops the objects that have not been copied yet, in "
+                f"{len(unfinished)} of {len(progress)} buckets ({', '.join(unfinished[:_NAMED_MAX])}). To return to "
+                f"MinIO, stop ZapFS and start MinIO instead. To drop them, run `zapfs admin migrate cancel {name} "
+                "--force`.",
+            )
         return self._switch(name, ("starting", "running", "paused", "finishing"), "cancelling")
 
     def _switch(self, name: str, states: Sequence[str], state: str) -> MigrationView:

@@ -340,10 +340,8 @@ def _problem(migration: Migration, error: Exception) -> str:
     """What `migrate status` shows for a failed pass."""
     if isinstance(error, SourceUnreachable | RemoteRefusal | SourceFault):
         obstacle = Obstacle.SOURCE_UNREACHABLE if isinstance(error, SourceUnreachable) else Obstacle.SOURCE_ERROR
-        advice = (
-            f"; if it is permanently gone, `zapfs admin migrate cancel {migration.name}` keeps the objects that were "
-            "copied"
-        )
+        command = f"zapfs admin migrate cancel {migration.name}{' --force' * (migration.remote == VOLUME_REMOTE)}"
+        advice = f"; if it is permanently gone, `{command}` keeps only the objects that were copied"
         return f"{obstacle.value}: {error}{advice}"
     obstacle = Obstacle.LOCAL_STORAGE if isinstance(error, StoreError) else Obstacle.INTERNAL_ERROR
     return f"{obstacle.value}: {describe_error(error)}"

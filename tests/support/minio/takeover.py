@@ -111,6 +111,11 @@ def check_takeover(directory: Path, release: str) -> None:
         assert operator.keys("worn") == ["a", "a/hidden", "damaged", "replaced"]
         assert "has not finished" in delete_minio_files(server, "--force")[1]
         assert files_of(volume) == before
+        endpoint = ["--endpoint", f"http://127.0.0.1:{server.admin_port}", "--data-dir", str(volume)]
+        cancel = server.launch_raw(["admin", "migrate", "cancel", "minio", *endpoint], 120)
+        assert (cancel.returncode, "drops the objects" in cancel.stderr) == (1, True), cancel
+        backup = server.launch_raw(["backup", "create", str(directory / "backup"), *endpoint], 120)
+        assert (backup.returncode, "minio had not copied" in backup.stderr) == (1, True), backup
 
         flip_bit(part, -1)
         operator.request("POST", "/v1/migrations/minio/resume")

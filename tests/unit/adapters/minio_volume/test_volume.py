@@ -203,6 +203,16 @@ def test_resume_withdraws_force_and_no_migration_replaces_the_takeover(zapfs, tm
         admin.start(MigrationRequest("minio", "other", "owner"), dry_run=False)
 
 
+def test_takeover_is_shown_as_running_and_is_cancelled_only_with_force(zapfs, tmp_path):
+    source = VolumeSource(indexed(tmp_path / "v", {"key": sealed(record())}), tmp_path / "v/index", operator.call)
+    admin = migrations_of(zapfs, {VOLUME_REMOTE: source})
+    admin.start(MigrationRequest("minio", VOLUME_REMOTE, "owner", finish=True), dry_run=False)
+    with pytest.raises(CommandRefused, match=f"drops the objects .* 1 of 1 buckets .{NAME}"):
+        admin.cancel("minio")
+    assert admin.find("minio").shown_state == "running"
+    assert admin.cancel("minio", force=True).shown_state == "cancelling"
+
+
 def test_interrupted_removal_continues_and_deletes_only_indexed_objects(tmp_path):
     drive = indexed(tmp_path, dict.fromkeys(("a", "a/b", "c/d", "changed", "half/done"), sealed(record())))
     drive.system.rename(tmp_path / BEING_DELETED)
