@@ -144,6 +144,10 @@ def _start_server(given: argparse.Namespace) -> int:
     settings, warnings = volume.with_volume_buckets(replace(settings, data_dir=volume.find_data_dir(settings.data_dir)))
     for notice in (*minio.notices, *warnings):
         print_error(notice)
+    if given.check_takeover:
+        from app.cli.serve import takeover_check
+
+        return takeover_check.run(settings)
     if form.IMAGE_VARIABLE in os.environ and os.geteuid() == 0:
         from app.cli.minio_start.privileges import drop_privileges
 
@@ -330,7 +334,7 @@ def _add_all_commands(commands: "argparse._SubParsersAction[_Parser]") -> None:
         "--delete-minio-files", action="store_true", help="verify a finished takeover, and delete MinIO's files"
     )
     migrate.add_argument("--force", action="store_true", help="delete MinIO's files even if something was left behind")
-    _add_settings(migrate, ["data_dir"])
+    _add_settings(migrate, ["data_dir", "minio_takeover_from"])
     fsck = commands.add_parser("fsck", help="read all objects and report missing, damaged and orphaned data")
     fsck.add_argument(
         "--resume", action="store_true", help="do not read the chunks again that an interrupted check found intact"
@@ -440,6 +444,11 @@ def _add_role(commands: "argparse._SubParsersAction[_Parser]", role: str) -> Non
         )
     _add_settings(command, list(SETTINGS), shown=False)
     if role == SERVER:
+        command.add_argument(
+            "--check-takeover",
+            action="store_true",
+            help="do not start, but list what the takeover of a MinIO volume would refuse; MinIO may be running",
+        )
         minio_environment.add_arguments(command)
 
 

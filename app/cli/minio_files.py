@@ -4,6 +4,7 @@ import multiprocessing
 import sqlite3
 import sys
 from contextlib import closing
+from pathlib import Path
 
 from app.adapters.minio_volume.drive import MinioDrive
 from app.adapters.minio_volume.index import INDEX_FILE, VolumeIndex, is_current
@@ -13,24 +14,30 @@ from app.adapters.minio_volume.survey import VolumeSurvey
 from app.cli import maintenance
 from app.cli.output import print_error, print_line
 from app.config.settings import Settings
-from app.config.volume import HIDDEN
+from app.config.volume import minio_volume
 from app.core.errors import StoreError
-from app.core.s3.migration import TAKEOVER, TAKEOVER_NOTE, Migration
+from app.core.s3.migration import TAKEOVER, Migration
 from app.operations.node import server_places
 from app.operations.node.data_dir import MARKER, CannotStart, DataDir, inspect_data_dir
 from app.operations.storage import stores
 from app.ports.metadata import MetadataStore
 from app.runtime.process import act_as_owner
 from app.services.bucket_migration.worker import FORCED, read_progress
-from roles.jobs.takeover import LEFT_BEHIND, begun_takeover, remark_lines
+from roles.jobs.takeover import LEFT_BEHIND, SESSIONS, begun_takeover, changes_in_minio, remark_lines
 
 
 def delete(settings: Settings, *, force: bool) -> int:
     """Returns the exit code. `force`: also if something was not taken over."""
-    drive = MinioDrive(settings.data_dir.parent)
+    volume = minio_volume(settings)
+    drive = MinioDrive(volume or settings.data_dir.parent)
     try:
-        if settings.data_dir.name != HIDDEN or not (drive.system.exists() or (drive.root / BEING_DELETED).exists()):
-            raise CannotStart(f"there are no files of MinIO beside {settings.data_dir}; name the volume in --data-dir")
+        if volume is None or not any(
+            map(Path.exists, (drive.system, volume / BEING_DELETED, settings.data_dir / INDEX_FILE))
+        ):
+            raise CannotStart(
+                f"there are no files of MinIO beside {settings.data_dir}; name the volume in --data-dir, or in "
+                "--minio-takeover-from if it is elsewhere"
+            )
         _verify(settings, drive, force=force)
     except (CannotStart, StoreError, OSError) as error:
         print_error(f"nothing was deleted: {error}")
@@ -55,7 +62,7 @@ def _verify(settings: Settings, drive: MinioDrive, *, force: bool) -> None:
     check.start()
     check.join()
     if check.exitcode:
-        raise CannotStart("the copy could not be verified")
+        raise CannotStart("the check failed for the reasons above")
     if drive.server_pid() or drive.activity() != activity:
         raise CannotStart(f"MinIO is using {drive.root}")
 
@@ -70,6 +77,11 @@ def _check_copy(settings: Settings, drive: MinioDrive, force: bool) -> int:
                 raise CannotStart("the database is missing; see `zapfs database status`")
             with closing(stores.read_metadata(in_use, is_in_use=not alone)) as store:
                 _require_complete(store, survey, force=force)
+        if not (survey or force or (drive.root / BEING_DELETED).exists()):
+            raise CannotStart(
+                f"{drive.system} is missing, so the files cannot be compared with the copy. Check that {drive.root} is "
+                "the volume, and pass --force to delete the objects that still have the versions that were taken over"
+            )
         if survey and not is_current(settings.data_dir / INDEX_FILE, activity):  # MinIO may be in another container
             raise CannotStart("MinIO may have run since ZapFS last started; stop it, and restart ZapFS first")
     except (CannotStart, StoreError, OSError, sqlite3.Error) as error:
@@ -79,19 +91,22 @@ def _check_copy(settings: Settings, drive: MinioDrive, force: bool) -> int:
 
 
 def _require_complete(store: MetadataStore, survey: VolumeSurvey | None, *, force: bool) -> None:
-    """Raises CannotStart. `survey`: None after an interrupted removal."""
+    """Raises CannotStart. `survey`: None without .minio.sys."""
     takeover = begun_takeover(store)
     if takeover is None or takeover.state != "finished":
         raise CannotStart(f"the takeover has not finished; see `zapfs admin migrate status {TAKEOVER}`")
     if survey is None:
         return
-    if survey.problems.lines() or store.note_get(TAKEOVER_NOTE) != survey.fingerprint:
-        raise CannotStart("\n  ".join(["MinIO's data has changed since the takeover began", *survey.problems.lines()]))
+    if changes := [*changes_in_minio(store, survey), *survey.problems.lines()]:
+        heading = "MinIO's data has changed since the takeover began; a start of ZapFS shows how to continue"
+        raise CannotStart("\n  ".join([heading, *changes]))
     left = [*survey.omissions.lines(), *_given_up(store, takeover)]  # a rollback may have added omissions
     lines = dict.fromkeys([*remark_lines(takeover), *(LEFT_BEHIND + line for line in left)])
     for line in lines:
         print_error(f"takeover: {line}")
-    if not force and any(line.startswith(LEFT_BEHIND) for line in lines):
+    if not force and any(
+        line.startswith(LEFT_BEHIND) and not line.startswith(LEFT_BEHIND + SESSIONS) for line in lines
+    ):
         raise CannotStart("the takeover is incomplete; pass --force to delete MinIO's files nevertheless")
 
 

@@ -1,6 +1,7 @@
 """The settings of buckets and objects; a part of `Settings`."""
 
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 
 from app.config import values as form
@@ -111,6 +112,23 @@ class BucketSettings(KeySettings):
         BOOLEAN,
         "If the volume has the data of a MinIO server with one drive, serve and copy its buckets and users. MinIO's "
         "files are not changed. See docs/takeover.md.",
+    )
+    minio_takeover_from: Path | None = setting(
+        (BUCKETS, (SERVER,)),
+        form.path,
+        None,
+        "PATH",
+        "MinIO volume to take over into a data directory elsewhere. It may be read-only. Implies `minio_takeover`.",
+        rare=True,
+    )
+    minio_takeover_accept: str = setting(
+        (BUCKETS, (SERVER,)),
+        form.text,
+        "",
+        "CODE",
+        "Start although MinIO has changed its volume since the takeover began. The refused start lists the changes "
+        "and prints their code.",
+        rare=True,
     )
     block_public_access: bool = setting(
         (BUCKETS, S3_ROLES),

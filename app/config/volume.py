@@ -13,6 +13,8 @@ from app.runtime.new_directories import is_litter
 HIDDEN: Final = ".zapfs"
 """The data directory within a volume. No bucket can have this name."""
 MINIO_SYSTEM: Final = ".minio.sys"
+MINIO_INDEX: Final = "minio-index.db"
+"""In the data directory, from the start of a takeover until MinIO's files are deleted."""
 _MARKER: Final = "zapfs.json"
 _OWN_FILES: Final = (_MARKER, "position", "server.json")
 
@@ -21,6 +23,11 @@ def find_data_dir(path: Path) -> Path:
     """The hidden directory of a volume that has one or has MinIO's data; otherwise `path`."""
     is_volume = any(os.path.lexists(path / name) for name in (HIDDEN, MINIO_SYSTEM))
     return path / HIDDEN if is_volume and not os.path.lexists(path / _MARKER) else path
+
+
+def minio_volume(settings: Settings) -> Path | None:
+    """The directory in which MinIO's files are, if there are any to take over."""
+    return settings.minio_takeover_from or (settings.data_dir.parent if settings.data_dir.name == HIDDEN else None)
 
 
 def choose_data_dir(volume: Path) -> Path:
@@ -50,10 +57,16 @@ def with_volume_buckets(settings: Settings) -> tuple[Settings, list[str]]:
                 if _is_empty(folder):
                     names += form.bucket_names([folder.name])
                 elif not os.path.lexists(volume / MINIO_SYSTEM):
-                    warnings.append(f"warning: the files in {folder} are not served; upload them with an S3 client")
+                    warnings.append(f"warning: the files in {folder} are not served; {_remedy(settings)}")
             except (OSError, ValueError) as error:
                 warnings.append(f"warning: {folder} does not become a bucket: {error}")
     return replace(settings, buckets=tuple(dict.fromkeys(names))), warnings
+
+
+def _remedy(settings: Settings) -> str:
+    if settings.minio_takeover_from is None and os.path.lexists(settings.data_dir / MINIO_INDEX):
+        return "`zapfs migrate --delete-minio-files` deletes those that were taken over from MinIO"
+    return "upload them with an S3 client"
 
 
 def _folders(volume: Path) -> list[Path]:

@@ -54,7 +54,7 @@ def start(
     signal = pending.signal(notes=[MIGRATION_NOTES])
     running.run_on_signal("migrations", _TURN_SECONDS, job.turn, signal)
     job.request_turn = signal.wake
-    if settings.minio_takeover:
+    if settings.minio_takeover or settings.minio_takeover_from:
         job.request_turn()
     running.at_end(job.stop)
     adopter = build_adopter(settings, cluster, deps.profiles.knows, arns)

@@ -39,7 +39,7 @@ class CopierDeps(NamedTuple):
 
 
 class MigrationSources:
-    """app.ports.remotes.Remotes, with the MinIO volume around the data directory as a further one."""
+    """app.ports.remotes.Remotes, with the MinIO volume of a takeover as a further one."""
 
     def __init__(self, remotes: Callable[[], Remotes], volume: Callable[[], RemoteStore]) -> None:
         self._remotes = remotes
@@ -61,9 +61,8 @@ def migration_sources(running: WorkerProcess, remotes: Callable[[], Remotes]) ->
         from app.adapters.minio_volume import drive, index, source  # most servers do not need them
 
         directory = running.config.settings.data_dir  # "." in a child process, which has no `parent`
-        return source.VolumeSource(
-            drive.MinioDrive(directory / ".."), directory / index.INDEX_FILE, running.offload.call
-        )
+        root = running.config.settings.minio_takeover_from or directory / ".."
+        return source.VolumeSource(drive.MinioDrive(root), directory / index.INDEX_FILE, running.offload.call)
 
     return MigrationSources(remotes, volume)
 

@@ -1,19 +1,28 @@
 """Begins the takeover of a MinIO volume, before the server's processes start. They run it as a bucket migration."""
 
 import operator
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
 from app.adapters.cluster.local import StateFileWriter
 from app.adapters.kms.local import Sealer
+from app.adapters.minio_volume.contents import VolumeContents
 from app.adapters.minio_volume.drive import MinioDrive
 from app.adapters.minio_volume.source import VolumeSource
 from app.adapters.minio_volume.survey import VolumeSurvey
 from app.config.settings import Settings
 from app.core.cluster.state import SCOPE_BUCKET, Scope
 from app.core.errors import CommandRefused
-from app.core.s3.migration import MIGRATION_NOTES, TAKEOVER, TAKEOVER_NOTE, VOLUME_REMOTE, Migration
+from app.core.s3.migration import (
+    MIGRATION_NOTES,
+    TAKEOVER,
+    TAKEOVER_CONTENTS_NOTE,
+    TAKEOVER_NOTE,
+    VOLUME_REMOTE,
+    Migration,
+)
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node.credentials import command_submitter, root_account
 from app.operations.remotes import remote_clients
@@ -29,6 +38,8 @@ from roles.jobs.read_through import MigrationSources
 
 LEFT_BEHIND = "incomplete: "
 """Begins the remarks on things that only MinIO's files have."""
+SESSIONS = "temporary credentials are not taken over"
+"""Release 0.4.0 counted them as left behind."""
 
 
 class TakeoverDeps(NamedTuple):
@@ -51,7 +62,7 @@ def begin(settings: Settings, deps: TakeoverDeps, survey: VolumeSurvey, index: P
     store, cluster, sealer, root_user = deps
     root = root_account(cluster.state())
     assert root is not None
-    source = VolumeSource(MinioDrive(settings.data_dir.parent), index, operator.call)
+    source = VolumeSource(MinioDrive(settings.minio_takeover_from or settings.data_dir.parent), index, operator.call)
     remotes = MigrationSources(lambda: remote_clients(cluster, sealer), lambda: source)
     adopter = build_adopter(settings, cluster, lambda _: False, [*event_targets(settings)])
     migrations = Migrations(MigrationParts(store, cluster.state, remotes, adopter, None, CLOCK_AND_IDS, ""))
@@ -66,7 +77,7 @@ def begin(settings: Settings, deps: TakeoverDeps, survey: VolumeSurvey, index: P
     limits = LimitSettings(submitter)
     for scope, size in ((Scope(SCOPE_BUCKET, name), size) for name, size in quotas.items() if size):
         limits.put(scope, replace(limits.get(scope), bytes=size))
-    store.note_put(TAKEOVER_NOTE, survey.fingerprint)
+    record_contents(store, survey)
     for outcome in cluster.submit_all(draft.commands):  # in one write, so that no user is left without its keys
         if outcome.error:
             raise CommandRefused(outcome.error, outcome.message)
@@ -75,11 +86,41 @@ def begin(settings: Settings, deps: TakeoverDeps, survey: VolumeSurvey, index: P
     left += [f"some settings of bucket {name} are not taken over" for name in incomplete]
     remarks = [LEFT_BEHIND + line.partition("; if that is MinIO's root user")[0] for line in left]
     remarks += [line for line in report.remarks if line not in report.incomplete]
+    remarks += [f"{SESSIONS} ({survey.sessions})"] if survey.sessions else []
     if survey.buckets:
         return migrations.start(request._replace(remarks=remarks), dry_run=False).migration
     done = Migration(TAKEOVER, VOLUME_REMOTE, root.canonical_id, now_ms(), (), "finished", remarks={"": remarks})
     store.note_put(MIGRATION_NOTES + TAKEOVER, done.document())
     return done
+
+
+def record_contents(store: MetadataStore, survey: VolumeSurvey) -> None:
+    """Make the surveyed contents those with which later ones are compared. Raises StoreError."""
+    store.note_put(TAKEOVER_CONTENTS_NOTE, survey.contents.document())
+    store.note_put(TAKEOVER_NOTE, survey.fingerprint)
+
+
+def changes_in_minio(store: MetadataStore, survey: VolumeSurvey) -> list[str]:
+    """What MinIO has changed since `record_contents`. Raises StoreError."""
+    earlier = read_note(store, TAKEOVER_CONTENTS_NOTE, VolumeContents.parse, None)
+    if earlier is not None:
+        return survey.contents.changes_since(earlier)
+    if read_note(store, TAKEOVER_NOTE, bytes, survey.fingerprint) == survey.fingerprint:
+        return []
+    return ["objects, settings or users were written; release 0.4.0 recorded too little to say which"]
+
+
+def continue_after_rollback(store: MetadataStore, takeover: Migration, changes: Sequence[str]) -> Migration:
+    """Record the accepted `changes` as left behind, and let unfinished buckets begin a new pass. Raises StoreError."""
+    lines = [
+        *takeover.remarks.get("", ()),
+        *(f"{LEFT_BEHIND}in MinIO, after the takeover began: {line}" for line in changes),
+    ]
+    takeover = replace(takeover, remarks={**takeover.remarks, "": list(dict.fromkeys(lines))})
+    if takeover.is_active:
+        takeover = replace(takeover, since_ms=now_ms())
+    store.note_put(MIGRATION_NOTES + TAKEOVER, takeover.document())
+    return takeover
 
 
 def remark_lines(takeover: Migration) -> list[str]:

@@ -45,6 +45,11 @@ class MinioDrive:
         if layout != "xl-single":
             raise Unreadable(f"the layout is {layout!r:.40} ({name}), and only 'xl-single' (one drive) is supported")
 
+    def salt(self) -> bytes:
+        """The drive's random ID, which never leaves it."""
+        with (self.system / "format.json").open("rb") as file, parsing():
+            return str(json.loads(file.read(_DOCUMENT_BYTES_MAX)).get("xl", {}).get("this")).encode()
+
     def folders(self) -> list[str]:
         """The names of the directories that may be buckets, and of links whose target is a directory or missing."""
         names = (one.name for one in self.root.iterdir() if one.is_dir() or not one.exists())
@@ -96,7 +101,11 @@ def walk(path: str, other: Callable[[str], object], depth: int = 0) -> Iterator[
     with os.scandir(path) as entries:
         for entry in entries:
             if entry.is_dir(follow_symlinks=False):
-                yield from walk(entry.path, other, depth + 1)
+                try:
+                    yield from walk(entry.path, other, depth + 1)
+                except FileNotFoundError:
+                    if os.path.lexists(entry.path):  # otherwise a running MinIO has just deleted it
+                        raise
             elif depth and entry.name == METADATA and entry.is_file(follow_symlinks=False):
                 is_object = True
             elif not (is_data_file(entry.name) and os.path.isfile(f"{path}/../{METADATA}")):

@@ -57,7 +57,7 @@ class VolumeIndex:
     """Raises sqlite3.Error."""
 
     def __init__(self, path: Path) -> None:
-        self._db = sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro&immutable=1", uri=True)
+        self._db = sqlite3.connect(_read_only(path), uri=True)
         activity, buckets = self._db.execute("SELECT activity, buckets FROM volume").fetchone()
         self.activity: str = activity
         self.buckets = frozenset[str](json.loads(buckets))
@@ -91,6 +91,25 @@ class VolumeIndex:
     def close(self) -> None:
         """Idempotent."""
         self._db.close()
+
+
+def changed_keys(earlier: Path, later: Path, limit: int) -> list[str]:
+    """The first keys whose versions differ between two indexes, as BUCKET/KEY. Raises sqlite3.Error."""
+    same = " AND ".join(f"a.{name} = b.{name}" for name in ("bucket", "key", "position", "version", "etag", "marker"))
+    found = set()
+    with closing(sqlite3.connect(_read_only(earlier), uri=True)) as db:
+        db.execute("ATTACH ? AS later", (_read_only(later),))
+        for first, second in (("main", "later"), ("later", "main")):
+            query = (
+                f"SELECT DISTINCT bucket, key FROM {first}.versions a "  # noqa: S608 -- constants
+                f"WHERE NOT EXISTS (SELECT 1 FROM {second}.versions b WHERE {same}) LIMIT ?"
+            )
+            found |= {f"{bucket}/{key.decode()}" for bucket, key in db.execute(query, (limit,))}
+    return sorted(found)[:limit]
+
+
+def _read_only(path: Path) -> str:
+    return f"{path.absolute().as_uri()}?mode=ro&immutable=1"
 
 
 def is_current(path: Path, activity: str) -> bool:

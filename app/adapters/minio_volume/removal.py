@@ -37,7 +37,8 @@ def remove_minio_files(drive: MinioDrive, index: VolumeIndex) -> list[str]:
             for folder, _, _ in os.walk(top, topdown=False):
                 _remove_if_empty(Path(folder))
     sync_file_system(drive.root)
-    shutil.rmtree(drive.root / BEING_DELETED)
+    if (drive.root / BEING_DELETED).exists():  # an operator may have moved .minio.sys away
+        shutil.rmtree(drive.root / BEING_DELETED)
     return drive.folders()
 
 

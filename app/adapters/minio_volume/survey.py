@@ -2,12 +2,14 @@
 
 import os
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from hashlib import sha256
 from typing import Final
 
 from app.adapters.minio_volume.configuration import Configuration
+from app.adapters.minio_volume.contents import VolumeContents, digest_of_meaning
 from app.adapters.minio_volume.drive import (
+    METADATA,
     SYSTEM,
     MinioDrive,
     is_data_file,
@@ -32,52 +34,72 @@ OnObject = Callable[[str, bytes, list[StoredVersion]], object]
 
 
 class Findings:
-    """Keeps the first lines, and counts the rest."""
+    """Keeps the first lines, and counts the rest. `report` gets all of them."""
 
-    def __init__(self) -> None:
+    def __init__(self, report: Callable[[str], object] = do_nothing) -> None:
         self._lines: list[str] = []
-        self._count = 0
+        self._report = report
+        self.count = 0
 
     def add(self, line: str) -> None:
         """File names in the line may contain any bytes."""
-        self._count += 1
-        if self._count <= _NAMED_MAX:
-            self._lines.append(line if line.isprintable() else repr(line))
+        line = line if line.isprintable() else repr(line)
+        self._report(line)
+        self.count += 1
+        if self.count <= _NAMED_MAX:
+            self._lines.append(line)
 
     def lines(self) -> list[str]:
         """Sorted."""
-        return sorted(self._lines) + ([f"and {self._count - _NAMED_MAX} more"] if self._count > _NAMED_MAX else [])
+        return sorted(self._lines) + ([f"and {self.count - _NAMED_MAX} more"] if self.count > _NAMED_MAX else [])
 
 
 class VolumeSurvey:
-    """One pass over a drive, and its results.
+    """One pass over a drive, and its results. MinIO may be running.
 
-    `problems` prevent a takeover, and `omissions` are left behind by it. `size`: of all versions, in bytes."""
+    `problems` prevent a takeover, and `omissions` are left behind by it. `size`: of all versions, in bytes.
+    `sessions`: the number of temporary credentials, which are no loss."""
 
-    def __init__(self, drive: MinioDrive, root_secret: str = "", on_object: OnObject = do_nothing) -> None:
+    def __init__(
+        self,
+        drive: MinioDrive,
+        root_secret: str = "",
+        problems: Findings | None = None,
+        omissions: Findings | None = None,
+    ) -> None:
         self._drive = drive
-        self._on_object = on_object
-        self._sum = 0
+        self._on_object: OnObject | None = None
+        self._settings_sum = 0
+        self._salt = b""
         self.configuration = Configuration(root_secret)
-        self.problems, self.omissions = Findings(), Findings()
+        self.contents = VolumeContents()
+        self.problems = problems or Findings()
+        self.omissions = omissions or Findings()
         self.buckets: list[str] = []
-        self.versions = self.size = 0
+        self.versions = self.size = self.sessions = 0
 
     @property
     def fingerprint(self) -> bytes:
-        """Of all versions, bucket settings and identities. A MinIO that has only served reads does not change it."""
-        return b"%x" % self._sum
+        """Of all versions, and of the bytes of bucket settings and identities, as release 0.4.0 computes it."""
+        return b"%x" % (self._settings_sum + self.contents.versions)
 
-    def run(self) -> "VolumeSurvey":
-        """Raises what `on_object` raises."""
+    def run(self, on_object: OnObject | None = do_nothing) -> "VolumeSurvey":
+        """Read the drive; without `on_object`, none of its objects. Raises what that function raises."""
+        self._on_object = on_object
         with self._reading(f"{SYSTEM}/format.json"):
             self._drive.require_single()
+            self._salt = self._drive.salt()
             with self._reading(SYSTEM):
                 self._read_system()
             for name in self._drive.folders():
                 with self._reading(f"bucket {name}"):
                     self._read_bucket(name)
         return self
+
+    def contents_from(self, fingerprint: bytes) -> VolumeContents:
+        """The contents of a drive that is known to have this fingerprint, without reading its objects."""
+        self.run(None)
+        return VolumeContents(self.contents.settings, int(fingerprint, 16) - self._settings_sum, None)
 
     @contextmanager
     def _reading(self, name: str) -> Iterator[None]:
@@ -86,8 +108,9 @@ class VolumeSurvey:
         except (Unreadable, OSError, UnicodeError) as error:
             self.problems.add(f"{name}: {error}")
 
-    def _include(self, *facts: object) -> None:
-        self._sum += int.from_bytes(sha256(ascii(facts).encode()).digest())  # a sum does not depend on the order
+    def _add_setting(self, shown: str, *facts: object, document: bytes) -> None:
+        self._settings_sum += _digest(*facts, document)
+        self.contents.settings[shown] = digest_of_meaning(document, self._salt)
 
     def _read_system(self) -> None:
         top = f"{self._drive.system}/config"
@@ -102,24 +125,27 @@ class VolumeSurvey:
                 content = read_document(path)
                 self.configuration.add(name, content)
                 if name.startswith("iam/"):
-                    self._include(name, content)
-        for folder, what in (
-            ("multipart", "incomplete multipart uploads"),
-            ("config/iam/sts", "temporary credentials"),
-        ):
-            path = f"{self._drive.system}/{folder}"
-            if os.path.exists(path) and (count := sum(1 for _ in walk(path, do_nothing))):
-                self.omissions.add(f"{what} are not taken over ({count})")
+                    self._add_setting(name.removesuffix(".json"), name, document=content)
+        if count := self._count("multipart"):
+            self.omissions.add(f"incomplete multipart uploads are not taken over ({count})")
+        self.sessions = self._count("config/iam/sts")
+
+    def _count(self, folder: str) -> int:
+        path = f"{self._drive.system}/{folder}"
+        return sum(1 for _ in walk(path, do_nothing)) if os.path.exists(path) else 0
 
     def _read_bucket(self, bucket: str) -> None:
         settings, before, top = self._drive.bucket_settings(bucket), self.versions, f"{self._drive.root}/{bucket}"
         if os.path.islink(top):
             raise Unreadable("it is a symbolic link; mount its target there instead")
+        if os.path.isdir(self._drive.system / "buckets" / bucket):
+            self.contents.settings[f"bucket {bucket}"] = ""
         for name, document in settings.items():
-            self._include(bucket, name, document)
+            shown = f"the {name.partition('Config')[0]} setting of bucket {bucket}"
+            self._add_setting(shown, bucket, name, document=document)
             if name not in _KNOWN_DOCUMENTS:
                 self.problems.add(f"bucket {bucket}: it has the unknown setting {name}")
-        for path in walk(top, self._note_other):
+        for path in walk(top, self._note_other) if self._on_object else ():
             key = key_of(path[len(top) + 1 :])
             with self._reading(f"{bucket}/{key}"):
                 self._read_object(bucket, key.encode(), path, is_versioned="VersioningConfigXML" in settings)
@@ -133,15 +159,18 @@ class VolumeSurvey:
     def _read_object(self, bucket: str, key: bytes, path: str, *, is_versioned: bool) -> None:
         if len(key) > KEY_BYTES_MAX:
             raise Unreadable(f"its key exceeds {KEY_BYTES_MAX} bytes")
-        versions = list(read_versions(path).values())
-        for each in versions:
-            if not is_versioned and (each.marker or each.version != "null"):
+        versions = _whole_versions(path)
+        for position, version in enumerate(versions):
+            if not is_versioned and (version.marker or version.version != "null"):
                 raise Unreadable("it has versions, but the bucket's versioning setting is missing")
-            require_parts(path, each)
-            self._include(bucket, key, each.version, each.modified_ms, each.size, sorted(each.headers.items()))
+            name = bucket, key, version.version
+            facts = version.size, sorted(version.headers.items())
+            self.contents.versions += _digest(*name, version.modified_ms, *facts)
+            self.contents.undated = (self.contents.undated or 0) + _digest(*name, position, version.marker, *facts)
             self.versions += 1
-            self.size += each.size
-        self._on_object(bucket, key, versions)
+            self.size += version.size
+        if self._on_object:
+            self._on_object(bucket, key, versions)
 
     def _note_other(self, path: str) -> None:
         name, shown = os.path.basename(path), os.path.relpath(path, self._drive.root)
@@ -153,3 +182,21 @@ class VolumeSurvey:
             self.omissions.add(f"{shown} is not taken over: the metadata of its object is missing")
         elif not is_litter(name):
             self.omissions.add(f"{shown} is not taken over: it is a plain file, which MinIO does not serve")
+
+
+def _digest(*facts: object) -> int:
+    return int.from_bytes(sha256(ascii(facts).encode()).digest())
+
+
+def _whole_versions(path: str) -> list[StoredVersion]:
+    """The versions of a key, all with their data files. Raises Unreadable and OSError."""
+
+    def read() -> list[StoredVersion]:
+        versions = list(read_versions(path).values())
+        for version in versions:
+            require_parts(path, version)
+        return versions
+
+    with suppress(FileNotFoundError):  # a running MinIO may just have replaced or deleted it
+        return read()
+    return read() if os.path.lexists(f"{path}/{METADATA}") else []

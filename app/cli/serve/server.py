@@ -30,7 +30,7 @@ from app.cli.serve.probes import Probe, warn_about_certificates
 from app.cli.serve.starting import responding_to_probes
 from app.config.settings import DEV_SECRET_KEY, Settings
 from app.config.values import Bind
-from app.config.volume import HIDDEN, MINIO_SYSTEM
+from app.config.volume import MINIO_SYSTEM, minio_volume
 from app.core.errors import StoreError, Unavailable
 from app.core.health.database_space import ballast_size
 from app.core.limits import READY_SECONDS_MAX
@@ -122,7 +122,10 @@ def _long_start(settings: Settings, sockets: "Sockets") -> Iterator[None]:
 @contextmanager
 def _minio_volume(settings: Settings) -> Iterator[Callable[[PreparedServer], PreparedServer]]:
     """Checks MinIO's files, if the volume has any. Yields the function that begins or resumes their takeover."""
-    if settings.data_dir.name != HIDDEN or not os.path.lexists(settings.data_dir.parent / MINIO_SYSTEM):
+    volume = minio_volume(settings)
+    if volume is None or not os.path.lexists(volume / MINIO_SYSTEM):
+        if settings.minio_takeover_from and not (settings.data_dir / data_dir.MARKER).exists():
+            raise CannotStart(f"minio_takeover_from: {volume} has no {MINIO_SYSTEM}; mount MinIO's volume there")
         yield lambda prepared: prepared
         return
     from app.cli.serve.takeover import Takeover  # most servers do not need it
@@ -131,7 +134,7 @@ def _minio_volume(settings: Settings) -> Iterator[Callable[[PreparedServer], Pre
         takeover.prepare(prepared.settings, prepared.master_keys, prepared.root.access_key)
         return replace(prepared, why_stop=takeover.why_stop)
 
-    takeover = Takeover(settings)
+    takeover = Takeover(settings, volume)
     with takeover.starting():
         yield take_over
 

@@ -6,42 +6,97 @@ import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from itertools import count
+from pathlib import Path
 from typing import Final
 
 from app.adapters.cluster.local import StateFileWriter
 from app.adapters.kms.local import Sealer
+from app.adapters.minio_volume.contents import OBJECTS_CHANGED
 from app.adapters.minio_volume.drive import MinioDrive
-from app.adapters.minio_volume.index import INDEX_FILE, IndexWriter, is_current
+from app.adapters.minio_volume.index import INDEX_FILE, IndexWriter, changed_keys, is_current
 from app.adapters.minio_volume.metadata import StoredVersion
 from app.adapters.minio_volume.removal import BEING_DELETED
-from app.adapters.minio_volume.survey import VolumeSurvey
+from app.adapters.minio_volume.survey import Findings, VolumeSurvey
 from app.cli.output import format_size, print_error, print_line
 from app.config.settings import Settings
 from app.core.errors import CommandRefused, StoreError
-from app.core.s3.migration import TAKEOVER, TAKEOVER_NOTE, Migration
-from app.operations.node.data_dir import MARKER, CannotStart, DataDir, DataDirInUse, InvalidSetting
+from app.core.s3.migration import TAKEOVER, TAKEOVER_CONTENTS_NOTE, TAKEOVER_NOTE, Migration
+from app.operations.node.data_dir import MARKER, TAKEOVER_DRAFT, CannotStart, DataDir, DataDirInUse, InvalidSetting
 from app.operations.storage import stores
+from app.ports.metadata import MetadataStore
 from app.runtime import disk_space
 from app.runtime.durable_files import sync_directory
 from app.runtime.telemetry.tolerated import warn_on_error
-from app.services.lookups import read_note
-from roles.jobs.takeover import TakeoverDeps, begin, begun_takeover, remark_lines
+from app.services.lookups import has_note
+from roles.jobs.takeover import (
+    TakeoverDeps,
+    begin,
+    begun_takeover,
+    changes_in_minio,
+    continue_after_rollback,
+    record_contents,
+    remark_lines,
+)
 
-_ONLINE: Final = "migrate from the running MinIO to another volume with `zapfs admin migrate run` (docs/migrating.md)"
+ONLINE: Final = "migrate from the running MinIO to another volume with `zapfs admin migrate run` (docs/migrating.md)"
 _VERSION_BYTES: Final = 2048  # in the database, with its log and a checkpoint
 _SPACE_FACTOR: Final = 1.1
 _PROGRESS_KEYS: Final = 100_000
+_CHANGED_KEYS_MAX: Final = 20
+_ENDED: Final = ("finished", "cancelled")
+
+
+def scan(survey: VolumeSurvey, path: Path, activity: str) -> None:
+    """Run the survey, and write the index. Raises OSError, sqlite3.Error."""
+    keys = count(1)
+
+    def add(bucket: str, key: bytes, versions: list[StoredVersion]) -> None:
+        index.add(bucket, key, versions)
+        if (done := next(keys)) % _PROGRESS_KEYS == 0:
+            print_line(f"takeover: {done} objects read")
+
+    with closing(IndexWriter(path)) as index:
+        index.complete(activity, survey.run(add).buckets)
+
+
+def needed_bytes(settings: Settings, survey: VolumeSurvey) -> int:
+    """The free space that the copy needs."""
+    return int(survey.size * _SPACE_FACTOR) + survey.versions * _VERSION_BYTES + settings.disk_reserve_bytes
+
+
+def destination_problems(settings: Settings, volume: Path, survey: VolumeSurvey | None) -> list[str]:
+    """Why the data directory cannot receive the copy. `survey`: None before the size is known. Raises OSError."""
+    problems = []
+    if settings.devices or settings.metadata_url:
+        problems.append("`devices` and `metadata_url` can be set only after the takeover")
+    inside = os.path.relpath(settings.data_dir.resolve(), volume.resolve())
+    if inside == "." or not inside.startswith("."):
+        problems.append(f"MinIO would take the data directory {settings.data_dir} for a bucket; choose another one")
+    free = disk_space.free_bytes(_nearest(settings.data_dir))
+    if survey is not None and free < (needed := needed_bytes(settings, survey)):
+        problems.append(
+            f"not enough space: the copy needs {format_size(needed)}, and {format_size(free)} is free for "
+            f"{settings.data_dir}; `minio_takeover_from` allows a data directory on another disk"
+        )
+    return problems
+
+
+def _nearest(path: Path) -> Path:
+    """The directory itself, or the one in which it would be created."""
+    return next(filter(Path.exists, (path, *path.parents)))
 
 
 class Takeover:
     """The methods raise CannotStart."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, volume: Path) -> None:
         self._settings = settings
-        self._volume = settings.data_dir.parent
-        self._drive = MinioDrive(self._volume)
+        self._volume = volume
+        self._drive = MinioDrive(volume)
         self._index = settings.data_dir / INDEX_FILE
-        self._draft = self._volume / f".zapfs-{INDEX_FILE}"
+        folder = _nearest(settings.data_dir)  # on the file system of the index, without creating the data directory
+        name = TAKEOVER_DRAFT if folder == settings.data_dir else f".{settings.data_dir.name.lstrip('.')}-{INDEX_FILE}"
+        self._draft = folder / name
         self._activity = ""
         self._survey: VolumeSurvey | None = None
 
@@ -57,7 +112,7 @@ class Takeover:
                     self._check_new()
                 yield
         except (OSError, sqlite3.Error, StoreError, CommandRefused) as error:
-            raise CannotStart(self._refusal([getattr(error, "message", str(error))])) from error
+            raise CannotStart(self._refusal(getattr(error, "message", str(error)).splitlines())) from error
 
     def prepare(self, settings: Settings, master_keys: Sequence[bytes], root_user: str) -> None:
         """Begin the takeover, or check that MinIO has changed nothing since. `settings`: of this run."""
@@ -67,20 +122,58 @@ class Takeover:
                 self._check_new()
             elif not is_current(self._index, self._activity):
                 self._scan()
+            elif not has_note(store, TAKEOVER_CONTENTS_NOTE):  # release 0.4.0 began it
+                self._describe_unchanged(store)
             if survey := self._survey:
-                if read_note(store, TAKEOVER_NOTE, bytes, survey.fingerprint) != survey.fingerprint:
-                    raise InvalidSetting(self._divergence(survey, takeover))
+                changes = self._accepted_changes(store, survey, takeover)
                 if takeover is None:
                     sealer = Sealer(master_keys[0], os.urandom, master_keys[1:])
                     with closing(StateFileWriter(DataDir(settings.data_dir).cluster)) as cluster:
                         takeover = begin(settings, TakeoverDeps(store, cluster, sealer, root_user), survey, self._draft)
+                else:
+                    takeover = continue_after_rollback(store, takeover, changes)
+                    record_contents(store, survey)
                 self._draft.replace(self._index)
                 sync_directory(self._index.parent)
         assert takeover is not None
         for line in remark_lines(takeover):
             print_error(f"takeover: {line}")
-        print_line(f"takeover: {takeover.state}; see `zapfs admin migrate status {TAKEOVER} --data-dir {self._volume}`")
+        state = "running" if takeover.state == "finishing" else takeover.state
+        print_line(f"takeover: {state}; see `zapfs admin migrate status {TAKEOVER} --data-dir {settings.data_dir}`")
         print_line("takeover: MinIO's files are kept for a rollback, but do not get the changes that clients make here")
+
+    def _describe_unchanged(self, store: MetadataStore) -> None:
+        survey = VolumeSurvey(self._drive)
+        contents = survey.contents_from(store.note_get(TAKEOVER_NOTE))
+        if not survey.problems.count and not self.why_stop():
+            store.note_put(TAKEOVER_CONTENTS_NOTE, contents.document())
+
+    def _accepted_changes(self, store: MetadataStore, survey: VolumeSurvey, takeover: Migration | None) -> list[str]:
+        """What MinIO has changed since the takeover began. Raises unless the operator has accepted exactly that."""
+        found = Findings()
+        for line in changes_in_minio(store, survey):
+            found.add(line)
+        if not (found.count or survey.problems.count):
+            return []
+        changes = [*found.lines(), *survey.problems.lines()]
+        if takeover is None:
+            advice = f"the first start was interrupted; move {self._settings.data_dir} elsewhere to begin again"
+            raise InvalidSetting(self._refusal([*changes, advice]))
+        if found.count and survey.problems.count and takeover.state not in _ENDED:  # unreadable is not deleted
+            raise InvalidSetting(self._refusal(survey.problems.lines()))
+        if takeover.state == "finished" and (not self._index.exists() or (self._volume / BEING_DELETED).exists()):
+            raise InvalidSetting(
+                f"MinIO has been started on {self._volume}, apparently after its files were deleted. Keep "
+                f"{self._settings.data_dir}, which may be the only copy, and move {self._drive.system} elsewhere"
+            )
+        if OBJECTS_CHANGED in changes:
+            with warn_on_error("cannot name the changed objects", sqlite3.Error):
+                keys = changed_keys(self._index, self._draft, _CHANGED_KEYS_MAX)
+                changes += [f"the object {key!r} was added, changed or removed" for key in keys]
+        code = survey.contents.code
+        if self._settings.minio_takeover_accept.strip().lower() != code:
+            raise InvalidSetting(self._divergence(changes, code, takeover))
+        return changes
 
     def why_stop(self) -> str:
         """Not "" once MinIO has used the volume since the start."""
@@ -108,56 +201,46 @@ class Takeover:
 
     def _check_new(self) -> None:
         settings = self._settings
-        if not settings.minio_takeover:
+        if not (settings.minio_takeover or settings.minio_takeover_from):
             raise InvalidSetting(
                 f"{self._volume} contains MinIO's data, which was not changed. To take it over, set "
-                f"ZAPFS_MINIO_TAKEOVER=true (docs/takeover.md). Or {_ONLINE}"
+                f"ZAPFS_MINIO_TAKEOVER=true (docs/takeover.md). Or {ONLINE}"
             )
-        if settings.devices or settings.metadata_url:
-            raise InvalidSetting(self._refusal(["`devices` and `metadata_url` can be set only after the takeover"]))
+        if problems := destination_problems(settings, self._volume, None):
+            raise InvalidSetting(self._refusal(problems))
         if self._survey is not None:
             return
         survey = self._scan()
-        problems, free = survey.problems.lines(), disk_space.free_bytes(self._volume)
-        needed = int(survey.size * _SPACE_FACTOR) + survey.versions * _VERSION_BYTES + settings.disk_reserve_bytes
-        if free < needed:
-            problems.append(f"not enough space: the copy needs {format_size(needed)}, and {format_size(free)} is free")
-        if problems:
+        if problems := [*survey.problems.lines(), *destination_problems(settings, self._volume, survey)]:
             raise InvalidSetting(self._refusal(problems))
         print_line(f"takeover: {len(survey.buckets)} buckets, {survey.versions} versions, {format_size(survey.size)}")
 
     def _scan(self) -> VolumeSurvey:
-        if not os.access(self._volume, os.W_OK):
-            raise CannotStart(f"user {os.geteuid()} cannot write to {self._volume}; start the server as its owner")
+        if not os.access(self._draft.parent, os.W_OK):
+            raise CannotStart(
+                f"user {os.geteuid()} cannot write to {self._draft.parent}; start the server as its owner"
+            )
         print_line(f"takeover: reading the metadata in {self._volume}")
-        keys = count(1)
-
-        def add(bucket: str, key: bytes, versions: list[StoredVersion]) -> None:
-            index.add(bucket, key, versions)
-            if (done := next(keys)) % _PROGRESS_KEYS == 0:
-                print_line(f"takeover: {done} objects read")
-
-        with closing(IndexWriter(self._draft)) as index:
-            self._survey = VolumeSurvey(self._drive, self._settings.root_secret_key, add).run()
-            index.complete(self._activity, self._survey.buckets)
+        self._survey = VolumeSurvey(self._drive, self._settings.root_secret_key)
+        scan(self._survey, self._draft, self._activity)
         if reason := self.why_stop():
             raise CannotStart(reason)
         return self._survey
 
     def _refusal(self, problems: Sequence[str]) -> str:
         lines = "".join(f"\n  {line}" for line in problems)
-        return f"{self._volume} cannot be taken over:{lines}\nMinIO's files were not changed. Fix this, or {_ONLINE}"
+        return f"{self._volume} cannot be taken over:{lines}\nMinIO's files were not changed. Fix this, or {ONLINE}"
 
-    def _divergence(self, survey: VolumeSurvey, takeover: Migration | None) -> str:
-        other = f"To keep ZapFS's data instead, move {self._drive.system} out of it"
-        if takeover is None or takeover.state != "finished":
-            other = "The takeover has not finished, so keep MinIO's files: ZapFS does not have all objects"
-        elif not self._index.exists() or (self._volume / BEING_DELETED).exists():
-            return (
-                f"MinIO has been started on {self._volume}, apparently after its files were deleted. Keep "
-                f"{self._settings.data_dir}, which may be the only copy, and move {self._drive.system} elsewhere"
+    def _divergence(self, changes: Sequence[str], code: str, takeover: Migration) -> str:
+        lines = "".join(f"\n  {line}" for line in changes)
+        effect = "MinIO's changes are not applied"
+        if takeover.state not in _ENDED:
+            effect = (
+                "buckets that are still being copied get MinIO's new and deleted objects, and nothing else is applied"
             )
         return (
-            f"MinIO's data in {self._volume} has changed since the takeover began. To take it over again, without the "
-            f"changes made in ZapFS, move {self._settings.data_dir} out of the volume. {other}. See docs/takeover.md"
-        ) + "".join(f"\n  {line}" for line in survey.problems.lines())
+            f"MinIO's data in {self._volume} has changed since the takeover began:{lines}\n"
+            f"To continue with everything that was written to ZapFS, set ZAPFS_MINIO_TAKEOVER_ACCEPT={code}; {effect}. "
+            f"To take the volume over again, WITHOUT the changes made in ZapFS, move {self._settings.data_dir} "
+            "elsewhere. See docs/takeover.md"
+        )

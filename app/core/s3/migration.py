@@ -302,7 +302,9 @@ TAKEOVER: Final = "minio"
 VOLUME_REMOTE: Final = "(volume)"
 """Its source. No other remote can have this name."""
 TAKEOVER_NOTE: Final = "takeover-fingerprint"
-"""Identifies the contents of the volume when its takeover began."""
+"""Identifies the bytes of the volume's metadata. Release 0.4.0 has only this note."""
+TAKEOVER_CONTENTS_NOTE: Final = "takeover-contents"
+"""Digests of the volume's objects, settings and identities, as they were taken over or accepted later."""
 
 
 def progress_note(migration: str, bucket: str) -> str:

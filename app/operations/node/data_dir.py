@@ -27,7 +27,8 @@ FORMAT_VERSION = 2  # 1: the first release; it reads neither this one's control 
 _LEFTOVER_SECONDS = 5.0  # a killed server's last process may still be finishing a write to the disk
 _START_BYTES = 32 * MIB
 _LEFTOVER_TRIES = 100
-_TOLERATED = frozenset({LOCK, MARKER + ".tmp"})  # in a directory that has no marker yet
+TAKEOVER_DRAFT = ".zapfs-minio-index.db"  # written while a MinIO volume is checked
+_TOLERATED = frozenset({LOCK, MARKER + ".tmp", TAKEOVER_DRAFT})  # in a directory that has no marker yet
 LOST_ADVICE = "the server stops without modifying it. Restore the correct directory, then start the server again"
 
 

@@ -509,7 +509,9 @@ def _remarks(wanted: MigrationRequest, adopted: Sequence[AdoptedBucket]) -> dict
 def _refuse_blockers(adopted: Sequence[AdoptedBucket], remote: str) -> None:
     advice = " Fix the cause and try again, or use --force to migrate without these settings."
     blockers = [f"{each.name}: {blocker}" for each in adopted for blocker in each.blockers]
-    _refuse_any(blockers, f"Nothing was started.{'' if remote == VOLUME_REMOTE else advice}")
+    if blockers and remote == VOLUME_REMOTE:
+        raise CommandRefused("InvalidInput", "\n".join(blockers))
+    _refuse_any(blockers, f"Nothing was started.{advice}")
 
 
 def _refuse_any(reasons: Sequence[str], advice: str) -> None:

@@ -1,12 +1,15 @@
-"""An init job grants no more access to taken-over or migrated buckets than it did with MinIO and its current client."""
+"""An init job grants no more access to taken-over or migrated buckets than it did with MinIO and its current client,
+and does not prevent the return to ZapFS after a rollback."""
 
 import io
 import json
 import os
+import re
 import shlex
 import subprocess
 import urllib.error
 import urllib.request
+from contextlib import closing
 
 import pytest
 from botocore.exceptions import ClientError
@@ -14,10 +17,10 @@ from botocore.exceptions import ClientError
 from app.cli import main
 from app.core.policy import minio_syntax
 from tests.support.minio.minio_server import ALIAS, ROOT_KEYS, MinioServer, mc_program
-from tests.support.minio.minio_volume import NO_KMS
-from tests.support.minio.takeover import server_on
+from tests.support.minio.minio_volume import NO_KMS, files_of, listed_versions
+from tests.support.minio.takeover import delete_minio_files, refusal, server_on
 from tests.support.remotes.migrating import Operator
-from tests.support.server import clean_environment
+from tests.support.server import clean_environment, sdk_client
 from tests.support.waiting import wait_until
 from tests.support.wire.signer import Credentials
 
@@ -67,6 +70,18 @@ admin user enable old off
 admin user add old off off-secret
 admin user add old reader other-secret
 admin user svcacct add old reader --access-key service --secret-key service-secret
+"""
+REPEATABLE_JOB = """\
+mb -p s/app s/empty s/open s/history
+version enable s/history
+cp own.json s/open/folder/key
+anonymous set download s/open
+policy set public s/app
+ilm rule add --expire-days 900 --prefix tmp/ s/open
+admin user add s web web-secret
+admin policy create s application app.json
+admin group add s team web
+admin policy attach s application --group team
 """
 
 
@@ -316,3 +331,67 @@ def test_migration_protects_uncopied_objects_and_only_current_commands_publish_t
         assert anonymous(server, "GET", "moved/key")
         assert mc("policy set none s/moved") == 0
         assert not anonymous(server, "GET", "moved/key")
+
+
+def test_setup_keeps_its_access_and_data_through_takeover_rollback_and_return(tmp_path, directory):
+    minio = MinioServer(tmp_path, **NO_KMS)
+    volume = tmp_path / "drive"
+    server = server_on(tmp_path / "other-disk", ZAPFS_MINIO_TAKEOVER="false", ZAPFS_MINIO_TAKEOVER_FROM=str(volume))
+
+    def job_with_minio():
+        for line in REPEATABLE_JOB.splitlines():
+            words = [re.sub("^s(?=/|$)", ALIAS, word) for word in line.split()]
+            minio.mc(*(str(directory / word) if word.endswith(".json") else word for word in words))
+        return access(minio)
+
+    def job_with_zapfs():
+        for line in (f"alias set s {keys_of(server)}", *REPEATABLE_JOB.splitlines()):
+            assert mc(line) == 0, line
+        return access(server)
+
+    with minio:
+        allowed = job_with_minio()
+        assert {("open", "GET", "/folder/key"), ("app", CALLERS[0])} <= allowed
+        assert ("app", "GET", "/folder/key") not in allowed
+        for body in (b"A", b"B", b"C"):
+            minio.client().put_object(Bucket="history", Key="key", Body=body)
+        minio.client().delete_object(Bucket="history", Key="key")
+        versions = listed_versions(minio.client(), "history")
+        keys = {"aws_access_key_id": "web", "aws_secret_access_key": "web-secret"}
+        sts = sdk_client("sts", endpoint_url=minio.endpoint, region_name="us-east-1", **keys)
+        sts.assume_role(RoleArn="arn:minio:iam:::role/any", RoleSessionName="console")
+        check = server.launch_raw([*server.command()[len(server.zapfs) :], "--check-takeover"], 120)
+        assert (check.returncode, "4 buckets, 5 versions" in check.stdout) == (0, True), check
+        assert "temporary credentials" in check.stdout
+        assert not server.data_dir.exists()
+    before = files_of(volume)
+
+    with closing(server):
+        server.start()
+        assert job_with_zapfs() == allowed
+        server.client().put_object(Bucket="app", Key="written", Body=b"only in ZapFS")
+        server.stop()
+        assert files_of(volume) == before
+        with minio:
+            assert job_with_minio() == allowed
+        operator = Operator(server.start())
+        assert job_with_zapfs() == allowed
+        assert [row[:4] for row in listed_versions(operator.s3, "history")] == [row[:4] for row in versions]
+        wait_until(lambda: operator.request("GET", "/v1/migrations/minio")["state"] == "finished")
+        assert "incomplete" not in server.admin("migrate", "status", "minio")
+        server.stop()
+
+        with minio:
+            minio.mc("anonymous", "set", "public", f"{ALIAS}/app")
+            minio.mc("admin", "user", "add", ALIAS, "web", "another-secret")
+        output = refusal(server)
+        assert re.findall("^  (.*)", output, re.MULTILINE) == [
+            "iam/users/web/identity was changed",
+            "the Policy setting of bucket app was added",
+        ]
+        server.environment["ZAPFS_MINIO_TAKEOVER_ACCEPT"] = re.search(r"_ACCEPT=(\w+)", output)[1]
+        server.start()
+        assert "pass --force" in delete_minio_files(server)[1]
+        assert (delete_minio_files(server, "--force")[0], files_of(volume)) == (0, {})
+        assert access(server) == allowed
+        assert Operator(server).read("app", "written") == b"only in ZapFS"

@@ -45,7 +45,7 @@ def test_writes_after_a_rollback_are_neither_ignored_nor_deleted(tmp_path):
     with minio:
         minio.client().create_bucket(Bucket="later")
         minio.client().put_object(Bucket="later", Key="key", Body=b"only in MinIO")
-    assert "has changed since the takeover began" in refusal(server)
+    assert "the object 'later/key' was added" in refusal(server)
     assert "has changed since the takeover began" in delete_minio_files(server, "--force")[1]
     (tmp_path / "drive/.zapfs").rename(tmp_path / "first")
     with server:

@@ -1,0 +1,80 @@
+"""Digests of what a MinIO drive means to its clients, to find out what MinIO has changed during a rollback.
+
+An init job that runs again rewrites users, policies and settings with new times and in another order, and uploads the
+same files again. None of that changes these digests.
+"""
+
+import json
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, field
+from hashlib import sha256
+from typing import Final
+from xml.etree.ElementTree import Element, ParseError
+
+from defusedxml.ElementTree import fromstring
+
+_BOOKKEEPING: Final = frozenset(("updatedAt", "CreateDate", "UpdateDate", "ExpiryUpdatedAt", "ID", "Id"))
+"""`mc ilm rule add` adds the same rule again, with a random ID."""
+_DIGEST_CHARS: Final = 32
+_CODE_CHARS: Final = 12
+OBJECTS_CHANGED: Final = "objects, or their tags or locks, were changed"
+
+
+@dataclass(slots=True)
+class VolumeContents:
+    """Stored as JSON. The sums are of digests, so they do not depend on the order in which files are read."""
+
+    settings: dict[str, str] = field(default_factory=dict)  # digests of buckets, their settings and identities, by name
+    versions: int = 0  # the sum over all versions
+    undated: int | None = 0  # the same without their times; None until all objects have been read
+
+    def document(self) -> bytes:
+        """As stored."""
+        return json.dumps(asdict(self)).encode()
+
+    @classmethod
+    def parse(cls, document: bytes) -> "VolumeContents":
+        """The reverse of `document`."""
+        return cls(**json.loads(document))
+
+    @property
+    def code(self) -> str:
+        """A short name for these contents, with which an operator accepts them and no later ones."""
+        return sha256(ascii((sorted(self.settings.items()), self.undated)).encode()).hexdigest()[:_CODE_CHARS]
+
+    def changes_since(self, earlier: "VolumeContents") -> list[str]:
+        """One line for each difference."""
+        is_same = self.versions == earlier.versions or (self.undated is not None and self.undated == earlier.undated)
+        return [*([] if is_same else [OBJECTS_CHANGED]), *_changes(earlier.settings, self.settings)]
+
+
+def _changes(before: Mapping[str, str], after: Mapping[str, str]) -> list[str]:
+    return [
+        f"{name} was {'added' if name not in before else 'changed' if name in after else 'removed'}"
+        for name in sorted(before.keys() | after.keys())
+        if before.get(name) != after.get(name)
+    ]
+
+
+def digest_of_meaning(document: bytes, salt: bytes) -> str:
+    """Of a JSON or XML document; one that cannot be parsed counts byte by byte. `salt`: it may contain a password."""
+    try:
+        meaning = _of_xml(fromstring(document)) if document.startswith(b"<") else _of_json(json.loads(document))
+    except (ValueError, ParseError, RecursionError):
+        meaning = document.hex()
+    return sha256(salt + meaning.encode()).hexdigest()[:_DIGEST_CHARS]
+
+
+def _of_json(value: object, name: str = "") -> str:
+    if name == "policy" and isinstance(value, str):  # the names of attached policies
+        value = value.split(",")
+    if isinstance(value, dict):
+        return ascii(sorted((key, _of_json(item, key)) for key, item in value.items() if key not in _BOOKKEEPING))
+    if isinstance(value, list):  # all are sets
+        return ascii(sorted({_of_json(item) for item in value}))
+    return ascii(value)
+
+
+def _of_xml(element: Element) -> str:
+    children = {_of_xml(child) for child in element if child.tag.rpartition("}")[2] not in _BOOKKEEPING}
+    return ascii((element.tag.rpartition("}")[2], sorted(children) if len(element) else element.text or ""))
