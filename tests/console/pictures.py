@@ -1,7 +1,8 @@
 """Pictures of the console's pages, to look at and for the manual: `python -m tests.console.pictures FOLDER [NAME...]`.
 
 Each page is shown wide and narrow, light and dark, on a healthy server with four disks, a backup and traffic.
-The manual has the wide and light pictures of a run with `--minutes 60`, which fills the charts. Requires root.
+The manual has the wide and light pictures, and the top 640 pixels of the overview. `--minutes 60` fills the charts.
+Requires root.
 """
 
 import argparse
