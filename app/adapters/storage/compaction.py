@@ -304,6 +304,7 @@ def _copy_record(copy: OpenSegment, fd: int, offset: int, head: RecordHead, sour
     page, data = os.pread(fd, PAGE, offset), os.pread(fd, head.length, offset + PAGE)
     table = segment_format.decode_table(head, page)
     if table is None or len(data) < head.length or segment_format.damaged_block(table, 0, memoryview(data)) is not None:
+        segments.expire_verifications(fd)
         raise DamagedSource(source.segment_id, f"the record at {offset} is damaged")
     copy.reserve(head.size)
     new_head = RecordHead(head.name, head.length, copy.batch, False, head.table_digest)

@@ -23,7 +23,7 @@ from typing import Any, TypeVar
 import gevent
 from gevent.event import Event
 
-from app.adapters.storage import disk_order, index_check, large_reads, recovery, segment_format, system_calls
+from app.adapters.storage import disk_order, index_check, large_reads, recovery, segment_format, segments, system_calls
 from app.adapters.storage.cold_index import IndexLookups
 from app.adapters.storage.compaction import SegmentMaintenance
 from app.adapters.storage.deletion import DeleteOutcome, delete_blobs
@@ -378,7 +378,7 @@ class _KnownBlocks:
         changed_ns = _change_time_ns(file.fd)
         requested = _block_bits(offset, length)
         is_valid = changed_ns == self.changed_ns and now_s - self.verified_s <= _CACHED_S
-        if not is_valid or (requested & self.good and _is_evicted(file, payload_at + offset, length)):
+        if not is_valid or (requested & self.good and _may_be_reloaded(file, payload_at, offset, length)):
             self.good, self.changed_ns, self.verified_s = 0, changed_ns, now_s
         return requested & ~self.good
 
@@ -406,7 +406,7 @@ class BlobReaders:
             if place is None:
                 raise Missing("no such blob")
             file = self._file(place.segment_id) if place.offset < segment_format.OFFSET_MAX else None
-            if file is not None and self._take_lease(file, place.offset):
+            if file is not None and self.take_lease(file, place.offset):
                 if self._index.get(blob_id) == place:
                     return self._make_reader(blob_id, file, place)
                 self.release(file, place.offset)
@@ -436,7 +436,7 @@ class BlobReaders:
         file, place, blocks = found
         at = place.offset + PAGE
         unverified = blocks.unverified(file, at, wanted.offset, wanted.length, self.clock())
-        if unverified or not self._take_lease(file, place.offset):
+        if unverified or not self.take_lease(file, place.offset):
             return None
         with ExitStack() as held:
             reader = held.enter_context(SegmentReader(self, file, place, blocks))
@@ -518,7 +518,8 @@ class BlobReaders:
                 self._files.pop(idle).close()
         return file
 
-    def _take_lease(self, file: SegmentFile, offset: int) -> bool:
+    def take_lease(self, file: SegmentFile, offset: int) -> bool:
+        """Lock a byte until `release`. False while another process has locked it exclusively."""
         leases = file.leases.get(offset, 0)
         if not leases and not system_calls.try_lock_byte_shared(file.fd, offset):
             return False
@@ -607,7 +608,7 @@ class SegmentReader:
         start, stop = covering_blocks(offset, length, self.length)
         at, table = self._place.offset + PAGE, self._blocks.table
         if stop - start <= _INLINE_BYTES_MAX:
-            data = memoryview(self._readers.fetch(file.fd, at + start, stop - start))
+            data = self._fetch(file, start, stop)
             bad = segment_format.damaged_block(table, start // BLOCK_BYTES, data)
         elif self._is_first_read(file, start, stop):
             data, bad = self._read_past_cache(file, start, stop, table), None
@@ -705,14 +706,25 @@ class SegmentReader:
     def _verify(self, file: SegmentFile, first: int, end: int) -> None:
         """Verify blocks [first, end). Raises Corrupt, Unavailable."""
         start, stop = first * BLOCK_BYTES, min(end * BLOCK_BYTES, self.length)
-        at = self._place.offset + PAGE
         if stop - start <= _INLINE_BYTES_MAX:
-            data = self._readers.fetch(file.fd, at + start, stop - start)
-            bad = segment_format.damaged_block(self._blocks.table, first, memoryview(data))
+            bad = segment_format.damaged_block(self._blocks.table, first, self._fetch(file, start, stop))
         else:
             bad = self._first_damaged(file, start, stop, None)
         if bad is not None:
             raise self._corrupt(bad)
+
+    def _fetch(self, file: SegmentFile, start: int, stop: int) -> memoryview:
+        at = self._place.offset + PAGE + start
+        if (cached := read_without_waiting(file.fd, at, stop - start)) is not None:
+            return memoryview(cached)
+        self._announce_load(file)
+        return memoryview(self._readers.fetch(file.fd, at, stop - start))
+
+    def _announce_load(self, file: SegmentFile) -> None:
+        """Until `close`, a lock on the payload's first byte makes other processes verify the record themselves."""
+        at = self._place.offset + PAGE
+        if self._readers.take_lease(file, at):
+            self._on_close.append(partial(self._readers.release, file, at))
 
     def _first_damaged(self, file: SegmentFile, start: int, stop: int, room: memoryview | None) -> int | None:
         """Without `room` for the bytes, memory is taken only in the thread, so that waiting requests hold none."""
@@ -721,6 +733,8 @@ class SegmentReader:
         length = stop - start
         is_cached = file.is_cached is not None and file.is_cached(fd, at + start, length)
         is_repeated = not is_cached and _is_marked(file, at + start, length)
+        if not is_cached and file.is_cached is not None:
+            self._announce_load(file)
 
         def read() -> int | None:
             if is_repeated:
@@ -746,9 +760,10 @@ class SegmentReader:
         return self._file
 
     def _corrupt(self, block: int) -> Corrupt:
-        """Also evicts the record, because another worker may have verified an earlier copy of its pages."""
+        """Also ends all verifications, because another worker may have verified an earlier copy of the pages."""
         place = self._place
         with suppress(OSError, ValueError):  # the damage is the error to report
+            segments.expire_verifications(self._check_range(0, 0).fd)
             self.drop_page_cache()
         return self._damage(
             f"block {block} of the record at {place.offset} in segment {place.segment_id:016x} is damaged"
@@ -768,6 +783,13 @@ class SegmentReader:
 def _is_evicted(file: SegmentFile, offset: int, length: int) -> bool:
     """Whether the kernel reports that a part of a range is not in the page cache."""
     return file.is_cached is not None and not file.is_cached(file.fd, offset, length)
+
+
+def _may_be_reloaded(file: SegmentFile, payload_at: int, offset: int, length: int) -> bool:
+    """Whether a range is not cached, or another reader has loaded it and may not have verified it yet."""
+    if _is_evicted(file, payload_at + offset, length):
+        return True
+    return payload_at in file.leases or system_calls.is_byte_locked(file.fd, payload_at)
 
 
 def _is_marked(file: SegmentFile, offset: int, length: int) -> bool:

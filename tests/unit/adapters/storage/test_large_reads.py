@@ -9,7 +9,7 @@ from mmap import PAGESIZE
 
 import pytest
 
-from app.adapters.storage import large_reads
+from app.adapters.storage import large_reads, system_calls
 from app.adapters.storage.segment_format import PAGE
 from app.core.errors import Corrupt, Unavailable
 from app.core.limits import MIB
@@ -191,6 +191,18 @@ def test_a_verification_ends_when_other_work_may_have_loaded_the_record_again(di
     load(disk.store)
     os.pread(disk.fd, 5 * MIB, 0)
     assert not is_verified()
+
+
+def test_no_verification_is_reused_while_another_process_loads_the_record(disk, monkeypatch):
+    monkeypatch.setattr(READ_MEMORY, "budget", MemoryBudget(0, 0))
+    with disk.store.open(BLOB) as loader:
+        loader.span(0, SIZE)
+        assert system_calls.is_byte_locked(disk.fd, PAYLOAD_AT)
+    assert not system_calls.is_byte_locked(disk.fd, PAYLOAD_AT)
+    reader, _ = disk.store.span_cached(BlobRange(BLOB, 0, SIZE, SIZE))
+    reader.close()
+    assert system_calls.try_lock_byte_shared(disk.fd, PAYLOAD_AT)
+    assert disk.store.span_cached(BlobRange(BLOB, 0, SIZE, SIZE)) is None
 
 
 def test_damage_does_not_stay_in_the_cache_for_other_workers(disk):
