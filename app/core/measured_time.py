@@ -3,11 +3,10 @@
 from typing import Final, NamedTuple
 
 from app.core import limits
-from app.core.s3.lifecycle import DAY_MS
 from app.core.trusted_date import ClockReading, Gap, LateStart
 
 _GAPS_MAX: Final = 32
-_START_MS: Final = DAY_MS  # of uptime; a later step is taken for a paused virtual machine
+_START_MS: Final = 86_400_000  # of uptime; a later step is taken for a paused virtual machine
 _NODES_DIFFER_MS_MAX: Final = 3 * limits.CLOCK_STEP_MS_MAX
 
 
@@ -54,8 +53,15 @@ class MeasuredTime(NamedTuple):
         """Those that remain after a confirmation, which shows that a step back was a correction."""
         return tuple(late for late in self.late_starts if late.end_ms)
 
+    def including(self, others: tuple[LateStart, ...]) -> "MeasuredTime":
+        """With the late starts of another record that this one does not cover, so that no process forgets any."""
+        found = list(self.late_starts)
+        for other in others:
+            if missing := _uncovered(other, found):
+                found = [late for late in found if late.end_ms or missing.end_ms] + [missing]
+        return self._replace(late_starts=_limited(found))
+
     def _with_late_start(self, now: ClockReading, gap: Gap) -> tuple[LateStart, ...]:
-        """Beyond the limit, the two oldest are merged."""
         before = self.reading
         found = list(self.confirmed_late_starts())
         step_back = next((late for late in self.late_starts if not late.end_ms), None)
@@ -66,15 +72,15 @@ class MeasuredTime(NamedTuple):
             found.append(LateStart(first_ms, gap.end_ms, gap.span_ms))
         elif step_back:
             found.append(LateStart(step_back.first_ms, gap.end_ms, min(step_back.span_ms, gap.span_ms)))
-        if len(found) > _GAPS_MAX:
-            found[:2] = [LateStart(found[0].first_ms, found[1].end_ms, max(found[0].span_ms, found[1].span_ms))]
         if step_back and step_back.span_ms - gap.span_ms > limits.CLOCK_STEP_MS_MAX:
             found.append(step_back._replace(span_ms=step_back.span_ms - gap.span_ms))
-        return tuple(found)
+        return _limited(found)
 
     def without_clock(self, now: ClockReading) -> "MeasuredTime":
-        """As `at`, for a reading whose date is not believed."""
-        return self._replace(reading=now._replace(date_ms=now.earliest_date_ms(self.reading)))
+        """As `at`, for a reading that is far behind. That shows that a step back was a mistake."""
+        date_ms = now.earliest_date_ms(self.reading)
+        mistakes = tuple(late._replace(end_ms=date_ms) for late in self.late_starts if not late.end_ms)
+        return MeasuredTime(now._replace(date_ms=date_ms), self.gaps, self.confirmed_late_starts()).including(mistakes)
 
     def is_better_than(self, other: "MeasuredTime") -> bool:
         """Whether more time was measured, as by a machine that ran while the other one was down."""
@@ -97,6 +103,28 @@ def _with_step_back(late_starts: tuple[LateStart, ...], first_ms: int, back_ms: 
     earlier = next((late for late in late_starts if not late.end_ms), LateStart(first_ms, 0, 0))
     merged = LateStart(min(first_ms, earlier.first_ms), 0, earlier.span_ms + back_ms)
     return (*(late for late in late_starts if late.end_ms), merged)
+
+
+def _uncovered(other: LateStart, found: list[LateStart]) -> LateStart | None:
+    """The part of `other` whose stamps `found` delays less. Processes notice a step at slightly different times."""
+    first_ms = other.first_ms
+    while True:
+        begun = [late for late in found if late.first_ms <= first_ms + _NODES_DIFFER_MS_MAX]
+        covering = [late for late in begun if (first_ms < late.end_ms if other.end_ms else not late.end_ms)]
+        if sum(late.span_ms for late in covering) < other.span_ms - _NODES_DIFFER_MS_MAX or not covering:
+            return other._replace(first_ms=first_ms)
+        first_ms = min(late.end_ms for late in covering)
+        if first_ms >= other.end_ms - _NODES_DIFFER_MS_MAX:
+            return None
+
+
+def _limited(found: list[LateStart]) -> tuple[LateStart, ...]:
+    """Beyond the limit, the oldest are merged."""
+    ended = sorted(late for late in found if late.end_ms)
+    while len(ended) > _GAPS_MAX:
+        first, second = ended[:2]
+        ended[:2] = [LateStart(first.first_ms, max(first.end_ms, second.end_ms), max(first.span_ms, second.span_ms))]
+    return (*ended, *(late for late in found if not late.end_ms))
 
 
 def _bounded(gaps: tuple[Gap, ...]) -> tuple[Gap, ...]:

@@ -90,6 +90,11 @@ class TrustedDate(NamedTuple):
         return sum(gap.span_ms for gap in self.gaps)
 
     @property
+    def step_back_ms(self) -> int:
+        """The steps back that were taken for corrections, and await a confirmation."""
+        return sum(late.span_ms for late in self.late_starts if not late.end_ms)
+
+    @property
     def doubt(self) -> str:
         """Why the date is in doubt, and the next step; "" if it is trusted."""
         if self.is_trusted:
@@ -121,14 +126,14 @@ class TrustedDate(NamedTuple):
 
     def lag_conditions(self) -> Iterator[Condition]:
         """Report a delay that an operator may notice."""
-        if self.unmeasured_ms > UNREPORTED_DELAY_MS:
+        if self.step_back_ms:
+            text = f"the clock was set back by {_span(self.step_back_ms)}, which was taken for a correction"
+            yield codes.CLOCK_UNCONFIRMED(text, remedy=CONFIRM_DATE)
+        elif self.unmeasured_ms > UNREPORTED_DELAY_MS:
             delay = f"earlier data expires, and its locks end, up to {_span(self.unmeasured_ms)} late"
             yield codes.CLOCK_UNCONFIRMED(f"after downtime or a step of the clock, {delay}")
         elif self.behind_ms > _BEHIND_SHOWN_MS:
             text = f"the clock is {_span(self.behind_ms)} behind the measured date, so new locks last that much longer"
-            yield codes.CLOCK_UNCONFIRMED(text, remedy=CONFIRM_DATE)
-        elif back_ms := sum(late.span_ms for late in self.late_starts if not late.end_ms):
-            text = f"the clock was set back by {_span(back_ms)}, which was taken for a correction"
             yield codes.CLOCK_UNCONFIRMED(text, remedy=CONFIRM_DATE)
 
 

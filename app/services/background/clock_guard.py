@@ -80,9 +80,11 @@ class ClockGuard:
             return
         date = self.date()
         age_ms = self.read_clock().uptime_ms - self._loaded_uptime_ms
-        is_due = self._saves and age_ms >= min(limits.CLOCK_SAVE_MS, self._record_interval_ms)
-        is_delayed = bool(date.gaps or date.behind_ms)
-        if is_due or not date.is_trusted or (is_delayed and self._record.has_news()):
+        is_old = age_ms >= min(limits.CLOCK_SAVE_MS, self._record_interval_ms)
+        is_due = self._saves and (is_old or self._record.has_unsaved_steps)
+        is_just_confirmed = date.now_ms - self.confirmed_ms < limits.CLOCK_SAVE_MS  # other nodes may add late starts
+        awaits_news = bool(date.gaps or date.behind_ms or date.step_back_ms or is_just_confirmed)
+        if is_due or not date.is_trusted or (awaits_news and self._record.has_news()):
             self.jump_ms()
 
     def close(self) -> None:

@@ -34,6 +34,13 @@ class GapRecord:
         """As of the last `advance`."""
         return self._own.late_starts if self._own else ()
 
+    @property
+    def has_unsaved_steps(self) -> bool:
+        """Whether the note lacks a late start that a confirmation must not end."""
+        if self._own is None or self._saved is None:
+            return False
+        return self._saved.including(self._own.confirmed_late_starts()).late_starts != self._saved.late_starts
+
     def behind_ms(self, now: ClockReading) -> int:
         """By how much the clock is behind the measured date; 0 within the tolerance. Uses only memory."""
         behind_ms = self._own.at(now).reading.date_ms - now.date_ms if self._own else 0
@@ -57,12 +64,13 @@ class GapRecord:
         document = self._read()
         self._is_news = document != self._document
         self._document = document
-        late_starts = self._own.confirmed_late_starts() if self._own else ()
-        if confirmed_ms != self._confirmed_ms:
-            self._confirmed_ms = confirmed_ms
-            self._own = None
         self._saved = _parse(self._document, confirmed_ms)
-        self._own = self._own or self._saved or (fallback and MeasuredTime(fallback, (), late_starts))
+        record = self._saved or (fallback and MeasuredTime(fallback))
+        if self._own is None:
+            self._own = record
+        elif confirmed_ms != self._confirmed_ms:
+            self._own = record and record.including(self._own.at(record.reading).confirmed_late_starts())
+        self._confirmed_ms = confirmed_ms
 
     def compare(self, now: ClockReading) -> None:
         """After `advance`, take over the saved record if it is better, or if it protects more data.
@@ -76,7 +84,9 @@ class GapRecord:
         is_current = now.is_same_boot(self._saved.reading) or not own.is_better_than(saved)
         is_stricter = is_current and saved.has_later_gap_than(own)
         if is_stricter or saved.is_better_than(own) or (self._is_news and own.is_ahead_of(self._saved)):
-            self._own = saved
+            self._own = saved.including(own.late_starts)
+        else:
+            self._own = own.including(saved.confirmed_late_starts())
 
     def save(self, now: ClockReading, interval_ms: int) -> None:
         """After `compare`. Writes if the note is that old, lacks a gap, or can be improved for other machines."""
@@ -87,7 +97,7 @@ class GapRecord:
         if saved is not None and own.reading.date_ms - saved.reading.date_ms < interval_ms:
             is_new_gap = bool(own.gaps) and own.gaps[-1].end_ms > saved.reading.date_ms
             is_corrected = saved.reading.date_ms > own.reading.date_ms + limits.CLOCK_STEP_MS_MAX
-            if not (is_new_gap or is_corrected or own.is_better_than(saved.at(now))):
+            if not (is_new_gap or is_corrected or self.has_unsaved_steps or own.is_better_than(saved.at(now))):
                 return
         document = json.dumps([own.reading, own.gaps, self._confirmed_ms, own.late_starts]).encode()
         self._store.note_put(_NOTE, document)

@@ -1,5 +1,6 @@
 """Wrong dates against locks, lifecycle rules and snapshots, with the real services and guard."""
 
+import random
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -550,3 +551,46 @@ def test_date_needs_the_database_only_once_and_is_in_doubt_until_then(machine, m
     assert machine.clock.date().is_trusted
     machine.set_clock(10)
     assert not machine.clock.date().is_trusted
+
+
+@pytest.mark.parametrize("seed", [*range(12), 41, 223, 281])
+def test_step_back_of_one_gateway_outlasts_the_confirmation_in_any_order_of_events(machine, seed):
+    dice = random.Random(seed)
+    hour_ms = 3_600_000
+    errors = {"first": 0, "second": 0}
+
+    def guard(name, *, saves):
+        def read_clock():
+            return ClockReading(machine.now_ms + errors[name], name, machine.now_ms)
+
+        return ClockGuard(machine.store, name, read_clock, saves=saves, is_shared=True)
+
+    guards = [guard(name, saves=saves) for name in errors for saves in (True, False)]
+
+    def run(rounds):
+        for _ in range(rounds):
+            machine.later(dice.choice([5, 61]))
+            for each in dice.sample(guards, len(guards)):
+                each.refresh()
+
+    run(3)
+    errors.update(first=20 * hour_ms, second=20 * hour_ms)
+    run(6)
+    errors["second"] -= 10 * hour_ms
+    run(dice.randrange(1, 6))
+    machine.later(dice.choice([0, 3_600, 11 * 3_600]))
+    run(dice.randrange(1, 30))
+    stamp_ms = guards[3].date().now_ms
+    is_lock_set = guards[3].date().is_trusted
+    if dice.random() < 0.7:
+        errors["second"] = errors["first"]
+    run(dice.randrange(4))
+    guards[0].confirm()
+    errors["second"] = errors["first"]
+    run(6)
+    machine.later(2 * 86_400)
+    run(3)
+    assert all(each.date().is_trusted for each in guards)
+    ages_ms = [each.date().reached_since(stamp_ms) - stamp_ms for each in guards]
+    assert not is_lock_set or max(ages_ms) < 2 * DAY_MS + hour_ms
+    assert min(ages_ms) > DAY_MS
