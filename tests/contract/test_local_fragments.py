@@ -6,8 +6,7 @@ from pathlib import Path
 import pytest
 from gevent.event import Event
 
-from app.adapters.storage import large_reads
-from app.adapters.storage import store as segment_store
+from app.adapters.storage import blob_readers, large_reads
 from app.adapters.storage.device import SegmentDevice
 from app.core import limits
 from app.core.limits import MIB
@@ -22,7 +21,7 @@ SIZE = 2 * MIB + 1
 @pytest.fixture
 def disks(tmp_path, monkeypatch):
     monkeypatch.setattr(limits, "READ_HEDGE_S", 60.0)  # a busy machine is not a slow disk
-    monkeypatch.setattr(segment_store, "CACHED_READ_BYTES_MAX", SIZE)
+    monkeypatch.setattr(blob_readers, "CACHED_READ_BYTES_MAX", SIZE)
     with ExitStack() as held, placed(erasure_coded_profile(9, "S", 2, 2), 4, is_local=lambda number: True) as cluster:
         cluster.now_s = 1000.0
         for number in cluster.devices:
@@ -45,9 +44,9 @@ def segment_of_second_fragment(disks, tmp_path):
 
 
 def test_data_fragments_are_verified_once_and_sent_from_their_files(disks, monkeypatch):
-    data, verified, verify = disks.put(1, SIZE), [], segment_store._first_damaged
-    monkeypatch.setattr(segment_store, "_first_damaged", lambda *args: verified.append(args) or verify(*args))
-    monkeypatch.setattr(segment_store, "_is_evicted", lambda *_: False)
+    data, verified, verify = disks.put(1, SIZE), [], blob_readers._first_damaged
+    monkeypatch.setattr(blob_readers, "_first_damaged", lambda *args: verified.append(args) or verify(*args))
+    monkeypatch.setattr(blob_readers, "_is_evicted", lambda *_: False)
     assert send(disks) == send(disks) == (data, 2)
     assert len(verified) == 2
 
@@ -55,14 +54,14 @@ def test_data_fragments_are_verified_once_and_sent_from_their_files(disks, monke
 @pytest.mark.parametrize("size", [100_000, SIZE])
 @pytest.mark.parametrize("cause", ["time", "eviction"])
 def test_damage_on_the_medium_after_a_verification_is_rebuilt(disks, tmp_path, monkeypatch, size, cause):
-    monkeypatch.setattr(segment_store, "_change_time_ns", lambda fd: 1)  # a disk does not announce its damage
+    monkeypatch.setattr(blob_readers, "_change_time_ns", lambda fd: 1)  # a disk does not announce its damage
     data = disks.put(1, size)
     assert send(disks, size)[0] == data
     flip(segment_of_second_fragment(disks, tmp_path), 20_000)
     if cause == "time":
-        disks.now_s += segment_store._CACHED_S + 1
+        disks.now_s += blob_readers._CACHED_S + 1
     else:
-        monkeypatch.setattr(segment_store, "_is_evicted", lambda *_: True)
+        monkeypatch.setattr(blob_readers, "_is_evicted", lambda *_: True)
     assert send(disks, size) == (data, 0)
     assert disks.suspects.reports == [(disks.name(1).blob_id, "corrupt")]
 
@@ -70,7 +69,7 @@ def test_damage_on_the_medium_after_a_verification_is_rebuilt(disks, tmp_path, m
 @pytest.mark.parametrize("is_damaged", [False, True])
 def test_a_cold_fragment_is_read_once_also_if_the_other_is_rebuilt(disks, tmp_path, monkeypatch, is_damaged):
     data, reads, read = disks.put(1, SIZE), [], large_reads.read_past_cache
-    monkeypatch.setattr(segment_store.SegmentReader, "_is_first_read", lambda *_: True)
+    monkeypatch.setattr(blob_readers.SegmentReader, "_is_first_read", lambda *_: True)
     monkeypatch.setattr(large_reads, "read_past_cache", lambda fd, *rest: reads.append(fd) or read(fd, *rest))
     if is_damaged:
         flip(segment_of_second_fragment(disks, tmp_path), 20_000)

@@ -21,13 +21,14 @@ from gevent.event import AsyncResult, Event
 from gevent.lock import BoundedSemaphore
 
 from app.adapters.storage import bulk_deletion, recovery, system_calls
+from app.adapters.storage.blob_readers import SegmentReader
 from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index_watch import MustReopen
 from app.adapters.storage.recovery import DeviceMarker
 from app.adapters.storage.reopening import StillRecovering, StoreOpener
 from app.adapters.storage.small_records import SmallRead
 from app.adapters.storage.space_scan import SpaceScan
-from app.adapters.storage.store import SegmentReader, SegmentStore
+from app.adapters.storage.store import SegmentStore
 from app.core import limits
 from app.core.callbacks import always_zero
 from app.core.errors import Overloaded, StoreError, Unavailable

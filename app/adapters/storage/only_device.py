@@ -2,11 +2,12 @@
 
 from collections.abc import Callable, Iterator, Sequence
 
+from app.adapters.storage.blob_readers import SegmentReader
 from app.adapters.storage.bulk_deletion import delete_bulk
 from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index_watch import MustReopen
 from app.adapters.storage.reopening import StillRecovering, StoreOpener
-from app.adapters.storage.store import SegmentReader, SegmentStore
+from app.adapters.storage.store import SegmentStore
 from app.core.errors import DataUnavailable, Missing, Unavailable
 from app.core.model import BlobId
 from app.ports.storage import (

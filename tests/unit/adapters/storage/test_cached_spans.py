@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from app.adapters.storage import store as module
+from app.adapters.storage import blob_readers as module
 from app.core.errors import Corrupt
 from app.core.limits import BLOCK_BYTES
 from app.ports.storage import BlobRange
