@@ -518,6 +518,8 @@ SPREAD_BUCKETS: Final = 8
 """Level of formats: buckets outside partition 0, and the command RecordPartitions."""
 SIGN_IN_RULES: Final = 8
 """Level of formats: the field `sign_in` of OIDC providers, and the command SetSignInRules."""
+MINIO_VERSION_IDS: Final = 8
+"""Level of formats: a migration from MinIO numbers versions so that they are shown with MinIO's ids."""
 SERVER_FORMATS: Final = 7
 """The level that a single server records. Later ones concern only clusters, and would prevent a rollback."""
 FORMATS: Final = ZONES

@@ -31,7 +31,7 @@ from app.core.model import (
 )
 from app.core.s3.headers import DEFAULT_CONTENT_TYPE, STANDARD
 from app.core.s3.object_lock import COMPLIANCE, GOVERNANCE, LEGAL_HOLD_HEADER, MODE_HEADER, RETAIN_UNTIL_HEADER
-from app.core.s3.versions import MIGRATION_CONFIG, dated_seq, parse_version_id
+from app.core.s3.versions import MIGRATION_CONFIG, MINIO_IDS_CONFIG, dated_seq, parse_version_id, uuid_seq
 from app.core.s3.xml import local_name, malformed_xml, parse_flag, parse_xml
 
 _EARLIER_MS: Final = 1 << 38  # 8.7 years: numbers of versions from there are as if they had been made so much earlier
@@ -59,7 +59,8 @@ class MovingBucket:
     is served locally. `unversioned`: it never had versioning there. It is Suspended here meanwhile, so that deletions
     are remembered, and responds as if it had none. `disordered`: the source lists keys in an order of its own.
     `closed`: the source is not asked any more. `source_versioned`: whether the source has versioning, once versioning
-    was changed on either side; None while that is the opposite of `unversioned`."""
+    was changed on either side; None while that is the opposite of `unversioned`. `keeps_ids`: the bucket has
+    MINIO_IDS_CONFIG."""
 
     migration: str
     remote: str
@@ -69,6 +70,7 @@ class MovingBucket:
     disordered: bool = False
     closed: bool = False
     source_versioned: bool | None = None
+    keeps_ids: bool = False
 
     @property
     def lists_versions(self) -> bool:
@@ -78,6 +80,7 @@ class MovingBucket:
     def document(self) -> bytes:
         """As stored. `source_versioned` is omitted where it is implied, because 0.2.0 rejects unknown fields."""
         fields = asdict(self)
+        del fields["keeps_ids"]
         if self.lists_versions != self.unversioned:
             del fields["source_versioned"]
         return json.dumps(fields).encode()
@@ -95,7 +98,9 @@ class MovingBucket:
 def moving_bucket(bucket: Bucket) -> MovingBucket | None:
     """None for a bucket that does not move in."""
     document = bucket.configs.get(MIGRATION_CONFIG)
-    return None if document is None else MovingBucket(**json.loads(document))
+    if document is None:
+        return None
+    return MovingBucket(**json.loads(document), keeps_ids=MINIO_IDS_CONFIG in bucket.configs)
 
 
 class SourceVersion(NamedTuple):
@@ -142,7 +147,7 @@ class SourceVersion(NamedTuple):
         return is_older and self.stored_id == version.version_id == NULL_VERSION
 
 
-def _wanted_seq(version: SourceVersion) -> int:
+def _wanted_seq(moving: MovingBucket, version: SourceVersion) -> int:
     """The number by which a version is where it belongs. That of another ZapFS is kept, since it is part of the id."""
     try:
         counted = parse_version_id(version.version).seq if version.version else 0
@@ -150,6 +155,8 @@ def _wanted_seq(version: SourceVersion) -> int:
         counted = 0
     if 0 < counted < _COUNTED_END:
         return counted
+    if moving.keeps_ids:
+        return uuid_seq(version.modified_ms)
     return max(1, dated_seq(max(0, version.modified_ms - _EARLIER_MS), b"\x08\x00"))
 
 
@@ -174,7 +181,7 @@ def missing_versions(
     taken = {version.seq for version in copies.values()}
     missing, ceiling = [], dated_seq(moving.begun_ms - _EARLIER_MS // 2, NULL_VERSION)
     for each, lowest in zip(listed, reversed(least), strict=True):
-        seq = lowest if each in same else max(lowest, min(_wanted_seq(each), ceiling - 1))
+        seq = lowest if each in same else max(lowest, min(_wanted_seq(moving, each), ceiling - 1))
         if each not in same:
             while seq in taken and seq + 1 < ceiling:  # by a version that is gone there
                 seq += 1

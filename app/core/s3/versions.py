@@ -1,7 +1,8 @@
 """Version ids, the versioning configuration, and the position of versions within their key.
 
 A version id is `null`, or 32 characters of base64url: 16 bytes of id and 8 bytes of sequence number. The number
-locates the version without an index of ids. Clients must treat it as opaque.
+locates the version without an index of ids. Clients must treat it as opaque. A version that came from MinIO is named by
+its UUID instead, and has a number in a range of its own.
 """
 
 import re
@@ -33,14 +34,29 @@ came from another store, and otherwise with "false"."""
 
 MIGRATION_CONFIG: Final = "migration"
 """Kind of the configuration that a bucket has while it moves in from another store (migration.py)."""
+MINIO_IDS_CONFIG: Final = "minio-ids"
+"""Kind of the configuration that it has besides, if its versions keep MinIO's ids. Release 0.4.0 ignores it, but would
+reject a new field in the other one."""
 _UUID: Final = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
 """The version ids of MinIO, which objects keep when they move in. Stores find them by id alone: their number is 0."""
+_UUID_SEQS: Final = range(2**44, 2**44 + 2**46 + 2**33)
+"""The numbers of versions that are shown with their UUID. They are above all counted numbers, and no store has dated a
+version so early. So replicas, backups and snapshots keep the id, and the copies of release 0.4.0 keep theirs."""
+ANY_SEQ: Final = _SEQ_END
+"""A scan behind this number begins with the newest version of its key."""
+
+
+def uuid_seq(made_ms: int) -> int:
+    """The number of a version of MinIO, with room on both sides for versions of the same time."""
+    return _UUID_SEQS.start + 2**32 + (min(max(0, made_ms), 2**42) << 4)
 
 
 def version_text(version: Version) -> str:
     """The version id in requests and responses."""
     if version.version_id == NULL_VERSION:
         return NULL_VERSION_ID
+    if version.seq in _UUID_SEQS:
+        return str(UUID(bytes=version.version_id))
     return urlsafe_b64encode(version.version_id + version.seq.to_bytes(8, "big")).decode("ascii")
 
 
@@ -48,7 +64,7 @@ def version_ref_text(ref: VersionRef) -> str:
     """As `version_text`, for a position."""
     if ref.version_id == NULL_VERSION:
         return NULL_VERSION_ID
-    if not ref.seq:
+    if not ref.seq or ref.seq in _UUID_SEQS:
         return str(UUID(bytes=ref.version_id))
     return urlsafe_b64encode(ref.version_id + ref.seq.to_bytes(8, "big")).decode("ascii")
 

@@ -13,7 +13,7 @@ from gevent.pool import Pool
 
 from app.core import limits
 from app.core.cluster import ClusterState
-from app.core.cluster.state import REMOTES, SCOPE_BUCKET, Scope
+from app.core.cluster.state import MINIO_VERSION_IDS, REMOTES, SCOPE_BUCKET, Scope
 from app.core.errors import CommandRefused, Conflict, Missing, S3Error, StoreError, Unavailable, describe_error
 from app.core.model import Bucket, Versioning
 from app.core.s3.buckets import check_bucket_name
@@ -251,6 +251,9 @@ class Migrations:
         unversioned = adopted.versioning.value == "Off"
         now_ms = self._parts.sources.now_ms()
         moving = MovingBucket(migration.name, migration.remote, adopted.name, now_ms, unversioned, adopted.disordered)
+        moving = replace(
+            moving, keeps_ids=adopted.is_minio and self._parts.state().written_formats >= MINIO_VERSION_IDS
+        )
         bucket = self._store.bucket_place(adopted.bucket(self._parts.sources.new_id(), migration.owner, moving))
         try:
             if empty is not None:  # with a new id, an upload in progress fails instead of being taken for a copy

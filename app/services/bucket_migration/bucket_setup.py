@@ -30,7 +30,7 @@ from app.core.s3.encryption import ENCRYPTION_CONFIG, SSE_S3, default_encryption
 from app.core.s3.migration import MovingBucket, SourceMarker, SourceVersion
 from app.core.s3.migration_rules import RuleTranslation, error_text, translate_lifecycle, translate_notifications
 from app.core.s3.object_lock import OBJECT_LOCK_CONFIG, OBJECT_LOCK_GRAMMAR
-from app.core.s3.versions import MIGRATION_CONFIG, SHARED_BY_MIGRATION, SHARED_CONFIG
+from app.core.s3.versions import MIGRATION_CONFIG, MINIO_IDS_CONFIG, SHARED_BY_MIGRATION, SHARED_CONFIG
 from app.ports.remotes import RemoteRefusal, RemoteStore
 from app.services.auth.principals import PrincipalTranslator
 from app.services.bucket_migration.policy import policy_for_this_server
@@ -133,6 +133,7 @@ class AdoptedBucket:
     def bucket(self, bucket_id: bytes, owner: str, moving: MovingBucket) -> Bucket:
         """The bucket to create."""
         unversioned = self.versioning is Versioning.OFF
+        configs = {**self.configs, MIGRATION_CONFIG: moving.document(), SHARED_CONFIG: SHARED_BY_MIGRATION}
         return Bucket(
             bucket_id,
             self.name,
@@ -140,7 +141,7 @@ class AdoptedBucket:
             moving.begun_ms,
             versioning=Versioning.SUSPENDED if unversioned else self.versioning,
             object_lock=self.object_lock,
-            configs={**self.configs, MIGRATION_CONFIG: moving.document(), SHARED_CONFIG: SHARED_BY_MIGRATION},
+            configs=configs | ({MINIO_IDS_CONFIG: b"{}"} if moving.keeps_ids else {}),
         )
 
 

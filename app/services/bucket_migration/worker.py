@@ -26,7 +26,7 @@ from app.core.s3.migration import (
     recheck_note,
     removal_notes,
 )
-from app.core.s3.versions import MIGRATION_CONFIG
+from app.core.s3.versions import MIGRATION_CONFIG, MINIO_IDS_CONFIG
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import RemoteRefusal, Remotes
 from app.services.backoff import Backoff
@@ -350,7 +350,9 @@ def _problem(migration: Migration, error: Exception) -> str:
 def _ordinary(bucket: Bucket) -> Bucket:
     """The bucket without its configuration `migration`; without versioning again, if it never had any."""
     moving = moving_bucket(bucket)
-    configs = {kind: document for kind, document in bucket.configs.items() if kind != MIGRATION_CONFIG}
+    configs = {
+        kind: document for kind, document in bucket.configs.items() if kind not in (MIGRATION_CONFIG, MINIO_IDS_CONFIG)
+    }
     unversioned = moving is not None and moving.unversioned
     return replace(bucket, configs=configs, versioning=Versioning.OFF if unversioned else bucket.versioning)
 

@@ -45,7 +45,7 @@ from app.core.s3.headers import STANDARD, Tags
 from app.core.s3.listing import ListingPage, ListingQuery, list_page
 from app.core.s3.notifications import NOTIFICATION_CONFIG, WATCH_CONFIG
 from app.core.s3.replication import ACTIVE_CONFIG
-from app.core.s3.versions import MIGRATION_CONFIG, SHARED_CONFIG, parse_version_id, version_ref_of
+from app.core.s3.versions import ANY_SEQ, MIGRATION_CONFIG, SHARED_CONFIG, parse_version_id, version_ref_of
 from app.core.s3.xml import XmlNode
 from app.core.snapshot_model import BucketHasSnapshots
 from app.ports.metadata import MetadataStore
@@ -644,7 +644,7 @@ class Listing:
         rest of the key's versions."""
         place = parse_version_id(text)
         if place != NULL_VERSION_REF:
-            return place.seq
+            return place.seq or _seq_of_uuid(source, bucket_id, key, place.version_id)
         try:
             return source.version(bucket_id, key, place).seq
         except Missing:
@@ -703,6 +703,18 @@ def _latest(items: list[Version], resumed: bytes | None, newest_seq: int | None)
             latest.append(version.key != previous)
         previous = version.key
     return latest
+
+
+def _seq_of_uuid(source: VersionReader, bucket_id: BucketId, key: bytes, version_id: bytes) -> int:
+    """Found by a scan, because a lookup would make a migration copy the version. If it is gone, the key's remaining
+    versions are all listed, as by MinIO: a client that deletes each page must miss none."""
+    after = None
+    while page := source.versions_scan(bucket_id, key, after, key + b"\0", limits.LIST_KEYS_MAX):
+        for version in page:
+            if version.version_id == version_id:
+                return version.seq
+        after = page[-1].seq
+    return ANY_SEQ
 
 
 class _VersionScan:

@@ -53,7 +53,7 @@ def delete_minio_files(server: Server, *options: str) -> tuple[int, str]:
 def _contents(server: Server | MinioServer, listed: dict[str, Any]) -> dict[str, Any]:
     s3 = server.client()
     return {
-        **{f"listing of {name}": [row[:4] for row in listed_versions(s3, name)] for name in _BUCKETS},
+        **{f"listing of {name}": listed_versions(s3, name) for name in _BUCKETS},
         **{
             f"{name} {at}": one
             for name in _BUCKETS

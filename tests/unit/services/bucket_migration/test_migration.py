@@ -15,6 +15,7 @@ from app.core.model import Bucket, Version, Versioning
 from app.core.s3.headers import NO_WRITE_OPTIONS
 from app.core.s3.listing import ListingQuery
 from app.core.s3.migration import MIGRATION_NOTES, BucketProgress, Migration, moving_bucket, progress_note
+from app.core.s3.listing import ListingQuery
 from app.core.s3.versions import MIGRATION_CONFIG, version_ref_of, version_ref_text, version_text
 from app.ports.remotes import RemoteRefusal
 from app.services.bucket_migration.admin import Migrations
@@ -171,6 +172,28 @@ class TestCopies:
         move.run()
         assert move.get("k") == b"newer"
         assert move.compare().is_complete
+
+    @pytest.mark.parametrize("keeps_ids", [True, False])
+    def test_ids_of_minio_are_listing_markers_and_are_shown_unless_0_4_0_began(self, zapfs, keeps_ids) -> None:
+        there = OtherStore()
+        there.server = "MinIO"
+        ids = [there.put("k", data, zapfs.now_ms - 9_000).version for data in (b"A", b"B", None, b"C")][::-1]
+        move = Move(zapfs, there, started=keeps_ids)
+
+        def listed(marker: str = "") -> list[str]:
+            query = ListingQuery(after=b"k" if marker else b"")
+            page = move.listing.versions(zapfs.call(), "photos", "", query, marker).page
+            return [version_text(version) for version in page.items]
+
+        shown = listed()
+        assert (shown == ids, listed(ids[0]), move.stack("k")) == (keeps_ids, shown[1:], [])
+        move.run()
+        assert (listed(), listed(ids[1]), listed(shown[1])) == (shown, shown[2:], shown[2:])
+        for version in ids[:2]:
+            move.delete("k", version)
+        assert listed(ids[1]) == shown[2:]
+        move.put("k", b"own")
+        assert (len(listed()[0]), listed()[1:]) == (32, shown[2:])
 
     def test_locally_removed_version_is_never_restored(self, zapfs: InProcessServer) -> None:
         there = OtherStore()
