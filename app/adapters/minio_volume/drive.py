@@ -138,16 +138,29 @@ def read_blocks(path: str, version: StoredVersion, start: int = 0, *, verify: bo
     """The data from byte `start`. No file stays open between two blocks. `verify`: compare the block hashes."""
     step = version.block_bytes
     for number, size in version.parts:
-        name = f"{path}/{version.folder}/part.{number}"
         for at in range(start - start % step, size, step) if start < size else ():
-            length = min(step, size - at)
-            with open(name, "rb") if version.inline is None else BytesIO(version.inline) as file:
-                file.seek(version.stored_bytes(at))
-                digest, data = file.read(HASH_BYTES), file.read(length)
-            if len(data) != length or (verify and highway_hash(_BLOCK_KEY, data) != digest):
+            digest, data = read_block(path, version, number, at, min(step, size - at))
+            if verify and not is_intact(digest, data):
                 raise Unreadable(f"block {at // step + 1} of part {number} is damaged")
             yield data[max(0, start - at) :]
         start = max(0, start - size)
+
+
+def read_block(path: str, version: StoredVersion, part: int, at: int, length: int) -> tuple[bytes, bytes]:
+    """The stored hash and the unverified data of the block that begins at byte `at` of a part."""
+    name = f"{path}/{version.folder}/part.{part}"
+    with open(name, "rb") if version.inline is None else BytesIO(version.inline) as file:
+        file.seek(version.stored_bytes(at))
+        digest = file.read(HASH_BYTES)
+        data = file.read(length)
+    if len(data) != length:
+        raise Unreadable(f"block {at // version.block_bytes + 1} of part {part} is damaged")
+    return digest, data
+
+
+def is_intact(digest: bytes, data: bytes) -> bool:
+    """Whether a block matches its hash."""
+    return highway_hash(_BLOCK_KEY, data) == digest
 
 
 def read_document(path: str) -> bytes:

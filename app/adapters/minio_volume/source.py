@@ -18,6 +18,7 @@ from gevent.lock import BoundedSemaphore
 from app.adapters.minio_volume.drive import METADATA, MinioDrive, read_blocks, read_versions
 from app.adapters.minio_volume.index import VolumeIndex
 from app.adapters.minio_volume.metadata import StoredVersion, Unreadable
+from app.adapters.minio_volume.verified_reads import VerifiedReads
 from app.core.cluster.remotes import Remote
 from app.core.errors import Unavailable
 from app.core.limits import MIB
@@ -56,8 +57,9 @@ def _translating_errors() -> Iterator[None]:
 
 
 class VolumeSource:
-    """app.ports.remotes.RemoteStore, for reads only. A listing has its SourcePage in `Page`, and the operation
-    `verify_blocks` compares a version with its block hashes. `offload(function, *arguments)`: calls in a thread."""
+    """app.ports.remotes.RemoteStore, for reads only. A listing has its SourcePage in `Page`. The operation
+    `verify_blocks` compares a version with its block hashes, `list_parts` returns `Sizes`, and `read_verified` returns
+    the bytes [Start, Start + Length) in `Pieces`. `offload(function, *arguments)`: calls in a thread."""
 
     def __init__(self, drive: MinioDrive, index: Path, offload: Callable[..., Any]) -> None:
         self.remote = Remote(VOLUME_REMOTE, str(drive.root), "", "", b"", 0, requests=_COPIES_AT_ONCE)
@@ -67,6 +69,7 @@ class VolumeSource:
         self._settings = lru_cache(16)(drive.bucket_settings)
         self._cache: OrderedDict[tuple[str, int, int], dict[str, StoredVersion]] = OrderedDict()
         self._cache_bytes = 0
+        self._reads = VerifiedReads(offload)
         self._large = BoundedSemaphore(_LARGE_AT_ONCE)
         self._damage: dict[tuple[str, str], tuple[int, str]] = {}
 
@@ -96,6 +99,10 @@ class VolumeSource:
             if operation == "verify_blocks":
                 self._verify(*self._find(given))
                 return {}
+            if operation == "list_parts":
+                return {"Sizes": [size for _, size in self._find(given)[1].parts]}
+            if operation == "read_verified":
+                return {"Pieces": self._verified(*self._find(given), given["Start"], given["Length"])}
         raise RemoteRefusal("NotImplemented", 501, "")  # also for locks, which are always in the headers
 
     def open(self, **given: str) -> dict[str, Any]:
@@ -113,6 +120,10 @@ class VolumeSource:
         if version.size > version.block_bytes:
             body.held.enter_context(self._large)
         return _head(version) | {"ContentLength": int(last) + 1 - int(first), "Body": body}
+
+    def _verified(self, path: str, version: StoredVersion, start: int, length: int) -> Iterator[bytes]:
+        with _translating_errors():
+            yield from self._reads.read(path, version, start, length)
 
     def _find(self, given: Mapping[str, Any]) -> tuple[str, StoredVersion]:
         if not self._index.has(given["Bucket"], given["Key"].encode()):  # so a client's key never becomes a path

@@ -128,7 +128,7 @@ class ObjectHandlers:
         refuse_sse_header_on_read(request.http.headers)
         if request.operation.parameters:
             _refuse_unsigned_overrides(request)
-        read = self._objects.head(request.call, request.target(), _read_selection(request))
+        read = self._objects.head_for_client(request.call, request.target(), _read_selection(request))
         response = _read_response(request, read)
         response.headers += version_expiration_headers(self._guard, request, read.version)
         if request.call.minio:

@@ -2,13 +2,14 @@
 
 ReadThroughStore is a MetadataStore around another one. What is not here yet is copied before it is read, listings have
 what either side has, and conditions of writes see the object that is still at the source. Other buckets cost one lookup
-in an empty dictionary.
+in an empty dictionary. GET and HEAD use the files of a MinIO volume without copying them.
 """
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from hashlib import blake2b
 from itertools import groupby
 from typing import Any, Final
@@ -33,6 +34,7 @@ from app.core.model import (
     VersionRef,
 )
 from app.core.s3.migration import (
+    VOLUME_REMOTE,
     BucketProgress,
     MovingBucket,
     SourceMarker,
@@ -58,6 +60,7 @@ from app.services.bucket_migration.source import (
     SourceFault,
     SourceUnreachable,
 )
+from app.services.s3.uncopied import UncopiedVersion
 
 _DESCRIBED_MAX: Final = 1_000
 _WAIT_SECONDS_MAX: Final = 50.0  # for a copy; clients wait a minute for a response
@@ -134,6 +137,22 @@ class ReadThrough:
                 except SourceChanged:
                     continue
             raise SourceFault("the source lists it, but does not return it")
+
+    def uncopied(
+        self, bucket: Bucket, moving: MovingBucket, key: bytes, wanted: VersionRef | None
+    ) -> UncopiedVersion | None:
+        """A version of a volume that has no copy: `wanted`, or the newest of a key without any version here."""
+        with _errors_for_clients():
+            source = self._source(moving)
+            here = self._copier.versions_here(bucket, key)
+            if wanted is None and here:  # it was written or copied meanwhile
+                return None
+            for listed, seq in missing_versions(moving, source.versions_of(key), here):
+                is_named = wanted is None or (wanted.version_id == listed.stored_id and wanted.seq in (0, seq))
+                if is_named and not self._copier.was_removed(bucket, listed):
+                    version = self._copier.describe(bucket, source, listed, seq)
+                    return UncopiedVersion(version, partial(_part, source, listed), partial(_pieces, source, listed))
+        return None
 
     def _source(self, moving: MovingBucket) -> SourceBucket:
         try:
@@ -246,6 +265,19 @@ def _errors_for_clients() -> Iterator[None]:
         raise Unavailable(f"copying from the migration source failed: {error}") from error
 
 
+def _part(source: SourceBucket, version: SourceVersion, number: int) -> Part | None:
+    with _errors_for_clients():
+        sizes = source.stored_part_sizes(version)
+    if number > len(sizes):
+        return None
+    return Part(b"", number, b"", sizes[number - 1], "", version.modified_ms, start=sum(sizes[: number - 1]))
+
+
+def _pieces(source: SourceBucket, version: SourceVersion, start: int, length: int) -> Iterator[bytes]:
+    with _errors_for_clients():
+        yield from source.read_verified(version, start, length)
+
+
 def _within(
     groups: dict[bytes, list[SourceVersion]], start: bytes, stop: bytes | None
 ) -> dict[bytes, list[SourceVersion]]:
@@ -323,6 +355,20 @@ class ReadThroughStore:
         if moving.unversioned and version.delete_marker:
             raise Missing("the object was deleted")
         return found
+
+    def uncopied(self, bucket: Bucket, key: bytes, place: VersionRef | None) -> UncopiedVersion | None:
+        """See UncopiedVersions. Other sources cannot verify a range, so their objects are copied first."""
+        known = self._moving.get(bucket.bucket_id)
+        if known is None or known[1].remote != VOLUME_REMOTE or known[1].closed:
+            return None
+        try:
+            if place is None:
+                self._store.newest(bucket.bucket_id, key)
+            else:
+                self._store.version(bucket.bucket_id, key, place)
+        except Missing:
+            return self._through.uncopied(*known, key, place)
+        return None
 
     def _is_here(self, bucket_id: BucketId, key: bytes) -> bool:
         """Whether the key has a version or delete marker here, which decides what is current."""

@@ -330,6 +330,17 @@ class SourceBucket:
             self._ask("verify_blocks", version)
         return self.is_volume
 
+    def stored_part_sizes(self, version: SourceVersion) -> list[int]:
+        """Only for a volume."""
+        return list(self._ask("list_parts", version)["Sizes"])
+
+    def read_verified(self, version: SourceVersion, start: int, length: int) -> Iterator[bytes]:
+        """Bytes [start, start + length), each verified before it is returned. Only for a volume."""
+        try:
+            yield from self._ask("read_verified", version, Start=start, Length=length)["Pieces"]
+        except RemoteRefusal as refusal:
+            raise _fault_of("get_object", refusal) from refusal
+
     def md5_of(self, version: SourceVersion, start: int, length: int) -> str:
         """Of a range of an object's data."""
         digest, buffer = md5(usedforsecurity=False), memoryview(bytearray(_READ_BYTES))

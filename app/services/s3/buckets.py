@@ -651,10 +651,9 @@ class Listing:
             return 0
 
     def _newest_seq(self, source: VersionReader, bucket_id: BucketId, key: bytes) -> int | None:
-        try:
-            return source.newest(bucket_id, key).seq
-        except Missing:
-            return None
+        """By a scan, because a lookup would make a migration copy the version."""
+        newest = source.versions_scan(bucket_id, key, None, key + b"\0", 1)
+        return newest[0].seq if newest else None
 
     def _authorize(
         self, call: RequestContext, bucket: str, expected_owner: str, action: str

@@ -33,7 +33,14 @@ from app.core.s3 import object_lock
 from app.core.s3.headers import STANDARD, WriteOptions
 from app.core.s3.inheritance import MIGRATE, POST, PUT, REPLICATE, Write
 from app.core.s3.replication import active_rules, divergence_tasks
-from app.core.s3.versions import least_seq, response_version_id, version_ref_text, version_text, written_version_id
+from app.core.s3.versions import (
+    MIGRATION_CONFIG,
+    least_seq,
+    response_version_id,
+    version_ref_text,
+    version_text,
+    written_version_id,
+)
 from app.ports.metadata import Announce, Commit, MetadataStore, VersionCheck
 from app.services.auth.acls import AclResolver, flush_visible_changes
 from app.services.auth.authorization import Authorization, Authorizer
@@ -47,6 +54,7 @@ from app.services.events import (
     write_tasks,
 )
 from app.services.limits import NO_QUOTAS, NoQuotas, Quotas
+from app.services.s3.uncopied import UncopiedVersion, UncopiedVersions
 from app.services.storage.encryption import ObjectEncryption, OpenedEncryption, etag
 from app.services.storage.reader import ByteStream, ObjectReader
 from app.services.storage.storage_classes import NO_PROFILES, SINGLE_MACHINE_OPTIONS, ContentOptions, ProfileSelector
@@ -210,6 +218,7 @@ class Objects:
         self.directory = guard.directory
         self._new_objects = new_objects
         self._inline_bytes = inline_bytes
+        self._uncopied = store if isinstance(store, UncopiedVersions) else None
 
     # --- writing
 
@@ -336,15 +345,54 @@ class Objects:
         Raises NoSuchKey, NoSuchVersion, MethodNotAllowed (delete marker named by version id), InvalidRequest (SSE-C
         key missing or not applicable) and what the selection raises.
         """
-        bucket, version = self.find(call, target, "s3:GetObject" if target.version is None else "s3:GetObjectVersion")
+        return self._head(call, self._authorize_read(call, target), target, selection, copy_source)
+
+    def head_for_client(self, call: RequestContext, target: ObjectRef, selection: ReadSelection) -> ObjectRead:
+        """As `head`, but the version's content and parts may not be in the store, so a takeover need not copy it."""
+        authorization = self._authorize_read(call, target)
+        if uncopied := self._find_uncopied(call, authorization, target):
+            read = self._select(uncopied.version, selection, uncopied)
+            return self._with_visible_details(call, authorization.bucket, target, read)
+        return self._head(call, authorization, target, selection, copy_source=False)
+
+    def _head(
+        self,
+        call: RequestContext,
+        authorization: Authorization,
+        target: ObjectRef,
+        selection: ReadSelection,
+        copy_source: bool,
+    ) -> ObjectRead:
+        version = self._found(authorization, target)
         self._new_objects.sealing.check_customer_key(call, version, copy_source)
-        return self._with_visible_details(call, bucket, target, self._select(version, selection))
+        return self._with_visible_details(call, authorization.bucket, target, self._select(version, selection))
+
+    def _authorize_read(self, call: RequestContext, target: ObjectRef) -> Authorization:
+        action = "s3:GetObject" if target.version is None else "s3:GetObjectVersion"
+        return self._guard.authorize(call, target.bucket, action, target.key, target.expected_owner)
+
+    def _find_uncopied(
+        self, call: RequestContext, authorization: Authorization, target: ObjectRef
+    ) -> UncopiedVersion | None:
+        """The version, if it is only in a MinIO volume. Raises as `head`."""
+        bucket = authorization.bucket
+        if MIGRATION_CONFIG not in bucket.configs or self._uncopied is None or authorization.snapshot is not None:
+            return None
+        found = self._uncopied.uncopied(bucket, target.key, target.version)
+        if found is None or found.version.delete_marker:  # a marker is copied at no cost
+            return None
+        authorization.check_object(found.version)
+        self._new_objects.sealing.check_customer_key(call, found.version, False)
+        return found
 
     def get(self, call: RequestContext, target: ObjectRef, selection: ReadSelection) -> ObjectRead:
         """As `head`, with the bytes in `pieces`, which the caller closes. The first piece is read and verified on
         return."""
-        action = "s3:GetObject" if target.version is None else "s3:GetObjectVersion"
-        authorization = self._guard.authorize(call, target.bucket, action, target.key, target.expected_owner)
+        authorization = self._authorize_read(call, target)
+        if uncopied := self._find_uncopied(call, authorization, target):
+            read = self._select(uncopied.version, selection, uncopied)
+            read = self._with_visible_details(call, authorization.bucket, target, read)
+            return read._replace(pieces=ByteStream(uncopied.read(read.start, read.length)))
         tried: tuple[Version, ...] = ()
         for _ in range(READ_ATTEMPTS_MAX):
             questions = self._reader.reads.questions
@@ -378,6 +426,9 @@ class Objects:
         """The bucket and the version, if the caller may perform `action` on it. Raises NoSuchKey, NoSuchVersion,
         MethodNotAllowed (delete marker named by version id), AccessDenied."""
         authorization = self._guard.authorize(call, target.bucket, action, target.key, target.expected_owner)
+        return authorization.bucket, self._found(authorization, target)
+
+    def _found(self, authorization: Authorization, target: ObjectRef) -> Version:
         bucket_id, version_ref = authorization.bucket.bucket_id, target.version
         source = authorization.snapshot or self._store
         try:
@@ -390,7 +441,7 @@ class Objects:
         authorization.check_object(version)
         if version.delete_marker:
             raise read_delete_marker_error(version)
-        return authorization.bucket, version
+        return version
 
     def _found_with_content(
         self, authorization: Authorization, target: ObjectRef
@@ -452,18 +503,20 @@ class Objects:
         tag_count = len(tags) if tags and allows(tagging_action) else 0
         return ObjectRead(version, start, length, partial, part, pieces, version_id, tag_count, lock)
 
-    def _select(self, version: Version, selection: ReadSelection) -> ObjectRead:
+    def _select(
+        self, version: Version, selection: ReadSelection, uncopied: UncopiedVersion | None = None
+    ) -> ObjectRead:
         if selection is WHOLE_OBJECT:
             return ObjectRead(version, 0, version.size, False)
         selection.check(version)
         if selection.part_number is not None:
-            return self._select_part(version, selection.part_number)
+            return self._select_part(version, selection.part_number, uncopied)
         span = selection.span(version.size)
         if span is None:
             return ObjectRead(version, 0, version.size, partial=False)
         return ObjectRead(version, span[0], span[1], partial=True)
 
-    def _select_part(self, version: Version, number: int) -> ObjectRead:
+    def _select_part(self, version: Version, number: int, uncopied: UncopiedVersion | None) -> ObjectRead:
         """Select part `number`. An object that was not uploaded in parts has one part, the whole object.
 
         https://docs.aws.amazon.com/AmazonS3/latest/API/API_GetObject.html
@@ -472,10 +525,9 @@ class Objects:
             if number != 1:
                 raise S3Error("InvalidPartNumber")
             return ObjectRead(version, 0, version.size, partial=True)
-        found = self.parts(version, number - 1, 1)
-        if not found or found[0].number != number:
+        part = uncopied.part(number) if uncopied else next(iter(self.parts(version, number - 1, 1)), None)
+        if part is None or part.number != number:
             raise S3Error("InvalidPartNumber")
-        part = found[0]
         return ObjectRead(version, part.start, part.size, partial=True, part=part)
 
     def describe(self, call: RequestContext, target: ObjectRef) -> ObjectRead:

@@ -105,6 +105,7 @@ def check_takeover(directory: Path, release: str) -> None:
         ]
         wait_until(lambda: _status(operator)["buckets"][-1]["failures"] == damage, describe=lambda: _status(operator))
         assert server.raw().call("GET", "/worn/damaged").status == 503
+        assert operator.read("worn", "damaged", Range="bytes=5-99") == data[5:100]
         assert b'zapfs_migration_failed_keys{migration="minio"}' in operator.client.request_bytes("GET", "/metrics")
         wait_until(lambda: "is damaged" in server.log_tail())
         wait_until(lambda: b'code="takeover_stalled"' in operator.client.request_bytes("GET", "/metrics"))

@@ -53,7 +53,9 @@ class Move:
     `started`: created by `migrate start` with the source's settings, and not directly.
     """
 
-    def __init__(self, zapfs: InProcessServer, there: OtherStore, *, started: bool = False) -> None:
+    def __init__(
+        self, zapfs: InProcessServer, there: OtherStore, *, started: bool = False, remote: str = "old"
+    ) -> None:
         self.zapfs, self.there = zapfs, there
         writers = Writers(zapfs.objects, zapfs.multipart, zapfs.drafts, lambda name: name == "STANDARD")
         self.copier = VersionCopier(zapfs.store, writers, zapfs.sources)
@@ -61,9 +63,9 @@ class Move:
         self.logged: list[dict[str, Any]] = []
         self.job = MigrationJob(zapfs.store, self.copier, there, zapfs.sources, "node", self._log)
         if started:
-            self.admin.start(MigrationRequest("m", "old", "owner"), dry_run=False)
+            self.admin.start(MigrationRequest("m", remote, "owner"), dry_run=False)
         else:
-            moving = MovingBucket("m", "old", NAME, zapfs.now_ms, not there.versioned)
+            moving = MovingBucket("m", remote, NAME, zapfs.now_ms, not there.versioned)
             state = Versioning.ENABLED if there.versioned else Versioning.SUSPENDED
             configs = {MIGRATION_CONFIG: moving.document(), SHARED_CONFIG: b"{}"}
             owner = zapfs.call().caller.canonical_id

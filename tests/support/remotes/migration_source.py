@@ -118,7 +118,10 @@ class OtherStore:
 
     def _setting(self, operation: str) -> dict[str, Any]:
         if operation == "get_bucket_versioning":
-            return {"Document": b"<VersioningConfiguration/>", **({"Status": "Enabled"} if self.versioned else {})}
+            return self._response(b"") | {
+                "Document": b"<VersioningConfiguration/>",
+                **({"Status": "Enabled"} if self.versioned else {}),
+            }
         if operation not in self.settings:
             raise RemoteRefusal("NoSuchConfiguration", 404, "")
         return {**self._response(self.settings[operation].encode()), "Policy": self.settings[operation]}

@@ -377,8 +377,8 @@ def test_setup_keeps_its_access_and_data_through_takeover_rollback_and_return(tm
         operator = Operator(server.start())
         assert job_with_zapfs() == allowed
         assert listed_versions(operator.s3, "history") == versions
-        older = operator.s3.list_object_versions(Bucket="history", KeyMarker="key", VersionIdMarker=versions[1][4])
-        assert [row["VersionId"] for row in older["Versions"]] == [row[4] for row in versions[2:]]
+        older = operator.s3.list_object_versions(Bucket="history", KeyMarker="key", VersionIdMarker=versions[0][4])
+        assert [row["VersionId"] for row in older["Versions"]] == [row[4] for row in versions[1:3]]
         wait_until(lambda: operator.request("GET", "/v1/migrations/minio")["state"] == "finished")
         assert "incomplete" not in server.admin("migrate", "status", "minio")
         server.stop()

@@ -6,24 +6,29 @@ import struct
 import tracemalloc
 from contextlib import closing, suppress
 from dataclasses import replace
+from hashlib import md5
 from random import Random
 from uuid import UUID
 
 import msgpack
 import pytest
 
+from app.adapters.minio_volume import verified_reads
 from app.adapters.minio_volume.configuration import Configuration
-from app.adapters.minio_volume.drive import MinioDrive, read_blocks
+from app.adapters.minio_volume.drive import MinioDrive, is_intact, read_blocks
 from app.adapters.minio_volume.highway_hash import highway_hash
 from app.adapters.minio_volume.index import IndexWriter, VolumeIndex
 from app.adapters.minio_volume.metadata import Unreadable, parse_bucket, parse_object
 from app.adapters.minio_volume.removal import BEING_DELETED, remove_minio_files
 from app.adapters.minio_volume.source import VolumeSource
 from app.adapters.minio_volume.survey import VolumeSurvey
-from app.core.errors import CommandRefused, RemoteUnavailable
+from app.core.errors import CommandRefused, RemoteUnavailable, S3Error
+from app.core.model import NULL_VERSION_REF
 from app.core.s3.migration import VOLUME_REMOTE
 from app.services.bucket_migration.admin import MigrationRequest
 from app.services.bucket_migration.source import SourceBucket
+from app.services.context import ObjectRef
+from app.services.s3.objects import ReadSelection
 from tests.support.minio.volume_files import BLOCKS, DATA, record, sealed, write_volume
 from tests.support.remotes.migrated_bucket import NAME, Move, migrations_of
 
@@ -41,7 +46,7 @@ def indexed(root, objects):
 
 def take_over(zapfs, root, objects):
     source = VolumeSource(indexed(root, objects), root / "index", operator.call)
-    return Move(zapfs, {"old": source}, started=True)
+    return Move(zapfs, {VOLUME_REMOTE: source}, started=True, remote=VOLUME_REMOTE)
 
 
 def mutated(content, random):
@@ -101,6 +106,52 @@ def test_block_hashes_decide_when_the_etag_does_not_confirm_the_data(zapfs, tmp_
     move = take_over(zapfs, tmp_path / "volume", objects)
     assert move.turns().failures == [("bad", "", "MinIO's file cannot be read: block 3 of part 1 is damaged")]
     assert (move.get("good"), move.stack("bad")) == (DATA, [])
+    with pytest.raises(RemoteUnavailable, match="is damaged"):
+        move.get("bad")
+
+
+@pytest.fixture
+def in_parts(zapfs, tmp_path, monkeypatch):
+    """A takeover of the object `parts`, which has DATA twice. A step of the comparison with the ETag is two blocks."""
+    monkeypatch.setattr(verified_reads, "_STEP_BYTES", 2048)
+    etag = f"{md5(2 * md5(DATA).digest()).hexdigest()}-2"
+    version = record(etag, MetaSys={}, PartNums=[1, 3], PartSizes=[len(DATA)] * 2, Size=2 * len(DATA))
+    folder = tmp_path / NAME / "parts" / str(UUID(int=0))
+    folder.mkdir(parents=True)
+    for number in (1, 3):
+        (folder / f"part.{number}").write_bytes(BLOCKS)
+    return take_over(zapfs, tmp_path, {"parts": sealed(version)}), folder
+
+
+def read(move, start=0, length=0, part=None):
+    selection = ReadSelection(span=lambda _: None if part else (start, length), part_number=part)
+    target = ObjectRef(NAME, b"parts", NULL_VERSION_REF)
+    found = move.objects.get(move.zapfs.call(), target, selection)
+    assert move.objects.head_for_client(move.zapfs.call(), target, selection).length == found.length
+    return b"".join(found.pieces)
+
+
+def test_ranges_and_parts_are_read_without_a_copy_and_need_few_block_hashes(in_parts, monkeypatch):
+    move, _ = in_parts
+    hashed = []
+    monkeypatch.setattr(verified_reads, "is_intact", lambda *block: hashed.append(block) or is_intact(*block))
+    for start, length in ((4990, 10), (0, 1), (1023, 2), (1024, 1024), (2499, 2), (2500, 1), (7, 4990)):
+        assert read(move, start, length) == (2 * DATA)[start : start + length]
+    assert (read(move, part=2), move.get("parts"), move.stack("parts"), len(hashed)) == (DATA, 2 * DATA, [], 2)
+    with pytest.raises(S3Error, match="InvalidPartNumber"):
+        read(move, part=3)
+
+
+@pytest.mark.parametrize("is_compared", [False, True])
+def test_damaged_block_is_never_served_and_the_others_are(in_parts, is_compared):
+    move, folder = in_parts
+    if is_compared:
+        move.get("parts")
+    (folder / "part.3").write_bytes(BLOCKS[:-1] + b"?")
+    for _ in range(2):
+        with pytest.raises(RemoteUnavailable, match="block 3 of part 3 is damaged"):
+            read(move, 4600, 1)
+        assert read(move, 0, 4548) == (2 * DATA)[:4548]
 
 
 def test_objects_are_served_overwritten_and_deleted_before_their_copy(zapfs, tmp_path):
@@ -110,7 +161,7 @@ def test_objects_are_served_overwritten_and_deleted_before_their_copy(zapfs, tmp
     (tmp_path / "volume" / NAME / "lost/xl.meta").unlink()
     with pytest.raises(RemoteUnavailable, match="No such file"):
         move.get("lost")
-    assert SourceBucket(move.there["old"], NAME, versioned=False).current(b"a/../z") is None
+    assert SourceBucket(move.there[VOLUME_REMOTE], NAME, versioned=False).current(b"a/../z") is None
     for _ in range(2):
         assert (move.listed(), move.get("a"), move.get("a/b")) == (["a", "a-b", "a/b", "lost"], b"new", DATA)
         assert move.turns().failed == 1

@@ -15,7 +15,6 @@ from app.core.model import Bucket, Version, Versioning
 from app.core.s3.headers import NO_WRITE_OPTIONS
 from app.core.s3.listing import ListingQuery
 from app.core.s3.migration import MIGRATION_NOTES, BucketProgress, Migration, moving_bucket, progress_note
-from app.core.s3.listing import ListingQuery
 from app.core.s3.versions import MIGRATION_CONFIG, version_ref_of, version_ref_text, version_text
 from app.ports.remotes import RemoteRefusal
 from app.services.bucket_migration.admin import Migrations

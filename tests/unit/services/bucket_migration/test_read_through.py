@@ -4,6 +4,7 @@ import inspect
 
 from app.ports.metadata import MetadataStore
 from app.services.bucket_migration.read_through import ReadThroughStore
+from app.services.s3.uncopied import UncopiedVersions
 
 PASSED_THROUGH = {
     "bucket rows and configurations are local": """bucket_create bucket_delete buckets_count buckets_scan configs_scan
@@ -37,7 +38,9 @@ def methods(kind):
 
 def test_every_method_of_the_port_is_intercepted_or_explicitly_passed_through():
     passed = [name for names in PASSED_THROUGH.values() for name in names.split()]
-    assert sorted([*methods(ReadThroughStore), *passed]) == sorted(methods(MetadataStore))
+    assert sorted([*methods(ReadThroughStore), *passed]) == sorted(
+        [*methods(MetadataStore), *methods(UncopiedVersions)]
+    )
 
 
 def test_intercepted_methods_take_the_parameters_of_the_port():
@@ -45,4 +48,6 @@ def test_intercepted_methods_take_the_parameters_of_the_port():
         return [(each.name, each.kind, each.default) for each in inspect.signature(method).parameters.values()]
 
     own = {name: parameters(method) for name, method in methods(ReadThroughStore).items()}
-    assert own == {name: parameters(getattr(MetadataStore, name)) for name in own}
+    assert own == {
+        name: parameters(getattr(MetadataStore, name, None) or getattr(UncopiedVersions, name)) for name in own
+    }

@@ -1,0 +1,23 @@
+"""How GET and HEAD reach a version that a takeover has not copied yet."""
+
+from collections.abc import Callable, Iterator
+from typing import NamedTuple, Protocol, runtime_checkable
+
+from app.core.model import Bucket, Part, Version, VersionRef
+
+
+class UncopiedVersion(NamedTuple):
+    """A version or delete marker that is read where it is. The functions raise Unavailable."""
+
+    version: Version
+    part: Callable[[int], Part | None]  # by number
+    read: Callable[[int, int], Iterator[bytes]]  # the verified bytes [start, start + length)
+
+
+@runtime_checkable
+class UncopiedVersions(Protocol):
+    """A metadata store whose buckets may have such versions."""
+
+    def uncopied(self, bucket: Bucket, key: bytes, place: VersionRef | None) -> UncopiedVersion | None:
+        """The named or the newest version. None if the store's other methods must be used. Raises Unavailable."""
+        ...
