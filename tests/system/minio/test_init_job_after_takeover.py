@@ -380,7 +380,7 @@ def test_setup_keeps_its_access_and_data_through_takeover_rollback_and_return(tm
         older = operator.s3.list_object_versions(Bucket="history", KeyMarker="key", VersionIdMarker=versions[0][4])
         assert [row["VersionId"] for row in older["Versions"]] == [row[4] for row in versions[1:3]]
         wait_until(lambda: operator.request("GET", "/v1/migrations/minio")["state"] == "finished")
-        assert "incomplete" not in server.admin("migrate", "status", "minio")
+        assert "incomplete" not in str(operator.request("GET", "/v1/migrations/minio")["remarks"])
         server.stop()
 
         with minio:
@@ -393,7 +393,6 @@ def test_setup_keeps_its_access_and_data_through_takeover_rollback_and_return(tm
         ]
         server.environment["ZAPFS_MINIO_TAKEOVER_ACCEPT"] = re.search(r"_ACCEPT=(\w+)", output)[1]
         server.start()
-        assert "pass --force" in delete_minio_files(server)[1]
         assert (delete_minio_files(server, "--force")[0], files_of(volume)) == (0, {})
         assert access(server) == allowed
         assert Operator(server).read("app", "written") == b"only in ZapFS"

@@ -20,7 +20,7 @@ from app.config.settings import resolve_settings
 from app.core.callbacks import do_nothing
 from app.core.s3.migration import MIGRATION_NOTES, TAKEOVER_CONTENTS_NOTE
 from app.operations.clock import CLOCK_AND_IDS
-from app.operations.node.data_dir import MARKER, DataDir, InvalidSetting, create_directories
+from app.operations.node.data_dir import MARKER, CannotStart, DataDir, InvalidSetting, create_directories
 from app.operations.storage import stores
 from roles.control.control_plane import prepare_control_state
 from roles.jobs.takeover import LEFT_BEHIND, SESSIONS, begun_takeover
@@ -101,6 +101,12 @@ def test_only_real_changes_need_consent_and_a_code_accepts_no_later_ones(setting
     accepting = replace(settings, minio_takeover_accept=re.search(r"_ACCEPT=(\w+)", str(refusal.value))[1])
     start(accepting)
     start(settings)
+    with closing(stores.open_metadata(settings)) as store:
+        finished = replace(begun_takeover(store), state="finished")
+        store.note_put(MIGRATION_NOTES + finished.name, finished.document())
+        survey = VolumeSurvey(MinioDrive(settings.minio_takeover_from)).run()
+        with pytest.raises(CannotStart, match="pass --force"):
+            minio_files._require_complete(store, survey, force=False)
     write_in_minio(settings, "key", sealed(record("other")))
     with pytest.raises(InvalidSetting, match=f"'{NAME}/key' was added, changed"):
         start(accepting)
