@@ -52,7 +52,8 @@ def test_a_role_is_offered_its_settings_and_rare_ones_after_a_letter(role: str) 
     dashes, nothing, *letters = offered(
         [f"zapfs {role} --", f"zapfs {role} ", *(f"zapfs {role} {one}" for one in flags)]
     )
-    assert dashes == nothing == [*general, *often]
+    own = ["--check-takeover"] if role == "server" else []
+    assert dashes == nothing == [*general, *often, *own]
     assert all(flag in found for flag, found in zip(flags, letters, strict=True))
 
 
