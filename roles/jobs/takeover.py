@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from app.adapters.cluster.local import StateFileWriter
 from app.adapters.kms.local import Sealer
-from app.adapters.minio_volume.contents import VolumeContents
+from app.adapters.minio_volume.contents import UNKNOWN_CHANGES, VolumeContents
 from app.adapters.minio_volume.drive import MinioDrive
 from app.adapters.minio_volume.source import VolumeSource
 from app.adapters.minio_volume.survey import VolumeSurvey
@@ -107,7 +107,7 @@ def changes_in_minio(store: MetadataStore, survey: VolumeSurvey) -> list[str]:
         return survey.contents.changes_since(earlier)
     if read_note(store, TAKEOVER_NOTE, bytes, survey.fingerprint) == survey.fingerprint:
         return []
-    return ["objects, settings or users were written; release 0.4.0 recorded too little to say which"]
+    return [UNKNOWN_CHANGES]
 
 
 def continue_after_rollback(store: MetadataStore, takeover: Migration, changes: Sequence[str]) -> Migration:

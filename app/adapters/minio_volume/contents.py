@@ -5,7 +5,7 @@ same files again. None of that changes these digests.
 """
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from hashlib import sha256
 from typing import Final
@@ -18,6 +18,7 @@ _BOOKKEEPING: Final = frozenset(("updatedAt", "CreateDate", "UpdateDate", "Expir
 _DIGEST_CHARS: Final = 32
 _CODE_CHARS: Final = 12
 OBJECTS_CHANGED: Final = "objects, or their tags or locks, were changed"
+UNKNOWN_CHANGES: Final = "objects, settings or users were written; release 0.4.0 recorded too little to say which"
 
 
 @dataclass(slots=True)
@@ -46,6 +47,18 @@ class VolumeContents:
         """One line for each difference."""
         is_same = self.versions == earlier.versions or (self.undated is not None and self.undated == earlier.undated)
         return [*([] if is_same else [OBJECTS_CHANGED]), *_changes(earlier.settings, self.settings)]
+
+
+def blocking_changes(changes: Sequence[str]) -> list[str]:
+    """Those with which an unfinished copy cannot continue: removed buckets, and beside changed objects any setting or
+    identity, because it may have restricted the access to them. New buckets are not copied, so they do not count."""
+    if UNKNOWN_CHANGES in changes:
+        return [UNKNOWN_CHANGES]
+    buckets = [line for line in changes if line.startswith("bucket ")]
+    if OBJECTS_CHANGED not in changes:
+        return [line for line in buckets if line.endswith(" was removed")]
+    added = tuple(line for line in buckets if line.endswith(" was added"))
+    return [line for line in changes if line != OBJECTS_CHANGED and not line.endswith(added)]
 
 
 def _changes(before: Mapping[str, str], after: Mapping[str, str]) -> list[str]:

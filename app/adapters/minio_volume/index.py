@@ -93,19 +93,18 @@ class VolumeIndex:
         self._db.close()
 
 
-def changed_keys(earlier: Path, later: Path, limit: int) -> list[str]:
-    """The first keys whose versions differ between two indexes, as BUCKET/KEY. Raises sqlite3.Error."""
+def changed_keys(earlier: Path, later: Path) -> Iterator[str]:
+    """The keys whose versions differ between two indexes, as BUCKET/KEY, in order. Raises sqlite3.Error."""
     same = " AND ".join(f"a.{name} = b.{name}" for name in ("bucket", "key", "position", "version", "etag", "marker"))
-    found = set()
+    queries = (
+        f"SELECT bucket, key FROM {first}.versions a "  # noqa: S608 -- constants
+        f"WHERE NOT EXISTS (SELECT 1 FROM {second}.versions b WHERE {same})"
+        for first, second in (("main", "later"), ("later", "main"))
+    )
     with closing(sqlite3.connect(_read_only(earlier), uri=True)) as db:
         db.execute("ATTACH ? AS later", (_read_only(later),))
-        for first, second in (("main", "later"), ("later", "main")):
-            query = (
-                f"SELECT DISTINCT bucket, key FROM {first}.versions a "  # noqa: S608 -- constants
-                f"WHERE NOT EXISTS (SELECT 1 FROM {second}.versions b WHERE {same}) LIMIT ?"
-            )
-            found |= {f"{bucket}/{key.decode()}" for bucket, key in db.execute(query, (limit,))}
-    return sorted(found)[:limit]
+        for bucket, key in db.execute(f"{' UNION '.join(queries)} ORDER BY 1, 2"):
+            yield f"{bucket}/{key.decode()}"
 
 
 def _read_only(path: Path) -> str:

@@ -5,13 +5,13 @@ import os
 import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
-from itertools import count
+from itertools import count, islice
 from pathlib import Path
 from typing import Final
 
 from app.adapters.cluster.local import StateFileWriter
 from app.adapters.kms.local import Sealer
-from app.adapters.minio_volume.contents import OBJECTS_CHANGED
+from app.adapters.minio_volume.contents import OBJECTS_CHANGED, blocking_changes
 from app.adapters.minio_volume.drive import MinioDrive
 from app.adapters.minio_volume.index import INDEX_FILE, IndexWriter, changed_keys, is_current
 from app.adapters.minio_volume.metadata import StoredVersion
@@ -166,14 +166,26 @@ class Takeover:
                 f"MinIO has been started on {self._volume}, apparently after its files were deleted. Keep "
                 f"{self._settings.data_dir}, which may be the only copy, and move {self._drive.system} elsewhere"
             )
+        if takeover.state not in _ENDED and (blocking := blocking_changes(changes_in_minio(store, survey))):
+            raise InvalidSetting(self._blocked(blocking))
         if OBJECTS_CHANGED in changes:
             with warn_on_error("cannot name the changed objects", sqlite3.Error):
-                keys = changed_keys(self._index, self._draft, _CHANGED_KEYS_MAX)
-                changes += [f"the object {key!r} was added, changed or removed" for key in keys]
+                changes += self._changed_objects()
         code = survey.contents.code
         if self._settings.minio_takeover_accept.strip().lower() != code:
             raise InvalidSetting(self._divergence(changes, code, takeover))
         return changes
+
+    def _changed_objects(self) -> list[str]:
+        """The first lines. The others are printed, because there may be millions."""
+        keys = changed_keys(self._index, self._draft)
+        lines = (f"the object {key!r} was added, changed or removed" for key in keys)
+        first = list(islice(lines, _CHANGED_KEYS_MAX))
+        printed = 0
+        for line in lines:
+            print_error(f"takeover: {line}")
+            printed += 1
+        return [*first, f"and {printed} more objects, which that start has logged"] if printed else first
 
     def why_stop(self) -> str:
         """Not "" once MinIO has used the volume since the start."""
@@ -231,16 +243,26 @@ class Takeover:
         lines = "".join(f"\n  {line}" for line in problems)
         return f"{self._volume} cannot be taken over:{lines}\nMinIO's files were not changed. Fix this, or {ONLINE}"
 
+    def _blocked(self, changes: Sequence[str]) -> str:
+        lines = "".join(f"\n  {line}" for line in changes)
+        return (
+            f"The copy of {self._volume} has not finished, and cannot follow these changes in MinIO:{lines}\n"
+            "It would serve MinIO's new objects under the earlier access rules, or miss a bucket. Keep clients away, "
+            "undo these changes in MinIO, start ZapFS, and repeat them there. To take the volume over again, WITHOUT "
+            f"the changes made in ZapFS, move {self._settings.data_dir} elsewhere. See docs/takeover.md"
+        )
+
     def _divergence(self, changes: Sequence[str], code: str, takeover: Migration) -> str:
         lines = "".join(f"\n  {line}" for line in changes)
         effect = "MinIO's changes are not applied"
         if takeover.state not in _ENDED:
             effect = (
-                "buckets that are still being copied get MinIO's new and deleted objects, and nothing else is applied"
+                "buckets that are still being copied get MinIO's new and deleted objects, under the access rules of "
+                "ZapFS. An object that MinIO has replaced or deleted loses the tags that it got in ZapFS"
             )
         return (
             f"MinIO's data in {self._volume} has changed since the takeover began:{lines}\n"
-            f"To continue with everything that was written to ZapFS, set ZAPFS_MINIO_TAKEOVER_ACCEPT={code}; {effect}. "
+            f"To keep the objects that were written to ZapFS, set ZAPFS_MINIO_TAKEOVER_ACCEPT={code}; {effect}. "
             f"To take the volume over again, WITHOUT the changes made in ZapFS, move {self._settings.data_dir} "
             "elsewhere. See docs/takeover.md"
         )

@@ -1,5 +1,6 @@
 """The dry run of a takeover, and the start after MinIO has used the volume again."""
 
+import json
 import os
 import re
 import shutil
@@ -10,7 +11,7 @@ from itertools import count
 import pytest
 
 from app.adapters.kms.local import Sealer
-from app.adapters.minio_volume.contents import digest_of_meaning
+from app.adapters.minio_volume.contents import OBJECTS_CHANGED, UNKNOWN_CHANGES, blocking_changes, digest_of_meaning
 from app.adapters.minio_volume.drive import MinioDrive, walk
 from app.adapters.minio_volume.survey import VolumeSurvey
 from app.cli import minio_files
@@ -110,6 +111,45 @@ def test_only_real_changes_need_consent_and_a_code_accepts_no_later_ones(setting
     write_in_minio(settings, "key", sealed(record("other")))
     with pytest.raises(InvalidSetting, match=f"'{NAME}/key' was added, changed"):
         start(accepting)
+
+
+def test_unfinished_copy_takes_no_new_object_under_a_policy_that_minio_has_revoked(settings, monkeypatch):
+    statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{NAME}/*"}
+    policy = json.dumps({"Version": "2012-10-17", "Statement": [statement]}).encode()
+    documents = {"PolicyConfigJSON": policy}
+    monkeypatch.setattr(MinioDrive, "bucket_settings", lambda *_: documents)
+    start(settings)
+    documents.clear()
+    write_in_minio(settings, "private", sealed(record()))
+    code = VolumeSurvey(MinioDrive(settings.minio_takeover_from)).run().contents.code
+    with pytest.raises(InvalidSetting, match=f"cannot follow .*\n  the Policy setting of bucket {NAME} was removed"):
+        start(replace(settings, minio_takeover_accept=code))
+    documents["PolicyConfigJSON"] = policy
+    with pytest.raises(InvalidSetting, match="_ACCEPT="):
+        start(settings)
+
+
+@pytest.mark.parametrize(
+    ("changes", "count"),
+    [
+        (["bucket old was removed"], 1),
+        (["iam/users/bob/identity was removed"], 0),
+        ([OBJECTS_CHANGED, "iam/users/bob/identity was removed", "the Policy setting of bucket old was added"], 2),
+        ([OBJECTS_CHANGED, "bucket new was added", "the Policy setting of bucket new was added"], 0),
+        ([UNKNOWN_CHANGES], 1),
+    ],
+)
+def test_only_changes_that_the_copy_cannot_follow_block_it(changes, count):
+    assert len(blocking_changes(changes)) == count
+
+
+def test_every_changed_object_is_named(settings, capsys):
+    start(settings)
+    for number in range(25):
+        write_in_minio(settings, f"new{number}", sealed(record()))
+    with pytest.raises(InvalidSetting, match="and 5 more objects") as refusal:
+        start(settings)
+    assert len(set(re.findall(r"/new\d+", str(refusal.value) + capsys.readouterr().err))) == 25
 
 
 def test_unreadable_object_cannot_be_accepted_as_deleted_during_the_copy(settings):
