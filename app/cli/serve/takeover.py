@@ -151,7 +151,8 @@ class Takeover:
     def _accepted_changes(self, store: MetadataStore, survey: VolumeSurvey, takeover: Migration | None) -> list[str]:
         """What MinIO has changed since the takeover began. Raises unless the operator has accepted exactly that."""
         found = Findings()
-        for line in changes_in_minio(store, survey):
+        all_changes = changes_in_minio(store, survey)
+        for line in all_changes:
             found.add(line)
         if not (found.count or survey.problems.count):
             return []
@@ -166,7 +167,7 @@ class Takeover:
                 f"MinIO has been started on {self._volume}, apparently after its files were deleted. Keep "
                 f"{self._settings.data_dir}, which may be the only copy, and move {self._drive.system} elsewhere"
             )
-        if takeover.state not in _ENDED and (blocking := blocking_changes(changes_in_minio(store, survey))):
+        if takeover.state not in _ENDED and (blocking := blocking_changes(all_changes)):
             raise InvalidSetting(self._blocked(blocking))
         if OBJECTS_CHANGED in changes:
             with warn_on_error("cannot name the changed objects", sqlite3.Error):
