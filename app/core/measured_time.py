@@ -3,10 +3,10 @@
 from typing import Final, NamedTuple
 
 from app.core import limits
-from app.core.trusted_date import ClockReading, Gap, LateStart
+from app.core.trusted_date import ClockReading, Gap, GapCauses, LateStart
 
 _GAPS_MAX: Final = 32
-_START_MS: Final = 86_400_000  # of uptime; a later step is taken for a paused virtual machine
+_START_MS: Final = 86_400_000  # of uptime; until then, a step brings the date to a machine without a hardware clock
 _NODES_DIFFER_MS_MAX: Final = 3 * limits.CLOCK_STEP_MS_MAX
 
 
@@ -30,7 +30,8 @@ class MeasuredTime(NamedTuple):
         """The record at a later reading, which may be that of another machine."""
         date_ms = now.earliest_date_ms(self.reading)
         if now.date_ms - date_ms > limits.CLOCK_STEP_MS_MAX:
-            new = Gap(now.date_ms, now.date_ms - date_ms)
+            is_step = now.is_same_boot(self.reading) and now.uptime_ms > _START_MS
+            new = Gap(now.date_ms, now.date_ms - date_ms, is_step)
             return MeasuredTime(now, _bounded((*self.gaps, new)), self._with_late_start(now, new))
         gaps = list(self.gaps)
         late_starts = self.late_starts
@@ -46,7 +47,7 @@ class MeasuredTime(NamedTuple):
                 first_ms = min([now.date_ms, *(late.first_ms for late in undone)])
                 late_starts = _with_step_back(late_starts, first_ms, back_ms)
             if back_ms < gap.span_ms:
-                gaps.append(Gap(now.date_ms, gap.span_ms - back_ms))
+                gaps.append(Gap(now.date_ms, gap.span_ms - back_ms, gap.is_step))
         return MeasuredTime(now._replace(date_ms=date_ms), tuple(gaps), late_starts)
 
     def confirmed_late_starts(self) -> tuple[LateStart, ...]:
@@ -60,6 +61,12 @@ class MeasuredTime(NamedTuple):
             if missing := _uncovered(other, found):
                 found = [late for late in found if late.end_ms or missing.end_ms] + [missing]
         return self._replace(late_starts=_limited(found))
+
+    def with_steps_of(self, other: "MeasuredTime") -> "MeasuredTime":
+        """A step of one machine looks like downtime in the record of another, so a gap that overlaps one is a step."""
+        steps = [gap for gap in other.gaps if gap.is_step]
+        gaps = (gap._replace(is_step=gap.is_step or any(map(gap.overlaps, steps))) for gap in self.gaps)
+        return self._replace(gaps=tuple(gaps))
 
     def _with_late_start(self, now: ClockReading, gap: Gap) -> tuple[LateStart, ...]:
         before = self.reading
@@ -98,6 +105,16 @@ class MeasuredTime(NamedTuple):
         return is_other and self.reading.date_ms - peer.reading.date_ms > _NODES_DIFFER_MS_MAX
 
 
+def unexplained(gaps: tuple[Gap, ...], now_ms: int, causes: GapCauses) -> tuple[Gap, ...]:
+    """The gaps that outlast a confirmation of `now_ms`. The part of a gap after that date was an error of the clock."""
+    kept: tuple[Gap, ...] = ()
+    for gap in gaps:
+        error_ms = max(0, gap.end_ms - now_ms)
+        if gap.span_ms - error_ms > limits.CLOCK_STEP_MS_MAX and not causes.explain(gap):
+            kept = _bounded((*kept, Gap(gap.end_ms - error_ms, gap.span_ms - error_ms, gap.is_step)))
+    return kept
+
+
 def _with_step_back(late_starts: tuple[LateStart, ...], first_ms: int, back_ms: int) -> tuple[LateStart, ...]:
     """All steps back since the last confirmation share one entry."""
     earlier = next((late for late in late_starts if not late.end_ms), LateStart(first_ms, 0, 0))
@@ -123,7 +140,9 @@ def _limited(found: list[LateStart]) -> tuple[LateStart, ...]:
     ended = sorted(late for late in found if late.end_ms)
     while len(ended) > _GAPS_MAX:
         first, second = ended[:2]
-        ended[:2] = [LateStart(first.first_ms, max(first.end_ms, second.end_ms), max(first.span_ms, second.span_ms))]
+        is_overlap = second.first_ms < first.end_ms
+        span_ms = first.span_ms + second.span_ms if is_overlap else max(first.span_ms, second.span_ms)
+        ended[:2] = [LateStart(first.first_ms, max(first.end_ms, second.end_ms), span_ms)]
     return (*ended, *(late for late in found if not late.end_ms))
 
 
@@ -136,5 +155,6 @@ def _bounded(gaps: tuple[Gap, ...]) -> tuple[Gap, ...]:
         return gaps[index].span_ms / max(1, gaps[-1].end_ms - gaps[index + 1].end_ms)
 
     index = min(range(len(gaps) - 1), key=relative_delay)
-    merged = Gap(gaps[index + 1].end_ms, gaps[index].span_ms + gaps[index + 1].span_ms)
+    first, second = gaps[index : index + 2]
+    merged = Gap(second.end_ms, first.span_ms + second.span_ms, first.is_step or second.is_step)
     return (*gaps[:index], merged, *gaps[index + 2 :])

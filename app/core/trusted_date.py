@@ -12,7 +12,9 @@ _DAY_MS: Final = 24 * _HOUR_MS
 _BEHIND_SHOWN_MS: Final = 300_000
 UNREPORTED_DELAY_MS: Final = _DAY_MS
 CONFIRM_DATE: Final = "correct the clock, or if it is correct, run zapfs admin gc resume --clock"
-UNCONFIRMED_DATE: Final = f"the date is unconfirmed after downtime or a step of the clock; {CONFIRM_DATE}"
+_IF_DOWNTIME: Final = "--downtime if the machine was switched off and has never run with an old date"
+_IF_PAUSED: Final = "--vm-paused if this is a virtual machine that was paused"
+CONFIRM_JUMP_AHEAD: Final = f"{CONFIRM_DATE}; add {_IF_DOWNTIME}, or {_IF_PAUSED}"
 
 
 class ClockReading(NamedTuple):
@@ -41,10 +43,33 @@ class ClockReading(NamedTuple):
 
 
 class Gap(NamedTuple):
-    """An advance of the clock that no uptime has measured. `end_ms`: the date at which it was noticed."""
+    """An advance of the clock that no uptime has measured. `end_ms`: the date at which it was noticed.
+
+    `is_step`: the machine had been running for long, so it was not downtime. It was paused, or a date was wrong.
+    """
 
     end_ms: int
     span_ms: int
+    is_step: bool = False
+
+    def overlaps(self, other: "Gap") -> bool:
+        """Whether both skip some of the same dates."""
+        return self.end_ms - self.span_ms < other.end_ms and other.end_ms - other.span_ms < self.end_ms
+
+
+class GapCauses(NamedTuple):
+    """What an operator has confirmed about the gaps. Any other gap may be the correction of a clock that was behind,
+    so it continues to delay earlier data."""
+
+    downtime: bool = False
+    vm_paused: bool = False
+
+    def explain(self, gap: Gap) -> bool:
+        """Whether the time of the gap has really passed."""
+        return self.vm_paused if gap.is_step else self.downtime
+
+
+UNKNOWN_CAUSES: Final = GapCauses()
 
 
 class LateStart(NamedTuple):
@@ -68,6 +93,7 @@ class TrustedDate(NamedTuple):
     gaps: tuple[Gap, ...] = ()  # since the date was last confirmed
     behind_ms: int = 0  # by which a trusted clock is behind the measured date
     late_starts: tuple[LateStart, ...] = ()
+    past_gaps: tuple[Gap, ...] = ()  # before the last confirmation, and of unknown cause
 
     @classmethod
     def exact(cls, now_ms: int) -> "TrustedDate":
@@ -88,6 +114,14 @@ class TrustedDate(NamedTuple):
     def unmeasured_ms(self) -> int:
         """The sum of the gaps."""
         return sum(gap.span_ms for gap in self.gaps)
+
+    @property
+    def delay_advice(self) -> str:
+        """Why a period that has ended by the clock continues, and the next step."""
+        gaps = self.past_gaps + self.gaps
+        if not gaps:
+            return "the clock was behind when the data was written"
+        return f"unconfirmed downtime or a step of the clock delays it; {self._remedy(gaps)}"
 
     @property
     def step_back_ms(self) -> int:
@@ -111,15 +145,25 @@ class TrustedDate(NamedTuple):
         if not self.is_trusted:
             return 0
         is_from_future = stamp_ms > self.now_ms
-        unmeasured_ms = sum(gap.span_ms for gap in self.gaps if is_from_future or gap.end_ms > stamp_ms)
-        early_ms = sum(late.span_ms for late in self.late_starts if late.first_ms <= stamp_ms < late.end_ms)
-        return max(0, self.now_ms - max(unmeasured_ms, early_ms))
+        gaps = [gap for gap in self.gaps if is_from_future or gap.end_ms > stamp_ms]
+        gaps += [gap for gap in self.past_gaps if 0 < stamp_ms < gap.end_ms]
+        delay_ms = sum(gap.span_ms for gap in gaps)
+        if early := [late for late in self.late_starts if late.first_ms <= stamp_ms < late.end_ms]:
+            # The step of a late start can also be one of the gaps, so only later gaps are added to it.
+            end_ms = max(late.end_ms for late in early) - limits.CLOCK_STEP_MS_MAX
+            later_ms = sum(gap.span_ms for gap in gaps if gap.end_ms - gap.span_ms >= end_ms)
+            delay_ms = max(delay_ms, sum(late.span_ms for late in early) + later_ms)
+        return max(0, self.now_ms - delay_ms)
+
+    def past_delay_ms(self, stamp_ms: int = 0) -> int:
+        """The sum of the past gaps since a date."""
+        return sum(gap.span_ms for gap in self.past_gaps if gap.end_ms > stamp_ms)
 
     def extended_ms(self, period_ms: int) -> int:
         """How far back the latest stamp is since which `period_ms` have been measured."""
         early_ms = sum(late.span_ms for late in self.late_starts if late.end_ms > self.now_ms - period_ms)
         extended_ms = period_ms
-        for gap in reversed(self.gaps):
+        for gap in reversed(self.past_gaps + self.gaps):
             if gap.end_ms > self.now_ms - extended_ms:
                 extended_ms += gap.span_ms
         return max(extended_ms, period_ms + early_ms)
@@ -131,10 +175,17 @@ class TrustedDate(NamedTuple):
             yield codes.CLOCK_UNCONFIRMED(text, remedy=CONFIRM_DATE)
         elif self.unmeasured_ms > UNREPORTED_DELAY_MS:
             delay = f"earlier data expires, and its locks end, up to {_span(self.unmeasured_ms)} late"
-            yield codes.CLOCK_UNCONFIRMED(f"after downtime or a step of the clock, {delay}")
+            yield codes.CLOCK_UNCONFIRMED(
+                f"after downtime or a step of the clock, {delay}", remedy=self._remedy(self.gaps)
+            )
         elif self.behind_ms > _BEHIND_SHOWN_MS:
             text = f"the clock is {_span(self.behind_ms)} behind the measured date, so new locks last that much longer"
             yield codes.CLOCK_UNCONFIRMED(text, remedy=CONFIRM_DATE)
+
+    @staticmethod
+    def _remedy(gaps: tuple[Gap, ...]) -> str:
+        options = sorted({_IF_PAUSED if gap.is_step else _IF_DOWNTIME for gap in gaps})
+        return f"{CONFIRM_DATE}; to end the delay, add {', and '.join(options)}"
 
 
 class EstimatedPeriod(NamedTuple):

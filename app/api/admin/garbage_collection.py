@@ -8,6 +8,7 @@ from pydantic import Field
 
 from app.api.admin.endpoints import SYSTEM_FIELDS, AdminRequest, Endpoint, Shape, UntypedResponse, build_endpoints
 from app.core.limits import GC_PAUSE_REASON_CHARS_MAX
+from app.core.trusted_date import GapCauses
 from app.services.background.garbage_collection import GarbageCollector, GcReport
 from app.services.space.meter import SpaceMeter
 
@@ -26,11 +27,15 @@ class CollectionResumeShape(Shape):
     """A request to resume garbage collection.
 
     `orphans`: confirm that the quarantined blobs are garbage. `clock`: confirm that the date is correct.
+    `downtime`: as `clock`, and the machine has never run with an old date, so downtime counts toward expiry and locks.
+    `vm_paused`: as `clock`, and each step of the clock while the machine was running was a pause, so it counts too.
     `release_holds`: stop holding deleted data for the existing backups, which makes them incomplete.
     """
 
     orphans: bool = False
     clock: bool = False
+    downtime: bool = False
+    vm_paused: bool = False
     release_holds: bool = False
 
 
@@ -50,7 +55,8 @@ def garbage_collection_endpoints(
         return status(request)
 
     def resume(request: AdminRequest) -> UntypedResponse:
-        gc.resume(orphans=request.body.orphans, clock=request.body.clock)
+        causes = GapCauses(request.body.downtime, request.body.vm_paused)
+        gc.resume(orphans=request.body.orphans, clock=request.body.clock, causes=causes)
         if request.body.release_holds:
             gc.holds.end_all()
         return status(request)

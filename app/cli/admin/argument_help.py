@@ -155,6 +155,14 @@ ARGUMENTS: Final[Mapping[str, str]] = {
         "confirm that the database is the correct one; quarantined blobs are then deleted when their quarantine expires"
     ),
     "clock": "confirm that the date is correct; lifecycle rules and quarantine expiry then resume",
+    "downtime": (
+        "as --clock, and confirm that the machine has never run with an old date; "
+        "the time it was switched off then counts toward locks and expiry"
+    ),
+    "vm_paused": (
+        "as --clock, and confirm that the clock stepped ahead only because a virtual machine was paused; "
+        "the pauses then count toward locks and expiry"
+    ),
     "release_holds": "stop holding deleted data for the existing backups, which can then no longer restore it",
     "changes": "only actions that modify something",
     **JOB_ARGUMENTS,

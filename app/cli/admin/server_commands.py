@@ -68,8 +68,8 @@ GC_COMMANDS: Final[Mapping[str, AdminCommand]] = {
         "resume garbage collection; an automatic pause requires --orphans or --clock",
         "POST",
         "/v1/gc/resume",
-        options=("orphans!", "clock!", "release_holds!"),
-        content=given_fields("orphans", "clock", "release_holds"),
+        options=("orphans!", "clock!", "downtime!", "vm_paused!", "release_holds!"),
+        content=given_fields("orphans", "clock", "downtime", "vm_paused", "release_holds"),
         shown=format_collection,
     ),
     "run": AdminCommand(

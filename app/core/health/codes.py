@@ -679,7 +679,7 @@ CLOCK_UNCONFIRMED: Final = ConditionKind(
     "clock_unconfirmed",
     INFO,
     "after downtime or a step of the clock, earlier data expires and its locks end late",
-    "if the date is correct, run `zapfs admin gc resume --clock`",
+    "if the date is correct, run `zapfs admin gc resume --clock`; see docs/garbage-collection.md for ending the delay",
 )
 NO_BACKUP: Final = ConditionKind(
     "no_backup",

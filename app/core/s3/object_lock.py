@@ -15,7 +15,7 @@ from app.core import limits
 from app.core.errors import S3Error
 from app.core.model import NO_LOCK, Bucket, ObjectLock, Version, iso_time
 from app.core.s3.xml import Choice, Field, Grammar, Record, Writer, XmlNode, unimplemented_element, word_leaf
-from app.core.trusted_date import UNCONFIRMED_DATE, UNREPORTED_DELAY_MS, TrustedDate
+from app.core.trusted_date import UNREPORTED_DELAY_MS, TrustedDate
 
 OBJECT_LOCK_CONFIG: Final = "object-lock"
 GOVERNANCE: Final = "GOVERNANCE"
@@ -103,8 +103,8 @@ def lock_of_copy(source: Version, date: TrustedDate) -> ObjectLock:
     if not lock.mode or not date.is_trusted:  # `check_settable` refuses the latter
         return lock
     delay_ms = date.now_ms - _reached_ms(source, date)
-    if min(delay_ms, date.unmeasured_ms) > UNREPORTED_DELAY_MS:
-        raise S3Error("InvalidRequest", f"The retention cannot be copied: {UNCONFIRMED_DATE}.")
+    if min(delay_ms, date.unmeasured_ms + date.past_delay_ms(source.modified_ms)) > UNREPORTED_DELAY_MS:
+        raise S3Error("InvalidRequest", f"The retention cannot be copied: {date.delay_advice}.")
     return lock._replace(until_ms=min(lock.until_ms + -(-delay_ms // 1000) * 1000, _LAST_SECOND * 1000))
 
 
@@ -159,7 +159,7 @@ def _check_shortening(version: Version, date: TrustedDate, bypass: bool) -> None
     if lock.until_ms > date.now_ms:
         raise _protected()
     if lock.until_ms > _reached_ms(version, date):
-        cause = date.doubt or (UNCONFIRMED_DATE if date.gaps else "the clock was behind when the object was written")
+        cause = date.doubt or date.delay_advice
         raise S3Error("AccessDenied", f"{_protected().message} Its retention cannot end yet: {cause}.")
 
 

@@ -15,7 +15,7 @@ from gevent.lock import RLock
 from app.core import limits
 from app.core.errors import Missing, StoreError
 from app.core.s3.lifecycle import DAY_MS
-from app.core.trusted_date import ClockReading, EstimatedPeriod, TrustedDate
+from app.core.trusted_date import UNKNOWN_CAUSES, ClockReading, EstimatedPeriod, GapCauses, TrustedDate
 from app.ports.metadata import MetadataStore
 from app.services.background.gap_record import GapRecord
 
@@ -83,7 +83,7 @@ class ClockGuard:
         is_old = age_ms >= min(limits.CLOCK_SAVE_MS, self._record_interval_ms)
         is_due = self._saves and (is_old or self._record.has_unsaved_steps)
         is_just_confirmed = date.now_ms - self.confirmed_ms < limits.CLOCK_SAVE_MS  # other nodes may add late starts
-        awaits_news = bool(date.gaps or date.behind_ms or date.step_back_ms or is_just_confirmed)
+        awaits_news = bool(date.gaps or date.past_gaps or date.behind_ms or date.step_back_ms or is_just_confirmed)
         if is_due or not date.is_trusted or (awaits_news and self._record.has_news()):
             self.jump_ms()
 
@@ -117,12 +117,12 @@ class ClockGuard:
                     self._save(now, saved.reading)
             return date.jump_ms
 
-    def confirm(self) -> None:
+    def confirm(self, causes: GapCauses = UNKNOWN_CAUSES) -> None:
         """Declare the present date to be right, for every node whose clock agrees. Raises StoreError."""
         with self._lock:
             self.jump_ms()  # loads the late starts, which are kept
             now = self.read_clock()
-            self._record.confirm(now)  # first, so that a process that sees the confirmation finds them
+            self._record.confirm(now, causes)  # first, so that a process that sees the confirmation finds them
             self._store.note_put(_NOTE, json.dumps([*now, now.date_ms]).encode())
             while page := self._store.notes_scan(_JUMP_NOTE_PREFIX, "", limits.SWEEP_ROWS):
                 for name, _ in page:
@@ -142,7 +142,12 @@ class ClockGuard:
         record = self._record
         record.advance(now)
         return TrustedDate(
-            now.date_ms, is_trusted=True, gaps=record.gaps, behind_ms=behind_ms, late_starts=record.late_starts
+            now.date_ms,
+            is_trusted=True,
+            gaps=record.gaps,
+            behind_ms=behind_ms,
+            late_starts=record.late_starts,
+            past_gaps=record.past_gaps,
         )
 
     def _ahead_ms(self, now: ClockReading) -> int:

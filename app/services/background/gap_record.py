@@ -4,20 +4,22 @@ import json
 from typing import Final
 
 from app.core import limits
-from app.core.measured_time import MeasuredTime
-from app.core.trusted_date import ClockReading, Gap, LateStart
+from app.core.measured_time import MeasuredTime, unexplained
+from app.core.trusted_date import ClockReading, Gap, GapCauses, LateStart
 from app.ports.metadata import MetadataStore
 from app.services.lookups import read_note
 
 _NOTE: Final = "gc/clock-gaps"
+_PAST_NOTE: Final = "gc/clock-past-gaps"  # only a confirmation writes it, so no periodic save can undo one
 
 
 class GapRecord:
     """A machine that was down takes over the record of one that was running. Methods that use the note raise
-    StoreError."""
+    StoreError. `past_gaps`: those that outlasted the last confirmation, as of the last `load`."""
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
+        self.past_gaps: tuple[Gap, ...] = ()
         self._confirmed_ms = 0
         self._own: MeasuredTime | None = None
         self._saved: MeasuredTime | None = None
@@ -62,6 +64,7 @@ class GapRecord:
     def load(self, confirmed_ms: int, fallback: ClockReading | None) -> None:
         """A confirmation voids earlier records. `fallback`: a date that counts as passed if there is no record."""
         document = self._read()
+        self.past_gaps = _parse_past(read_note(self._store, _PAST_NOTE, bytes, b""), confirmed_ms)
         self._is_news = document != self._document
         self._document = document
         self._saved = _parse(self._document, confirmed_ms)
@@ -84,9 +87,9 @@ class GapRecord:
         is_current = now.is_same_boot(self._saved.reading) or not own.is_better_than(saved)
         is_stricter = is_current and saved.has_later_gap_than(own)
         if is_stricter or saved.is_better_than(own) or (self._is_news and own.is_ahead_of(self._saved)):
-            self._own = saved.including(own.late_starts)
+            self._own = saved.including(own.late_starts).with_steps_of(own)
         else:
-            self._own = own.including(saved.confirmed_late_starts())
+            self._own = own.including(saved.confirmed_late_starts()).with_steps_of(saved)
 
     def save(self, now: ClockReading, interval_ms: int) -> None:
         """After `compare`. Writes if the note is that old, lacks a gap, or can be improved for other machines."""
@@ -104,10 +107,12 @@ class GapRecord:
         self._document = document
         self._saved = own
 
-    def confirm(self, now: ClockReading) -> None:
-        """Replace the note, also a damaged one, by a record without gaps."""
-        late_starts = self._own.at(now).confirmed_late_starts() if self._own else ()
-        self._store.note_put(_NOTE, json.dumps([now, (), now.date_ms, late_starts]).encode())
+    def confirm(self, now: ClockReading, causes: GapCauses) -> None:
+        """Replace the note, also a damaged one, by a record without gaps. Those of another cause become past gaps."""
+        own = (self._own or MeasuredTime(now)).at(now)
+        past_gaps = unexplained(self.past_gaps + own.gaps, now.date_ms, causes)
+        self._store.note_put(_PAST_NOTE, json.dumps(past_gaps).encode())  # first, so that a crash loses no gap
+        self._store.note_put(_NOTE, json.dumps([now, (), now.date_ms, own.confirmed_late_starts()]).encode())
 
     def _read(self) -> bytes:
         return read_note(self._store, _NOTE, bytes, b"")
@@ -122,9 +127,21 @@ def _parse(document: bytes, confirmed_ms: int) -> MeasuredTime | None:
         reading = ClockReading(int(date_ms), str(boot_id), int(uptime_ms))
         found = MeasuredTime(
             reading,
-            tuple(Gap(*map(int, gap)) for gap in gaps),
+            tuple(_gap(*gap) for gap in gaps),
             tuple(LateStart(*map(int, late)) for late in late_starts),
         )
     except (ValueError, TypeError):
         return MeasuredTime(ClockReading(0, "", 0))
     return found if saved_confirmed_ms == confirmed_ms else None
+
+
+def _parse_past(document: bytes, confirmed_ms: int) -> tuple[Gap, ...]:
+    """A damaged note reads as one gap from 1970 to the confirmation."""
+    try:
+        return tuple(_gap(*gap) for gap in json.loads(document or b"[]"))
+    except (ValueError, TypeError):
+        return (Gap(confirmed_ms, confirmed_ms),)
+
+
+def _gap(end_ms: int, span_ms: int, is_step: bool = False) -> Gap:
+    return Gap(int(end_ms), int(span_ms), bool(is_step))

@@ -22,7 +22,7 @@ from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.health.verdict import joined, line_of
 from app.core.model import FoundBlob, GcCounts
-from app.core.trusted_date import CONFIRM_DATE, describe_jump
+from app.core.trusted_date import CONFIRM_DATE, CONFIRM_JUMP_AHEAD, UNKNOWN_CAUSES, GapCauses, describe_jump
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore, ChunkStoreStats, ReadTracker
 from app.services.background.blob_removal import BlobRemover
@@ -97,6 +97,7 @@ class GcSafety:
     quarantined_blobs: int
     quarantined_bytes: int
     references_without_owner: int
+    expiry_delay_s: int = 0  # of the oldest data, by downtime and steps of the clock
 
     def conditions(self) -> Iterator[Condition]:
         """Report each pause, with the command that ends it."""
@@ -111,7 +112,8 @@ class GcSafety:
             )
         if self.clock_jump_s:
             jump = describe_jump(self.clock_jump_s * 1000)
-            yield codes.CLOCK_JUMPED(f"{jump}, so nothing expires, and locks are not set or ended", remedy=CONFIRM_DATE)
+            remedy = CONFIRM_JUMP_AHEAD if self.clock_jump_s > 0 else CONFIRM_DATE
+            yield codes.CLOCK_JUMPED(f"{jump}, so nothing expires, and locks are not set or ended", remedy=remedy)
 
 
 @dataclass(frozen=True, slots=True)
@@ -247,6 +249,7 @@ class GarbageCollector:
         """The pauses in force, and the size of the quarantine. Raises StoreError."""
         pause, jump_ms, held = read_pause(self._store), self._settings.clock.jump_ms(), self._quarantine.summary()
         reason, since_ms, lifecycle = pause or Pause("", 0)
+        date = self._settings.clock.date()
         return GcSafety(
             paused=pause is not None,
             pause_reason=reason,
@@ -257,6 +260,7 @@ class GarbageCollector:
             quarantined_blobs=held.blobs,
             quarantined_bytes=held.stored_bytes,
             references_without_owner=self._scan.references_without_owner,
+            expiry_delay_s=(date.unmeasured_ms + date.past_delay_ms()) // 1000,
         )
 
     def conditions(self) -> Iterator[Condition]:
@@ -268,15 +272,15 @@ class GarbageCollector:
         """Pause on all nodes. A batch of deletions that has begun is finished. Raises StoreError."""
         add_pause(self._store, Pause(reason, self._sources.now_ms(), lifecycle))
 
-    def resume(self, *, orphans: bool = False, clock: bool = False) -> None:
-        """End the pause. `orphans`, `clock`: also confirm the quarantined blobs, or the date.
+    def resume(self, *, orphans: bool = False, clock: bool = False, causes: GapCauses = UNKNOWN_CAUSES) -> None:
+        """End the pause. `orphans`, `clock`: also confirm the quarantined blobs, or the date. A cause implies `clock`.
 
         Raises CommandRefused when an automatic pause remains, and StoreError.
         """
-        if clock:
+        if clock or any(causes):
             if self._settings.clock.jump_ms():
                 self._quarantine.restart(self._sources.now_ms())
-            self._settings.clock.confirm()
+            self._settings.clock.confirm(causes)
         if orphans and not self._settings.clock.jump_ms():  # a wrong date would confirm future orphans too
             self._quarantine.confirm(self._sources.now_ms())
         end_pause(self._store)

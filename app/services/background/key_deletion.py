@@ -2,7 +2,7 @@
 
 The date alone is not sufficient: the clock guard tolerates jumps of days, and of weeks across a reboot, which is longer
 than a waiting period. Each key therefore has a note with a date that has certainly been reached. Only measured uptime,
-or an operator's confirmation of the date, advances it.
+or an operator's confirmation of the date and of the cause of each gap, advances it.
 
 A deletion without consent to harm is suspended if a scan finds an object of the key. The first scan warns the operator
 early. The last one follows the waiting period, and finds uploads and renames that raced with the first.
@@ -32,6 +32,7 @@ _EARLIER_CONFIRMATION: Final = "/confirmed"
 _UNUSED: Final = b"unused"  # the note of a finished scan; until then it has the cursor
 _SCAN_PAGES: Final = 100  # for each key and run, which is about 5,000 versions per second
 _SHORTEST_WAIT_MS: Final = limits.KMS_DELETION_DAYS_MIN * 86_400_000
+_LONGEST_WAIT_MS: Final = limits.KMS_DELETION_DAYS_MAX * 86_400_000
 
 
 class _Progress(NamedTuple):
@@ -124,8 +125,10 @@ class KeyDestroyer:
                 saved_ms or min(now.date_ms, key.deletion_ms - _SHORTEST_WAIT_MS), now.uptime_ms, saved_ms
             )
         reached_ms = known.reached_ms + max(0, now.uptime_ms - known.uptime_ms)
-        if reached_ms < self._guard.confirmed_ms != self._load(note + _EARLIER_CONFIRMATION):
-            reached_ms = self._guard.confirmed_ms
+        confirmed_ms = self._guard.confirmed_ms
+        passed_ms = confirmed_ms - self._guard.date().past_delay_ms(key.deletion_ms - _LONGEST_WAIT_MS)
+        if reached_ms < passed_ms and confirmed_ms != self._load(note + _EARLIER_CONFIRMATION):
+            reached_ms = passed_ms
         saved_ms = known.saved_ms
         if reached_ms - saved_ms >= limits.CLOCK_SAVE_MS:
             reached_ms = saved_ms = max(reached_ms, self._load(note))  # another node may have been up for longer

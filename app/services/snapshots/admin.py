@@ -18,7 +18,7 @@ from app.core.snapshot_model import (
     TooManySnapshots,
 )
 from app.core.snapshot_rules import check_name
-from app.core.trusted_date import UNCONFIRMED_DATE, TrustedDate
+from app.core.trusted_date import TrustedDate
 from app.ports.metadata import MetadataStore
 from app.services.context import ClockAndIds
 from app.services.snapshots.gate import require_upgraded
@@ -114,8 +114,8 @@ class Snapshots:
         except Missing:
             raise no_such_entity(bucket.name, name) from None
         except SnapshotLocked:
-            if date.gaps and snapshot.locked_until_ms <= date.now_ms:
-                raise self._locked(bucket, name, f"Its lock cannot end yet: {UNCONFIRMED_DATE}.") from None
+            if snapshot.locked_until_ms <= date.now_ms:
+                raise self._locked(bucket, name, f"Its lock cannot end yet: {date.delay_advice}.") from None
             raise self._locked(bucket, name, "It cannot be deleted before then.") from None
 
     def _locked(self, bucket: Bucket, name: str, consequence: str) -> CommandRefused:

@@ -115,6 +115,8 @@ def _start_with_wrong_dates(directory: Path) -> None:
         assert "clock_jumped" in codes(server)
         assert status_with_token() in (400, 401, 403)
     server.admin("gc", "resume", "--clock")
+    wait_until(lambda: put_locked().status == 200)
+    assert call("DELETE", locked).status == 403
+    server.admin("gc", "resume", "--downtime", "--vm-paused")
     wait_until(lambda: call("DELETE", locked).status == 204)
-    assert put_locked().status == 200
     server.stop()

@@ -22,6 +22,7 @@ from app.core.cluster.key_deletion import (
 from app.core.cluster.state import CHECKED_KEY_DELETION, KEY_DESTRUCTION
 from app.core.errors import CommandRefused, S3Error
 from app.core.health.verdict import joined
+from app.core.trusted_date import GapCauses
 from app.services.background.key_deletion import KeyDestroyer
 from app.services.context import CommandSubmitter, CredentialGenerator
 from app.services.iam.iam import DryRunCluster
@@ -160,6 +161,8 @@ def test_a_jump_of_the_clock_destroys_nothing_until_the_date_is_confirmed(server
     assert server.state_after(jump_days=jump_days) == "PendingDestruction"
     assert "gc resume --clock" in server.warning()
     server.zapfs.gc.resume(clock=True)
+    assert server.state_after() == "PendingDestruction"
+    server.zapfs.gc.resume(causes=GapCauses(downtime=True, vm_paused=True))
     assert server.state_after() == "Deleted"
 
 

@@ -16,7 +16,7 @@ from app.core.model import NO_LOCK, ObjectLock, Version, Versioning, iso_time
 from app.core.s3.lifecycle import DAY_MS, LifecycleClock
 from app.core.s3.object_lock import lock_of_copy
 from app.core.s3.versions import version_ref_of
-from app.core.trusted_date import ClockReading, Gap, TrustedDate
+from app.core.trusted_date import ClockReading, Gap, GapCauses, LateStart, TrustedDate
 from app.services.background.clock_guard import ClockGuard
 from app.services.background.lifecycle import (
     LifecycleActions,
@@ -45,6 +45,9 @@ RULES = (
     b"<AbortIncompleteMultipartUpload><DaysAfterInitiation>10</DaysAfterInitiation></AbortIncompleteMultipartUpload>"
     b"</Rule></LifecycleConfiguration>"
 )
+
+ALL_CAUSES = GapCauses(downtime=True, vm_paused=True)
+DOWNTIME = GapCauses(downtime=True)
 
 
 class Machine(InProcessServer):
@@ -268,7 +271,7 @@ def test_confirmation_reaches_a_worker_whose_only_doubt_is_a_short_gap(machine):
     machine.clock = machine.new_clock_guard()
     with pytest.raises(S3Error, match="gc resume --clock"):
         machine.remove(version)
-    agent.confirm()
+    agent.confirm(DOWNTIME)
     machine.clock.refresh()
     machine.remove(version)
 
@@ -307,7 +310,7 @@ def test_data_written_before_the_date_arrives_after_a_boot_keeps_its_periods(mac
     machine.write("ruled")
     machine.later(180)
     machine.set_clock(off_days)
-    machine.gc.resume(clock=True)
+    machine.gc.resume(causes=DOWNTIME)
     machine.start()
     machine.remove(earlier)
     machine.run_for(19)
@@ -330,7 +333,7 @@ def test_lock_that_is_set_after_a_mistaken_step_back_gets_its_whole_period(machi
         machine.clock.close()
         getattr(machine, change)(days)
         machine.clock.jump_ms()
-    machine.gc.resume(clock=True)
+    machine.gc.resume(causes=ALL_CAUSES)
     machine.run_for(29)
     with pytest.raises(S3Error, match="the clock was behind"):
         machine.remove(version)
@@ -346,11 +349,120 @@ def test_confirmed_correction_delays_nothing_after_a_later_downtime(machine):
         "clock_unconfirmed"
     ]
     version = machine.write("locked")
-    machine.gc.resume(clock=True)
+    machine.gc.resume(causes=DOWNTIME)
     assert machine.codes() == []
     machine.reboot(31)
-    machine.gc.resume(clock=True)
+    machine.gc.resume(causes=DOWNTIME)
     machine.remove(version)
+
+
+def behind_for_two_days(machine):
+    """Boots with the date of the last shutdown, and writes after more than a day."""
+    machine.clock.close()
+    machine.boot_id = "without a hardware clock"
+    machine.clock_error_ms = machine.now_ms  # the uptime is 0
+    machine.start()
+    machine.run_for(2)
+    version = machine.write("locked")
+    machine.write("ruled")
+    machine.clock.close()
+    return version
+
+
+@pytest.mark.parametrize("off_days", [2, 40, 100])
+@pytest.mark.parametrize(
+    ("correct", "causes"),
+    [
+        (Machine.set_clock, GapCauses()),
+        (Machine.set_clock, DOWNTIME),
+        (Machine.reboot, GapCauses()),
+        (Machine.reboot, GapCauses(vm_paused=True)),
+    ],
+)
+def test_confirming_the_date_shortens_no_period_that_began_under_an_old_one(machine, off_days, correct, causes):
+    version = behind_for_two_days(machine)
+    correct(machine, off_days)
+    for _ in range(2):
+        machine.gc.resume(clock=True, causes=causes)
+        machine.later(1)
+    machine.start()
+    later = machine.write("locked", b"later", ObjectLock("COMPLIANCE", machine.now_ms + 5_000))
+    machine.run_for(19)
+    machine.remove(later)
+    assert (machine.codes(), machine.ruled()) == ([], (1, 0, 0))
+    assert machine.gc.safety().expiry_delay_s == off_days * 86_400
+    machine.run_for(10)
+    with pytest.raises(S3Error, match="--vm-paused" if correct is Machine.set_clock else "--downtime"):
+        machine.remove(version)
+    machine.run_for(1)
+    machine.remove(version)
+
+
+@pytest.mark.parametrize(
+    ("change", "causes"), [(Machine.reboot, DOWNTIME), (Machine.set_clock, GapCauses(vm_paused=True))]
+)
+@pytest.mark.parametrize("is_date_confirmed_first", [False, True])
+def test_confirming_the_cause_ends_the_delay_in_every_process(machine, change, causes, is_date_confirmed_first):
+    version = machine.write("locked")
+    change(machine, 100)
+    agent = machine.clock
+    machine.clock = machine.new_clock_guard()
+    if is_date_confirmed_first:
+        agent.confirm()
+        machine.later(86_400)
+        machine.clock.refresh()
+        with pytest.raises(S3Error, match="cannot be copied"):
+            lock_of_copy(version, machine.clock.date())
+    with pytest.raises(S3Error, match="cannot end yet"):
+        machine.remove(version)
+    agent.confirm(causes)
+    machine.clock.refresh()
+    machine.remove(version)
+
+
+def test_downtime_after_a_step_is_confirmed_without_the_step(machine):
+    stamp_ms = machine.now_ms
+    machine.later(60)
+    machine.set_clock(2)
+    machine.clock.jump_ms()
+    machine.reboot(10)
+    machine.gc.resume(causes=DOWNTIME)
+    assert machine.clock.date().reached_since(stamp_ms) == machine.now_ms - 2 * DAY_MS
+
+
+def test_step_of_every_gateway_is_not_taken_for_downtime(machine):
+    errors = {"first": 0, "second": 0}
+
+    def guard(name):
+        def read_clock():
+            return ClockReading(machine.now_ms + errors[name], name, machine.now_ms)
+
+        return ClockGuard(machine.store, name, read_clock, is_shared=True)
+
+    guards = [guard(name) for name in errors]
+    stamp_ms = machine.now_ms
+    for name, error_ms in (("first", 0), ("first", 2 * DAY_MS), ("second", 2 * DAY_MS)):
+        errors[name] = error_ms
+        for each in guards * 3:
+            machine.later(61)
+            each.refresh()
+    guards[0].confirm(DOWNTIME)
+    guards[1].refresh()
+    assert all(each.date().reached_since(stamp_ms) - stamp_ms < DAY_MS for each in guards)
+
+
+def test_wrong_date_after_a_late_start_adds_to_its_delay():
+    date = TrustedDate(90 * DAY_MS, True, gaps=(Gap(90 * DAY_MS, 30 * DAY_MS),))
+    date = date._replace(late_starts=(LateStart(0, 41 * DAY_MS, 40 * DAY_MS),))
+    assert date.reached_since(DAY_MS) == 20 * DAY_MS
+
+
+def test_mistaken_confirmation_of_a_later_date_does_not_delay_new_data(machine):
+    machine.reboot(1_100)
+    machine.gc.resume(clock=True)
+    machine.set_clock(-1_100)
+    machine.gc.resume(clock=True)
+    assert machine.clock.date().reached_since(machine.now_ms - 1) == machine.now_ms
 
 
 def test_context_without_the_guarded_date_ends_no_lock(machine):
@@ -427,7 +539,7 @@ def test_retention_is_copied_after_days_of_downtime_only_once_the_date_is_confir
     machine.reboot(10)
     with pytest.raises(S3Error, match="gc resume --clock"):
         lock_of_copy(source, machine.clock.date())
-    machine.gc.resume(clock=True)
+    machine.gc.resume(causes=DOWNTIME)
     assert lock_of_copy(source, machine.clock.date()) == source.attributes.lock
 
 
@@ -473,14 +585,16 @@ def test_delayed_snapshots_do_not_block_the_expiry_of_others(machine, monkeypatc
     assert sorted(each.name for each in machine.store.snapshots_list(bucket.bucket_id)) == ["a", "b", "c"]
 
 
-def test_damaged_record_of_gaps_delays_locks_until_the_date_is_confirmed(machine):
+@pytest.mark.parametrize("note", ["gc/clock-gaps", "gc/clock-past-gaps"])
+def test_damaged_record_of_gaps_delays_locks_until_the_date_is_confirmed(machine, note):
     version = machine.write("locked")
     machine.run_for(31)
-    machine.store.note_put("gc/clock-gaps", b"damaged")
+    machine.gc.resume(clock=True)
+    machine.store.note_put(note, b"damaged")
     machine.start()
     with pytest.raises(S3Error, match="gc resume --clock"):
         machine.remove(version)
-    machine.gc.resume(clock=True)
+    machine.gc.resume(causes=DOWNTIME)
     machine.remove(version)
 
 
@@ -490,7 +604,7 @@ def test_downtime_of_months_needs_one_command(machine):
     machine.reboot(200)
     worker = machine.new_clock_guard()
     assert not worker.date().is_trusted
-    machine.gc.resume(clock=True)
+    machine.gc.resume(causes=DOWNTIME)
     worker.refresh()
     assert worker.date().reached_since(0) == machine.now_ms
     machine.remove(version)
@@ -515,7 +629,7 @@ def test_data_written_while_the_clock_is_behind_gets_its_full_time(machine, down
     machine.multipart.create(machine.call(), ObjectRef("ruled", b"big"), NO_WRITE_OPTIONS, "", "")
     machine.reboot(1_100 + downtime_days)
     if downtime_days:
-        machine.gc.resume(clock=True)
+        machine.gc.resume(causes=DOWNTIME)
     machine.run_for(9)
     assert machine.ruled() == (2, 0, 1)
     machine.run_for(3)
@@ -585,7 +699,7 @@ def test_step_back_of_one_gateway_outlasts_the_confirmation_in_any_order_of_even
     if dice.random() < 0.7:
         errors["second"] = errors["first"]
     run(dice.randrange(4))
-    guards[0].confirm()
+    guards[0].confirm(ALL_CAUSES)
     errors["second"] = errors["first"]
     run(6)
     machine.later(2 * 86_400)
