@@ -259,7 +259,7 @@ class Takeover:
         if takeover.state not in _ENDED:
             effect = (
                 "buckets that are still being copied get MinIO's new and deleted objects, under the access rules of "
-                "ZapFS. An object that MinIO has replaced or deleted loses the tags that it got in ZapFS"
+                "ZapFS, except where an object was written or changed in ZapFS"
             )
         return (
             f"MinIO's data in {self._volume} has changed since the takeover began:{lines}\n"

@@ -161,10 +161,10 @@ def _wanted_seq(moving: MovingBucket, version: SourceVersion) -> int:
 
 
 def missing_versions(
-    moving: MovingBucket, listed: Sequence[SourceVersion], here: Iterable[Version]
+    moving: MovingBucket, listed: Sequence[SourceVersion], here: Iterable[Version], is_kept: Callable[[Version], bool]
 ) -> list[tuple[SourceVersion, int]]:
     """The versions of one key that are not here, each with its number. `listed`: newest first, the newest of all
-    included. `here`: the key's versions.
+    included. `here`: the key's versions. `is_kept`: whether a copy must not be replaced.
 
     Numbers fall strictly in the order of the source, which may date several versions alike.
     """
@@ -172,6 +172,10 @@ def missing_versions(
     copies = {version.version_id: version for version in rows if not moving.is_own(version)}
     if any(version.version_id == NULL_VERSION and not moving.follows_source(version) for version in rows):
         listed = [each for each in listed if each.stored_id != NULL_VERSION]  # it has been replaced or deleted here
+    elif NULL_VERSION in copies:
+        others = [each for each in listed if each.stored_id != NULL_VERSION or each.is_same(copies[NULL_VERSION])]
+        if len(others) < len(listed) and is_kept(copies[NULL_VERSION]):
+            listed = others
     same = {each: copies[each.stored_id] for each in listed if _is_copied(each, copies)}
     least, floor = [], 0
     for each in reversed(listed):
@@ -214,9 +218,14 @@ def peak_note(bucket_id: BucketId) -> str:
     return f"{removal_notes(bucket_id)}peak"
 
 
+OTHER_AMENDMENT: Final = "other"
+"""A change of the ACL, or one that has set the same values again. Only a takeover records it."""
+AMENDMENTS: Final = ("tags", "retention", "hold", OTHER_AMENDMENT)
+
+
 def amendment_note(version: Version, attribute: str) -> str:
-    """Name of the note that a client changed `attribute` (see `changed_attributes`) of a copied version. It is deleted
-    with the removal notes."""
+    """Name of the note that a client changed `attribute` (one of AMENDMENTS) of a copied version. It is deleted with
+    the removal notes."""
     place = blake2b(version.key + version.version_id + version.seq.to_bytes(8, "big"), digest_size=20)
     return f"{removal_notes(version.bucket_id)}{attribute}/{place.hexdigest()}"
 

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
+from functools import partial
 from typing import Final, NamedTuple
 
 from app.core import checksums, limits
@@ -26,6 +27,7 @@ from app.core.s3.encryption import SSE_HEADER, SSE_S3, EncryptionRequest
 from app.core.s3.headers import WriteOptions
 from app.core.s3.inheritance import MIGRATE
 from app.core.s3.migration import (
+    VOLUME_REMOTE,
     MovingBucket,
     SourceVersion,
     attributes_of,
@@ -39,7 +41,8 @@ from app.core.s3.migration import (
 from app.core.s3.multipart import COMPOSITE, completed_checksum, completed_etag
 from app.core.s3.replication import change_tasks
 from app.core.s3.versions import version_ref_of
-from app.ports.metadata import Announce, Completion, MetadataStore
+from app.ports.metadata import Announce, Completion, MetadataStore, VersionCheck
+from app.services.bucket_migration.kept_copies import is_kept
 from app.services.bucket_migration.source import (
     SourceBucket,
     SourceChanged,
@@ -96,6 +99,12 @@ class VersionCopier:
                 break
         return found
 
+    def missing(
+        self, moving: MovingBucket, listed: Sequence[SourceVersion], here: Sequence[Version]
+    ) -> list[tuple[SourceVersion, int]]:
+        """See `missing_versions`."""
+        return missing_versions(moving, listed, here, partial(is_kept, self._store, moving))
+
     def copy_key(
         self,
         bucket: Bucket,
@@ -113,10 +122,11 @@ class VersionCopier:
             here = self.versions_here(bucket, listed[0].key)
             attempts, known = 1 if len(here) > known else attempts + 1, len(here)
             try:
-                for version, seq in missing_versions(moving, listed, here):
+                for version, seq in self.missing(moving, listed, here):
                     if self.was_removed(bucket, version):
                         continue
-                    done = Copied(done.versions + 1, done.size + self._copy(bucket, source, version, seq))
+                    size = self._copy(bucket, source, version, seq, _unchanged(moving, version, here))
+                    done = Copied(done.versions + 1, done.size + size)
                     if newest_only or (wanted is not None and version.stored_id == wanted.version_id):
                         break
                 break
@@ -134,11 +144,12 @@ class VersionCopier:
         try:
             return self.copy_key(bucket, moving, source, listed)
         except SourceFault:
-            missing = missing_versions(moving, listed, self.versions_here(bucket, listed[0].key))
+            here = self.versions_here(bucket, listed[0].key)
+            missing = self.missing(moving, listed, here)
             for version, seq in (each for each in missing if not self.was_removed(bucket, each[0])):
                 with suppress(PlaceTaken):  # a request has copied it
                     try:
-                        self._copy(bucket, source, version, seq)
+                        self._copy(bucket, source, version, seq, _unchanged(moving, version, here))
                     except SourceFault:
                         if version != listed[-1]:
                             self._copy(bucket, source, version._replace(marker=True, size=0, etag=""), seq)
@@ -154,7 +165,9 @@ class VersionCopier:
         """Whether a note exists."""
         return has_note(self._store, name)
 
-    def _copy(self, bucket: Bucket, source: SourceBucket, version: SourceVersion, seq: int) -> int:
+    def _copy(
+        self, bucket: Bucket, source: SourceBucket, version: SourceVersion, seq: int, check: VersionCheck | None = None
+    ) -> int:
         """Copy a version, and remove it again if a client removed it permanently meanwhile. Returns its size."""
         if version.marker:
             self._store.place_marker(listed_version(bucket, version, seq), self._tasks(bucket))
@@ -162,9 +175,9 @@ class VersionCopier:
             origin = VersionOrigin(version.stored_id, seq, version.modified_ms, version.etag)
             try:
                 if part_count(version.etag) or version.size > limits.PUT_BYTES_MAX:
-                    self._copy_parts(bucket, source, version, origin)
+                    self._copy_parts(bucket, source, version, origin, check)
                 else:
-                    self._copy_whole(bucket, source, version, origin)
+                    self._copy_whole(bucket, source, version, origin, check)
             except S3Error as error:
                 if error.code in ("SlowDown", "ServiceUnavailable", "NoSuchBucket"):
                     raise
@@ -176,19 +189,28 @@ class VersionCopier:
                 self.remove(bucket, version.key, VersionRef(seq, version.stored_id))
         return version.size
 
-    def remove(self, bucket: Bucket, key: bytes, copy: VersionRef) -> None:
-        """Delete a copy. Raises AccessDenied if it is locked, and Conflict if it is gone or was replaced: the id of a
-        null version also names the object that a client has written over it."""
+    def remove(self, bucket: Bucket, key: bytes, copy: VersionRef, attributes: Attributes | None = None) -> None:
+        """Delete a copy. Raises AccessDenied if it is locked, and Conflict if it is gone, no longer has `attributes`,
+        or was replaced: the id of a null version also names the object that a client has written over it."""
         unlocked = removal_check(self._call())
 
         def check(found: Version | None) -> None:
             if found is None or found.seq != copy.seq:
                 raise Conflict("the version was replaced locally")
+            if attributes is not None and _is_amended(attributes, found.attributes):
+                raise Conflict("the version was changed locally")
             unlocked(found)
 
         self._store.delete_version(bucket.bucket_id, key, copy, check)
 
-    def _copy_whole(self, bucket: Bucket, source: SourceBucket, version: SourceVersion, origin: VersionOrigin) -> None:
+    def _copy_whole(
+        self,
+        bucket: Bucket,
+        source: SourceBucket,
+        version: SourceVersion,
+        origin: VersionOrigin,
+        check: VersionCheck | None,
+    ) -> None:
         def put(*, check_md5: bool) -> None:
             with closing(source.open(version)) as body:
                 found = source.describe(version, body.answer, locks=bucket.object_lock)
@@ -197,7 +219,7 @@ class VersionCopier:
                     source.verify_blocks(version)
                 declared = declared if check_md5 else replace(declared, content_md5=None)
                 target, options = ObjectRef(bucket.name, version.key), self._options(bucket, found, origin)
-                self._writers.objects.put(self._call(), target, options, UploadBody(body, declared))
+                self._writers.objects.put(self._call(), target, options, UploadBody(body, declared), check)
 
         try:
             put(check_md5=True)
@@ -206,7 +228,14 @@ class VersionCopier:
                 raise
             put(check_md5=False)  # the data is intact, and its ETag only looks like an MD5
 
-    def _copy_parts(self, bucket: Bucket, source: SourceBucket, version: SourceVersion, origin: VersionOrigin) -> None:
+    def _copy_parts(
+        self,
+        bucket: Bucket,
+        source: SourceBucket,
+        version: SourceVersion,
+        origin: VersionOrigin,
+        check: VersionCheck | None,
+    ) -> None:
         """Copy a version part by part. The data that an interrupted copy has received is kept, and is not requested
         again."""
         found = source.describe(version, source.head(version), locks=bucket.object_lock)
@@ -233,7 +262,9 @@ class VersionCopier:
                 is_exact = False  # its ETag is not made of MD5s
             checksum = self._verified_checksum(upload, version, found, parts, is_exact)
             attributes = replace(upload.attributes, tags=found.tags, lock=options.lock)  # may have changed meanwhile
-            self._complete(bucket, replace(upload, attributes=attributes), parts, origin._replace(checksum=checksum))
+            self._complete(
+                bucket, replace(upload, attributes=attributes), parts, origin._replace(checksum=checksum), check
+            )
         except (PlaceTaken, SourceChanged):
             self._abort(upload)
             raise
@@ -278,7 +309,14 @@ class VersionCopier:
             raise SourceFault(f"the data does not match its {theirs.algorithm} checksum {theirs.value}")
         return theirs
 
-    def _complete(self, bucket: Bucket, upload: Upload, received: Sequence[Part], origin: VersionOrigin) -> None:
+    def _complete(
+        self,
+        bucket: Bucket,
+        upload: Upload,
+        received: Sequence[Part],
+        origin: VersionOrigin,
+        check: VersionCheck | None,
+    ) -> None:
         parts, start = [], 0
         for part in received:
             parts.append(replace(part, start=start))
@@ -298,7 +336,7 @@ class VersionCopier:
             len(parts),
         )
         unlocked = removal_check(self._call())
-        self._store.complete_upload(Completion(made, parts, None, unlocked, self._tasks(bucket), placed=True))
+        self._store.complete_upload(Completion(made, parts, check, unlocked, self._tasks(bucket), placed=True))
 
     def _tasks(self, bucket: Bucket) -> Announce | None:
         """By the bucket's present replication rules, which may be newer than the pass."""
@@ -395,6 +433,23 @@ class VersionCopier:
 
     def _call(self) -> RequestContext:
         return self._sources.call(SYSTEM)
+
+
+def _is_amended(before: Attributes, after: Attributes) -> bool:
+    return bool(changed_attributes(before, after)) or before.acl != after.acl
+
+
+def _unchanged(moving: MovingBucket, version: SourceVersion, here: Sequence[Version]) -> VersionCheck | None:
+    """Keeps a takeover from replacing a current null version that a client changes while `version` is copied."""
+    old = next((copy for copy in here if copy.version_id == version.stored_id == NULL_VERSION), None)
+    if old is None or moving.remote != VOLUME_REMOTE:
+        return None
+
+    def check(current: Version | None) -> None:
+        if current is not None and current.seq == old.seq and _is_amended(old.attributes, current.attributes):
+            raise PlaceTaken("a client has changed the version that would be replaced")
+
+    return check
 
 
 def is_copy(upload: Upload) -> bool:

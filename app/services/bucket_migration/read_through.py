@@ -21,7 +21,6 @@ from app.core.errors import Missing, RemoteUnavailable, S3Error, Unavailable
 from app.core.model import (
     NULL_VERSION,
     NULL_VERSION_REF,
-    Attributes,
     Bucket,
     BucketId,
     ContentPage,
@@ -34,6 +33,7 @@ from app.core.model import (
     VersionRef,
 )
 from app.core.s3.migration import (
+    OTHER_AMENDMENT,
     VOLUME_REMOTE,
     BucketProgress,
     MovingBucket,
@@ -42,7 +42,6 @@ from app.core.s3.migration import (
     amendment_note,
     changed_attributes,
     listed_version,
-    missing_versions,
     moving_bucket,
     null_removal_note,
     progress_note,
@@ -130,7 +129,7 @@ class ReadThrough:
         with _errors_for_clients():
             source = self._source(moving)
             for _ in range(_DESCRIPTIONS_MAX):
-                missing = missing_versions(moving, source.versions_of(key), ())
+                missing = self._copier.missing(moving, source.versions_of(key), ())
                 newest = next((each for each in missing if not self._copier.was_removed(bucket, each[0])), None)
                 try:
                     return None if newest is None else self._copier.describe(bucket, source, *newest)
@@ -147,7 +146,7 @@ class ReadThrough:
             here = self._copier.versions_here(bucket, key)
             if wanted is None and here:  # it was written or copied meanwhile
                 return None
-            for listed, seq in missing_versions(moving, source.versions_of(key), here):
+            for listed, seq in self._copier.missing(moving, source.versions_of(key), here):
                 is_named = wanted is None or (wanted.version_id == listed.stored_id and wanted.seq in (0, seq))
                 if is_named and not self._copier.was_removed(bucket, listed):
                     version = self._copier.describe(bucket, source, listed, seq)
@@ -191,7 +190,7 @@ class ReadThrough:
             if last is not None and key > last:
                 break
             versions = here.get(key, [])
-            missing = missing_versions(moving, there.get(key, ()), versions)
+            missing = self._copier.missing(moving, there.get(key, ()), versions)
             if removals:
                 missing = [each for each in missing if not self._copier.was_removed(bucket, each[0])]
             union = [*versions, *(listed_version(bucket, version, seq) for version, seq in missing)]
@@ -472,13 +471,20 @@ class ReadThroughStore:
         if known is None:
             return self._store.version_amend(bucket_id, key, place, amend, announce)
         version = self.newest(bucket_id, key) if place is None else self.version(bucket_id, key, place)
-        if not known[1].is_own(version) and not version.delete_marker:
-            self._note_amendments(version, amend(version))
-        return self._store.version_amend(bucket_id, key, place, amend, announce)
+        moving = known[1]
+        if moving.is_own(version) or version.delete_marker:
+            return self._store.version_amend(bucket_id, key, place, amend, announce)
+        changed = changed_attributes(version.attributes, amend(version))
+        if not changed and moving.remote == VOLUME_REMOTE:
+            changed = [OTHER_AMENDMENT]
+        self._note_amendments(version, changed)  # first, so that the source's values never replace the change
+        amended = self._store.version_amend(bucket_id, key, place, amend, announce)
+        if amended.seq != version.seq:  # a newer version was copied meanwhile
+            self._note_amendments(amended, changed)
+        return amended
 
-    def _note_amendments(self, version: Version, amended: Attributes) -> None:
-        """Written before the change, so that the source's values never replace it."""
-        for attribute in changed_attributes(version.attributes, amended):
+    def _note_amendments(self, version: Version, attributes: Iterable[str]) -> None:
+        for attribute in attributes:
             self._store.note_put(amendment_note(version, attribute), b"")
 
     # --- listings

@@ -23,12 +23,12 @@ from app.core.s3.migration import (
     MovingBucket,
     SourceMarker,
     SourceVersion,
-    missing_versions,
     peak_note,
 )
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import RemoteRefusal
 from app.services.bucket_migration.copier import Copied, VersionCopier
+from app.services.bucket_migration.kept_copies import is_kept, removable
 from app.services.bucket_migration.source import KeyPage, SourceBucket, SourceFault
 
 _PAGES_AHEAD: Final = 4
@@ -150,10 +150,11 @@ class BucketPass:
         for key, listed in page.groups.items():
             self._progress.seen += len(listed)
             self._progress.seen_bytes += sum(version.size for version in listed)
-            if missing_versions(moving, listed, here.get(key, ())):
+            if self._copier.missing(moving, listed, here.get(key, ())):
                 jobs.append(self._requests.spawn(self._copy, listed))
             nulls = [each for each in here.get(key, ()) if each.version_id == NULL_VERSION]
-            if any(version.predates(copy) for copy in nulls if moving.follows_source(copy) for version in listed):
+            newer = (copy for copy in nulls if any(version.predates(copy) for version in listed))
+            if any(moving.follows_source(copy) and not is_kept(self._store, moving, copy) for copy in newer):
                 self._went_back = True
                 note_failure(self._progress, Failure(key, "", _WENT_BACK))
         if not is_ordered or any(unlisted_in_page(moving, page, versions) for versions in here.values()):
@@ -291,7 +292,7 @@ class BucketPass:
             return []
         try:
             copies = [each for each in self._copier.versions_here(bucket, key) if moving.follows_source(each)]
-            return source.deleted_among(copies) if copies else []
+            return removable(self._store, moving, source.deleted_among(copies)) if copies else []
         except Exception as error:  # noqa: BLE001 -- unknown is not deleted
             if isinstance(error, Unavailable) and not self._answers():
                 self._down = error
@@ -301,11 +302,14 @@ class BucketPass:
 
     def _delete(self, copies: Sequence[Version]) -> None:
         for version in reversed(copies):  # oldest first, so that none of them becomes current
+            if is_kept(self._store, self._place.moving, version):  # since its deletion was confirmed
+                return
             try:
-                self._copier.remove(self._place.bucket, version.key, VersionRef(version.seq, version.version_id))
+                copy = VersionRef(version.seq, version.version_id)
+                self._copier.remove(self._place.bucket, version.key, copy, version.attributes)
                 self._progress.removed += 1
-            except Conflict:
-                continue
+            except Conflict:  # the next pass decides about the newer ones
+                return
             except S3Error as error:
                 reason = f"{DIFFERS}it was deleted at the source, and is kept: {error}"
                 note_failure(self._progress, Failure(version.key, "", reason))
@@ -328,8 +332,14 @@ def unlisted_in_page(moving: MovingBucket, page: KeyPage, versions: Sequence[Ver
 def unlisted_copies(
     store: MetadataStore, place: MovingPlace, pause: Callable[[], object], *, ordered: bool
 ) -> Iterator[list[Version]]:
-    """By key, the copies that the source does not list. `ordered`: no listing of the source was seen out of order; if
-    this one is, listed keys may be returned too. `pause()`: called after each page."""
+    """By key, the removable copies that the source does not list. `ordered`: no listing of the source was seen out of
+    order; if this one is, listed keys may be returned too. `pause()`: called after each page."""
+    return filter(None, (removable(store, place.moving, copies) for copies in _unlisted(store, place, pause, ordered)))
+
+
+def _unlisted(
+    store: MetadataStore, place: MovingPlace, pause: Callable[[], object], ordered: bool
+) -> Iterator[list[Version]]:
     bucket, moving, source = place
     if not ordered:
         yield from _unlisted_in_any_order(store, place, pause)

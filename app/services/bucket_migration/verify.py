@@ -27,6 +27,7 @@ from app.core.s3.object_lock import COMPLIANCE
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import RemoteRefusal
 from app.services.bucket_migration.copier import VersionCopier
+from app.services.bucket_migration.kept_copies import is_kept
 from app.services.bucket_migration.scan import MovingPlace, unlisted_copies, unlisted_in_page, versions_beside
 from app.services.bucket_migration.source import SourceBucket, SourceFault, SourceObject, SourceUnreachable
 
@@ -167,6 +168,9 @@ class _Comparison:
         same, above = [], None
         for version in listed:
             copy = copies.get(version.stored_id)
+            if copy is not None and not version.is_same(copy) and is_kept(self._store, moving, copy):
+                found.changed_here += 1
+                continue
             if copy is not None:
                 with self._asking(version.key, version.version):
                     same += [version] if self._is_same(version, copy, above) else []

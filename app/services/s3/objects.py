@@ -234,8 +234,7 @@ class Objects:
 
         `check` is evaluated before the body is read, to fail early, and again in the transaction, where it decides.
         Raises EntityTooLarge, NoSuchBucket, QuotaExceeded, and what reading the body, verifying its digests,
-        NewObjectBuilder.build and `check` raise. A version with an origin goes to its place, without `check`; raises
-        PlaceTaken.
+        NewObjectBuilder.build and `check` raise. A version with an origin goes to its place; raises PlaceTaken.
         """
         authorization = self._guard.authorize(call, target.bucket, "s3:PutObject", target.key, target.expected_owner)
         bucket = authorization.bucket
@@ -265,7 +264,7 @@ class Objects:
                 checksum=checksum,
             )
             if options.origin is not None:
-                how = Publication(placing_write(version), placed=True)
+                how = Publication(placing_write(version), check, placed=True)
                 return self.commit(call, bucket, pending, with_origin(version, options.origin), how)
             write = POST if call.facts.auth_type == "POST" else PUT
             return self.commit(call, bucket, pending, version, Publication(write, check))

@@ -1,6 +1,8 @@
 """Writes small MinIO volumes without MinIO."""
 
 import json
+import operator
+from contextlib import closing
 from hashlib import md5
 from random import Random
 
@@ -9,7 +11,11 @@ from xxhash import xxh64_intdigest
 
 from app.adapters.minio_volume.drive import _BLOCK_KEY, MinioDrive
 from app.adapters.minio_volume.highway_hash import highway_hash
-from tests.support.remotes.migrated_bucket import NAME
+from app.adapters.minio_volume.index import IndexWriter
+from app.adapters.minio_volume.source import VolumeSource
+from app.adapters.minio_volume.survey import VolumeSurvey
+from app.core.s3.migration import VOLUME_REMOTE
+from tests.support.remotes.migrated_bucket import NAME, Move
 
 DATA = Random(0).randbytes(2500)
 BLOCKS = b"".join(highway_hash(_BLOCK_KEY, DATA[at : at + 1024]) + DATA[at : at + 1024] for at in (0, 1024, 2048))
@@ -38,3 +44,17 @@ def write_volume(root, objects, layout="xl-single"):
         (root / NAME / key).mkdir(parents=True, exist_ok=True)
         (root / NAME / key / "xl.meta").write_bytes(content)
     return MinioDrive(root)
+
+
+def indexed(root, objects):
+    drive = write_volume(root, objects)
+    with closing(IndexWriter(root / "index")) as index:
+        survey = VolumeSurvey(drive).run(index.add)
+        index.complete("", survey.buckets)
+    assert survey.problems.lines() == []
+    return drive
+
+
+def take_over(zapfs, root, objects):
+    source = VolumeSource(indexed(root, objects), root / "index", operator.call)
+    return Move(zapfs, {VOLUME_REMOTE: source}, started=True, remote=VOLUME_REMOTE)

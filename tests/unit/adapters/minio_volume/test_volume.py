@@ -17,7 +17,7 @@ from app.adapters.minio_volume import verified_reads
 from app.adapters.minio_volume.configuration import Configuration
 from app.adapters.minio_volume.drive import MinioDrive, is_intact, read_blocks
 from app.adapters.minio_volume.highway_hash import highway_hash
-from app.adapters.minio_volume.index import IndexWriter, VolumeIndex
+from app.adapters.minio_volume.index import VolumeIndex
 from app.adapters.minio_volume.metadata import Unreadable, parse_bucket, parse_object
 from app.adapters.minio_volume.removal import BEING_DELETED, remove_minio_files
 from app.adapters.minio_volume.source import VolumeSource
@@ -29,24 +29,10 @@ from app.services.bucket_migration.admin import MigrationRequest
 from app.services.bucket_migration.source import SourceBucket
 from app.services.context import ObjectRef
 from app.services.s3.objects import ReadSelection
-from tests.support.minio.volume_files import BLOCKS, DATA, record, sealed, write_volume
-from tests.support.remotes.migrated_bucket import NAME, Move, migrations_of
+from tests.support.minio.volume_files import BLOCKS, DATA, indexed, record, sealed, take_over, write_volume
+from tests.support.remotes.migrated_bucket import NAME, migrations_of
 
 ODD_VALUES = (None, True, -1, 0, 2**64 - 1, 1.5, "", b"\xff" * 16, "../..", [], [[]], [-1], {}, {"a": 1}, {1: 2})
-
-
-def indexed(root, objects):
-    drive = write_volume(root, objects)
-    with closing(IndexWriter(root / "index")) as index:
-        survey = VolumeSurvey(drive).run(index.add)
-        index.complete("", survey.buckets)
-    assert survey.problems.lines() == []
-    return drive
-
-
-def take_over(zapfs, root, objects):
-    source = VolumeSource(indexed(root, objects), root / "index", operator.call)
-    return Move(zapfs, {VOLUME_REMOTE: source}, started=True, remote=VOLUME_REMOTE)
 
 
 def mutated(content, random):

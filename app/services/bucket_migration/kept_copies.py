@@ -1,0 +1,23 @@
+"""In a takeover, a copy that a client has changed is a local write: it outlasts what MinIO does during a rollback.
+
+The source of another migration still serves clients. Its later writes win, because nothing would report their loss.
+"""
+
+from collections.abc import Sequence
+from itertools import takewhile
+
+from app.core.model import Version
+from app.core.s3.migration import AMENDMENTS, VOLUME_REMOTE, MovingBucket, amendment_note
+from app.ports.metadata import MetadataStore
+from app.services.lookups import has_note
+
+
+def is_kept(store: MetadataStore, moving: MovingBucket, copy: Version) -> bool:
+    """Whether a copy stays although the source has replaced or deleted it. Raises StoreError."""
+    return moving.remote == VOLUME_REMOTE and any(has_note(store, amendment_note(copy, name)) for name in AMENDMENTS)
+
+
+def removable(store: MetadataStore, moving: MovingBucket, copies: Sequence[Version]) -> list[Version]:
+    """Of the copies that the source has deleted, newest first, those that are older than every kept one. Removing the
+    newer ones could publish the kept one as the current version. Raises StoreError."""
+    return list(takewhile(lambda copy: not is_kept(store, moving, copy), reversed(copies)))[::-1]
