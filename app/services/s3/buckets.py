@@ -57,6 +57,7 @@ from app.services.context import ClockAndIds, RequestContext
 from app.services.deferred.principals import PRINCIPAL_SUFFIX, principal_record, put_named_record
 from app.services.lookups import all_buckets, configured_buckets
 from app.services.s3.bucket_origin import any_migrated
+from app.services.s3.uncopied import UncopiedVersions
 
 _REVEAL_BUCKET: Final = ("s3:ListBucket", "s3:GetBucketLocation")
 
@@ -628,25 +629,30 @@ class Listing:
         """Versions and delete markers in order of key, the newest of a key first. `after_version`, a version id that
         need not exist any more, continues after that version of the key `query.after`; without it the page begins
         after that key."""
-        bucket_id, source = self._authorize(call, bucket, expected_owner, "s3:ListBucketVersions")
+        authorization = self._guard.authorize(call, bucket, "s3:ListBucketVersions", expected_owner=expected_owner)
+        bucket_id = authorization.bucket.bucket_id
+        source = authorization.snapshot or self._store
         scan = _VersionScan(source, bucket_id)
         newest_seq = None
         take_turn(query.keys_max)
         if after_version:
-            scan.resume(query.after, self._seq_of(source, bucket_id, query.after, after_version))
+            scan.resume(query.after, self._seq_of(source, authorization.bucket, query.after, after_version))
             newest_seq = self._newest_seq(source, bucket_id, query.after)
         with call.stages.timed("list"):
             page = list_page(scan.rows, query)
         return VersionPage(page, _latest(page.items, query.after if after_version else None, newest_seq))
 
-    def _seq_of(self, source: VersionReader, bucket_id: BucketId, key: bytes, text: str) -> int:
+    def _seq_of(self, source: VersionReader, bucket: Bucket, key: bytes, text: str) -> int:
         """The sequence number of a version id. That of the null version is looked up; when it is gone, 0 skips the
-        rest of the key's versions."""
+        rest of the key's versions. When a UUID is gone, they are all listed, as by MinIO: a client that deletes each
+        page must miss none."""
         place = parse_version_id(text)
         if place != NULL_VERSION_REF:
-            return place.seq or _seq_of_uuid(source, bucket_id, key, place.version_id)
+            return place.seq or _scanned_seq(source, bucket.bucket_id, key, place.version_id, ANY_SEQ)
+        if MIGRATION_CONFIG in bucket.configs:
+            return _scanned_seq(source, bucket.bucket_id, key, place.version_id, 0)
         try:
-            return source.version(bucket_id, key, place).seq
+            return source.version(bucket.bucket_id, key, place).seq
         except Missing:
             return 0
 
@@ -680,6 +686,9 @@ class Listing:
 
 
 def _find(source: VersionReader, bucket: Bucket, key: bytes, place: VersionRef | None) -> Version | None:
+    is_migrated = place is not None and MIGRATION_CONFIG in bucket.configs
+    if is_migrated and isinstance(source, UncopiedVersions) and (uncopied := source.uncopied(bucket, key, place)):
+        return uncopied.version
     try:
         return source.current(bucket.bucket_id, key) if place is None else source.version(bucket.bucket_id, key, place)
     except Missing:
@@ -704,16 +713,15 @@ def _latest(items: list[Version], resumed: bytes | None, newest_seq: int | None)
     return latest
 
 
-def _seq_of_uuid(source: VersionReader, bucket_id: BucketId, key: bytes, version_id: bytes) -> int:
-    """Found by a scan, because a lookup would make a migration copy the version. If it is gone, the key's remaining
-    versions are all listed, as by MinIO: a client that deletes each page must miss none."""
+def _scanned_seq(source: VersionReader, bucket_id: BucketId, key: bytes, version_id: bytes, if_gone: int) -> int:
+    """Found by a scan, because a lookup would make a migration copy the version."""
     after = None
     while page := source.versions_scan(bucket_id, key, after, key + b"\0", limits.LIST_KEYS_MAX):
         for version in page:
             if version.version_id == version_id:
                 return version.seq
         after = page[-1].seq
-    return ANY_SEQ
+    return if_gone
 
 
 class _VersionScan:

@@ -378,9 +378,15 @@ class Objects:
         if MIGRATION_CONFIG not in bucket.configs or self._uncopied is None or authorization.snapshot is not None:
             return None
         found = self._uncopied.uncopied(bucket, target.key, target.version)
-        if found is None or found.version.delete_marker:  # a marker is copied at no cost
+        if found is None:
             return None
+        if found.version.delete_marker and target.version is None:
+            authorization.check_object(None)
+            fields = {"Key": target.key.decode("utf-8", "replace")}
+            raise S3Error("NoSuchKey", fields=fields, headers=_marker_headers(found.version))
         authorization.check_object(found.version)
+        if found.version.delete_marker:
+            raise read_delete_marker_error(found.version)
         self._new_objects.sealing.check_customer_key(call, found.version, False)
         return found
 

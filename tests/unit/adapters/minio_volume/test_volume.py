@@ -24,7 +24,9 @@ from app.adapters.minio_volume.source import VolumeSource
 from app.adapters.minio_volume.survey import VolumeSurvey
 from app.core.errors import CommandRefused, RemoteUnavailable, S3Error
 from app.core.model import NULL_VERSION_REF
+from app.core.s3.listing import ListingQuery
 from app.core.s3.migration import VOLUME_REMOTE
+from app.core.s3.versions import parse_version_id
 from app.services.bucket_migration.admin import MigrationRequest
 from app.services.bucket_migration.source import SourceBucket
 from app.services.context import ObjectRef
@@ -197,6 +199,25 @@ def test_forced_finish_keeps_the_intact_versions_below_damaged_ones(zapfs, tmp_p
     assert [each.delete_marker for each in move.stack("key")] == [True, False, True, False]
     assert [move.get("key", str(each)) for each in ids[1::2]] == [DATA, DATA]
     assert move.turns().failed == 1
+
+
+def test_version_listings_and_delete_markers_need_no_copy(zapfs, tmp_path, monkeypatch):
+    versioning = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
+    monkeypatch.setattr(MinioDrive, "bucket_settings", lambda *_: {"VersioningConfigXML": versioning})
+    marker_id = UUID(int=1, version=4)
+    marker = {"Type": 2, "DelObj": {"ID": marker_id.bytes, "MTime": 11 * 10**17}}
+    move = take_over(zapfs, tmp_path / "volume", {"key": sealed(marker, record()), "next": sealed(record())})
+    call = zapfs.call()
+    page = move.listing.versions(call, NAME, "", ListingQuery(after=b"key"), "null").page
+    assert [version.key for version in page.items] == [b"next"]
+    assert len(move.listing.details_of_versions(call, page.items)) == 1
+    for read in (move.objects.get, move.objects.head_for_client):
+        for place, code in ((parse_version_id(str(marker_id)), "MethodNotAllowed"), (None, "NoSuchKey")):
+            with pytest.raises(S3Error, match=code) as refusal:
+                read(zapfs.call(), ObjectRef(NAME, b"key", place), ReadSelection())
+            assert refusal.value.headers["x-amz-delete-marker"] == "true"
+            assert refusal.value.headers["x-amz-version-id"] == str(marker_id)
+    assert move.stack("key") + move.stack("next") == []
 
 
 def test_resume_withdraws_force_and_no_migration_replaces_the_takeover(zapfs, tmp_path):
