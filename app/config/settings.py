@@ -110,6 +110,9 @@ def plain_value(value: object) -> object:
     return [plain_value(item) for item in value] if isinstance(value, tuple) else value
 
 
+DEFAULT_DATA_DIR: Final = Path("data")
+
+
 def resolve_settings(
     flags: Mapping[str, str],
     environ: Mapping[str, str],
@@ -132,7 +135,7 @@ def resolve_settings(
         read_secret_files(_with_new_names(environment, mistakes), _IN_FILES, mistakes),
         _with_new_names(given, mistakes),
     ]
-    values: dict[str, Any] = {"data_dir": Path("data").absolute(), "raft_dir": Path("data/raft").absolute()}
+    values: dict[str, Any] = {"data_dir": DEFAULT_DATA_DIR.absolute(), "raft_dir": Path("data/raft").absolute()}
     for layer in layers:
         for name, (source, raw) in layer.items():
             try:

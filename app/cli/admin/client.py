@@ -39,14 +39,15 @@ from app.cli.output import (
     print_lines,
 )
 from app.config.minio_credentials import minio_root_keys
-from app.config.settings import SETTINGS, Settings
+from app.config.settings import DEFAULT_DATA_DIR, SETTINGS, Settings
 from app.config.values import Bind
+from app.config.volume import find_data_dir
 from app.core.auth import sigv4
 from app.core.cluster.versions import CONFIRM_HEADER, UNCONFIRMED_HEADER
 from app.core.errors import StoreError
 from app.core.typed_text import parse_toml
 from app.operations.node import server_places
-from app.operations.node.data_dir import CannotStart, DataDir
+from app.operations.node.data_dir import MARKER, CannotStart, DataDir, is_stopped
 from roles.node import server_address, tls
 from roles.node.server_address import ServerAddress
 
@@ -448,6 +449,7 @@ PROFILES_VARIABLE: Final = "ZAPFS_PROFILES"
 PROFILE_VARIABLE: Final = "ZAPFS_PROFILE"
 ENDPOINT_VARIABLE: Final = "ZAPFS_ENDPOINT"
 CA_VARIABLE: Final = "ZAPFS_CA_FILE"
+_BIND_VARIABLE: Final = "ZAPFS_ADMIN_BIND"
 _PROFILES: Final = Path("~/.config/zapfs/profiles.toml")
 _FIELDS: Final = ("access_key", "secret_key", "session_token", "token")
 _OTHERS: Final = 0o077
@@ -463,37 +465,57 @@ class _Profile(NamedTuple):
 
 def connect(given: argparse.Namespace, settings: Settings) -> AdminClient:
     """A client with the endpoint and credentials that apply. Raises CannotStart without credentials or for a wrong
-    profile, OSError for files that cannot be read."""
+    profile, OSError for files that cannot be read, Absent if the data directory has no running server."""
+    directory = settings.data_dir
     with suppress(CannotStart, StoreError, OSError):  # the command may be meant for another server
         settings = server_places.with_database(settings)  # after a failover, the address and keys are on a disk
     name = given.profile or os.environ.get(PROFILE_VARIABLE, "")
     profile = _load_profile(name) if name else _Profile("", AdminCredentials())
     identity = _unless_empty(profile.identity) or _from_environment() or _given_root(settings)
-    local = ServerAddress() if identity else server_address.read_server_address(DataDir(settings.data_dir))
+    has_flag = bool(vars(given).get("data_dir"))
+    is_named = (has_flag or directory != find_data_dir(DEFAULT_DATA_DIR.absolute())) and not os.environ.get(
+        _BIND_VARIABLE
+    )
+    recorded = server_address.read_server_address(DataDir(settings.data_dir))
+    local = recorded if is_named or not identity else ServerAddress()
     endpoint = given.endpoint or profile.endpoint or os.environ.get(ENDPOINT_VARIABLE)
     ca_file = given.ca_file or profile.ca_file or os.environ.get(CA_VARIABLE)
     trust = None
-    here = ServerAddress() if endpoint else server_address.read_server_address(DataDir(settings.data_dir))
+    is_default = False
+    here = ServerAddress() if endpoint else recorded
     if not (endpoint or here.endpoint) and settings.cluster_secret and vars(given).get("command") == "backup":
         endpoint, trust = _local_gateway(settings)
     elif not endpoint:
         # A restored copy has the keys of its original, whose admin_bind the settings file may name.
-        is_chosen = settings.cluster_secret or (vars(given).get("command") == "backup" and vars(given).get("data_dir"))
+        is_chosen = settings.cluster_secret or (vars(given).get("command") == "backup" and has_flag)
+        is_default = settings.admin_bind == SETTINGS["admin_bind"].default and not os.environ.get(_BIND_VARIABLE)
         endpoint = here.endpoint if is_chosen and here.endpoint else _local_endpoint(settings, local, here)
         trust = trust_only(here.certificate) if here.certificate and endpoint == here.endpoint else None
     urls = [with_scheme(text.strip()) for text in endpoint.split(",")]
     if ca_file and any(url.startswith("https:") for url in urls):
         trust = _trust_file(ca_file)
+    has_local_keys = not identity and (settings.data_dir / MARKER).exists()
     identity = identity or _root_credentials(settings, local)
+    if is_default and (has_flag or (has_local_keys and not settings.cluster_secret)):
+        _require_running(directory, settings.data_dir, recorded)
     clients = [AdminClient(url, identity, settings.region, trust) for url in urls]
     return clients[0] if len(clients) == 1 else FailoverClient(" or ".join(urls), clients)
+
+
+def _require_running(directory: Path, active: Path, recorded: ServerAddress) -> None:
+    """Raises Absent, because another server may listen at the default or the last address. `active`: the directory
+    that has the database."""
+    if not recorded.endpoint:
+        raise Absent(f"the server of {directory} is unreachable: the directory has no readable admin address")
+    if is_stopped(directory) and is_stopped(active):
+        raise Absent(f"the server of {directory} is unreachable: it is not running")
 
 
 def _reconnect(client: AdminClient, given: argparse.Namespace, settings: Settings) -> AdminClient:
     """A client for the address that the local node has now; `client` while a restart is still writing its files."""
     try:
         return connect(given, settings)
-    except (CannotStart, StoreError, OSError):
+    except (CannotStart, StoreError, OSError, Absent):
         return client
 
 

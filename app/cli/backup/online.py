@@ -25,8 +25,9 @@ Job = Mapping[str, Any]
 
 def run(given: argparse.Namespace, settings: Settings) -> int:
     """Returns the exit code. Raises CannotStart, OSError, ValueError."""
-    client, path = admin.connect(given, settings), _PATHS[given.command]
+    path = _PATHS[given.command]
     try:
+        client = admin.connect(given, settings)
         if given.verb == "status":
             status = backup_status(client) if given.command == "backup" else client.request("GET", path)
             print_status(status, as_json=given.json)

@@ -313,6 +313,16 @@ def inspect_data_dir(root: Path) -> Iterator[bool]:
         os.close(lock)
 
 
+def is_stopped(root: Path) -> bool:
+    """Whether it is certain that no server uses the directory. Writes nothing, and does not keep the lock."""
+    try:
+        with (root / LOCK).open("rb") as lock:
+            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError:
+        return False
+    return True
+
+
 def create_directories(directory: DataDir) -> None:
     """Create the directories, and empty `run`. Raises CannotStart."""
     try:
