@@ -180,7 +180,8 @@ def headline(health: Row, redundancy: Row, unit: str, *, is_cluster: bool) -> He
     verdict = Verdict.from_json(health)
     may_fail, data = redundancy[f"{unit}_may_fail"], redundancy[f"data_{unit}_may_fail"]
     if verdict.problems:
-        general = "unready" if not verdict.ready else "cluster_warnings" if is_cluster else "warnings"
+        general = "critical_problem" if verdict.state == CRITICAL else "warnings"
+        general = "unready" if not verdict.ready else f"cluster_{general}" if is_cluster else general
         worst = min(verdict.problems, key=lambda problem: problem.severity != verdict.state)
         kind = "bad" if verdict.state == CRITICAL else "warn"
         level = _TITLES.get(kind_of(worst), general)

@@ -12,6 +12,7 @@ from app.api.console.operations.forms import (
     step,
 )
 from app.api.console.operations.remotes import add_remote
+from app.core.s3.migration import VOLUME_REMOTE
 
 
 def show_migrations(console: ConsoleContext) -> Any:
@@ -39,7 +40,14 @@ def show_migration(console: ConsoleContext, name: str) -> Any:
         if error.status not in (403, 404):
             raise
         report = None
-    return console.page("operations/migration.html", migration=migration, report=report, at=_stage(migration, report))
+    return console.page(
+        "operations/migration.html",
+        migration=migration,
+        report=report,
+        at=_stage(migration, report),
+        # Cancelling a takeover drops objects, and needs the --force of the command line.
+        can_cancel=migration["remote"] != VOLUME_REMOTE and migration["state"] != "cancelling",
+    )
 
 
 def _stage(migration: Mapping[str, Any], report: Mapping[str, Any] | None) -> int:
