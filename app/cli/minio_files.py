@@ -7,14 +7,14 @@ from contextlib import closing
 from pathlib import Path
 
 from app.adapters.minio_volume.drive import MinioDrive
-from app.adapters.minio_volume.index import INDEX_FILE, VolumeIndex, is_current
+from app.adapters.minio_volume.index import VolumeIndex, is_current
 from app.adapters.minio_volume.metadata import Unreadable
 from app.adapters.minio_volume.removal import BEING_DELETED, remove_minio_files
 from app.adapters.minio_volume.survey import VolumeSurvey
 from app.cli import maintenance
 from app.cli.output import print_error, print_line
 from app.config.settings import Settings
-from app.config.volume import minio_volume
+from app.config.volume import MINIO_INDEX, minio_volume
 from app.core.errors import StoreError
 from app.core.s3.migration import TAKEOVER, Migration
 from app.operations.node import server_places
@@ -32,7 +32,7 @@ def delete(settings: Settings, *, force: bool) -> int:
     drive = MinioDrive(volume or settings.data_dir.parent)
     try:
         if volume is None or not any(
-            map(Path.exists, (drive.system, volume / BEING_DELETED, settings.data_dir / INDEX_FILE))
+            map(Path.exists, (drive.system, volume / BEING_DELETED, settings.data_dir / MINIO_INDEX))
         ):
             raise CannotStart(
                 f"there are no files of MinIO beside {settings.data_dir}; name the volume in --data-dir, or in "
@@ -43,9 +43,9 @@ def delete(settings: Settings, *, force: bool) -> int:
         print_error(f"nothing was deleted: {error}")
         return 1
     try:
-        with closing(VolumeIndex(settings.data_dir / INDEX_FILE)) as index:
+        with closing(VolumeIndex(settings.data_dir / MINIO_INDEX)) as index:
             kept = remove_minio_files(drive, index)
-        (settings.data_dir / INDEX_FILE).unlink(missing_ok=True)
+        (settings.data_dir / MINIO_INDEX).unlink(missing_ok=True)
     except (OSError, Unreadable, sqlite3.Error) as error:
         print_error(f"not all files were deleted: {error}. Fix the cause, and repeat this command")
         return 1
@@ -82,7 +82,7 @@ def _check_copy(settings: Settings, drive: MinioDrive, force: bool) -> int:
                 f"{drive.system} is missing, so the files cannot be compared with the copy. Check that {drive.root} is "
                 "the volume, and pass --force to delete the objects that still have the versions that were taken over"
             )
-        if survey and not is_current(settings.data_dir / INDEX_FILE, activity):  # MinIO may be in another container
+        if survey and not is_current(settings.data_dir / MINIO_INDEX, activity):  # MinIO may be in another container
             raise CannotStart("MinIO may have run since ZapFS last started; stop it, and restart ZapFS first")
     except (CannotStart, StoreError, OSError, sqlite3.Error) as error:
         print_error(str(error))
@@ -97,7 +97,7 @@ def _require_complete(store: MetadataStore, survey: VolumeSurvey | None, *, forc
         raise CannotStart(f"the takeover has not finished; see `zapfs admin migrate status {TAKEOVER}`")
     if survey is None:
         return
-    if changes := [*changes_in_minio(store, survey), *survey.problems.lines()]:
+    if changes := [*map(str, changes_in_minio(store, survey)), *survey.problems.lines()]:
         heading = "MinIO's data has changed since the takeover began; a start of ZapFS shows how to continue"
         raise CannotStart("\n  ".join([heading, *changes]))
     left = [*survey.omissions.lines(), *_given_up(store, takeover)]  # a rollback may have added omissions

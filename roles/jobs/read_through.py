@@ -4,6 +4,7 @@ from collections.abc import Callable
 from functools import cache, partial
 from typing import NamedTuple, cast
 
+from app.config.volume import MINIO_INDEX
 from app.core import limits
 from app.core.cluster.remotes import Remote
 from app.core.s3.headers import STANDARD
@@ -58,11 +59,11 @@ def migration_sources(running: WorkerProcess, remotes: Callable[[], Remotes]) ->
     """Loads nothing before the first use."""
 
     def volume() -> RemoteStore:
-        from app.adapters.minio_volume import drive, index, source  # most servers do not need them
+        from app.adapters.minio_volume import drive, source  # most servers do not need them
 
         directory = running.config.settings.data_dir  # "." in a child process, which has no `parent`
         root = running.config.settings.minio_takeover_from or directory / ".."
-        return source.VolumeSource(drive.MinioDrive(root), directory / index.INDEX_FILE, running.offload.call)
+        return source.VolumeSource(drive.MinioDrive(root), directory / MINIO_INDEX, running.offload.call)
 
     return MigrationSources(remotes, volume)
 

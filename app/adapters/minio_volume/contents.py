@@ -5,8 +5,10 @@ same files again. None of that changes these digests.
 """
 
 import json
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field
+from enum import Enum, auto
 from hashlib import sha256
 from typing import Final
 from xml.etree.ElementTree import Element, ParseError
@@ -17,8 +19,46 @@ _BOOKKEEPING: Final = frozenset(("updatedAt", "CreateDate", "UpdateDate", "Expir
 """`mc ilm rule add` adds the same rule again, with a random ID."""
 _DIGEST_CHARS: Final = 32
 _CODE_CHARS: Final = 12
-OBJECTS_CHANGED: Final = "objects, or their tags or locks, were changed"
-UNKNOWN_CHANGES: Final = "objects, settings or users were written; release 0.4.0 recorded too little to say which"
+_BUCKET_ENTRY: Final = re.compile(r"(?:the (?P<setting>\w+) setting of )?bucket (?P<bucket>.+)")
+"""The stored names that `bucket_entry` and `bucket_setting_entry` make."""
+
+
+class Subject(Enum):
+    """What MinIO has changed."""
+
+    OBJECTS = auto()
+    BUCKET = auto()
+    SETTING = auto()  # of a bucket or the server, or an identity
+    UNKNOWN = auto()
+
+
+class Action(Enum):
+    """How MinIO has changed it."""
+
+    ADDED = "added"
+    CHANGED = "changed"
+    REMOVED = "removed"
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """One difference between two contents of a volume. `str` gives its line in messages."""
+
+    subject: Subject
+    action: Action = Action.CHANGED
+    name: str = ""  # in `VolumeContents.settings`
+    bucket: str | None = None  # of a bucket, or of its setting
+
+    def __str__(self) -> str:
+        if self.subject is Subject.OBJECTS:
+            return "objects, or their tags or locks, were changed"
+        if self.subject is Subject.UNKNOWN:
+            return "objects, settings or users were written; release 0.4.0 recorded too little to say which"
+        return f"{self.name} was {self.action.value}"
+
+
+OBJECTS_CHANGED: Final = Change(Subject.OBJECTS)
+UNKNOWN_CHANGES: Final = Change(Subject.UNKNOWN)
 
 
 @dataclass(slots=True)
@@ -43,30 +83,47 @@ class VolumeContents:
         """A short name for these contents, with which an operator accepts them and no later ones."""
         return sha256(ascii((sorted(self.settings.items()), self.undated)).encode()).hexdigest()[:_CODE_CHARS]
 
-    def changes_since(self, earlier: "VolumeContents") -> list[str]:
-        """One line for each difference."""
+    def changes_since(self, earlier: "VolumeContents") -> list[Change]:
+        """All differences."""
         is_same = self.versions == earlier.versions or (self.undated is not None and self.undated == earlier.undated)
         return [*([] if is_same else [OBJECTS_CHANGED]), *_changes(earlier.settings, self.settings)]
 
 
-def blocking_changes(changes: Sequence[str]) -> list[str]:
+def bucket_entry(bucket: str) -> str:
+    """The name of a bucket in `VolumeContents.settings`."""
+    return f"bucket {bucket}"
+
+
+def bucket_setting_entry(bucket: str, setting: str) -> str:
+    """The name of one of its settings."""
+    return f"the {setting} setting of {bucket_entry(bucket)}"
+
+
+def blocking_changes(changes: Sequence[Change]) -> list[Change]:
     """Those with which an unfinished copy cannot continue: removed buckets, and beside changed objects any setting or
     identity, because it may have restricted the access to them. New buckets are not copied, so they do not count."""
     if UNKNOWN_CHANGES in changes:
         return [UNKNOWN_CHANGES]
-    buckets = [line for line in changes if line.startswith("bucket ")]
+    buckets = [change for change in changes if change.subject is Subject.BUCKET]
     if OBJECTS_CHANGED not in changes:
-        return [line for line in buckets if line.endswith(" was removed")]
-    added = tuple(line for line in buckets if line.endswith(" was added"))
-    return [line for line in changes if line != OBJECTS_CHANGED and not line.endswith(added)]
+        return [change for change in buckets if change.action is Action.REMOVED]
+    added = {change.bucket for change in buckets if change.action is Action.ADDED}
+    return [change for change in changes if change != OBJECTS_CHANGED and change.bucket not in added]
 
 
-def _changes(before: Mapping[str, str], after: Mapping[str, str]) -> list[str]:
+def _changes(before: Mapping[str, str], after: Mapping[str, str]) -> list[Change]:
     return [
-        f"{name} was {'added' if name not in before else 'changed' if name in after else 'removed'}"
+        _change_of(name, Action.ADDED if name not in before else Action.CHANGED if name in after else Action.REMOVED)
         for name in sorted(before.keys() | after.keys())
         if before.get(name) != after.get(name)
     ]
+
+
+def _change_of(name: str, action: Action) -> Change:
+    entry = _BUCKET_ENTRY.fullmatch(name)
+    if entry is None:
+        return Change(Subject.SETTING, action, name)
+    return Change(Subject.SETTING if entry["setting"] else Subject.BUCKET, action, name, entry["bucket"])
 
 
 def digest_of_meaning(document: bytes, salt: bytes) -> str:

@@ -13,7 +13,6 @@ from typing import Final
 from app.adapters.minio_volume.metadata import StoredVersion
 from app.core.s3.migration import SourceMarker, SourcePage, SourceVersion
 
-INDEX_FILE: Final = "minio-index.db"
 _SCHEMA: Final = """
 PRAGMA journal_mode=OFF;
 PRAGMA synchronous=OFF;

@@ -7,7 +7,7 @@ from hashlib import sha256
 from typing import Final
 
 from app.adapters.minio_volume.configuration import Configuration
-from app.adapters.minio_volume.contents import VolumeContents, digest_of_meaning
+from app.adapters.minio_volume.contents import VolumeContents, bucket_entry, bucket_setting_entry, digest_of_meaning
 from app.adapters.minio_volume.drive import (
     METADATA,
     SYSTEM,
@@ -139,9 +139,9 @@ class VolumeSurvey:
         if os.path.islink(top):
             raise Unreadable("it is a symbolic link; mount its target there instead")
         if os.path.isdir(self._drive.system / "buckets" / bucket):
-            self.contents.settings[f"bucket {bucket}"] = ""
+            self.contents.settings[bucket_entry(bucket)] = ""
         for name, document in settings.items():
-            shown = f"the {name.partition('Config')[0]} setting of bucket {bucket}"
+            shown = bucket_setting_entry(bucket, name.partition("Config")[0])
             self._add_setting(shown, bucket, name, document=document)
             if name not in _KNOWN_DOCUMENTS:
                 self.problems.add(f"bucket {bucket}: it has the unknown setting {name}")

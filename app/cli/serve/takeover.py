@@ -11,14 +11,15 @@ from typing import Final
 
 from app.adapters.cluster.local import StateFileWriter
 from app.adapters.kms.local import Sealer
-from app.adapters.minio_volume.contents import OBJECTS_CHANGED, blocking_changes
+from app.adapters.minio_volume.contents import OBJECTS_CHANGED, Change, blocking_changes
 from app.adapters.minio_volume.drive import MinioDrive
-from app.adapters.minio_volume.index import INDEX_FILE, IndexWriter, changed_keys, is_current
+from app.adapters.minio_volume.index import IndexWriter, changed_keys, is_current
 from app.adapters.minio_volume.metadata import StoredVersion
 from app.adapters.minio_volume.removal import BEING_DELETED
 from app.adapters.minio_volume.survey import Findings, VolumeSurvey
 from app.cli.output import format_size, print_error, print_line
 from app.config.settings import Settings
+from app.config.volume import MINIO_INDEX
 from app.core.errors import CommandRefused, StoreError
 from app.core.s3.migration import TAKEOVER, TAKEOVER_CONTENTS_NOTE, TAKEOVER_NOTE, Migration
 from app.operations.node.data_dir import MARKER, TAKEOVER_DRAFT, CannotStart, DataDir, DataDirInUse, InvalidSetting
@@ -93,9 +94,9 @@ class Takeover:
         self._settings = settings
         self._volume = volume
         self._drive = MinioDrive(volume)
-        self._index = settings.data_dir / INDEX_FILE
+        self._index = settings.data_dir / MINIO_INDEX
         folder = _nearest(settings.data_dir)  # on the file system of the index, without creating the data directory
-        name = TAKEOVER_DRAFT if folder == settings.data_dir else f".{settings.data_dir.name.lstrip('.')}-{INDEX_FILE}"
+        name = TAKEOVER_DRAFT if folder == settings.data_dir else f".{settings.data_dir.name.lstrip('.')}-{MINIO_INDEX}"
         self._draft = folder / name
         self._activity = ""
         self._survey: VolumeSurvey | None = None
@@ -152,8 +153,8 @@ class Takeover:
         """What MinIO has changed since the takeover began. Raises unless the operator has accepted exactly that."""
         found = Findings()
         all_changes = changes_in_minio(store, survey)
-        for line in all_changes:
-            found.add(line)
+        for change in all_changes:
+            found.add(str(change))
         if not (found.count or survey.problems.count):
             return []
         changes = [*found.lines(), *survey.problems.lines()]
@@ -169,7 +170,7 @@ class Takeover:
             )
         if takeover.state not in _ENDED and (blocking := blocking_changes(all_changes)):
             raise InvalidSetting(self._blocked(blocking))
-        if OBJECTS_CHANGED in changes:
+        if OBJECTS_CHANGED in all_changes:
             with warn_on_error("cannot name the changed objects", sqlite3.Error):
                 changes += self._changed_objects()
         code = survey.contents.code
@@ -244,8 +245,8 @@ class Takeover:
         lines = "".join(f"\n  {line}" for line in problems)
         return f"{self._volume} cannot be taken over:{lines}\nMinIO's files were not changed. Fix this, or {ONLINE}"
 
-    def _blocked(self, changes: Sequence[str]) -> str:
-        lines = "".join(f"\n  {line}" for line in changes)
+    def _blocked(self, changes: Sequence[Change]) -> str:
+        lines = "".join(f"\n  {change}" for change in changes)
         return (
             f"The copy of {self._volume} has not finished, and cannot follow these changes in MinIO:{lines}\n"
             "It would serve MinIO's new objects under the earlier access rules, or miss a bucket. Keep clients away, "

@@ -11,12 +11,11 @@ from pathlib import Path
 from app.adapters.cluster.local import StateFileWriter
 from app.adapters.kms.local import Sealer
 from app.adapters.minio_volume.drive import MinioDrive
-from app.adapters.minio_volume.index import INDEX_FILE
 from app.adapters.minio_volume.survey import Findings, VolumeSurvey
 from app.cli.output import format_size, print_error, print_line
 from app.cli.serve.takeover import ONLINE, destination_problems, needed_bytes, scan
 from app.config.settings import Settings
-from app.config.volume import MINIO_SYSTEM, minio_volume
+from app.config.volume import MINIO_INDEX, MINIO_SYSTEM, minio_volume
 from app.core.callbacks import do_nothing
 from app.core.errors import CommandRefused, StoreError
 from app.operations.clock import CLOCK_AND_IDS
@@ -39,7 +38,7 @@ def run(settings: Settings) -> int:
     omissions = Findings(lambda line: print_line(f"left behind: {line}"))
     try:
         with tempfile.TemporaryDirectory(prefix="zapfs-takeover-") as scratch:
-            index = Path(scratch, INDEX_FILE)
+            index = Path(scratch, MINIO_INDEX)
             survey = VolumeSurvey(MinioDrive(volume), settings.root_secret_key, problems, omissions)
             scan(survey, index, "")
             for line in destination_problems(settings, volume, survey):

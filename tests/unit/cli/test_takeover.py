@@ -11,7 +11,14 @@ from itertools import count
 import pytest
 
 from app.adapters.kms.local import Sealer
-from app.adapters.minio_volume.contents import OBJECTS_CHANGED, UNKNOWN_CHANGES, blocking_changes, digest_of_meaning
+from app.adapters.minio_volume.contents import (
+    UNKNOWN_CHANGES,
+    VolumeContents,
+    blocking_changes,
+    bucket_entry,
+    bucket_setting_entry,
+    digest_of_meaning,
+)
 from app.adapters.minio_volume.drive import MinioDrive, walk
 from app.adapters.minio_volume.survey import VolumeSurvey
 from app.cli import minio_files
@@ -129,18 +136,30 @@ def test_unfinished_copy_takes_no_new_object_under_a_policy_that_minio_has_revok
         start(settings)
 
 
+OLD = {bucket_entry("old"): "", "iam/users/bob/identity": "1"}
+
+
 @pytest.mark.parametrize(
-    ("changes", "count"),
+    ("entries", "objects", "blocking"),
     [
-        (["bucket old was removed"], 1),
-        (["iam/users/bob/identity was removed"], 0),
-        ([OBJECTS_CHANGED, "iam/users/bob/identity was removed", "the Policy setting of bucket old was added"], 2),
-        ([OBJECTS_CHANGED, "bucket new was added", "the Policy setting of bucket new was added"], 0),
-        ([UNKNOWN_CHANGES], 1),
+        ({"iam/users/bob/identity": "1"}, 0, ["bucket old was removed"]),
+        ({bucket_entry("old"): ""}, 0, []),
+        (
+            {bucket_entry("old"): "", bucket_setting_entry("old", "Policy"): "1"},
+            1,
+            ["iam/users/bob/identity was removed", "the Policy setting of bucket old was added"],
+        ),
+        (OLD | {bucket_entry("new"): "", bucket_setting_entry("new", "Policy"): "1"}, 1, []),
+        (OLD | {bucket_entry("new"): "", "iam/policies/bucket new": "1"}, 1, ["iam/policies/bucket new was added"]),
     ],
 )
-def test_only_changes_that_the_copy_cannot_follow_block_it(changes, count):
-    assert len(blocking_changes(changes)) == count
+def test_only_changes_that_the_copy_cannot_follow_block_it(entries, objects, blocking):
+    changes = VolumeContents(entries, objects, objects).changes_since(VolumeContents(OLD))
+    assert list(map(str, blocking_changes(changes))) == blocking
+
+
+def test_unknown_changes_block_the_copy():
+    assert blocking_changes([UNKNOWN_CHANGES]) == [UNKNOWN_CHANGES]
 
 
 def test_every_changed_object_is_named(settings, capsys):
