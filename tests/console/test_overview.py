@@ -189,6 +189,19 @@ def test_the_banner_shows_problems_to_operators_only(kind, shown):
     assert banner.problem(console) is None
 
 
+@pytest.mark.parametrize("is_cluster", [False, True])
+def test_no_critical_verdict_has_the_title_of_a_warning(is_cluster):
+    margins = {"disks_may_fail": 0, "data_disks_may_fail": 0, "may_fail_known": True}
+    titles = {"bad": set(), "warn": set()}
+    for kind in codes.KINDS.values():
+        verdict = judge([kind()])
+        if verdict.ready and verdict.problems:
+            found = headline(verdict.as_json(), margins, "disks", is_cluster=is_cluster)
+            titles[found.kind].add(found.title)
+    assert titles["bad"]
+    assert titles["bad"].isdisjoint(titles["warn"])
+
+
 def test_the_banner_does_not_report_health_that_it_could_not_check():
     response = Event()
 

@@ -134,6 +134,9 @@ def test_the_admin_command_finds_the_server_and_its_master_keys_by_the_data_dire
     command = [sys.executable, "-m", "app.cli", "admin", "account", "list", "--data-dir", str(server.data_dir)]
     listed = subprocess.run(command, cwd=ROOT, env=clean_environment(), capture_output=True, text=True, check=False)
     assert (listed.returncode, "root" in listed.stdout) == (0, True), listed.stderr
+    server.stop()
+    listed = subprocess.run(command, cwd=ROOT, env=clean_environment(), capture_output=True, text=True, check=False)
+    assert (listed.returncode, "it is not running" in listed.stderr) == (3, True), listed.stderr
 
 
 def test_a_data_directory_in_use_and_ports_in_use_are_refused_in_one_line(own_server, tmp_path):
