@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from app.adapters.cluster.local import StateFileWriter
 from app.adapters.kms.local import Sealer
-from app.adapters.minio_volume.contents import UNKNOWN_CHANGES, Change, VolumeContents
+from app.adapters.minio_volume.contents import UNKNOWN_CHANGES, VolumeChange, VolumeContents
 from app.adapters.minio_volume.drive import MinioDrive
 from app.adapters.minio_volume.source import VolumeSource
 from app.adapters.minio_volume.survey import VolumeSurvey
@@ -100,7 +100,7 @@ def record_contents(store: MetadataStore, survey: VolumeSurvey) -> None:
     store.note_put(TAKEOVER_NOTE, survey.fingerprint)
 
 
-def changes_in_minio(store: MetadataStore, survey: VolumeSurvey) -> list[Change]:
+def changes_in_minio(store: MetadataStore, survey: VolumeSurvey) -> list[VolumeChange]:
     """What MinIO has changed since `record_contents`. Raises StoreError."""
     earlier = read_note(store, TAKEOVER_CONTENTS_NOTE, VolumeContents.parse, None)
     if earlier is not None:

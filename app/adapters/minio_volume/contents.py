@@ -23,7 +23,7 @@ _BUCKET_ENTRY: Final = re.compile(r"(?:the (?P<setting>\w+) setting of )?bucket 
 """The stored names that `bucket_entry` and `bucket_setting_entry` make."""
 
 
-class Subject(Enum):
+class VolumePart(Enum):
     """What MinIO has changed."""
 
     OBJECTS = auto()
@@ -32,7 +32,7 @@ class Subject(Enum):
     UNKNOWN = auto()
 
 
-class Action(Enum):
+class VolumeEdit(Enum):
     """How MinIO has changed it."""
 
     ADDED = "added"
@@ -41,24 +41,24 @@ class Action(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class VolumeChange:
     """One difference between two contents of a volume. `str` gives its line in messages."""
 
-    subject: Subject
-    action: Action = Action.CHANGED
+    subject: VolumePart
+    action: VolumeEdit = VolumeEdit.CHANGED
     name: str = ""  # in `VolumeContents.settings`
     bucket: str | None = None  # of a bucket, or of its setting
 
     def __str__(self) -> str:
-        if self.subject is Subject.OBJECTS:
+        if self.subject is VolumePart.OBJECTS:
             return "objects, or their tags or locks, were changed"
-        if self.subject is Subject.UNKNOWN:
+        if self.subject is VolumePart.UNKNOWN:
             return "objects, settings or users were written; release 0.4.0 recorded too little to say which"
         return f"{self.name} was {self.action.value}"
 
 
-OBJECTS_CHANGED: Final = Change(Subject.OBJECTS)
-UNKNOWN_CHANGES: Final = Change(Subject.UNKNOWN)
+OBJECTS_CHANGED: Final = VolumeChange(VolumePart.OBJECTS)
+UNKNOWN_CHANGES: Final = VolumeChange(VolumePart.UNKNOWN)
 
 
 @dataclass(slots=True)
@@ -83,7 +83,7 @@ class VolumeContents:
         """A short name for these contents, with which an operator accepts them and no later ones."""
         return sha256(ascii((sorted(self.settings.items()), self.undated)).encode()).hexdigest()[:_CODE_CHARS]
 
-    def changes_since(self, earlier: "VolumeContents") -> list[Change]:
+    def changes_since(self, earlier: "VolumeContents") -> list[VolumeChange]:
         """All differences."""
         is_same = self.versions == earlier.versions or (self.undated is not None and self.undated == earlier.undated)
         return [*([] if is_same else [OBJECTS_CHANGED]), *_changes(earlier.settings, self.settings)]
@@ -99,31 +99,30 @@ def bucket_setting_entry(bucket: str, setting: str) -> str:
     return f"the {setting} setting of {bucket_entry(bucket)}"
 
 
-def blocking_changes(changes: Sequence[Change]) -> list[Change]:
+def blocking_changes(changes: Sequence[VolumeChange]) -> list[VolumeChange]:
     """Those with which an unfinished copy cannot continue: removed buckets, and beside changed objects any setting or
     identity, because it may have restricted the access to them. New buckets are not copied, so they do not count."""
     if UNKNOWN_CHANGES in changes:
         return [UNKNOWN_CHANGES]
-    buckets = [change for change in changes if change.subject is Subject.BUCKET]
+    buckets = [change for change in changes if change.subject is VolumePart.BUCKET]
     if OBJECTS_CHANGED not in changes:
-        return [change for change in buckets if change.action is Action.REMOVED]
-    added = {change.bucket for change in buckets if change.action is Action.ADDED}
+        return [change for change in buckets if change.action is VolumeEdit.REMOVED]
+    added = {change.bucket for change in buckets if change.action is VolumeEdit.ADDED}
     return [change for change in changes if change != OBJECTS_CHANGED and change.bucket not in added]
 
 
-def _changes(before: Mapping[str, str], after: Mapping[str, str]) -> list[Change]:
-    return [
-        _change_of(name, Action.ADDED if name not in before else Action.CHANGED if name in after else Action.REMOVED)
-        for name in sorted(before.keys() | after.keys())
-        if before.get(name) != after.get(name)
-    ]
+def _changes(before: Mapping[str, str], after: Mapping[str, str]) -> list[VolumeChange]:
+    edits = {name: VolumeEdit.CHANGED for name in before.keys() & after.keys() if before[name] != after[name]}
+    edits |= dict.fromkeys(after.keys() - before.keys(), VolumeEdit.ADDED)
+    edits |= dict.fromkeys(before.keys() - after.keys(), VolumeEdit.REMOVED)
+    return [_change_of(name, edits[name]) for name in sorted(edits)]
 
 
-def _change_of(name: str, action: Action) -> Change:
+def _change_of(name: str, action: VolumeEdit) -> VolumeChange:
     entry = _BUCKET_ENTRY.fullmatch(name)
     if entry is None:
-        return Change(Subject.SETTING, action, name)
-    return Change(Subject.SETTING if entry["setting"] else Subject.BUCKET, action, name, entry["bucket"])
+        return VolumeChange(VolumePart.SETTING, action, name)
+    return VolumeChange(VolumePart.SETTING if entry["setting"] else VolumePart.BUCKET, action, name, entry["bucket"])
 
 
 def digest_of_meaning(document: bytes, salt: bytes) -> str:

@@ -11,7 +11,7 @@ from typing import Final
 
 from app.adapters.cluster.local import StateFileWriter
 from app.adapters.kms.local import Sealer
-from app.adapters.minio_volume.contents import OBJECTS_CHANGED, Change, blocking_changes
+from app.adapters.minio_volume.contents import OBJECTS_CHANGED, VolumeChange, blocking_changes
 from app.adapters.minio_volume.drive import MinioDrive
 from app.adapters.minio_volume.index import IndexWriter, changed_keys, is_current
 from app.adapters.minio_volume.metadata import StoredVersion
@@ -245,7 +245,7 @@ class Takeover:
         lines = "".join(f"\n  {line}" for line in problems)
         return f"{self._volume} cannot be taken over:{lines}\nMinIO's files were not changed. Fix this, or {ONLINE}"
 
-    def _blocked(self, changes: Sequence[Change]) -> str:
+    def _blocked(self, changes: Sequence[VolumeChange]) -> str:
         lines = "".join(f"\n  {change}" for change in changes)
         return (
             f"The copy of {self._volume} has not finished, and cannot follow these changes in MinIO:{lines}\n"
