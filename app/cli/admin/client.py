@@ -473,9 +473,8 @@ def connect(given: argparse.Namespace, settings: Settings) -> AdminClient:
     profile = _load_profile(name) if name else _Profile("", AdminCredentials())
     identity = _unless_empty(profile.identity) or _from_environment() or _given_root(settings)
     has_flag = bool(vars(given).get("data_dir"))
-    is_named = (has_flag or directory != find_data_dir(DEFAULT_DATA_DIR.absolute())) and not os.environ.get(
-        _BIND_VARIABLE
-    )
+    has_bind = bool(os.environ.get(_BIND_VARIABLE))
+    is_named = (has_flag or directory != find_data_dir(DEFAULT_DATA_DIR.absolute())) and not has_bind
     recorded = server_address.read_server_address(DataDir(settings.data_dir))
     local = recorded if is_named or not identity else ServerAddress()
     endpoint = given.endpoint or profile.endpoint or os.environ.get(ENDPOINT_VARIABLE)
@@ -488,7 +487,7 @@ def connect(given: argparse.Namespace, settings: Settings) -> AdminClient:
     elif not endpoint:
         # A restored copy has the keys of its original, whose admin_bind the settings file may name.
         is_chosen = settings.cluster_secret or (vars(given).get("command") == "backup" and has_flag)
-        is_default = settings.admin_bind == SETTINGS["admin_bind"].default and not os.environ.get(_BIND_VARIABLE)
+        is_default = settings.admin_bind == SETTINGS["admin_bind"].default and not has_bind
         endpoint = here.endpoint if is_chosen and here.endpoint else _local_endpoint(settings, local, here)
         trust = trust_only(here.certificate) if here.certificate and endpoint == here.endpoint else None
     urls = [with_scheme(text.strip()) for text in endpoint.split(",")]
@@ -496,19 +495,11 @@ def connect(given: argparse.Namespace, settings: Settings) -> AdminClient:
         trust = _trust_file(ca_file)
     has_local_keys = not identity and (settings.data_dir / MARKER).exists()
     identity = identity or _root_credentials(settings, local)
-    if is_default and (has_flag or (has_local_keys and not settings.cluster_secret)):
-        _require_running(directory, settings.data_dir, recorded)
+    is_local = is_default and (has_flag or (has_local_keys and not settings.cluster_secret))
+    if is_local and is_stopped(directory) and is_stopped(settings.data_dir):  # another server may have its address now
+        raise Absent(f"the server of {directory} is unreachable: it is not running")
     clients = [AdminClient(url, identity, settings.region, trust) for url in urls]
     return clients[0] if len(clients) == 1 else FailoverClient(" or ".join(urls), clients)
-
-
-def _require_running(directory: Path, active: Path, recorded: ServerAddress) -> None:
-    """Raises Absent, because another server may listen at the default or the last address. `active`: the directory
-    that has the database."""
-    if not recorded.endpoint:
-        raise Absent(f"the server of {directory} is unreachable: the directory has no readable admin address")
-    if is_stopped(directory) and is_stopped(active):
-        raise Absent(f"the server of {directory} is unreachable: it is not running")
 
 
 def _reconnect(client: AdminClient, given: argparse.Namespace, settings: Settings) -> AdminClient:

@@ -68,11 +68,10 @@ def test_directory_without_a_running_server_yields_no_address(directory, monkeyp
     with pytest.raises(client.Absent, match="not running"):
         address(monkeypatch, variables, directory)
     (directory / "run/server.json").unlink()
-    with pytest.raises(client.Absent, match="no readable admin address"):
+    with pytest.raises(client.Absent, match="not running"):
         address(monkeypatch, variables, directory)
 
 
-def test_stored_credentials_never_go_to_the_default_address(directory, monkeypatch):
-    (directory / "run/server.json").unlink()
-    with pytest.raises(client.Absent):
-        address(monkeypatch, {"ZAPFS_DATA_DIR": str(directory)})
+def test_server_of_an_earlier_release_that_records_no_address_has_the_default_one(running, monkeypatch):
+    (running / "run/server.json").unlink()
+    assert address(monkeypatch, {}, running) == "http://127.0.0.1:8060"
