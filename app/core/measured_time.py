@@ -1,5 +1,6 @@
 """The advances of the clock that no uptime has measured. Each was downtime or a wrong date; no data ages by it."""
 
+from itertools import pairwise
 from typing import Final, NamedTuple
 
 from app.core import limits
@@ -147,14 +148,14 @@ def _limited(found: list[LateStart]) -> tuple[LateStart, ...]:
 
 
 def _bounded(gaps: tuple[Gap, ...]) -> tuple[Gap, ...]:
-    """One gap is added to its successor. That delays the expiry of data between them, so both should be old."""
+    """One gap is added to the next of its kind. That delays the expiry of data between them, so both should be old."""
     if len(gaps) <= _GAPS_MAX:
         return gaps
 
-    def relative_delay(index: int) -> float:
-        return gaps[index].span_ms / max(1, gaps[-1].end_ms - gaps[index + 1].end_ms)
+    def relative_delay(pair: tuple[int, int]) -> float:
+        return gaps[pair[0]].span_ms / max(1, gaps[-1].end_ms - gaps[pair[1]].end_ms)
 
-    index = min(range(len(gaps) - 1), key=relative_delay)
-    first, second = gaps[index : index + 2]
-    merged = Gap(second.end_ms, first.span_ms + second.span_ms, first.is_step or second.is_step)
-    return (*gaps[:index], merged, *gaps[index + 2 :])
+    kinds = ([index for index, gap in enumerate(gaps) if gap.is_step == is_step] for is_step in (False, True))
+    first, second = min((pair for kind in kinds for pair in pairwise(kind)), key=relative_delay)
+    merged = gaps[second]._replace(span_ms=gaps[first].span_ms + gaps[second].span_ms)
+    return (*gaps[:first], *gaps[first + 1 : second], merged, *gaps[second + 1 :])

@@ -11,10 +11,12 @@ _HOUR_MS: Final = 3_600_000
 _DAY_MS: Final = 24 * _HOUR_MS
 _BEHIND_SHOWN_MS: Final = 300_000
 UNREPORTED_DELAY_MS: Final = _DAY_MS
+UNKNOWN_STAMP_MS: Final = 1  # every gap delays it. The stamp 0 stands for a calendar date, which a confirmation settles
 CONFIRM_DATE: Final = "correct the clock, or if it is correct, run zapfs admin gc resume --clock"
 _IF_DOWNTIME: Final = "--downtime if the machine was switched off and has never run with an old date"
 _IF_PAUSED: Final = "--vm-paused if this is a virtual machine that was paused"
 CONFIRM_JUMP_AHEAD: Final = f"{CONFIRM_DATE}; add {_IF_DOWNTIME}, or {_IF_PAUSED}"
+END_DELAY: Final = f"if the date is correct, run zapfs admin gc resume --clock with {_IF_DOWNTIME}, or {_IF_PAUSED}"
 
 
 class ClockReading(NamedTuple):
@@ -116,12 +118,18 @@ class TrustedDate(NamedTuple):
         return sum(gap.span_ms for gap in self.gaps)
 
     @property
+    def delay_ms(self) -> int:
+        """The sum of the gaps and the past gaps."""
+        return self.unmeasured_ms + sum(gap.span_ms for gap in self.past_gaps)
+
+    @property
     def delay_advice(self) -> str:
         """Why a period that has ended by the clock continues, and the next step."""
         gaps = self.past_gaps + self.gaps
         if not gaps:
             return "the clock was behind when the data was written"
-        return f"unconfirmed downtime or a step of the clock delays it; {self._remedy(gaps)}"
+        cause = "downtime or a step of the clock does not count toward it"
+        return f"{cause}; wait, or if the date is correct, run zapfs admin gc resume --clock with {_options(gaps)}"
 
     @property
     def step_back_ms(self) -> int:
@@ -155,10 +163,6 @@ class TrustedDate(NamedTuple):
             delay_ms = max(delay_ms, sum(late.span_ms for late in early) + later_ms)
         return max(0, self.now_ms - delay_ms)
 
-    def past_delay_ms(self, stamp_ms: int = 0) -> int:
-        """The sum of the past gaps since a date."""
-        return sum(gap.span_ms for gap in self.past_gaps if gap.end_ms > stamp_ms)
-
     def extended_ms(self, period_ms: int) -> int:
         """How far back the latest stamp is since which `period_ms` have been measured."""
         early_ms = sum(late.span_ms for late in self.late_starts if late.end_ms > self.now_ms - period_ms)
@@ -175,17 +179,11 @@ class TrustedDate(NamedTuple):
             yield codes.CLOCK_UNCONFIRMED(text, remedy=CONFIRM_DATE)
         elif self.unmeasured_ms > UNREPORTED_DELAY_MS:
             delay = f"earlier data expires, and its locks end, up to {_span(self.unmeasured_ms)} late"
-            yield codes.CLOCK_UNCONFIRMED(
-                f"after downtime or a step of the clock, {delay}", remedy=self._remedy(self.gaps)
-            )
+            remedy = f"{CONFIRM_DATE}; to end the delay, add {_options(self.gaps)}"
+            yield codes.CLOCK_UNCONFIRMED(f"after downtime or a step of the clock, {delay}", remedy=remedy)
         elif self.behind_ms > _BEHIND_SHOWN_MS:
             text = f"the clock is {_span(self.behind_ms)} behind the measured date, so new locks last that much longer"
             yield codes.CLOCK_UNCONFIRMED(text, remedy=CONFIRM_DATE)
-
-    @staticmethod
-    def _remedy(gaps: tuple[Gap, ...]) -> str:
-        options = sorted({_IF_PAUSED if gap.is_step else _IF_DOWNTIME for gap in gaps})
-        return f"{CONFIRM_DATE}; to end the delay, add {', and '.join(options)}"
 
 
 class EstimatedPeriod(NamedTuple):
@@ -209,6 +207,10 @@ def is_pending(due_ms: int, now_ms: int, wait_ms_max: int) -> bool:
 def describe_jump(jump_ms: int) -> str:
     """A jump in either direction, as the beginning of a message."""
     return f"the clock jumped {_span(abs(jump_ms))} {'ahead' if jump_ms > 0 else 'back'}"
+
+
+def _options(gaps: Iterable[Gap]) -> str:
+    return ", and ".join(sorted({_IF_PAUSED if gap.is_step else _IF_DOWNTIME for gap in gaps}))
 
 
 def _span(span_ms: int) -> str:

@@ -192,7 +192,7 @@ def _start_key_deletion(running: WorkerProcess, deps: BackgroundDeps) -> None:
 
     guard = clock_guard(running, deps.store)
     destroyer = KeyDestroyer(deps.store, deps.cluster, guard, CLOCK_AND_IDS.new_id, log)
-    # At once, because a confirmation of the date counts only for the deletions that were seen before it.
+    # At once, because the wait of a deletion is measured from when it is first seen.
     running.run_job("key deletion", limits.KMS_DELETION_CHECK_SECONDS, destroyer.run).run_now()
 
 

@@ -154,7 +154,7 @@ ARGUMENTS: Final[Mapping[str, str]] = {
     "orphans": (
         "confirm that the database is the correct one; quarantined blobs are then deleted when their quarantine expires"
     ),
-    "clock": "confirm that the date is correct; lifecycle rules and quarantine expiry then resume",
+    "clock": "confirm that the date is correct; expiry resumes, but downtime and clock steps still delay earlier data",
     "downtime": (
         "as --clock, and confirm that the machine has never run with an old date; "
         "the time it was switched off then counts toward locks and expiry"

@@ -25,7 +25,7 @@ from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.limits import KMS_DELETION_OVERDUE_MS
 from app.core.model import iso_time
-from app.core.trusted_date import CONFIRM_JUMP_AHEAD
+from app.core.trusted_date import END_DELAY
 
 _CHECKED_OVERDUE_MS: Final = 86_400_000  # the last scan for objects takes hours in a large store
 
@@ -129,5 +129,5 @@ def waiting_deletion_conditions(state: ClusterState, now_ms: int) -> Iterator[Co
     if overdue:
         yield codes.KEY_DELETION_WAITING(
             f"the deletion of KMS keys is overdue after downtime or a clock jump ({overdue})",
-            remedy=CONFIRM_JUMP_AHEAD,
+            remedy=f"wait until the period has been measured, or {END_DELAY}",
         )

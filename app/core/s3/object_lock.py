@@ -13,9 +13,9 @@ from typing import Final, NamedTuple
 
 from app.core import limits
 from app.core.errors import S3Error
-from app.core.model import NO_LOCK, Bucket, ObjectLock, Version, iso_time
+from app.core.model import NO_LOCK, Bucket, ObjectLock, Upload, Version, iso_time
 from app.core.s3.xml import Choice, Field, Grammar, Record, Writer, XmlNode, unimplemented_element, word_leaf
-from app.core.trusted_date import UNREPORTED_DELAY_MS, TrustedDate
+from app.core.trusted_date import UNKNOWN_STAMP_MS, UNREPORTED_DELAY_MS, TrustedDate
 
 OBJECT_LOCK_CONFIG: Final = "object-lock"
 GOVERNANCE: Final = "GOVERNANCE"
@@ -86,6 +86,18 @@ def settable_lock(bucket: Bucket, requested: ObjectLock, date: TrustedDate) -> O
     return lock
 
 
+def lock_at_completion(bucket: Bucket, upload: Upload, date: TrustedDate) -> ObjectLock:
+    """The lock of a multipart upload's version. Gaps before its stamp do not delay it, so after a gap during the
+    upload, the default retention begins again. A date that the client has chosen stays."""
+    lock = upload.attributes.lock
+    if not lock.mode or date.reached_since(upload.initiated_ms) == date.reached_since(date.now_ms):
+        return lock
+    default = lock_of_new_version(bucket, NO_LOCK, upload.initiated_ms)
+    if lock.mode != default.mode or not 0 <= lock.until_ms - default.until_ms <= limits.CLOCK_BEHIND_MS_MAX:
+        return lock
+    return lock._replace(until_ms=max(lock.until_ms, lock_of_new_version(bucket, NO_LOCK, date.lock_start_ms).until_ms))
+
+
 def active_lock(version: Version, date: TrustedDate) -> ObjectLock:
     """The legal hold, and the retention unless it has certainly ended."""
     lock = version.attributes.lock
@@ -103,7 +115,7 @@ def lock_of_copy(source: Version, date: TrustedDate) -> ObjectLock:
     if not lock.mode or not date.is_trusted:  # `check_settable` refuses the latter
         return lock
     delay_ms = date.now_ms - _reached_ms(source, date)
-    if min(delay_ms, date.unmeasured_ms + date.past_delay_ms(source.modified_ms)) > UNREPORTED_DELAY_MS:
+    if min(delay_ms, date.delay_ms) > UNREPORTED_DELAY_MS:
         raise S3Error("InvalidRequest", f"The retention cannot be copied: {date.delay_advice}.")
     return lock._replace(until_ms=min(lock.until_ms + -(-delay_ms // 1000) * 1000, _LAST_SECOND * 1000))
 
@@ -166,7 +178,7 @@ def _check_shortening(version: Version, date: TrustedDate, bypass: bool) -> None
 def _reached_ms(version: Version, date: TrustedDate) -> int:
     """The date by which the version's retention ends."""
     is_inherited = version.attributes.lock.until_ms <= version.modified_ms  # so the stamp says nothing about its age
-    return date.reached_since(0 if is_inherited else version.modified_ms)
+    return date.reached_since(UNKNOWN_STAMP_MS if is_inherited else version.modified_ms)
 
 
 def _is_known(lock: ObjectLock) -> bool:

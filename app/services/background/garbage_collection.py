@@ -97,7 +97,7 @@ class GcSafety:
     quarantined_blobs: int
     quarantined_bytes: int
     references_without_owner: int
-    expiry_delay_s: int = 0  # of the oldest data, by downtime and steps of the clock
+    expiry_delay_s: int = 0  # the longest one, by downtime and steps of the clock
 
     def conditions(self) -> Iterator[Condition]:
         """Report each pause, with the command that ends it."""
@@ -260,7 +260,7 @@ class GarbageCollector:
             quarantined_blobs=held.blobs,
             quarantined_bytes=held.stored_bytes,
             references_without_owner=self._scan.references_without_owner,
-            expiry_delay_s=(date.unmeasured_ms + date.past_delay_ms()) // 1000,
+            expiry_delay_s=max(date.delay_ms, sum(late.span_ms for late in date.late_starts if late.end_ms)) // 1000,
         )
 
     def conditions(self) -> Iterator[Condition]:

@@ -1,8 +1,8 @@
 """Destroys the material of KMS keys whose waiting period has ended.
 
-The date alone is not sufficient: the clock guard tolerates jumps of days, and of weeks across a reboot, which is longer
-than a waiting period. Each key therefore has a note with a date that has certainly been reached. Only measured uptime,
-or an operator's confirmation of the date and of the cause of each gap, advances it.
+The date alone is not sufficient: the manager that schedules a deletion may have a wrong clock, and the clock guard
+tolerates jumps that are longer than a waiting period. Each key therefore has a note with the date at which its deletion
+was first seen. From then on the wait is measured, as the period of a lock is.
 
 A deletion without consent to harm is suspended if a scan finds an object of the key. The first scan warns the operator
 early. The last one follows the waiting period, and finds uploads and renames that raced with the first.
@@ -11,14 +11,14 @@ early. The last one follows the waiting period, and finds uploads and renames th
 import json
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Final
 
 from app.core import limits
 from app.core.cluster.commands import DestroyKmsKey, SuspendKmsKeyDestruction
 from app.core.cluster.state import PENDING_DESTRUCTION, KmsKey
 from app.core.errors import Missing
 from app.core.snapshot_model import HolderCursor
-from app.core.trusted_date import ClockReading
+from app.core.trusted_date import TrustedDate
 from app.ports.cluster import Cluster
 from app.ports.metadata import MetadataStore
 from app.runtime.tasks import take_turn
@@ -28,22 +28,10 @@ from app.services.key_harm import needs_key
 _NOTE_PREFIX: Final = "kms/deletion/"
 _FIRST_SCAN: Final = "/first"
 _LAST_SCAN: Final = "/last"
-_EARLIER_CONFIRMATION: Final = "/confirmed"
+_SEEN: Final = "/seen"
 _UNUSED: Final = b"unused"  # the note of a finished scan; until then it has the cursor
 _SCAN_PAGES: Final = 100  # for each key and run, which is about 5,000 versions per second
 _SHORTEST_WAIT_MS: Final = limits.KMS_DELETION_DAYS_MIN * 86_400_000
-_LONGEST_WAIT_MS: Final = limits.KMS_DELETION_DAYS_MAX * 86_400_000
-
-
-class _Progress(NamedTuple):
-    """The date that is known to have passed.
-
-    `reached_ms` was certain at this process's `uptime_ms`. `saved_ms`: the date in the note.
-    """
-
-    reached_ms: int
-    uptime_ms: int
-    saved_ms: int
 
 
 class KeyDestroyer:
@@ -62,7 +50,7 @@ class KeyDestroyer:
         self._guard = guard
         self._new_id = new_id
         self._destroyed = destroyed
-        self._progress: dict[str, _Progress] = {}
+        self._notes: set[str] = set()
 
     def run(self) -> None:
         """Raises StoreError."""
@@ -70,17 +58,16 @@ class KeyDestroyer:
         pending = {
             f"{_NOTE_PREFIX}{key.key_id}/{key.deletion_ms}": key for key in keys if key.state == PENDING_DESTRUCTION
         }
-        for note in self._progress.keys() - pending.keys():
-            for suffix in ("", _FIRST_SCAN, _LAST_SCAN, _EARLIER_CONFIRMATION):
+        for note in self._notes - pending.keys():
+            for suffix in ("", _FIRST_SCAN, _LAST_SCAN, _SEEN):
                 self._store.note_put(note + suffix, None)
-            del self._progress[note]
+        self._notes = set(pending)
         if not pending:
             return
-        now = self._guard.read_clock()
-        has_jumped = bool(self._guard.jump_ms())
+        self._guard.jump_ms()  # reads the latest confirmation
+        date = self._guard.date()
         for note, key in pending.items():
-            reached_ms = self._advance(note, key, now)
-            is_due = not has_jumped and min(reached_ms, now.date_ms) >= key.deletion_ms
+            is_due = date.is_trusted and min(self._reached_ms(note, key, date), date.now_ms) >= key.deletion_ms
             is_allowed = not key.only_if_unused or self._scan(note + (_LAST_SCAN if is_due else _FIRST_SCAN), key)
             if not (is_due and is_allowed):
                 continue
@@ -112,32 +99,21 @@ class KeyDestroyer:
         self._store.note_put(note, json.dumps(after, default=bytes.hex).encode())
         return False
 
-    def _advance(self, note: str, key: KmsKey, now: ClockReading) -> int:
-        """The date that has certainly been reached."""
-        known = self._progress.get(note)
-        if known is None:
-            saved_ms = self._load(note)
-            if not saved_ms and self._guard.confirmed_ms > key.deletion_ms - _SHORTEST_WAIT_MS:
-                # A manager whose clock is behind has scheduled it, so only a later confirmation shortens the wait.
-                self._store.note_put(note + _EARLIER_CONFIRMATION, b"%d" % self._guard.confirmed_ms)
-            # A deletion that is seen for the first time waits at least the shortest period, whatever the clock says.
-            known = _Progress(
-                saved_ms or min(now.date_ms, key.deletion_ms - _SHORTEST_WAIT_MS), now.uptime_ms, saved_ms
-            )
-        reached_ms = known.reached_ms + max(0, now.uptime_ms - known.uptime_ms)
-        confirmed_ms = self._guard.confirmed_ms
-        passed_ms = confirmed_ms - self._guard.date().past_delay_ms(key.deletion_ms - _LONGEST_WAIT_MS)
-        if reached_ms < passed_ms and confirmed_ms != self._load(note + _EARLIER_CONFIRMATION):
-            reached_ms = passed_ms
-        saved_ms = known.saved_ms
-        if reached_ms - saved_ms >= limits.CLOCK_SAVE_MS:
-            reached_ms = saved_ms = max(reached_ms, self._load(note))  # another node may have been up for longer
-            self._store.note_put(note, str(saved_ms).encode())
-        self._progress[note] = _Progress(reached_ms, now.uptime_ms, saved_ms)
-        return reached_ms
+    def _reached_ms(self, note: str, key: KmsKey, date: TrustedDate) -> int:
+        """The date that has certainly been reached. The first call for a deletion starts the measurement."""
+        seen_ms, reached_ms = self._dates(note + _SEEN, 2)
+        if not 0 < seen_ms <= date.now_ms + limits.CLOCK_BEHIND_MS_MAX:  # or a clock that was ahead has written it
+            seen_ms = date.lock_start_ms
+            (counted_ms,) = self._dates(note, 1)  # by an earlier release
+            # A new deletion waits at least the shortest period, whatever its date.
+            reached_ms = min(date.now_ms, counted_ms or key.deletion_ms - _SHORTEST_WAIT_MS)
+            self._store.note_put(note + _SEEN, b"%d %d" % (seen_ms, reached_ms))
+        return reached_ms + max(0, date.reached_since(seen_ms) - seen_ms)
 
-    def _load(self, note: str) -> int:
+    def _dates(self, note: str, count: int) -> list[int]:
+        """Zeros if the note is absent or damaged, which restarts the wait."""
         try:
-            return int(self._store.note_get(note))
+            dates = [int(word) for word in self._store.note_get(note).split()]
         except (Missing, ValueError):
-            return 0
+            dates = []
+        return dates if len(dates) == count else [0] * count

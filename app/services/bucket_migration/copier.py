@@ -41,6 +41,7 @@ from app.core.s3.migration import (
 from app.core.s3.multipart import COMPOSITE, completed_checksum, completed_etag
 from app.core.s3.replication import change_tasks
 from app.core.s3.versions import version_ref_of
+from app.core.trusted_date import UNKNOWN_STAMP_MS
 from app.ports.metadata import Announce, Completion, MetadataStore, VersionCheck
 from app.services.bucket_migration.kept_copies import is_kept
 from app.services.bucket_migration.source import (
@@ -414,7 +415,7 @@ class VersionCopier:
 
     def is_in_force(self, lock: ObjectLock) -> bool:
         """Whether a retention may not have ended. When it began is unknown, so every gap counts."""
-        return lock.until_ms > self._sources.date().reached_since(0)
+        return lock.until_ms > self._sources.date().reached_since(UNKNOWN_STAMP_MS)
 
     def _options(self, bucket: Bucket, found: SourceObject, origin: VersionOrigin) -> WriteOptions:
         attributes = attributes_of(found.headers, found.tags, self._writers.is_class)

@@ -7,7 +7,7 @@ https://docs.aws.amazon.com/AmazonS3/latest/API/API_CompleteMultipartUpload.html
 
 from collections.abc import Sequence
 from contextlib import closing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from app.core import checksums, limits
@@ -19,6 +19,7 @@ from app.core.s3.conditions import completion_check, refuse_conflict
 from app.core.s3.headers import WriteOptions
 from app.core.s3.inheritance import COMPLETE
 from app.core.s3.multipart import AssembledObject, DeclaredObject, RequestedPart, assemble, part_checksum_algorithm
+from app.core.s3.object_lock import lock_at_completion
 from app.core.s3.versions import least_seq, written_version_id
 from app.core.s3.write_headers import part_headers
 from app.core.s3.xml import parse_complete_document
@@ -244,7 +245,7 @@ class MultipartUploads:
             etag=assembly.etag,
             modified_ms=call.now_ms,
             owner=upload.owner,
-            attributes=upload.attributes,
+            attributes=replace(upload.attributes, lock=lock_at_completion(bucket, upload, call.date)),
             checksum=assembly.checksum,
             part_count=len(assembly.parts),
         )

@@ -13,7 +13,9 @@ from pathlib import Path
 import pytest
 
 from app.adapters.cluster.local import StateFileWriter
+from app.adapters.metadata.store import SqliteStore
 from app.core.cluster.commands import ScheduleKmsKeyDestruction, SetKmsKeyState
+from app.operations.node.data_dir import DataDir
 from tests.support.cluster.local_cluster import client, members, running
 from tests.support.live_files import read_tree
 from tests.support.preloaded import preloaded
@@ -33,13 +35,17 @@ def test_a_due_key_is_destroyed_on_every_disk_and_an_old_deletion_is_reported(ow
     server = own_server(workers=1, arguments=["--devices", f"{second}/b,{second}/c"])
     s3 = server.client()
     s3.create_bucket(Bucket="bucket")
-    for key_id in ("due", "old"):
+    for key_id in ("due", "old", "late"):
         server.admin("kms", "create", "--key-id", key_id)
     s3.put_object(Bucket="bucket", Key="k", Body=b"text", ServerSideEncryption="aws:kms", SSEKMSKeyId="due")
+    assert eventually(lambda: any(b'"due"' in data for data in read_tree(second, "state*").values()))
     server.stop()
+    with closing(SqliteStore(DataDir(server.data_dir).database)) as store:  # the wait has been measured
+        store.note_put("kms/deletion/due/1000000000000", b"1000000000000")
     with closing(StateFileWriter(server.data_dir / "cluster")) as cluster:
         material = base64.b64encode(cluster.state().kms_keys["due"].versions[0])
         cluster.submit(ScheduleKmsKeyDestruction("due", "due", 1_000_000_000_000))
+        cluster.submit(ScheduleKmsKeyDestruction("late", "late", 1_000_000_000_000))
         cluster.submit(SetKmsKeyState("old", "old", "PendingDeletion", 1_000_000_000_000))
 
     def holders():
@@ -53,13 +59,12 @@ def test_a_due_key_is_destroyed_on_every_disk_and_an_old_deletion_is_reported(ow
     def shown(key_id):
         return json.loads(server.admin("kms", "show", key_id, "--json"))
 
+    assert any(file.is_relative_to(second) for file in holders())
     server.start()
+    assert eventually(lambda: shown("due")["state"] == "Deleted")
     status = server.admin("status")
     assert "awaits confirmation (old)" in status
-    assert "overdue after downtime or a clock jump (due)" in status
-    assert eventually(lambda: any(file.is_relative_to(second) for file in holders()))
-    server.admin("gc", "resume", "--clock")
-    assert eventually(lambda: shown("due")["state"] == "Deleted")
+    assert "overdue after downtime or a clock jump (late)" in status
     assert eventually(lambda: holders() == [])
     assert eventually(journals_are_equal)
     assert (shown("old")["state"], shown("old")["awaits_confirmation"]) == ("PendingDeletion", True)

@@ -93,15 +93,35 @@ def test_material_is_destroyed_in_every_file_after_the_waiting_period(server):
     assert server.warning() == ""
 
 
-def test_an_earlier_confirmation_does_not_end_a_wait_that_a_wrong_clock_dated(server):
+def test_no_confirmation_ends_a_wait_that_a_wrong_clock_dated(server):
     server.guard.confirm()
     server.zapfs.later(-1_100 * DAY_S)  # the manager's clock
     server.keys.schedule_deletion("invoices", 7)
     server.zapfs.later(1_100 * DAY_S)
     assert server.state_after(1) == "PendingDestruction"
     server.restart()
-    assert server.state_after(1) == "PendingDestruction"
-    assert server.state_after(6) == "Deleted"
+    server.guard.confirm(GapCauses(downtime=True, vm_paused=True))
+    assert server.state_after(5.9) == "PendingDestruction"
+    assert server.state_after(0.2) == "Deleted"
+
+
+def test_a_deletion_before_the_date_arrives_after_a_boot_gets_its_whole_wait(server):
+    server.zapfs.clock_error_ms = server.zapfs.now_ms  # the uptime is 0
+    server.keys.schedule_deletion("invoices", 7)
+    server.state_after(0.1)
+    server.state_after(jump_days=10)
+    server.guard.confirm(GapCauses(downtime=True))
+    assert server.state_after(6.8) == "PendingDestruction"
+    assert server.state_after(0.2) == "Deleted"
+
+
+def test_the_wait_that_an_earlier_release_has_measured_counts(server):
+    server.keys.schedule_deletion("invoices", 7)
+    server.zapfs.later(5 * DAY_S)
+    note = f"kms/deletion/invoices/{server.keys.find('invoices').deletion_ms}"
+    server.zapfs.store.note_put(note, b"%d" % server.zapfs.now_ms)
+    assert server.state_after(1.9) == "PendingDestruction"
+    assert server.state_after(0.2) == "Deleted"
 
 
 def test_no_deletion_is_scheduled_while_the_date_is_in_doubt(server):

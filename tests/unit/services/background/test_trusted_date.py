@@ -11,9 +11,10 @@ import pytest
 from app.core.callbacks import always_false, do_nothing
 from app.core.cluster.state import FORMATS
 from app.core.errors import CommandRefused, S3Error, Unavailable
-from app.core.measured_time import MeasuredTime
+from app.core.measured_time import MeasuredTime, unexplained
 from app.core.model import NO_LOCK, ObjectLock, Version, Versioning, iso_time
 from app.core.s3.lifecycle import DAY_MS, LifecycleClock
+from app.core.s3.multipart import RequestedPart
 from app.core.s3.object_lock import lock_of_copy
 from app.core.s3.versions import version_ref_of
 from app.core.trusted_date import ClockReading, Gap, GapCauses, LateStart, TrustedDate
@@ -27,6 +28,7 @@ from app.services.background.lifecycle import (
 from app.services.context import ObjectRef, UploadBody
 from app.services.events import system_event_tasks
 from app.services.s3.buckets import NewBucket
+from app.services.s3.multipart import UploadTarget
 from app.services.s3.objects import DeleteRequest
 from app.services.s3.tags_and_locks import ObjectLocks
 from app.services.snapshots import worker as snapshot_worker
@@ -420,6 +422,25 @@ def test_confirming_the_cause_ends_the_delay_in_every_process(machine, change, c
     machine.remove(version)
 
 
+@pytest.mark.parametrize(("step_days", "is_explicit"), [(2, False), (40, False), (40, True)])
+def test_upload_that_spans_the_correction_of_an_old_date_gets_its_whole_lock(machine, step_days, is_explicit):
+    target = ObjectRef("locked", b"big")
+    lock = ObjectLock("COMPLIANCE", machine.now_ms + 30 * DAY_MS - 3_600_000) if is_explicit else NO_LOCK
+    upload = machine.multipart.create(machine.call(), target, NO_WRITE_OPTIONS._replace(lock=lock), "", "")
+    named = UploadTarget(target, upload.upload_id.hex())
+    part = machine.multipart.upload_part(machine.call(), named, 1, UploadBody(BytesBody(b"data"), NOTHING_DECLARED))
+    machine.reboot(step_days)
+    machine.later(1)
+    version = machine.multipart.complete(machine.call(), named, [RequestedPart(1, part.part.etag)]).version
+    assert not is_explicit or version.attributes.lock == lock
+    machine.gc.resume(clock=True)
+    machine.run_for(29)
+    with pytest.raises(S3Error, match="AccessDenied"):
+        machine.remove(version)
+    machine.run_for(1)
+    machine.remove(version)
+
+
 def test_downtime_after_a_step_is_confirmed_without_the_step(machine):
     stamp_ms = machine.now_ms
     machine.later(60)
@@ -551,6 +572,15 @@ def test_years_of_nightly_downtime_do_not_delay_a_new_lock():
     date = TrustedDate(record.reading.date_ms, True, gaps=record.gaps)
     assert record.certain_ms == 365 * DAY_MS
     assert date.reached_since(729 * DAY_MS) == date.now_ms - DAY_MS // 2
+
+
+def test_many_gaps_keep_their_causes():
+    record = MeasuredTime(ClockReading(0, "0", 2 * DAY_MS))
+    for day in range(1, 91):
+        record = record.at(ClockReading(record.reading.date_ms + DAY_MS, str(day), 2 * DAY_MS))
+        record = record.at(record.reading._replace(date_ms=record.reading.date_ms + 3_600_000))
+    kept = unexplained(record.gaps, record.reading.date_ms, DOWNTIME)
+    assert sum(gap.span_ms for gap in kept) == 90 * 3_600_000
 
 
 def test_clean_stop_saves_the_measured_time(machine):
