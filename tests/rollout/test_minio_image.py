@@ -138,10 +138,20 @@ def test_environment_file_keeps_the_data_in_its_volume(engine, tmp_path):
     assert ((tmp_path / "data").stat().st_uid, (tmp_path / "data/.zapfs").stat().st_uid) == (0, 10001)
     engine.podman("exec", "minio", "curl", "-f", "http://localhost:9090/minio/health/live")
     engine.podman("exec", "minio", "wget", "-q", "--spider", "http://localhost:9090/minio/health/live")
+    page = ("curl", "-fs", "-o/dev/null", "-w%{redirect_url}", "http://localhost:9090/minio/index.html")
+    assert engine.podman("exec", "minio", *page) == "http://localhost:9090/console/"
     engine.podman("exec", "minio", "zapfs", "health")
     assert "created" in engine.podman("exec", "minio", "zapfs", "admin", "bucket", "list", "--data-dir=/mnt/data")
     engine.podman("stop", "minio")
     assert engine.podman("wait", "minio") == "0\n"
+
+
+def test_every_start_without_credentials_names_the_variables(engine, tmp_path):
+    setup = Setup(engine, tmp_path, run="-v data:/data IMAGE server /data", keys=[], user="minioadmin:minioadmin")
+    for _ in range(2):
+        setup.start().wait_for("minio/health/ready")
+        assert "set MINIO_ROOT_USER and MINIO_ROOT_PASSWORD" in engine.podman("logs", "minio")
+        assert setup.request("").endswith("403")
 
 
 def test_certificates_that_only_root_can_read_turn_on_tls_or_stop_the_other_image(engine, tmp_path):
