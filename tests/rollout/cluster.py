@@ -3,6 +3,7 @@
 import itertools
 import json
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -13,8 +14,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from tests.chaos.upgrade import releases
 from tests.rollout.hosts import Host, call
-from tests.rollout.playbooks import Inventory
+from tests.rollout.playbooks import PLAYBOOKS, Inventory
 from tests.support.server import ROOT
 
 VIRTUAL_ADDRESS = "10.77.0.100"
@@ -75,6 +77,26 @@ def wheelhouse() -> Path:
     if not list(ROOT.glob("build/wheelhouse/zapfs-*.whl")):
         call("make", "-C", ROOT, "wheelhouse")
     return ROOT / "build/wheelhouse"
+
+
+def wheelhouse_of(tree: Path, wheels: Path) -> Path:
+    """Makes `wheels` a wheelhouse of the release in `tree`. The wheel of ZapFS is always built again."""
+    shutil.copytree(wheelhouse(), wheels, ignore=shutil.ignore_patterns("zapfs-*"))
+    pip = (sys.executable, "-m", "pip", "wheel", "--quiet", "--find-links", wheels, "--wheel-dir", wheels)
+    pins = tree / "requirements.txt"
+    has_same_pins = pins.read_text() == (ROOT / "requirements.txt").read_text()
+    call(*pip, "--no-deps" if has_same_pins else f"--constraint={pins}", f"{tree}[amqp,kafka,nats,redis]")
+    return wheels
+
+
+def deploy_release(inventory: Inventory, commit: str) -> None:
+    """Installs an earlier release with its own playbooks. Later plays use those of this tree."""
+    tree = inventory.run.folder / f"release-{commit}"
+    releases.unpack(commit, tree)
+    wheels = wheelhouse_of(tree, inventory.run.folder / f"wheelhouse-{commit}")
+    inventory.playbooks = tree / "ansible"
+    inventory.play("site.yml", "-e", f"zapfs_wheelhouse={wheels}")
+    inventory.playbooks = PLAYBOOKS
 
 
 def everywhere(*hosts: Host) -> dict[str, list[Host]]:

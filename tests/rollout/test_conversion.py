@@ -3,42 +3,26 @@
 The tests build on each other in their order.
 """
 
-import shutil
-import sys
-
 import pytest
 
-from tests.rollout.cluster import VIRTUAL_ADDRESS, ask, clients, everywhere, wait_until_synced, wheelhouse
-from tests.rollout.hosts import Host, Run, call
-from tests.rollout.playbooks import PLAYBOOKS, Inventory
-from tests.support.server import ROOT
+from tests.chaos.upgrade.releases import COMMITS
+from tests.rollout.cluster import VIRTUAL_ADDRESS, ask, clients, deploy_release, everywhere, wait_until_synced
+from tests.rollout.hosts import Host, Run
+from tests.rollout.playbooks import Inventory
 
 pytestmark = pytest.mark.timeout(7200)
 ENDPOINT = "http://10.77.0.11"
-RELEASE_0_2_0 = "87e6b5d"
 
 
 def with_single_database(*hosts: Host) -> dict[str, list[Host]]:
     return everywhere(*hosts) | {"database": [hosts[0]], "balancers": [hosts[0]]}
 
 
-def deploy_old_release(run: Run) -> Inventory:
-    tree, wheels = run.folder / "0.2.0", run.folder / "wheelhouse-0.2.0"
-    tree.mkdir()
-    call("sh", "-c", f"git -C {ROOT} archive {RELEASE_0_2_0} | tar --extract --directory {tree}")
-    shutil.copytree(wheelhouse(), wheels, ignore=shutil.ignore_patterns("zapfs-*"))
-    pip = (sys.executable, "-m", "pip", "wheel", "--quiet", "--find-links", wheels, "--wheel-dir", wheels)
-    call(*pip, f"{tree}[amqp,kafka,nats,redis]")
-    inventory = Inventory(run, with_single_database(*run.boot(3, disks=1)))
-    inventory.playbooks = tree / "ansible"
-    inventory.play("site.yml", "-e", f"zapfs_wheelhouse={wheels}")
-    inventory.playbooks = PLAYBOOKS
-    return inventory
-
-
 @pytest.fixture(scope="module")
 def cluster(run: Run) -> Inventory:
-    return deploy_old_release(run)
+    inventory = Inventory(run, with_single_database(*run.boot(3, disks=1)))
+    deploy_release(inventory, COMMITS["0.2.0"])
+    return inventory
 
 
 def assert_refused(cluster: Inventory, playbook: str, words: str) -> None:

@@ -38,8 +38,15 @@ def outer_network() -> Iterator[None]:
     if not _outer_networks:
         yield
         return
+    with in_network(_outer_networks[0]):
+        yield
+
+
+@contextmanager
+def in_network(descriptor: int) -> Iterator[None]:
+    """Move this thread, and the threads and processes that it starts, into an open network namespace."""
     with open(_NETWORK, "rb") as own:
-        _call("setns", _outer_networks[0], _CLONE_NEWNET)
+        _call("setns", descriptor, _CLONE_NEWNET)
         try:
             yield
         finally:
