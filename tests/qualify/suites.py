@@ -127,7 +127,9 @@ def default_suites(s3_tests: str) -> list[Suite]:
     chosen = {
         f"python/{PYTHONS[-1]}",
         f"mysql/{_make_variable('MYSQL')[-1]}",
+        "rollout/installation",
         "rollout/nodes",
+        "rollout/package",
         "rollout/systemd",
         "scale/healing",
         "scale/jobs",
