@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from app.adapters.cluster.local import StateFileWriter
 from app.adapters.kms.local import Sealer
-from app.adapters.minio_volume.contents import UNKNOWN_CHANGES, VolumeChange, VolumeContents
+from app.adapters.minio_volume.contents import UNKNOWN_CHANGES, VolumeChange, VolumeContents, blocking_changes
 from app.adapters.minio_volume.drive import MinioDrive
 from app.adapters.minio_volume.source import VolumeSource
 from app.adapters.minio_volume.survey import VolumeSurvey
@@ -96,7 +96,9 @@ def begin(settings: Settings, deps: TakeoverDeps, survey: VolumeSurvey, index: P
 
 def record_contents(store: MetadataStore, survey: VolumeSurvey) -> None:
     """Make the surveyed contents those with which later ones are compared. Raises StoreError."""
-    store.note_put(TAKEOVER_CONTENTS_NOTE, survey.contents.document())
+    earlier = read_note(store, TAKEOVER_CONTENTS_NOTE, VolumeContents.parse, None)
+    imported = earlier.as_served().settings if earlier else None
+    store.note_put(TAKEOVER_CONTENTS_NOTE, replace(survey.contents, imported=imported).document())
     store.note_put(TAKEOVER_NOTE, survey.fingerprint)
 
 
@@ -108,6 +110,13 @@ def changes_in_minio(store: MetadataStore, survey: VolumeSurvey) -> list[VolumeC
     if read_note(store, TAKEOVER_NOTE, bytes, survey.fingerprint) == survey.fingerprint:
         return []
     return [UNKNOWN_CHANGES]
+
+
+def obstacles_to_copy(store: MetadataStore, survey: VolumeSurvey) -> list[VolumeChange]:
+    """The changes with which an unfinished copy cannot continue, also of earlier rollbacks. Raises StoreError."""
+    earlier = read_note(store, TAKEOVER_CONTENTS_NOTE, VolumeContents.parse, None)
+    changes = survey.contents.changes_since(earlier.as_served()) if earlier else changes_in_minio(store, survey)
+    return blocking_changes(changes)
 
 
 def continue_after_rollback(store: MetadataStore, takeover: Migration, changes: Sequence[str]) -> Migration:

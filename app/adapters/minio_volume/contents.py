@@ -7,7 +7,7 @@ same files again. None of that changes these digests.
 import json
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from enum import Enum, auto
 from hashlib import sha256
 from typing import Final
@@ -68,6 +68,7 @@ class VolumeContents:
     settings: dict[str, str] = field(default_factory=dict)  # digests of buckets, their settings and identities, by name
     versions: int = 0  # the sum over all versions
     undated: int | None = 0  # the same without their times; None until all objects have been read
+    imported: dict[str, str] | None = None  # the settings when the takeover began, once later ones were accepted
 
     def document(self) -> bytes:
         """As stored."""
@@ -82,6 +83,10 @@ class VolumeContents:
     def code(self) -> str:
         """A short name for these contents, with which an operator accepts them and no later ones."""
         return sha256(ascii((sorted(self.settings.items()), self.undated)).encode()).hexdigest()[:_CODE_CHARS]
+
+    def as_served(self) -> "VolumeContents":
+        """With the settings that ZapFS has imported. Accepting later ones does not apply them."""
+        return self if self.imported is None else replace(self, settings=self.imported)
 
     def changes_since(self, earlier: "VolumeContents") -> list[VolumeChange]:
         """All differences."""

@@ -11,7 +11,7 @@ from typing import Final
 
 from app.adapters.cluster.local import StateFileWriter
 from app.adapters.kms.local import Sealer
-from app.adapters.minio_volume.contents import OBJECTS_CHANGED, VolumeChange, blocking_changes
+from app.adapters.minio_volume.contents import OBJECTS_CHANGED, VolumeChange
 from app.adapters.minio_volume.drive import MinioDrive
 from app.adapters.minio_volume.index import IndexWriter, changed_keys, is_current
 from app.adapters.minio_volume.metadata import StoredVersion
@@ -35,6 +35,7 @@ from roles.jobs.takeover import (
     begun_takeover,
     changes_in_minio,
     continue_after_rollback,
+    obstacles_to_copy,
     record_contents,
     remark_lines,
 )
@@ -168,7 +169,7 @@ class Takeover:
                 f"MinIO has been started on {self._volume}, apparently after its files were deleted. Keep "
                 f"{self._settings.data_dir}, which may be the only copy, and move {self._drive.system} elsewhere"
             )
-        if takeover.state not in _ENDED and (blocking := blocking_changes(all_changes)):
+        if takeover.state not in _ENDED and (blocking := obstacles_to_copy(store, survey)):
             raise InvalidSetting(self._blocked(blocking))
         if OBJECTS_CHANGED in all_changes:
             with warn_on_error("cannot name the changed objects", sqlite3.Error):
@@ -260,11 +261,12 @@ class Takeover:
         if takeover.state not in _ENDED:
             effect = (
                 "buckets that are still being copied get MinIO's new and deleted objects, under the access rules of "
-                "ZapFS, except where an object was written or changed in ZapFS"
+                "ZapFS; a version that was written or changed in ZapFS is kept"
             )
         return (
             f"MinIO's data in {self._volume} has changed since the takeover began:{lines}\n"
             f"To keep the objects that were written to ZapFS, set ZAPFS_MINIO_TAKEOVER_ACCEPT={code}; {effect}. "
+            "Then repeat in ZapFS every change of users and policies that you made in MinIO, or undid there. "
             f"To take the volume over again, WITHOUT the changes made in ZapFS, move {self._settings.data_dir} "
             "elsewhere. See docs/takeover.md"
         )

@@ -120,13 +120,18 @@ def test_only_real_changes_need_consent_and_a_code_accepts_no_later_ones(setting
         start(accepting)
 
 
-def test_unfinished_copy_takes_no_new_object_under_a_policy_that_minio_has_revoked(settings, monkeypatch):
+@pytest.mark.parametrize("rollbacks", [0, 2])
+def test_unfinished_copy_takes_no_new_object_under_a_policy_that_minio_has_revoked(settings, monkeypatch, rollbacks):
     statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{NAME}/*"}
     policy = json.dumps({"Version": "2012-10-17", "Statement": [statement]}).encode()
     documents = {"PolicyConfigJSON": policy}
     monkeypatch.setattr(MinioDrive, "bucket_settings", lambda *_: documents)
     start(settings)
     documents.clear()
+    for _ in range(rollbacks):
+        write_in_minio(settings, "key", sealed(record()))
+        code = VolumeSurvey(MinioDrive(settings.minio_takeover_from)).run().contents.code
+        start(replace(settings, minio_takeover_accept=code))
     write_in_minio(settings, "private", sealed(record()))
     code = VolumeSurvey(MinioDrive(settings.minio_takeover_from)).run().contents.code
     with pytest.raises(InvalidSetting, match=f"cannot follow .*\n  the Policy setting of bucket {NAME} was removed"):
