@@ -86,16 +86,19 @@ def settable_lock(bucket: Bucket, requested: ObjectLock, date: TrustedDate) -> O
     return lock
 
 
-def lock_at_completion(bucket: Bucket, upload: Upload, date: TrustedDate) -> ObjectLock:
-    """The lock of a multipart upload's version. Gaps before its stamp do not delay it, so after a gap during the
-    upload, the default retention begins again. A date that the client has chosen stays."""
+def lock_at_completion(upload: Upload, date: TrustedDate) -> ObjectLock:
+    """The lock of a multipart upload's version. Gaps before its stamp do not delay it, so its date is moved by those
+    during the upload. Raises ServiceUnavailable."""
     lock = upload.attributes.lock
-    if not lock.mode or date.reached_since(upload.initiated_ms) == date.reached_since(date.now_ms):
+    if not lock.mode:
         return lock
-    default = lock_of_new_version(bucket, NO_LOCK, upload.initiated_ms)
-    if lock.mode != default.mode or not 0 <= lock.until_ms - default.until_ms <= limits.CLOCK_BEHIND_MS_MAX:
-        return lock
-    return lock._replace(until_ms=max(lock.until_ms, lock_of_new_version(bucket, NO_LOCK, date.lock_start_ms).until_ms))
+    check_settable(lock, date)
+    delay_ms = date.reached_since(date.now_ms) - date.reached_since(upload.initiated_ms)
+    return _moved(lock, max(0, min(delay_ms, date.now_ms - upload.initiated_ms)))
+
+
+def _moved(lock: ObjectLock, delay_ms: int) -> ObjectLock:
+    return lock._replace(until_ms=min(lock.until_ms + -(-delay_ms // 1000) * 1000, _LAST_SECOND * 1000))
 
 
 def active_lock(version: Version, date: TrustedDate) -> ObjectLock:
@@ -117,7 +120,7 @@ def lock_of_copy(source: Version, date: TrustedDate) -> ObjectLock:
     delay_ms = date.now_ms - _reached_ms(source, date)
     if min(delay_ms, date.delay_ms) > UNREPORTED_DELAY_MS:
         raise S3Error("InvalidRequest", f"The retention cannot be copied: {date.delay_advice}.")
-    return lock._replace(until_ms=min(lock.until_ms + -(-delay_ms // 1000) * 1000, _LAST_SECOND * 1000))
+    return _moved(lock, delay_ms)
 
 
 def check_settable(lock: ObjectLock, date: TrustedDate) -> None:

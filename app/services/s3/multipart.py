@@ -234,6 +234,7 @@ class MultipartUploads:
         check: VersionCheck | None,
         origin: VersionOrigin | None,
     ) -> PutResult:
+        lock = lock_at_completion(upload, call.date) if origin is None else upload.attributes.lock
         version_id = self._sources.new_id()
         version = Version(
             bucket_id=upload.bucket_id,
@@ -245,7 +246,7 @@ class MultipartUploads:
             etag=assembly.etag,
             modified_ms=call.now_ms,
             owner=upload.owner,
-            attributes=replace(upload.attributes, lock=lock_at_completion(bucket, upload, call.date)),
+            attributes=replace(upload.attributes, lock=lock),
             checksum=assembly.checksum,
             part_count=len(assembly.parts),
         )

@@ -422,7 +422,7 @@ def test_confirming_the_cause_ends_the_delay_in_every_process(machine, change, c
     machine.remove(version)
 
 
-@pytest.mark.parametrize(("step_days", "is_explicit"), [(2, False), (40, False), (40, True)])
+@pytest.mark.parametrize(("step_days", "is_explicit"), [(2, False), (40, False), (2, True), (100, True)])
 def test_upload_that_spans_the_correction_of_an_old_date_gets_its_whole_lock(machine, step_days, is_explicit):
     target = ObjectRef("locked", b"big")
     lock = ObjectLock("COMPLIANCE", machine.now_ms + 30 * DAY_MS - 3_600_000) if is_explicit else NO_LOCK
@@ -431,8 +431,12 @@ def test_upload_that_spans_the_correction_of_an_old_date_gets_its_whole_lock(mac
     part = machine.multipart.upload_part(machine.call(), named, 1, UploadBody(BytesBody(b"data"), NOTHING_DECLARED))
     machine.reboot(step_days)
     machine.later(1)
-    version = machine.multipart.complete(machine.call(), named, [RequestedPart(1, part.part.etag)]).version
-    assert not is_explicit or version.attributes.lock == lock
+    parts = [RequestedPart(1, part.part.etag)]
+    if step_days > 60:
+        with pytest.raises(S3Error, match="ServiceUnavailable"):
+            machine.multipart.complete(machine.call(), named, parts)
+        machine.gc.resume(clock=True)
+    version = machine.multipart.complete(machine.call(), named, parts).version
     machine.gc.resume(clock=True)
     machine.run_for(29)
     with pytest.raises(S3Error, match="AccessDenied"):
