@@ -139,7 +139,8 @@ def default_suites(s3_tests: str) -> list[Suite]:
         "churn/disks-xfs",
     }
     shortened = [
-        Suite("chaos/1", "make chaos SEEDS=1"),
+        Suite("kubernetes/upgrade", "PYTEST_ADDOPTS=\"-k 'test_chart or from_the_previous_release'\" make kubernetes"),
+        Suite("chaos/1", "make chaos SEEDS=1 VICTIM=none"),
         _module("scale/starts-small", "scale.starts --scale 0.1 --idle-seconds 60")._replace(free_gb=5),
         _module("scale/deletions-xfs", "scale.deletions --file-systems xfs"),
         _module("scale/checkpoints-small", "scale.checkpoints --megabytes 200"),
