@@ -25,7 +25,10 @@ _DATA_DIRECTORY = {
     "raft journal": r"raft/(journal|snapshot)",
     "raft vote": r"raft/(vote|incarnation)",
     "progress": r"scrub|moved|suspects(/.+)?|redundancy\.json",
-    "statistics": r"crashes\.log|key-use\.json|traces/\d+|history/(activity-\d+|buckets/[\w-]+|changes\.log)",
+    "statistics": (
+        r"crashes\.log|key-use\.json|known-gateways\.json|traces/\d+"
+        r"|history/(activity-\d+|buckets/[\w-]+|changes\.log)"
+    ),
     "runtime file": r"(run|backup-cache|overflow)/.+|recovery-receipt\.json|minio-index\.db",
 }
 _DEVICE = {
