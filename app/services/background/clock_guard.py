@@ -36,8 +36,7 @@ class ClockGuard:
     """The guard of one process on the node `holder`. Only one process of a node `saves`; its S3 workers only read.
 
     `is_shared`: other machines use the database. The measured time is then saved every minute; otherwise only once a
-    day, because a commit would wake idle disks. `confirmed_ms`: the date that an operator last confirmed, as of the
-    last `jump_ms`; 0 for none.
+    day, because a commit would wake idle disks.
     """
 
     def __init__(
@@ -55,7 +54,7 @@ class ClockGuard:
         self.read_clock = read_clock
         self._saves = saves
         self._lock = RLock()
-        self.confirmed_ms = 0
+        self._confirmed_ms = 0  # the date that an operator last confirmed, as of the last `jump_ms`
         self._is_loaded = False
         self._trusted: ClockReading | None = None
         self._recorded: tuple[int, int] | None = None  # the date at which this node noticed a forward jump; its size
@@ -82,7 +81,7 @@ class ClockGuard:
         age_ms = self.read_clock().uptime_ms - self._loaded_uptime_ms
         is_old = age_ms >= min(limits.CLOCK_SAVE_MS, self._record_interval_ms)
         is_due = self._saves and (is_old or self._record.has_unsaved_steps)
-        is_just_confirmed = date.now_ms - self.confirmed_ms < limits.CLOCK_SAVE_MS  # other nodes may add late starts
+        is_just_confirmed = date.now_ms - self._confirmed_ms < limits.CLOCK_SAVE_MS  # other nodes may add late starts
         awaits_news = bool(date.gaps or date.past_gaps or date.behind_ms or date.step_back_ms or is_just_confirmed)
         if is_due or not date.is_trusted or (awaits_news and self._record.has_news()):
             self.jump_ms()
@@ -99,9 +98,9 @@ class ClockGuard:
             saved = self._load()
             self._recorded = self._recorded_jump()
             self._record.load(saved.confirmed_ms, saved.reading)
-            if saved.confirmed_ms != self.confirmed_ms:
+            if saved.confirmed_ms != self._confirmed_ms:
                 self._trusted = None
-                self.confirmed_ms = saved.confirmed_ms
+                self._confirmed_ms = saved.confirmed_ms
             self._trusted = self._trusted or saved.reading
             self._is_loaded = True
             now = self.read_clock()
@@ -172,7 +171,7 @@ class ClockGuard:
             and (now.is_same_boot(saved) or last_ms is not None)
         )
         if not is_current and (last_ms is None or abs(now.uptime_ms - last_ms) >= limits.CLOCK_SAVE_MS):
-            self._store.note_put(_NOTE, json.dumps([*trusted, self.confirmed_ms]).encode())
+            self._store.note_put(_NOTE, json.dumps([*trusted, self._confirmed_ms]).encode())
             self._saved_uptime_ms = now.uptime_ms
 
     def _record_jump(self, now: ClockReading, date: TrustedDate, saved: ClockReading | None) -> None:
@@ -209,7 +208,7 @@ class ClockGuard:
         except Missing:
             return _Saved()
         except (ValueError, TypeError):
-            return _Saved(ClockReading(0, "", 0), self.confirmed_ms)
+            return _Saved(ClockReading(0, "", 0), self._confirmed_ms)
 
     def _recorded_jump(self) -> tuple[int, int] | None:
         try:
