@@ -371,7 +371,9 @@ class MetadataStore(SnapshotStore, Protocol):
         when the bucket is gone.
         """
 
-    def place_marker(self, marker: Version, announce: Announce | None = None) -> Version:
+    def place_marker(
+        self, marker: Version, announce: Announce | None = None, replaced_check: VersionCheck | None = None
+    ) -> Version:
         """Add a delete marker of another store, as a `placed` commit does."""
         ...
 

@@ -58,6 +58,7 @@ from app.ports.metadata import (
     DeleteCurrent,
     DeleteVersion,
     Deletion,
+    VersionCheck,
 )
 
 
@@ -80,12 +81,14 @@ def commit(db: SqlSession, commit: Commit) -> Version:
     return stored
 
 
-def place_marker(db: SqlSession, marker: Version, announce: Announce | None) -> Version:
+def place_marker(
+    db: SqlSession, marker: Version, announce: Announce | None, replaced_check: VersionCheck | None
+) -> Version:
     """Add a delete marker that has its id and number already. Raises Missing, PlaceTaken."""
     db.lock_keys(marker.bucket_id, marker.key)
     stack = read_stack(db, marker.bucket_id, marker.key)
     marker = marker._replace(ref_id=b"", size=0, part_count=0, delete_marker=True)
-    return insert_announced(db, plan_insert(db, stack, marker, None, placed=True), announce)
+    return insert_announced(db, plan_insert(db, stack, marker, replaced_check, placed=True), announce)
 
 
 def version_amend(

@@ -263,8 +263,10 @@ class SqlStore:
         delete = DeleteCurrent(marker, check, replaced_check, announce)
         return self._write_object(self._of(bucket_id), objects.delete_current, delete)
 
-    def place_marker(self, marker: Version, announce: Announce | None = None) -> Version:
-        return self._of(marker.bucket_id).change(objects.place_marker, marker, announce)
+    def place_marker(
+        self, marker: Version, announce: Announce | None = None, replaced_check: VersionCheck | None = None
+    ) -> Version:
+        return self._of(marker.bucket_id).change(objects.place_marker, marker, announce, replaced_check)
 
     def delete_version(
         self,

@@ -149,11 +149,12 @@ class VersionCopier:
             missing = self.missing(moving, listed, here)
             for version, seq in (each for each in missing if not self.was_removed(bucket, each[0])):
                 with suppress(PlaceTaken):  # a request has copied it
+                    check = _unchanged(moving, version, here)
                     try:
-                        self._copy(bucket, source, version, seq, _unchanged(moving, version, here))
+                        self._copy(bucket, source, version, seq, check)
                     except SourceFault:
                         if version != listed[-1]:
-                            self._copy(bucket, source, version._replace(marker=True, size=0, etag=""), seq)
+                            self._copy(bucket, source, version._replace(marker=True, size=0, etag=""), seq, check)
             raise
 
     def was_removed(self, bucket: Bucket, version: SourceVersion) -> bool:
@@ -167,11 +168,12 @@ class VersionCopier:
         return has_note(self._store, name)
 
     def _copy(
-        self, bucket: Bucket, source: SourceBucket, version: SourceVersion, seq: int, check: VersionCheck | None = None
+        self, bucket: Bucket, source: SourceBucket, version: SourceVersion, seq: int, check: VersionCheck | None
     ) -> int:
-        """Copy a version, and remove it again if a client removed it permanently meanwhile. Returns its size."""
+        """Copy a version, and remove it again if a client removed it permanently meanwhile. Returns its size. `check`
+        gets the null version that it replaces."""
         if version.marker:
-            self._store.place_marker(listed_version(bucket, version, seq), self._tasks(bucket))
+            self._store.place_marker(listed_version(bucket, version, seq), self._tasks(bucket), check)
         else:
             origin = VersionOrigin(version.stored_id, seq, version.modified_ms, version.etag)
             try:
@@ -220,7 +222,7 @@ class VersionCopier:
                     source.verify_blocks(version)
                 declared = declared if check_md5 else replace(declared, content_md5=None)
                 target, options = ObjectRef(bucket.name, version.key), self._options(bucket, found, origin)
-                self._writers.objects.put(self._call(), target, options, UploadBody(body, declared), check)
+                self._writers.objects.put(self._call(), target, options, UploadBody(body, declared), None, check)
 
         try:
             put(check_md5=True)
@@ -336,8 +338,8 @@ class VersionCopier:
             origin.checksum,
             len(parts),
         )
-        unlocked = removal_check(self._call())
-        self._store.complete_upload(Completion(made, parts, check, unlocked, self._tasks(bucket), placed=True))
+        replaceable = removal_check(self._call(), further=check)
+        self._store.complete_upload(Completion(made, parts, None, replaceable, self._tasks(bucket), placed=True))
 
     def _tasks(self, bucket: Bucket) -> Announce | None:
         """By the bucket's present replication rules, which may be newer than the pass."""
@@ -437,17 +439,18 @@ class VersionCopier:
 
 
 def _is_amended(before: Attributes, after: Attributes) -> bool:
-    return bool(changed_attributes(before, after)) or before.acl != after.acl
+    is_stamped = before.replication.changed_ms != after.replication.changed_ms
+    return is_stamped or bool(changed_attributes(before, after)) or before.acl != after.acl
 
 
 def _unchanged(moving: MovingBucket, version: SourceVersion, here: Sequence[Version]) -> VersionCheck | None:
-    """Keeps a takeover from replacing a current null version that a client changes while `version` is copied."""
+    """Keeps a takeover from replacing a null version that a client changes while `version` is copied."""
     old = next((copy for copy in here if copy.version_id == version.stored_id == NULL_VERSION), None)
     if old is None or moving.remote != VOLUME_REMOTE:
         return None
 
-    def check(current: Version | None) -> None:
-        if current is not None and current.seq == old.seq and _is_amended(old.attributes, current.attributes):
+    def check(replaced: Version | None) -> None:
+        if replaced is not None and (replaced.seq != old.seq or _is_amended(old.attributes, replaced.attributes)):
             raise PlaceTaken("a client has changed the version that would be replaced")
 
     return check

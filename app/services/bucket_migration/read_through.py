@@ -52,6 +52,7 @@ from app.core.s3.versions import MIGRATION_CONFIG
 from app.ports.metadata import Amend, Announce, Append, Commit, Completion, Deletion, MetadataStore, VersionCheck
 from app.ports.remotes import RemoteRefusal, Remotes
 from app.services.bucket_migration.copier import VersionCopier, is_copy
+from app.services.bucket_migration.kept_copies import stamped
 from app.services.bucket_migration.source import (
     SourceArchived,
     SourceBucket,
@@ -475,8 +476,9 @@ class ReadThroughStore:
         if moving.is_own(version) or version.delete_marker:
             return self._store.version_amend(bucket_id, key, place, amend, announce)
         changed = changed_attributes(version.attributes, amend(version))
-        if not changed and moving.remote == VOLUME_REMOTE:
-            changed = [OTHER_AMENDMENT]
+        if moving.remote == VOLUME_REMOTE:
+            changed = changed or [OTHER_AMENDMENT]
+            amend = stamped(amend)
         self._note_amendments(version, changed)  # first, so that the source's values never replace the change
         amended = self._store.version_amend(bucket_id, key, place, amend, announce)
         if amended.seq != version.seq:  # a newer version was copied meanwhile

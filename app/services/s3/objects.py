@@ -173,12 +173,13 @@ class PutResult(NamedTuple):
 
 class Publication(NamedTuple):
     """How a version is committed. `check`: the precondition on the key. `moved_from`: a rename's source key, and a
-    check of the version there, which is removed in the same transaction. `placed`: as in Commit."""
+    check of the version there, which is removed in the same transaction. `placed`, `replaced_check`: as in Commit."""
 
     write: Write
     check: VersionCheck | None = None
     moved_from: tuple[bytes, VersionCheck | None] | None = None
     placed: bool = False
+    replaced_check: VersionCheck | None = None
 
 
 class ObjectRead(NamedTuple):
@@ -229,12 +230,14 @@ class Objects:
         options: WriteOptions,
         upload_body: UploadBody,
         check: VersionCheck | None = None,
+        replaced_check: VersionCheck | None = None,
     ) -> PutResult:
         """Store a body as the key's current version; durable and visible on return.
 
         `check` is evaluated before the body is read, to fail early, and again in the transaction, where it decides.
         Raises EntityTooLarge, NoSuchBucket, QuotaExceeded, and what reading the body, verifying its digests,
         NewObjectBuilder.build and `check` raise. A version with an origin goes to its place; raises PlaceTaken.
+        `replaced_check` gets the null version that such a version replaces.
         """
         authorization = self._guard.authorize(call, target.bucket, "s3:PutObject", target.key, target.expected_owner)
         bucket = authorization.bucket
@@ -264,7 +267,7 @@ class Objects:
                 checksum=checksum,
             )
             if options.origin is not None:
-                how = Publication(placing_write(version), check, placed=True)
+                how = Publication(placing_write(version), check, placed=True, replaced_check=replaced_check)
                 return self.commit(call, bucket, pending, with_origin(version, options.origin), how)
             write = POST if call.facts.auth_type == "POST" else PUT
             return self.commit(call, bucket, pending, version, Publication(write, check))
@@ -285,13 +288,13 @@ class Objects:
 
         Raises NoSuchBucket when the bucket was deleted meanwhile, and QuotaExceeded, except for a rename.
         """
-        write, check, moved_from, placed = how
+        write, check, moved_from, placed, further = how
         if moved_from is None:
             self._new_objects.quotas.reserve(call, bucket, version.size, 1)
             announce = write_tasks(*self.for_events(call, bucket), write)
         else:
             announce = rename_tasks(*self.for_events(call, bucket), moved_from[0])
-        replaced_check = removal_check(call) if placed else replacing_check(call, bucket)
+        replaced_check = removal_check(call, further=further) if placed else replacing_check(call, bucket)
 
         def publish(content: Content, uploaded: frozenset[bytes], pinned: bool) -> Version:
             commit = Commit(version, content, check, uploaded, pinned, replaced_check, announce, moved_from, placed)
@@ -595,12 +598,14 @@ def read_delete_marker_error(marker: Version) -> S3Error:
 # Locks that forbid the permanent removal of a version.
 
 
-def removal_check(call: RequestContext, bypass: bool = False) -> VersionCheck:
+def removal_check(call: RequestContext, bypass: bool = False, further: VersionCheck | None = None) -> VersionCheck:
     """A check that raises AccessDenied for a locked version. `bypass`: governance mode does not count; see
-    `may_bypass`."""
+    `may_bypass`. `further`: a check to make first."""
     date = call.date
 
     def check(version: Version | None) -> None:
+        if further is not None:
+            further(version)
         if version is not None:
             object_lock.check_removal(version, date, bypass)
 
