@@ -97,7 +97,7 @@ def _require_complete(store: MetadataStore, survey: VolumeSurvey | None, *, forc
         raise CannotStart(f"the takeover has not finished; see `zapfs admin migrate status {TAKEOVER}`")
     if survey is None:
         return
-    if changes := [*map(str, changes_in_minio(store, survey)), *survey.problems.lines()]:
+    if changes := [*map(str, changes_in_minio(store, survey).since_accepted), *survey.problems.lines()]:
         heading = "MinIO's data has changed since the takeover began; a start of ZapFS shows how to continue"
         raise CannotStart("\n  ".join([heading, *changes]))
     left = [*survey.omissions.lines(), *_given_up(store, takeover)]  # a rollback may have added omissions

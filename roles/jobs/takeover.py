@@ -102,21 +102,23 @@ def record_contents(store: MetadataStore, survey: VolumeSurvey) -> None:
     store.note_put(TAKEOVER_NOTE, survey.fingerprint)
 
 
-def changes_in_minio(store: MetadataStore, survey: VolumeSurvey) -> list[VolumeChange]:
-    """What MinIO has changed since `record_contents`. Raises StoreError."""
+class MinioChanges(NamedTuple):
+    """`since_accepted`: what MinIO has changed since `record_contents`. `blocking`: the changes with which an
+    unfinished copy cannot continue, also of earlier rollbacks."""
+
+    since_accepted: list[VolumeChange]
+    blocking: list[VolumeChange]
+
+
+def changes_in_minio(store: MetadataStore, survey: VolumeSurvey) -> MinioChanges:
+    """Compare the survey with the recorded contents. Raises StoreError."""
     earlier = read_note(store, TAKEOVER_CONTENTS_NOTE, VolumeContents.parse, None)
     if earlier is not None:
-        return survey.contents.changes_since(earlier)
-    if read_note(store, TAKEOVER_NOTE, bytes, survey.fingerprint) == survey.fingerprint:
-        return []
-    return [UNKNOWN_CHANGES]
-
-
-def obstacles_to_copy(store: MetadataStore, survey: VolumeSurvey) -> list[VolumeChange]:
-    """The changes with which an unfinished copy cannot continue, also of earlier rollbacks. Raises StoreError."""
-    earlier = read_note(store, TAKEOVER_CONTENTS_NOTE, VolumeContents.parse, None)
-    changes = survey.contents.changes_since(earlier.as_served()) if earlier else changes_in_minio(store, survey)
-    return blocking_changes(changes)
+        since_imported = survey.contents.changes_since(earlier.as_served())
+        return MinioChanges(survey.contents.changes_since(earlier), blocking_changes(since_imported))
+    is_unchanged = read_note(store, TAKEOVER_NOTE, bytes, survey.fingerprint) == survey.fingerprint
+    changes = [] if is_unchanged else [UNKNOWN_CHANGES]
+    return MinioChanges(changes, changes)
 
 
 def continue_after_rollback(store: MetadataStore, takeover: Migration, changes: Sequence[str]) -> Migration:

@@ -107,8 +107,6 @@ def bucket_setting_entry(bucket: str, setting: str) -> str:
 def blocking_changes(changes: Sequence[VolumeChange]) -> list[VolumeChange]:
     """Those with which an unfinished copy cannot continue: removed buckets, and beside changed objects any setting or
     identity, because it may have restricted the access to them. New buckets are not copied, so they do not count."""
-    if UNKNOWN_CHANGES in changes:
-        return [UNKNOWN_CHANGES]
     buckets = [change for change in changes if change.subject is VolumePart.BUCKET]
     if OBJECTS_CHANGED not in changes:
         return [change for change in buckets if change.action is VolumeEdit.REMOVED]

@@ -35,7 +35,6 @@ from roles.jobs.takeover import (
     begun_takeover,
     changes_in_minio,
     continue_after_rollback,
-    obstacles_to_copy,
     record_contents,
     remark_lines,
 )
@@ -153,7 +152,7 @@ class Takeover:
     def _accepted_changes(self, store: MetadataStore, survey: VolumeSurvey, takeover: Migration | None) -> list[str]:
         """What MinIO has changed since the takeover began. Raises unless the operator has accepted exactly that."""
         found = Findings()
-        all_changes = changes_in_minio(store, survey)
+        all_changes, blocking = changes_in_minio(store, survey)
         for change in all_changes:
             found.add(str(change))
         if not (found.count or survey.problems.count):
@@ -169,7 +168,7 @@ class Takeover:
                 f"MinIO has been started on {self._volume}, apparently after its files were deleted. Keep "
                 f"{self._settings.data_dir}, which may be the only copy, and move {self._drive.system} elsewhere"
             )
-        if takeover.state not in _ENDED and (blocking := obstacles_to_copy(store, survey)):
+        if takeover.state not in _ENDED and blocking:
             raise InvalidSetting(self._blocked(blocking))
         if OBJECTS_CHANGED in all_changes:
             with warn_on_error("cannot name the changed objects", sqlite3.Error):
@@ -251,8 +250,9 @@ class Takeover:
         return (
             f"The copy of {self._volume} has not finished, and cannot follow these changes in MinIO:{lines}\n"
             "It would serve MinIO's new objects under the earlier access rules, or miss a bucket. Keep clients away, "
-            "undo these changes in MinIO, start ZapFS, and repeat them there. To take the volume over again, WITHOUT "
-            f"the changes made in ZapFS, move {self._settings.data_dir} elsewhere. See docs/takeover.md"
+            "undo these changes in MinIO, start ZapFS, and repeat them there. If they cannot be undone, move "
+            f"{self._settings.data_dir} elsewhere to take the volume over again, and keep it: it has the only copy of "
+            "the changes made in ZapFS. To recover them, see docs/takeover.md#recovering-zapfss-writes"
         )
 
     def _divergence(self, changes: Sequence[str], code: str, takeover: Migration) -> str:

@@ -64,3 +64,27 @@ def test_writes_after_a_rollback_are_neither_ignored_nor_deleted(tmp_path):
     minio.start()
     minio.stop()
     assert "may be the only copy" in refusal(server)
+
+
+def test_writes_are_recovered_if_the_changes_in_minio_cannot_be_undone(tmp_path):
+    with MinioServer(tmp_path, **NO_KMS) as minio:
+        minio.client().create_bucket(Bucket="plain")
+        for key in ("copied", "damaged"):
+            minio.client().put_object(Bucket="plain", Key=key, Body=key.encode())
+    flip_bit(tmp_path / "drive/plain/damaged/xl.meta", -1)  # keeps the takeover from finishing
+    with server_on(tmp_path / "drive") as server:
+        operator = Operator(server)
+        wait_until(lambda: operator.request("GET", "/v1/migrations/minio")["buckets"][0]["passes"])
+        operator.s3.put_object(Bucket="plain", Key="written", Body=b"in ZapFS")
+    flip_bit(tmp_path / "drive/plain/damaged/xl.meta", -1)
+    with minio:
+        minio.client().put_bucket_versioning(Bucket="plain", VersioningConfiguration={"Status": "Enabled"})
+        minio.client().put_object(Bucket="plain", Key="later", Body=b"in MinIO")
+    assert "docs/takeover.md#recovering-zapfss-writes" in refusal(server)
+    (tmp_path / "drive/.zapfs").rename(tmp_path / "first")
+    with server, server_on(tmp_path / "first") as first:
+        first.admin("migrate", "cancel", "minio", "--force")
+        old = Operator(first)
+        wait_until(lambda: old.request("GET", "/v1/migrations/minio")["state"] == "cancelled")
+        assert (old.keys("plain"), old.read("plain", "written")) == (["copied", "written"], b"in ZapFS")
+        assert Operator(server).keys("plain") == ["copied", "damaged", "later"]

@@ -12,7 +12,6 @@ import pytest
 
 from app.adapters.kms.local import Sealer
 from app.adapters.minio_volume.contents import (
-    UNKNOWN_CHANGES,
     VolumeContents,
     blocking_changes,
     bucket_entry,
@@ -163,10 +162,6 @@ def test_only_changes_that_the_copy_cannot_follow_block_it(entries, objects, blo
     assert list(map(str, blocking_changes(changes))) == blocking
 
 
-def test_unknown_changes_block_the_copy():
-    assert blocking_changes([UNKNOWN_CHANGES]) == [UNKNOWN_CHANGES]
-
-
 def test_every_changed_object_is_named(settings, capsys):
     start(settings)
     for number in range(25):
@@ -198,6 +193,15 @@ def test_takeover_of_release_0_4_0_survives_rewritten_settings_and_its_sessions_
     start(settings)
     with closing(stores.open_metadata(settings)) as store:
         minio_files._require_complete(store, VolumeSurvey(MinioDrive(settings.minio_takeover_from)).run(), force=False)
+
+
+def test_unfinished_copy_of_release_0_4_0_cannot_follow_unknown_changes(settings):
+    start(settings)
+    with closing(stores.open_metadata(settings)) as store:
+        store.note_put(TAKEOVER_CONTENTS_NOTE, None)
+    write_in_minio(settings, "added", sealed(record()))
+    with pytest.raises(InvalidSetting, match=r"cannot follow .*\n .*0\.4\.0 recorded too little"):
+        start(settings)
 
 
 def test_space_can_be_freed_after_the_system_directory_was_moved_away(settings, monkeypatch):
