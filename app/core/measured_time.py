@@ -53,14 +53,14 @@ class MeasuredTime(NamedTuple):
 
     def confirmed_late_starts(self) -> tuple[LateStart, ...]:
         """Those that remain after a confirmation, which shows that a step back was a correction."""
-        return tuple(late for late in self.late_starts if late.end_ms)
+        return tuple(late for late in self.late_starts if not late.is_step_back)
 
     def including(self, others: tuple[LateStart, ...]) -> "MeasuredTime":
         """With the late starts of another record that this one does not cover, so that no process forgets any."""
         found = list(self.late_starts)
         for other in others:
             if missing := _uncovered(other, found):
-                found = [late for late in found if late.end_ms or missing.end_ms] + [missing]
+                found = [late for late in found if not (late.is_step_back and missing.is_step_back)] + [missing]
         return self._replace(late_starts=_limited(found))
 
     def with_steps_of(self, other: "MeasuredTime") -> "MeasuredTime":
@@ -72,7 +72,7 @@ class MeasuredTime(NamedTuple):
     def _with_late_start(self, now: ClockReading, gap: Gap) -> tuple[LateStart, ...]:
         before = self.reading
         found = list(self.confirmed_late_starts())
-        step_back = next((late for late in self.late_starts if not late.end_ms), None)
+        step_back = next((late for late in self.late_starts if late.is_step_back), None)
         if now.is_same_boot(before) and now.uptime_ms <= _START_MS:
             boot_ms = before.date_ms - before.uptime_ms
             first_ms = min((late.first_ms for late in found if late.end_ms > boot_ms), default=boot_ms)
@@ -87,7 +87,7 @@ class MeasuredTime(NamedTuple):
     def without_clock(self, now: ClockReading) -> "MeasuredTime":
         """As `at`, for a reading that is far behind. That shows that a step back was a mistake."""
         date_ms = now.earliest_date_ms(self.reading)
-        mistakes = tuple(late._replace(end_ms=date_ms) for late in self.late_starts if not late.end_ms)
+        mistakes = tuple(late._replace(end_ms=date_ms) for late in self.late_starts if late.is_step_back)
         return MeasuredTime(now._replace(date_ms=date_ms), self.gaps, self.confirmed_late_starts()).including(mistakes)
 
     def is_better_than(self, other: "MeasuredTime") -> bool:
@@ -118,9 +118,9 @@ def unexplained(gaps: tuple[Gap, ...], now_ms: int, causes: GapCauses) -> tuple[
 
 def _with_step_back(late_starts: tuple[LateStart, ...], first_ms: int, back_ms: int) -> tuple[LateStart, ...]:
     """All steps back since the last confirmation share one entry."""
-    earlier = next((late for late in late_starts if not late.end_ms), LateStart(first_ms, 0, 0))
+    earlier = next((late for late in late_starts if late.is_step_back), LateStart(first_ms, 0, 0))
     merged = LateStart(min(first_ms, earlier.first_ms), 0, earlier.span_ms + back_ms)
-    return (*(late for late in late_starts if late.end_ms), merged)
+    return (*(late for late in late_starts if not late.is_step_back), merged)
 
 
 def _uncovered(other: LateStart, found: list[LateStart]) -> LateStart | None:
@@ -128,7 +128,7 @@ def _uncovered(other: LateStart, found: list[LateStart]) -> LateStart | None:
     first_ms = other.first_ms
     while True:
         begun = [late for late in found if late.first_ms <= first_ms + _NODES_DIFFER_MS_MAX]
-        covering = [late for late in begun if (first_ms < late.end_ms if other.end_ms else not late.end_ms)]
+        covering = [late for late in begun if (late.is_step_back if other.is_step_back else first_ms < late.end_ms)]
         if sum(late.span_ms for late in covering) < other.span_ms - _NODES_DIFFER_MS_MAX or not covering:
             return other._replace(first_ms=first_ms)
         first_ms = min(late.end_ms for late in covering)
@@ -138,13 +138,13 @@ def _uncovered(other: LateStart, found: list[LateStart]) -> LateStart | None:
 
 def _limited(found: list[LateStart]) -> tuple[LateStart, ...]:
     """Beyond the limit, the oldest are merged."""
-    ended = sorted(late for late in found if late.end_ms)
+    ended = sorted(late for late in found if not late.is_step_back)
     while len(ended) > _GAPS_MAX:
         first, second = ended[:2]
         is_overlap = second.first_ms < first.end_ms
         span_ms = first.span_ms + second.span_ms if is_overlap else max(first.span_ms, second.span_ms)
         ended[:2] = [LateStart(first.first_ms, max(first.end_ms, second.end_ms), span_ms)]
-    return (*ended, *(late for late in found if not late.end_ms))
+    return (*ended, *(late for late in found if late.is_step_back))
 
 
 def _bounded(gaps: tuple[Gap, ...]) -> tuple[Gap, ...]:

@@ -77,13 +77,17 @@ UNKNOWN_CAUSES: Final = GapCauses()
 class LateStart(NamedTuple):
     """A step of the clock soon after a boot, as on a machine without a hardware clock. If the new date is right, the
     stamps from `first_ms` to `end_ms` are `span_ms` too early. So a confirmation of the date does not end it.
-
-    A step back that was taken for a correction has `end_ms` 0. If the clock advances again, it was a mistake.
     """
 
     first_ms: int
     end_ms: int
     span_ms: int
+
+    @property
+    def is_step_back(self) -> bool:
+        """Whether it is a step back that was taken for a correction, which has no end yet. If the clock advances
+        again, that was a mistake."""
+        return self.end_ms == 0
 
 
 class TrustedDate(NamedTuple):
@@ -134,7 +138,7 @@ class TrustedDate(NamedTuple):
     @property
     def step_back_ms(self) -> int:
         """The steps back that were taken for corrections, and await a confirmation."""
-        return sum(late.span_ms for late in self.late_starts if not late.end_ms)
+        return sum(late.span_ms for late in self.late_starts if late.is_step_back)
 
     @property
     def doubt(self) -> str:

@@ -250,6 +250,7 @@ class GarbageCollector:
         pause, jump_ms, held = read_pause(self._store), self._settings.clock.jump_ms(), self._quarantine.summary()
         reason, since_ms, lifecycle = pause or Pause("", 0)
         date = self._settings.clock.date()
+        late_ms = sum(late.span_ms for late in date.late_starts if not late.is_step_back)
         return GcSafety(
             paused=pause is not None,
             pause_reason=reason,
@@ -260,7 +261,7 @@ class GarbageCollector:
             quarantined_blobs=held.blobs,
             quarantined_bytes=held.stored_bytes,
             references_without_owner=self._scan.references_without_owner,
-            expiry_delay_s=max(date.delay_ms, sum(late.span_ms for late in date.late_starts if late.end_ms)) // 1000,
+            expiry_delay_s=max(date.delay_ms, late_ms) // 1000,
         )
 
     def conditions(self) -> Iterator[Condition]:
