@@ -30,6 +30,7 @@ from app.core.limits import (
 )
 from app.core.model import BlobId
 from app.runtime.page_cache import find_cache_probe
+from app.runtime.telemetry.tolerated import warn
 
 _ZEROS_BYTES = 32 * PAGE  # of one readahead; the kernel may shorten a larger one
 
@@ -126,7 +127,8 @@ def expire_verifications(fd: int) -> bool:
     """
     try:
         os.fchmod(fd, stat.S_IMODE(os.fstat(fd).st_mode))
-    except OSError:  # as on a read-only file system
+    except OSError as error:  # as on a read-only file system
+        warn("cannot expire the verifications of a segment", error)
         return False
     return True
 
