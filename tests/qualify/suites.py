@@ -46,14 +46,6 @@ class Suite(NamedTuple):
         return f"needs {', '.join(missing)}" if missing else ""
 
 
-def _on_python(version: str) -> Suite:
-    """The quick tests in a clone, with conda-forge's build of that version."""
-    fetch = f"from tests.support.fetched import fetch_from_conda_forge as f; print(f('python ={version}'))"
-    clone = 'work=$(mktemp -d) && trap \'rm -rf "$work"\' EXIT && git clone --quiet . "$work"'
-    home = f'home=$({PYTHON} -c "{fetch}")'
-    return Suite(f"python/{version}", f'{clone} && {home} && make -C "$work" test PYTHON="$home/bin/python"')
-
-
 def _make_variable(name: str) -> list[str]:
     (value,) = re.findall(rf"^{name} [?:]= (.*)", (ROOT / "Makefile").read_text(), re.MULTILINE)
     return value.split()
@@ -105,7 +97,7 @@ def all_suites(s3_tests: str) -> list[Suite]:
     # The default output is a page of the manual, and a changed checkout would end the qualification.
     conformance = f"{PYTHON} -m tests.integration.s3_tests {shlex.quote(s3_tests)} --output build/s3-tests.md"
     return [
-        *map(_on_python, PYTHONS),
+        *(Suite(f"python/{each}", f"{PYTHON} -m tests.qualify.clean_clone {each}") for each in PYTHONS),
         Suite("lowest-versions", f"{PYTHON} -m tests.qualify.lowest"),
         *(Suite(f"mysql/{version}", f"make mysql MYSQL={version}") for version in _make_variable("MYSQL")),
         *(Suite(target, f"make {target}") for target in ("kubernetes", "sources")),
