@@ -199,7 +199,11 @@ class MigrationJob:
     def _pass(self, migration: Migration, name: str, progress: BucketProgress, requests: Pool) -> None:
         found = self._find(migration, name)
         if found is None:
-            progress.closed, progress.problem = True, "the bucket was deleted locally"
+            if not self._resume_closing(migration, name):
+                progress.problem = "the bucket was deleted locally"
+            elif not progress.problem.startswith(FORCED):
+                progress.problem = ""
+            progress.closed = True
             return
 
         def save() -> None:
@@ -223,9 +227,10 @@ class MigrationJob:
             for key, _, reason in progress.failures[:_EXAMPLES_MAX] if migration.remote == VOLUME_REMOTE else ():
                 self._log(migration.name, name, SourceFault(f"{key}: {reason}"))  # no operator has started it, or waits
         elif migration.state in _ENDS:
+            progress.problem = unfinished and f"{FORCED}, although {unfinished}"
             save()
             self._close(*found)
-            progress.closed, progress.problem = True, unfinished and f"{FORCED}, although {unfinished}"
+            progress.closed = True
 
     def _place(self, bucket: Bucket, moving: MovingBucket) -> MovingPlace:
         try:
@@ -300,6 +305,17 @@ class MigrationJob:
             self._forget(bucket)
             return
         raise Conflict("versioning cannot be disabled, because the bucket still has delete markers")
+
+    def _resume_closing(self, migration: Migration, name: str) -> bool:
+        """Whether a bucket that is no longer being migrated was closed just before a crash. Completes that."""
+        try:
+            bucket = self._store.bucket_get(name)
+        except Missing:
+            return False
+        if migration.state not in _ENDS or bucket.created_ms > migration.since_ms or moving_bucket(bucket) is not None:
+            return False
+        self._forget(bucket)
+        return True
 
     def _remove_markers(self, bucket: Bucket) -> None:
         """Remove the delete markers that only remembered what was deleted here."""

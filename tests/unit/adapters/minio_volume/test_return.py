@@ -4,6 +4,7 @@ import operator
 import shutil
 from dataclasses import replace
 from hashlib import md5
+from unittest.mock import Mock
 from uuid import UUID
 
 import pytest
@@ -11,8 +12,9 @@ import pytest
 from app.adapters.minio_volume.drive import _BLOCK_KEY, MinioDrive
 from app.adapters.minio_volume.highway_hash import highway_hash
 from app.adapters.minio_volume.source import VolumeSource
+from app.core.errors import Unavailable
 from app.core.model import NULL_VERSION_REF
-from app.core.s3.migration import VOLUME_REMOTE
+from app.core.s3.migration import VOLUME_REMOTE, removal_notes
 from app.core.s3.versions import parse_version_id
 from app.services.bucket_migration.copier import VersionCopier
 from tests.support.minio.volume_files import BLOCKS, DATA, indexed, record, sealed, take_over
@@ -94,3 +96,15 @@ def test_kept_version_does_not_become_current_when_minio_has_deleted_the_key(zap
     before = move.stack("key")
     return_to(move, root, UNTOUCHED)
     assert (move.finish(), move.stack("key")) == ("finished", before[:2])
+
+
+def test_bucket_whose_closing_was_interrupted_is_not_reported_as_deleted(zapfs, tmp_path, monkeypatch):
+    move = take_over(zapfs, tmp_path / "volume", {"key": sealed(record())})
+    move.turns()
+    amend(move, "key", {"tags": {"a": "b"}})
+    with monkeypatch.context() as patch:
+        patch.setattr(move.job, "_forget", Mock(side_effect=Unavailable("interrupted")))
+        assert move.finish() == "finishing"
+    progress = move.turns(3600)
+    assert (progress.closed, progress.problem, move.admin.find("m").migration.state) == (True, "", "finished")
+    assert zapfs.store.notes_scan(removal_notes(move.bucket.bucket_id), "", 10) == []
