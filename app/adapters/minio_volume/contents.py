@@ -106,12 +106,19 @@ def bucket_setting_entry(bucket: str, setting: str) -> str:
 
 def blocking_changes(changes: Sequence[VolumeChange]) -> list[VolumeChange]:
     """Those with which an unfinished copy cannot continue: removed buckets, and beside changed objects any setting or
-    identity, because it may have restricted the access to them. New buckets are not copied, so they do not count."""
+    identity, because it may have restricted the access to them. New buckets are not copied, and the copy follows a
+    bucket that gets versioning, so these do not count."""
     buckets = [change for change in changes if change.subject is VolumePart.BUCKET]
     if OBJECTS_CHANGED not in changes:
         return [change for change in buckets if change.action is VolumeEdit.REMOVED]
     added = {change.bucket for change in buckets if change.action is VolumeEdit.ADDED}
-    return [change for change in changes if change != OBJECTS_CHANGED and change.bucket not in added]
+    others = (change for change in changes if change != OBJECTS_CHANGED and change.bucket not in added)
+    return [change for change in others if not _adds_versioning(change)]
+
+
+def _adds_versioning(change: VolumeChange) -> bool:
+    is_added = change.action is VolumeEdit.ADDED
+    return is_added and change.bucket is not None and change.name == bucket_setting_entry(change.bucket, "Versioning")
 
 
 def _changes(before: Mapping[str, str], after: Mapping[str, str]) -> list[VolumeChange]:

@@ -252,7 +252,7 @@ class Takeover:
             "It would serve MinIO's new objects under the earlier access rules, or miss a bucket. Keep clients away, "
             "undo these changes in MinIO, start ZapFS, and repeat them there. If they cannot be undone, move "
             f"{self._settings.data_dir} elsewhere to take the volume over again, and keep it: it has the only copy of "
-            "the changes made in ZapFS. To recover them, see docs/takeover.md#recovering-zapfss-writes"
+            "the changes made in ZapFS. See docs/takeover.md#rolling-back"
         )
 
     def _divergence(self, changes: Sequence[str], code: str, takeover: Migration) -> str:

@@ -1,5 +1,8 @@
 """Takes over volumes that a real MinIO has written."""
 
+import re
+import subprocess
+
 from tests.support.minio.minio_server import ALIAS, RELEASES, MinioServer
 from tests.support.minio.minio_volume import NO_KMS, files_of
 from tests.support.minio.takeover import check_takeover, delete_minio_files, flip_bit, refusal, server_on
@@ -66,7 +69,7 @@ def test_writes_after_a_rollback_are_neither_ignored_nor_deleted(tmp_path):
     assert "may be the only copy" in refusal(server)
 
 
-def test_writes_are_recovered_if_the_changes_in_minio_cannot_be_undone(tmp_path):
+def test_unfinished_copy_follows_versioning_and_a_moved_directory_serves_its_writes(tmp_path):
     with MinioServer(tmp_path, **NO_KMS) as minio:
         minio.client().create_bucket(Bucket="plain")
         for key in ("copied", "damaged"):
@@ -79,12 +82,19 @@ def test_writes_are_recovered_if_the_changes_in_minio_cannot_be_undone(tmp_path)
     flip_bit(tmp_path / "drive/plain/damaged/xl.meta", -1)
     with minio:
         minio.client().put_bucket_versioning(Bucket="plain", VersioningConfiguration={"Status": "Enabled"})
-        minio.client().put_object(Bucket="plain", Key="later", Body=b"in MinIO")
-    assert "docs/takeover.md#recovering-zapfss-writes" in refusal(server)
-    (tmp_path / "drive/.zapfs").rename(tmp_path / "first")
-    with server, server_on(tmp_path / "first") as first:
+        minio.client().put_object(Bucket="plain", Key="copied", Body=b"in MinIO")
+        minio.client().put_object(Bucket="plain", Key="written", Body=b"in MinIO")
+    code = re.search(r"_ACCEPT=(\w+)", refusal(server))[1]
+    subprocess.run(["cp", "--archive", tmp_path / "drive/.zapfs", tmp_path / "first"], check=True)
+    with server_on(tmp_path / "drive", ZAPFS_MINIO_TAKEOVER_ACCEPT=code) as server:
+        operator = Operator(server)
+        wait_until(lambda: operator.request("GET", "/v1/migrations/minio")["state"] == "finished")
+        versions = operator.s3.list_object_versions(Bucket="plain")["Versions"]
+        bodies = [operator.read("plain", each["Key"], VersionId=each["VersionId"]) for each in versions]
+        assert bodies == [b"in MinIO", b"copied", b"damaged", b"in ZapFS", b"in MinIO"]
+        assert operator.s3.get_bucket_versioning(Bucket="plain")["Status"] == "Enabled"
+    with server_on(tmp_path / "first") as first:
         first.admin("migrate", "cancel", "minio", "--force")
         old = Operator(first)
         wait_until(lambda: old.request("GET", "/v1/migrations/minio")["state"] == "cancelled")
         assert (old.keys("plain"), old.read("plain", "written")) == (["copied", "written"], b"in ZapFS")
-        assert Operator(server).keys("plain") == ["copied", "damaged", "later"]

@@ -153,6 +153,7 @@ OLD = {bucket_entry("old"): "", "iam/users/bob/identity": "1"}
             1,
             ["iam/users/bob/identity was removed", "the Policy setting of bucket old was added"],
         ),
+        (OLD | {bucket_setting_entry("old", "Versioning"): "1"}, 1, []),
         (OLD | {bucket_entry("new"): "", bucket_setting_entry("new", "Policy"): "1"}, 1, []),
         (OLD | {bucket_entry("new"): "", "iam/policies/bucket new": "1"}, 1, ["iam/policies/bucket new was added"]),
     ],
