@@ -2,6 +2,7 @@
 
 import operator
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
@@ -14,7 +15,7 @@ from app.adapters.minio_volume.source import VolumeSource
 from app.adapters.minio_volume.survey import VolumeSurvey
 from app.config.settings import Settings
 from app.core.cluster.state import SCOPE_BUCKET, Scope
-from app.core.errors import CommandRefused
+from app.core.errors import CommandRefused, Missing
 from app.core.s3.migration import (
     MIGRATION_NOTES,
     TAKEOVER,
@@ -22,12 +23,14 @@ from app.core.s3.migration import (
     TAKEOVER_NOTE,
     VOLUME_REMOTE,
     Migration,
+    moving_bucket,
 )
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node.credentials import command_submitter, root_account
 from app.operations.remotes import remote_clients
 from app.ports.metadata import MetadataStore
 from app.services.bucket_migration.admin import MigrationParts, MigrationRequest, Migrations
+from app.services.bucket_migration.settings_check import follow_source
 from app.services.iam.iam import DryRunCluster
 from app.services.iam.identity_import import IdentityImport, Sealing
 from app.services.limits import LimitSettings
@@ -62,7 +65,7 @@ def begin(settings: Settings, deps: TakeoverDeps, survey: VolumeSurvey, index: P
     store, cluster, sealer, root_user = deps
     root = root_account(cluster.state())
     assert root is not None
-    source = VolumeSource(MinioDrive(settings.minio_takeover_from or settings.data_dir.parent), index, operator.call)
+    source = _source(settings, index)
     remotes = MigrationSources(lambda: remote_clients(cluster, sealer), lambda: source)
     adopter = build_adopter(settings, cluster, lambda _: False, [*event_targets(settings)])
     migrations = Migrations(MigrationParts(store, cluster.state, remotes, adopter, None, CLOCK_AND_IDS, ""))
@@ -119,6 +122,22 @@ def changes_in_minio(store: MetadataStore, survey: VolumeSurvey) -> MinioChanges
     is_unchanged = read_note(store, TAKEOVER_NOTE, bytes, survey.fingerprint) == survey.fingerprint
     changes = [] if is_unchanged else [UNKNOWN_CHANGES]
     return MinioChanges(changes, changes)
+
+
+def follow_versioning(settings: Settings, store: MetadataStore, takeover: Migration, index: Path) -> None:
+    """Enable versioning in the unfinished buckets that got it during a rollback. Until then, clients would see MinIO's
+    newest version as the null version, and changing it would affect another one. Raises StoreError."""
+    source = _source(settings, index)
+    for name in takeover.buckets if takeover.needs_source else ():
+        with suppress(Missing):  # deleted locally
+            bucket = store.bucket_get(name)
+            moving = moving_bucket(bucket)
+            if moving is not None and moving.remote == VOLUME_REMOTE and not moving.closed:
+                follow_source(store, bucket, moving, source)
+
+
+def _source(settings: Settings, index: Path) -> VolumeSource:
+    return VolumeSource(MinioDrive(settings.minio_takeover_from or settings.data_dir.parent), index, operator.call)
 
 
 def continue_after_rollback(store: MetadataStore, takeover: Migration, changes: Sequence[str]) -> Migration:

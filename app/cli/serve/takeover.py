@@ -35,6 +35,7 @@ from roles.jobs.takeover import (
     begun_takeover,
     changes_in_minio,
     continue_after_rollback,
+    follow_versioning,
     record_contents,
     remark_lines,
 )
@@ -132,6 +133,7 @@ class Takeover:
                     with closing(StateFileWriter(DataDir(settings.data_dir).cluster)) as cluster:
                         takeover = begin(settings, TakeoverDeps(store, cluster, sealer, root_user), survey, self._draft)
                 else:
+                    follow_versioning(settings, store, takeover, self._draft)
                     takeover = continue_after_rollback(store, takeover, changes)
                     record_contents(store, survey)
                 self._draft.replace(self._index)

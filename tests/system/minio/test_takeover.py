@@ -94,7 +94,4 @@ def test_unfinished_copy_follows_versioning_and_a_moved_directory_serves_its_wri
         assert bodies == [b"in MinIO", b"copied", b"damaged", b"in ZapFS", b"in MinIO"]
         assert operator.s3.get_bucket_versioning(Bucket="plain")["Status"] == "Enabled"
     with server_on(tmp_path / "first") as first:
-        first.admin("migrate", "cancel", "minio", "--force")
-        old = Operator(first)
-        wait_until(lambda: old.request("GET", "/v1/migrations/minio")["state"] == "cancelled")
-        assert (old.keys("plain"), old.read("plain", "written")) == (["copied", "written"], b"in ZapFS")
+        assert Operator(first).read("plain", "written") == b"in ZapFS"

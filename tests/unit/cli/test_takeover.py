@@ -25,7 +25,8 @@ from app.cli.serve import takeover_check
 from app.cli.serve.takeover import Takeover
 from app.config.settings import resolve_settings
 from app.core.callbacks import do_nothing
-from app.core.s3.migration import MIGRATION_NOTES, TAKEOVER_CONTENTS_NOTE
+from app.core.model import Versioning
+from app.core.s3.migration import MIGRATION_NOTES, TAKEOVER_CONTENTS_NOTE, moving_bucket
 from app.operations.clock import CLOCK_AND_IDS
 from app.operations.node.data_dir import MARKER, CannotStart, DataDir, InvalidSetting, create_directories
 from app.operations.storage import stores
@@ -138,6 +139,20 @@ def test_unfinished_copy_takes_no_new_object_under_a_policy_that_minio_has_revok
     documents["PolicyConfigJSON"] = policy
     with pytest.raises(InvalidSetting, match="_ACCEPT="):
         start(settings)
+
+
+def test_versioning_that_minio_has_enabled_applies_before_the_first_request(settings, monkeypatch):
+    documents = {}
+    monkeypatch.setattr(MinioDrive, "bucket_settings", lambda *_: documents)
+    start(settings)
+    documents["VersioningConfigXML"] = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
+    write_in_minio(settings, "added", sealed(record()))
+    code = VolumeSurvey(MinioDrive(settings.minio_takeover_from)).run().contents.code
+    start(replace(settings, minio_takeover_accept=code))
+    with closing(stores.open_metadata(settings)) as store:
+        bucket = store.bucket_get(NAME)
+    moving = moving_bucket(bucket)
+    assert (bucket.versioning, moving.unversioned, moving.lists_versions) == (Versioning.ENABLED, False, True)
 
 
 OLD = {bucket_entry("old"): "", "iam/users/bob/identity": "1"}
