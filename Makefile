@@ -141,7 +141,9 @@ s3-tests: $(TEST) ## run ceph/s3-tests against a temporary server: make s3-tests
 	$(BIN)/python -m tests.integration.s3_tests $(SUITE)
 
 .PHONY: qualify dist
+# Packages are installed first, because two suites cannot run apt at the same time.
 qualify: needs $(TEST) ## run the suites that CI does not, resumably, and print one table: make qualify FULL=1 ONLY=mysql
+	@[ $$(id -u) != 0 ] || $(BIN)/python deploy/needs.py rollout kubernetes brokers providers
 	$(BIN)/python -m tests.qualify --s3-tests $(SUITE) $(if $(FULL),--full) $(ONLY)
 
 dist: $(TEST) ## build the wheel, source archive, chart and images in build/dist; needs Docker or Podman

@@ -8,7 +8,7 @@ import subprocess
 import sys
 
 from tests.qualify import results
-from tests.qualify.suites import all_suites, default_suites
+from tests.qualify.suites import Suite, all_suites, default_suites
 from tests.support.server import ROOT
 
 
@@ -30,15 +30,18 @@ def main() -> int:
     if unknown := set(options.names) - {name for suite in suites for name in (suite.name, suite.family)}:
         parser.error(f"unknown suite {min(unknown)}; choose from {', '.join(suite.name for suite in suites)}")
     folder.mkdir(parents=True, exist_ok=True)
+
+    def is_wanted(suite: Suite) -> bool:
+        is_named = suite.name in options.names or suite.family in options.names
+        return is_named if options.names else not results.attempts(folder, suite)
+
+    def announce(suite: Suite) -> None:
+        if clean_commit() != folder.name:
+            sys.exit("make: the commit has changed. Run `make qualify` again")
+        print(f"make: running {suite.name}; its output is in {folder / suite.name}.log", flush=True)
+
     try:
-        for suite in suites:
-            is_named = suite.name in options.names or suite.family in options.names
-            is_wanted = is_named if options.names else not results.attempts(folder, suite)
-            if is_wanted and not suite.obstacle():
-                if clean_commit() != folder.name:
-                    sys.exit("make: the commit has changed. Run `make qualify` again")
-                print(f"make: running {suite.name}; its output is in {folder / suite.name}.log", flush=True)
-                results.run(folder, suite)
+        results.run(folder, [suite for suite in suites if is_wanted(suite) and not suite.obstacle()], announce)
     finally:
         (folder / "results.md").write_text(table := results.table(folder, suites))
         print(table)

@@ -36,6 +36,19 @@ class Suite(NamedTuple):
         """A long suite is divided into parts, named FAMILY/PART, so that an interruption loses little."""
         return self.name.partition("/")[0]
 
+    @property
+    def runs_alone(self) -> bool:
+        """Whether its result depends on times that it measures."""
+        return self.has_goals or self.family == "soak"
+
+    @property
+    def has_containers(self) -> bool:
+        """Such suites share images, networks and the wheelhouse."""
+        return self.family in ("kubernetes", "rollout", "setups")
+
+    def can_run_beside(self, other: "Suite") -> bool:
+        return not (self.runs_alone or other.runs_alone or (self.has_containers and other.has_containers))
+
     def obstacle(self) -> str:
         """Why the suite cannot run on this machine; "" if it can."""
         missing = ["root"] if self.needs_root and os.geteuid() else []
@@ -130,8 +143,11 @@ def default_suites(s3_tests: str) -> list[Suite]:
         "secrets/nodes",
         "churn/disks-xfs",
     }
+    vitess = f"ZAPFS_TESTS_ON=vitess {PYTHON} -m pytest -n 0 tests/contract/test_vitess.py"
     shortened = [
         Suite("kubernetes/upgrade", "PYTEST_ADDOPTS=\"-k 'test_chart or from_the_previous_release'\" make kubernetes"),
+        Suite("lowest-versions/integration", f"{PYTHON} -m tests.qualify.lowest -k 'not unit'"),
+        Suite("vitess/resharding", f"{vitess} && {PYTHON} -m tests.chaos.resharding", programs=("go",)),
         Suite("chaos/1", "make chaos SEEDS=1 VICTIM=none"),
         _module("scale/starts-small", "scale.starts --scale 0.1 --idle-seconds 60")._replace(free_gb=5),
         _module("scale/deletions-xfs", "scale.deletions --file-systems xfs"),

@@ -21,7 +21,7 @@ def test_a_suite_counts_as_passed_only_if_it_ran_and_never_failed(tmp_path):
     flaky = Suite("flaky", f"! mkdir {tmp_path}/once")
     ran = [Suite("good/part", "true"), Suite("bad", "false"), flaky]
     for suite in (*ran, flaky):
-        results.run(tmp_path, suite)
+        results.run(tmp_path, [suite])
     suites = [*ran, Suite("later", "true"), Suite("blocked", "true", programs=("no-such-program",))]
     verdicts = [line.split(" | ")[1] for line in results.table(tmp_path, suites).splitlines()[2:]]
     assert verdicts == ["passed", "FAILED", "FAILED in 1 of 2 runs", "not run", "not run: needs no-such-program"]
@@ -34,11 +34,25 @@ def test_a_missed_goal_is_reported_apart_from_a_failure(tmp_path):
     crashed = Suite("crashed", "exit 1", has_goals=True)
     other = Suite("other", "exit 3")
     suites = [good, slow, crashed, other]
-    for suite in suites:
-        results.run(tmp_path, suite)
+    results.run(tmp_path, suites)
     assert [results.verdict(tmp_path, suite) for suite in suites] == ["passed", "goal missed", "FAILED", "FAILED"]
     assert [results.exit_code(tmp_path, suites[:count]) for count in (1, 2, 3)] == [0, 3, 1]
     assert results.exit_code(tmp_path, [slow, Suite("later", "true")]) == 1
+
+
+def test_suites_run_in_pairs_except_measurements_and_those_with_containers(tmp_path):
+    def meeting(name, other):
+        wait = f"timeout 60 bash -c 'until [ -e {tmp_path}/{other} ]; do sleep 0.01; done'"
+        return Suite(name, f"touch {tmp_path}/{name} && {wait}")
+
+    pair = [meeting("one", "two"), meeting("two", "one")]
+    results.run(tmp_path, pair)
+    assert results.exit_code(tmp_path, pair) == 0
+    command = f"mkdir {tmp_path}/held && sleep 0.2 && rmdir {tmp_path}/held"
+    apart = [Suite("soak", command), Suite("goal", command, has_goals=True), Suite("setups", command)]
+    apart.append(Suite("rollout/part", command))
+    results.run(tmp_path, apart)
+    assert results.exit_code(tmp_path, apart) == 0
 
 
 def test_default_qualification_has_every_family_and_no_shortened_part_counts_for_the_full_set():
