@@ -106,7 +106,7 @@ def record_contents(store: MetadataStore, survey: VolumeSurvey) -> None:
 
 
 class MinioChanges(NamedTuple):
-    """`since_accepted`: what MinIO has changed since `record_contents`. `blocking`: the changes with which an
+    """What MinIO has changed. `since_accepted`: since `record_contents`. `blocking`: the changes with which an
     unfinished copy cannot continue, also of earlier rollbacks."""
 
     since_accepted: list[VolumeChange]
