@@ -27,9 +27,13 @@ func must[T any](value T, err error) T {
 	return value
 }
 
+var transport = must(minio.DefaultTransport(false))
+
 func call(name string, work func() any) {
 	defer func() {
 		if failure := recover(); failure != nil {
+			// MinIO resets the connection of an upload that it has refused unread, possibly after the next request.
+			transport.CloseIdleConnections()
 			if code := minio.ToErrorResponse(failure.(error)).Code; code != "" {
 				failure = code
 			}
@@ -47,7 +51,7 @@ func main() {
 	const b, locked, size = "golang", "golang-locked", 6 << 20
 	x, host := context.Background(), "127.0.0.1:"+os.Args[1]
 	keys := credentials.NewStaticV4(os.Args[2], os.Args[3], "")
-	c := must(minio.New(host, &minio.Options{Creds: keys, TrailingHeaders: true, MaxRetries: 1}))
+	c := must(minio.New(host, &minio.Options{Creds: keys, TrailingHeaders: true, MaxRetries: 1, Transport: transport}))
 	type putting = minio.PutObjectOptions
 	type getting = minio.GetObjectOptions
 	put := func(bucket, key, body string, options putting) minio.UploadInfo {
