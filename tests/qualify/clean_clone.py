@@ -55,7 +55,7 @@ def main(version: str) -> int:
         if os.geteuid() == 0:
             user = pwd.getpwnam("nobody")
             identity = {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": []}
-            subprocess.run(["chown", "--recursive", "--no-dereference", f"{user.pw_uid}:", home], check=True)
+            subprocess.run(["chown", "--recursive", "--no-dereference", f"{user.pw_name}:", home], check=True)
         environment = clean_environment(HOME=home, PATH=os.defpath, PYTHONPATH="", PYTHON=f"{python}/bin/python")
 
         def make(target: str, **settings: str) -> subprocess.Popen:
