@@ -22,6 +22,8 @@ from app.services.cluster.shard_watch import ShardWatch
 from tests.support import metadata_values, sql_server
 from tests.support.shards import BreakableShards
 
+pytestmark = pytest.mark.system
+
 STATE = ClusterState(database_id="d" * 32)
 BUCKETS = {"a": (16, 1), "b": (17, 4), "c": (18, 0), "d": (19, 2), "e": (20, 3), "high": (200, 1)}  # partition, objects
 _numbers = itertools.count()

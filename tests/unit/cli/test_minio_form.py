@@ -15,6 +15,12 @@ def translated(line, **environ):
     return translate(given, given.minio_flags, environ)
 
 
+@pytest.fixture(autouse=True)
+def _without_a_default_data_directory(tmp_path, monkeypatch):
+    """`make run` leaves one in the checkout."""
+    monkeypatch.chdir(tmp_path)
+
+
 def start(line, **environ):
     """The settings that a child process would receive, and the notices."""
     form = translated(line, **environ)

@@ -242,9 +242,8 @@ def test_without_cachestat_another_probe_is_chosen(disk, monkeypatch, mincore):
     if mincore:
         monkeypatch.setattr(page_cache._libc, "mincore", mincore)
     os.pread(disk.fd, 1, 0)
-    assert page_cache.find_cache_probe(disk.fd) is (
-        page_cache._are_samples_readable if mincore else page_cache._is_resident
-    )
+    last_resort = page_cache._are_samples_readable if hasattr(os, "RWF_NOWAIT") else None
+    assert page_cache.find_cache_probe(disk.fd) is (last_resort if mincore else page_cache._is_resident)
 
 
 @pytest.mark.parametrize("method", METHODS)
