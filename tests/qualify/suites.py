@@ -38,13 +38,13 @@ class Suite(NamedTuple):
 
     @property
     def runs_alone(self) -> bool:
-        """Whether its result depends on times that it measures."""
-        return self.has_goals or self.family == "soak"
+        """Whether its result depends on times that it measures, or it keeps two cores busy by itself."""
+        return self.has_goals or self.family in ("soak", "kubernetes")
 
     @property
     def has_containers(self) -> bool:
         """Such suites share images, networks and the wheelhouse."""
-        return self.family in ("kubernetes", "rollout", "setups")
+        return self.family in ("rollout", "setups")
 
     def can_run_beside(self, other: "Suite") -> bool:
         return not (self.runs_alone or other.runs_alone or (self.has_containers and other.has_containers))
@@ -133,7 +133,6 @@ def default_suites(s3_tests: str) -> list[Suite]:
         f"python/{PYTHONS[-1]}",
         f"mysql/{_make_variable('MYSQL')[-1]}",
         "rollout/installation",
-        "rollout/nodes",
         "rollout/package",
         "rollout/systemd",
         "scale/healing",
@@ -144,10 +143,12 @@ def default_suites(s3_tests: str) -> list[Suite]:
         "churn/disks-xfs",
     }
     vitess = f"ZAPFS_TESTS_ON=vitess {PYTHON} -m pytest -n 0 tests/contract/test_vitess.py"
+    nodes = "make rollout TESTS=tests/rollout/test_nodes.py"
     shortened = [
         Suite("kubernetes/upgrade", "PYTEST_ADDOPTS=\"-k 'test_chart or from_the_previous_release'\" make kubernetes"),
         Suite("lowest-versions/integration", f"{PYTHON} -m tests.qualify.lowest -k 'not unit'"),
-        Suite("vitess/resharding", f"{vitess} && {PYTHON} -m tests.chaos.resharding", programs=("go",)),
+        Suite("vitess/contract", vitess, programs=("go",)),
+        Suite("rollout/nodes-systemd", f"PYTEST_ADDOPTS=\"-k 'not compose'\" {nodes}", needs_root=True),
         Suite("chaos/1", "make chaos SEEDS=1 VICTIM=none"),
         _module("scale/starts-small", "scale.starts --scale 0.1 --idle-seconds 60")._replace(free_gb=5),
         _module("scale/deletions-xfs", "scale.deletions --file-systems xfs"),
