@@ -17,7 +17,7 @@ def translated(line, **environ):
 
 @pytest.fixture(autouse=True)
 def _without_a_default_data_directory(tmp_path, monkeypatch):
-    """`make run` leaves one in the checkout."""
+    """The checkout has one after `make run`."""
     monkeypatch.chdir(tmp_path)
 
 
