@@ -249,6 +249,7 @@ class SourceBucket:
         """An object with its tags and its lock. `response`: to GET or HEAD, which omits both unless the access key may
         read them. `locks`: the bucket has Object Lock. `thorough`: always request the tags."""
         headers = response["ResponseMetadata"]["HTTPHeaders"]
+        self._refuse_new_version(headers)
         omitted = self._omitted_lock(version, headers) if locks and self._has_subresources() else {}
         try:
             lock = lock_of({**headers, **omitted})
@@ -368,6 +369,15 @@ class SourceBucket:
             response["Body"].close()
             raise SourceChanged("it was replaced at the source")
         return response
+
+    def _refuse_new_version(self, headers: Mapping[str, str]) -> None:
+        """Raises SourceFault for a version of a bucket that has just got versioning. Its copy would become the null
+        version, which names an older object at the source."""
+        if self.versioned or self.is_volume or headers.get("x-amz-version-id", "null") in ("", "null"):
+            return
+        with suppress(RemoteRefusal):  # the migration cannot follow a setting that it cannot read
+            if self._call("get_bucket_versioning", {"Bucket": self.name}).get("Status") in ("Enabled", "Suspended"):
+                raise SourceFault("versioning was enabled at the source; the next pass copies this object")
 
     def _place(self, version: SourceVersion) -> dict[str, str]:
         more = {"VersionId": version.version} if version.version else {}

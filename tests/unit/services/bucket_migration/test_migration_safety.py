@@ -227,6 +227,17 @@ class TestVersions:
         assert [move.get("k01", each.version) for each in made] == [b"v0", b"v1", b"v2"]
         assert (move.get("k01"), move.get("k01", "null"), move.bucket.versioning) == (b"v2", b"1", Versioning.ENABLED)
 
+    def test_new_version_at_the_source_is_not_taken_for_the_null_version(self, zapfs):
+        move = Move(zapfs, source(versioned=False), started=True)
+        move.there.versioned = True
+        move.there.put("k01", b"new", PAST + 9_000)
+        for request in (move.get, move.delete):
+            with pytest.raises(RemoteUnavailable, match="versioning was enabled at the source"):
+                request("k01", "null")
+        assert move.get("k02") == b"2"
+        move.turns()
+        assert (move.finish(), move.get("k01"), move.get("k01", "null")) == ("finished", b"new", b"1")
+
     @pytest.mark.parametrize("by_0_2_0", [False, True])
     def test_versioning_can_be_enabled_locally_if_the_source_has_none(self, zapfs, by_0_2_0):
         there = source(versioned=False)
