@@ -54,6 +54,22 @@ def test_changed_copy_is_neither_replaced_nor_deleted(zapfs, tmp_path, change):
     assert (move.stack("deleted"), move.get("replaced"), move.get("kept-replaced")) == ([], NEW, DATA)
 
 
+def test_copy_that_is_tagged_while_its_replacement_is_read_is_kept(zapfs, tmp_path, monkeypatch):
+    root = tmp_path / "volume"
+    move = take_over(zapfs, root, {"key": sealed(record())})
+    move.turns()
+    return_to(move, root, {"key": REPLACEMENT})
+    commit = zapfs.objects.commit
+
+    def tag_and_commit(*arguments):
+        amend(move, "key", {"tags": {"a": "b"}})
+        return commit(*arguments)
+
+    monkeypatch.setattr(zapfs.objects, "commit", tag_and_commit)
+    assert move.finish() == "finished"
+    assert (move.get("key"), move.stack("key")[0].attributes.tags) == (DATA, {"a": "b"})
+
+
 def enable_versioning(monkeypatch):
     versioning = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
     monkeypatch.setattr(MinioDrive, "bucket_settings", lambda *_: {"VersioningConfigXML": versioning})
