@@ -308,6 +308,11 @@ def read_versioning(remote: RemoteStore, bucket: str) -> tuple[Versioning, Mappi
     return Versioning(status) if status in ("Enabled", "Suspended") else Versioning.OFF, response
 
 
+def has_unread_versioning(remarks: Sequence[str]) -> bool:
+    """Whether the stored remarks on a bucket include an error of `read_versioning`."""
+    return any(line.startswith(("versioning: cannot be read", "versioning: the source reports")) for line in remarks)
+
+
 def read_object_lock(remote: RemoteStore, bucket: str) -> bytes | None:
     """The configuration, None for a bucket without Object Lock. Raises SettingUnreadable, RemoteRefusal."""
     response = _read(remote, bucket, OBJECT_LOCK_CONFIG)

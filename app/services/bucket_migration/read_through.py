@@ -53,6 +53,7 @@ from app.ports.metadata import Amend, Announce, Append, Commit, Completion, Dele
 from app.ports.remotes import RemoteRefusal, Remotes
 from app.services.bucket_migration.copier import VersionCopier, is_copy
 from app.services.bucket_migration.kept_copies import stamped
+from app.services.bucket_migration.settings_check import source_of
 from app.services.bucket_migration.source import (
     SourceArchived,
     SourceBucket,
@@ -163,7 +164,8 @@ class ReadThrough:
                 remote = self._remotes().get(moving.remote)
             except Missing as error:
                 raise SourceFault("the remote of the migration was removed") from error
-        source, last = SourceBucket.of(remote, moving), self._last_sources.get(moving.remote)
+        source = source_of(self._store, moving, remote)
+        last = self._last_sources.get(moving.remote)
         if last is not None and last.remote is remote and last.has_subresources is not None:
             source.has_subresources = last.has_subresources  # saves a request
         else:

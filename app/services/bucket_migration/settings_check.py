@@ -14,7 +14,7 @@ from defusedxml.ElementTree import fromstring
 from app.core.model import Bucket, Versioning
 from app.core.s3.acl import POLICY_CONFIG
 from app.core.s3.encryption import ENCRYPTION_CONFIG, default_encryption
-from app.core.s3.migration import MovingBucket, SourceMarker, moving_bucket, settings_note
+from app.core.s3.migration import MIGRATION_NOTES, Migration, MovingBucket, SourceMarker, moving_bucket, settings_note
 from app.core.s3.object_lock import OBJECT_LOCK_CONFIG, OBJECT_LOCK_GRAMMAR
 from app.core.s3.versions import MIGRATION_CONFIG
 from app.ports.metadata import MetadataStore
@@ -23,10 +23,11 @@ from app.services.bucket_migration.bucket_setup import (
     SETTING_NAMES,
     AdoptedBucket,
     SettingUnreadable,
+    has_unread_versioning,
     read_object_lock,
     read_versioning,
 )
-from app.services.bucket_migration.source import SourceBucket
+from app.services.bucket_migration.source import SourceBucket, SourceFault
 from app.services.lookups import read_note
 
 
@@ -54,6 +55,8 @@ def compare_settings(
     versioning = Versioning.OFF if moving is not None and moving.unversioned else bucket.versioning
     if source.versioning not in (Versioning.OFF, versioning) and versioning is not Versioning.ENABLED:
         different.append(f"versioning: {source.versioning.value} at the source, {versioning.value} locally")
+    elif source.versioning is not Versioning.OFF and moving is not None and not moving.lists_versions:
+        different.append(f"versioning: {source.versioning.value} at the source, but only current objects are migrated")
     for kind, name in SETTING_NAMES.items():
         if kind not in source.unread and (fault := _fault(kind, bucket.configs.get(kind), source, recorded)):
             different.append(f"{name}: {fault}")
@@ -122,6 +125,8 @@ def follow_source(store: MetadataStore, bucket: Bucket, moving: MovingBucket, re
 
     A setting that cannot be read stays as it is: `compare_settings` reports it.
     """
+    if _omits_versions(store, moving):
+        return bucket
     versioning, lock = None, None
     with suppress(SettingUnreadable):
         versioning = read_versioning(remote, moving.source)[0]
@@ -148,6 +153,32 @@ def follow_source(store: MetadataStore, bucket: Bucket, moving: MovingBucket, re
         return replace(current, configs=configs, versioning=Versioning.ENABLED, object_lock=True)
 
     return store.bucket_amend(bucket.bucket_id, follow)
+
+
+def source_of(store: MetadataStore, moving: MovingBucket, remote: RemoteStore) -> SourceBucket:
+    """The source from which a bucket is copied. It raises SourceFault for a version that `follow_source` has yet to
+    notice: its copy would become the null version, which names an older object at the source."""
+
+    def refuse_new_version() -> None:
+        if _omits_versions(store, moving):
+            return
+        try:
+            versioning = read_versioning(remote, moving.source)[0]
+        except (SettingUnreadable, RemoteRefusal) as error:
+            raise SourceFault(f"it has a version ID, so versioning may be enabled at the source; {error}") from error
+        if versioning is not Versioning.OFF:
+            raise SourceFault("versioning was enabled at the source; the next pass copies this object")
+
+    return SourceBucket(remote, moving.source, versioned=moving.lists_versions, on_version_id=refuse_new_version)
+
+
+def _omits_versions(store: MetadataStore, moving: MovingBucket) -> bool:
+    """Whether the start was forced although versioning could not be read. Current objects are then copied as null
+    versions, and clients change them as such, so the bucket must never switch to the source's version IDs."""
+    if moving.lists_versions:
+        return False
+    migration = read_note(store, MIGRATION_NOTES + moving.migration, Migration.parse, None)
+    return migration is not None and has_unread_versioning(migration.remarks.get(moving.source, ()))
 
 
 def _lists_versions(remote: RemoteStore, name: str) -> bool:

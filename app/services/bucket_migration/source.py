@@ -1,19 +1,19 @@
 """Reads the source bucket of a migration: its versions, their data and their tags."""
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from hashlib import md5
 from io import BytesIO
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
+from app.core.callbacks import do_nothing
 from app.core.errors import S3Error, Unavailable
 from app.core.limits import LIST_KEYS_MAX, MIB, PART_NUMBER_MAX
 from app.core.model import NO_LOCK, NULL_VERSION, ObjectLock, Version, parse_http_date
 from app.core.s3.migration import (
     VOLUME_REMOTE,
-    MovingBucket,
     SourceMarker,
     SourcePage,
     SourceVersion,
@@ -91,21 +91,21 @@ class KeyPage(NamedTuple):
 
 class SourceBucket:
     """A bucket of a remote. Raises SourceUnreachable, RemoteRefusal when the remote rejects a listing, and SourceFault
-    about single objects. Something is reported as absent only if the source said so."""
+    about single objects. Something is reported as absent only if the source said so.
 
-    def __init__(self, remote: RemoteStore, name: str, *, versioned: bool) -> None:
+    `on_version_id` is called for an object that has a version ID although the bucket is read without versioning."""
+
+    def __init__(
+        self, remote: RemoteStore, name: str, *, versioned: bool, on_version_id: Callable[[], object] = do_nothing
+    ) -> None:
         self.remote = remote
         self.name = name
         self.is_volume = remote.remote.name == VOLUME_REMOTE
         self.versioned = versioned
         self.has_subresources: bool | None = None  # see _has_subresources
+        self._on_version_id = on_version_id
         self._listing_headers = NO_HEADERS
         self._counts_tags: dict[bytes, bool] = {}  # by folder: whether an absent x-amz-tagging-count means no tags
-
-    @classmethod
-    def of(cls, remote: RemoteStore, moving: MovingBucket) -> "SourceBucket":
-        """The source of a bucket that is being migrated."""
-        return cls(remote, moving.source, versioned=moving.lists_versions)
 
     def page(self, after: SourceMarker, limit: int = LIST_KEYS_MAX, prefix: str = "") -> SourcePage:
         """Versions after `after`; in a bucket without versioning its objects. Only the last page can be empty."""
@@ -249,7 +249,8 @@ class SourceBucket:
         """An object with its tags and its lock. `response`: to GET or HEAD, which omits both unless the access key may
         read them. `locks`: the bucket has Object Lock. `thorough`: always request the tags."""
         headers = response["ResponseMetadata"]["HTTPHeaders"]
-        self._refuse_new_version(headers)
+        if not self.versioned and not self.is_volume and headers.get("x-amz-version-id", "") not in ("", "null"):
+            self._on_version_id()
         omitted = self._omitted_lock(version, headers) if locks and self._has_subresources() else {}
         try:
             lock = lock_of({**headers, **omitted})
@@ -369,15 +370,6 @@ class SourceBucket:
             response["Body"].close()
             raise SourceChanged("it was replaced at the source")
         return response
-
-    def _refuse_new_version(self, headers: Mapping[str, str]) -> None:
-        """Raises SourceFault for a version of a bucket that has just got versioning. Its copy would become the null
-        version, which names an older object at the source."""
-        if self.versioned or self.is_volume or headers.get("x-amz-version-id", "null") in ("", "null"):
-            return
-        with suppress(RemoteRefusal):  # the migration cannot follow a setting that it cannot read
-            if self._call("get_bucket_versioning", {"Bucket": self.name}).get("Status") in ("Enabled", "Suspended"):
-                raise SourceFault("versioning was enabled at the source; the next pass copies this object")
 
     def _place(self, version: SourceVersion) -> dict[str, str]:
         more = {"VersionId": version.version} if version.version else {}

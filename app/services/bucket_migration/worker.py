@@ -32,8 +32,8 @@ from app.ports.remotes import RemoteRefusal, Remotes
 from app.services.backoff import Backoff
 from app.services.bucket_migration.copier import VersionCopier, is_copy
 from app.services.bucket_migration.scan import BucketPass, MovingPlace
-from app.services.bucket_migration.settings_check import follow_source
-from app.services.bucket_migration.source import SourceBucket, SourceFault, SourceUnreachable
+from app.services.bucket_migration.settings_check import follow_source, source_of
+from app.services.bucket_migration.source import SourceFault, SourceUnreachable
 from app.services.bucket_migration.verify import BucketComparer, BucketComparison
 from app.services.context import ClockAndIds
 from app.services.leases import Lease
@@ -239,7 +239,7 @@ class MigrationJob:
             raise SourceFault(f"{error}; add it again with `zapfs admin remote add`") from error
         bucket = follow_source(self._store, bucket, moving, remote)
         moving = moving_bucket(bucket) or moving
-        return MovingPlace(bucket, moving, SourceBucket.of(remote, moving))
+        return MovingPlace(bucket, moving, source_of(self._store, moving, remote))
 
     def _copy(
         self,

@@ -50,11 +50,17 @@ def migrations_of(zapfs: InProcessServer, there: OtherStore, copier: Any = None)
 class Move:
     """A bucket migration under test.
 
-    `started`: created by `migrate start` with the source's settings, and not directly.
+    `started`: created by `migrate start` with the source's settings, and not directly. `forced`: with `--force`.
     """
 
     def __init__(
-        self, zapfs: InProcessServer, there: OtherStore, *, started: bool = False, remote: str = "old"
+        self,
+        zapfs: InProcessServer,
+        there: OtherStore,
+        *,
+        started: bool = False,
+        forced: bool = False,
+        remote: str = "old",
     ) -> None:
         self.zapfs, self.there = zapfs, there
         writers = Writers(zapfs.objects, zapfs.multipart, zapfs.drafts, lambda name: name == "STANDARD")
@@ -63,7 +69,7 @@ class Move:
         self.logged: list[dict[str, Any]] = []
         self.job = MigrationJob(zapfs.store, self.copier, there, zapfs.sources, "node", self._log)
         if started:
-            self.admin.start(MigrationRequest("m", remote, "owner"), dry_run=False)
+            self.admin.start(MigrationRequest("m", remote, "owner", force=forced), dry_run=False)
         else:
             moving = MovingBucket("m", remote, NAME, zapfs.now_ms, not there.versioned)
             state = Versioning.ENABLED if there.versioned else Versioning.SUSPENDED

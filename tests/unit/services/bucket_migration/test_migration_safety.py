@@ -238,6 +238,33 @@ class TestVersions:
         move.turns()
         assert (move.finish(), move.get("k01"), move.get("k01", "null")) == ("finished", b"new", b"1")
 
+    def test_version_is_not_copied_as_the_null_version_while_versioning_is_unreadable(self, zapfs):
+        move = Move(zapfs, source(versioned=False), started=True)
+        move.there.versioned = True
+        move.there.put("k01", b"new", PAST + 9_000)
+        move.there.denied.add("get_bucket_versioning")
+        move.turns()
+        with pytest.raises(RemoteUnavailable, match="s3:GetBucketVersioning"):
+            move.get("k01")
+        assert (move.get("k02"), move.finish()) == (b"2", "finishing")
+        move.there.denied.clear()
+        move.turns(3_600)
+        assert (move.get("k01"), move.get("k01", "null")) == (b"new", b"1")
+
+    def test_start_that_was_forced_without_versioning_keeps_its_null_versions(self, zapfs):
+        there = source(versioned=False)
+        there.versioned = True
+        there.put("k01", b"new", PAST + 9_000)
+        there.denied.add("get_bucket_versioning")
+        move = Move(zapfs, there, started=True, forced=True)
+        assert move.get("k01", "null") == b"new"
+        there.denied.clear()
+        move.turns()
+        assert (move.get("k01", "null"), len(move.stack("k01"))) == (b"new", 1)
+        move.store.bucket_amend(move.bucket.bucket_id, lambda bucket: replace(bucket, versioning=Versioning.ENABLED))
+        assert "versioning: Enabled at the source, but only current objects are migrated" in move.verify().differences
+        assert (move.finish(), move.finish(force=True)) == ("finishing", "finished")
+
     @pytest.mark.parametrize("by_0_2_0", [False, True])
     def test_versioning_can_be_enabled_locally_if_the_source_has_none(self, zapfs, by_0_2_0):
         there = source(versioned=False)
