@@ -35,6 +35,7 @@ from app.services.bucket_migration.settings_check import (
     SettingsComparison,
     compare_settings,
     follow_source,
+    omits_versions,
     record_settings,
     translate_policy,
 )
@@ -453,9 +454,8 @@ class Migrations:
         found.differences += [*settings.different, *settings.unchecked]
         found.notes += [remark for remark in adopted.remarks if remark not in settings.unchecked]
         found.notes += [_HIDDEN_KEYS] if adopted.is_minio and migration.remote != VOLUME_REMOTE else []
-        versioned = (
-            moving.lists_versions if "versioning" in adopted.unread else adopted.versioning is not Versioning.OFF
-        )
+        is_known = "versioning" not in adopted.unread and not omits_versions(self._store, moving)
+        versioned = adopted.versioning is not Versioning.OFF if is_known else moving.lists_versions
         source = SourceBucket(remote, moving.source, versioned=versioned)
         assert self._parts.comparer is not None
         self._parts.comparer.compare(

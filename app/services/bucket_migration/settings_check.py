@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from hashlib import sha256
-from typing import NamedTuple
+from typing import Final, NamedTuple
 from xml.etree.ElementTree import Element
 
 from defusedxml.ElementTree import fromstring
@@ -29,6 +29,11 @@ from app.services.bucket_migration.bucket_setup import (
 )
 from app.services.bucket_migration.source import SourceBucket, SourceFault
 from app.services.lookups import read_note
+
+_VERSIONS_OMITTED: Final = (
+    "but the start was forced without it, so noncurrent versions are not migrated; to get them, migrate the bucket "
+    "again without --force"
+)
 
 
 class SettingsComparison(NamedTuple):
@@ -53,10 +58,10 @@ def compare_settings(
     different = []
     moving = moving_bucket(bucket)
     versioning = Versioning.OFF if moving is not None and moving.unversioned else bucket.versioning
-    if source.versioning not in (Versioning.OFF, versioning) and versioning is not Versioning.ENABLED:
+    if source.versioning is not Versioning.OFF and moving is not None and omits_versions(store, moving):
+        different.append(f"versioning: {source.versioning.value} at the source, {_VERSIONS_OMITTED}")
+    elif source.versioning not in (Versioning.OFF, versioning) and versioning is not Versioning.ENABLED:
         different.append(f"versioning: {source.versioning.value} at the source, {versioning.value} locally")
-    elif source.versioning is not Versioning.OFF and moving is not None and not moving.lists_versions:
-        different.append(f"versioning: {source.versioning.value} at the source, but only current objects are migrated")
     for kind, name in SETTING_NAMES.items():
         if kind not in source.unread and (fault := _fault(kind, bucket.configs.get(kind), source, recorded)):
             different.append(f"{name}: {fault}")
@@ -125,7 +130,7 @@ def follow_source(store: MetadataStore, bucket: Bucket, moving: MovingBucket, re
 
     A setting that cannot be read stays as it is: `compare_settings` reports it.
     """
-    if _omits_versions(store, moving):
+    if omits_versions(store, moving):
         return bucket
     versioning, lock = None, None
     with suppress(SettingUnreadable):
@@ -156,23 +161,24 @@ def follow_source(store: MetadataStore, bucket: Bucket, moving: MovingBucket, re
 
 
 def source_of(store: MetadataStore, moving: MovingBucket, remote: RemoteStore) -> SourceBucket:
-    """The source from which a bucket is copied. It raises SourceFault for a version that `follow_source` has yet to
-    notice: its copy would become the null version, which names an older object at the source."""
+    """The source from which a bucket is copied. It raises SourceFault for the effects of versioning that
+    `follow_source` has yet to notice: a new version would be copied as the null version, which names an older object at
+    the source, and a delete marker would remove a copy together with its local tags."""
 
-    def refuse_new_version() -> None:
-        if _omits_versions(store, moving):
+    def require_unversioned() -> None:
+        if omits_versions(store, moving):
             return
         try:
             versioning = read_versioning(remote, moving.source)[0]
         except (SettingUnreadable, RemoteRefusal) as error:
-            raise SourceFault(f"it has a version ID, so versioning may be enabled at the source; {error}") from error
+            raise SourceFault(f"versioning may have been enabled at the source; {error}") from error
         if versioning is not Versioning.OFF:
-            raise SourceFault("versioning was enabled at the source; the next pass copies this object")
+            raise SourceFault("versioning was enabled at the source; the next pass applies this change")
 
-    return SourceBucket(remote, moving.source, versioned=moving.lists_versions, on_version_id=refuse_new_version)
+    return SourceBucket(remote, moving.source, versioned=moving.lists_versions, require_unversioned=require_unversioned)
 
 
-def _omits_versions(store: MetadataStore, moving: MovingBucket) -> bool:
+def omits_versions(store: MetadataStore, moving: MovingBucket) -> bool:
     """Whether the start was forced although versioning could not be read. Current objects are then copied as null
     versions, and clients change them as such, so the bucket must never switch to the source's version IDs."""
     if moving.lists_versions:

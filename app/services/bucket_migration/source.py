@@ -93,17 +93,18 @@ class SourceBucket:
     """A bucket of a remote. Raises SourceUnreachable, RemoteRefusal when the remote rejects a listing, and SourceFault
     about single objects. Something is reported as absent only if the source said so.
 
-    `on_version_id` is called for an object that has a version ID although the bucket is read without versioning."""
+    `require_unversioned` is called before a bucket without versioning reports what versioning could also explain: an
+    object with a version ID, or a deletion."""
 
     def __init__(
-        self, remote: RemoteStore, name: str, *, versioned: bool, on_version_id: Callable[[], object] = do_nothing
+        self, remote: RemoteStore, name: str, *, versioned: bool, require_unversioned: Callable[[], object] = do_nothing
     ) -> None:
         self.remote = remote
         self.name = name
         self.is_volume = remote.remote.name == VOLUME_REMOTE
         self.versioned = versioned
         self.has_subresources: bool | None = None  # see _has_subresources
-        self._on_version_id = on_version_id
+        self._require_unversioned = do_nothing if versioned or self.is_volume else require_unversioned
         self._listing_headers = NO_HEADERS
         self._counts_tags: dict[bytes, bool] = {}  # by folder: whether an absent x-amz-tagging-count means no tags
 
@@ -222,6 +223,8 @@ class SourceBucket:
         unlisted = [copy for copy in copies if copy.version_id not in listed]
         current = self.current(key) if unlisted else None
         unlisted = [copy for copy in unlisted if current is None or not current.is_same(copy)]
+        if unlisted:
+            self._require_unversioned()
         return unlisted if listed or not self.versioned else [copy for copy in unlisted if not self._has_hidden(copy)]
 
     def _has_hidden(self, copy: Version) -> bool:
@@ -249,8 +252,8 @@ class SourceBucket:
         """An object with its tags and its lock. `response`: to GET or HEAD, which omits both unless the access key may
         read them. `locks`: the bucket has Object Lock. `thorough`: always request the tags."""
         headers = response["ResponseMetadata"]["HTTPHeaders"]
-        if not self.versioned and not self.is_volume and headers.get("x-amz-version-id", "") not in ("", "null"):
-            self._on_version_id()
+        if headers.get("x-amz-version-id", "") not in ("", "null"):
+            self._require_unversioned()
         omitted = self._omitted_lock(version, headers) if locks and self._has_subresources() else {}
         try:
             lock = lock_of({**headers, **omitted})

@@ -246,10 +246,30 @@ class TestVersions:
         move.turns()
         with pytest.raises(RemoteUnavailable, match="s3:GetBucketVersioning"):
             move.get("k01")
-        assert (move.get("k02"), move.finish()) == (b"2", "finishing")
+        assert move.get("k02") == b"2"
         move.there.denied.clear()
         move.turns(3_600)
         assert (move.get("k01"), move.get("k01", "null")) == (b"new", b"1")
+
+    @pytest.mark.parametrize("is_denied", [True, False], ids=["unreadable", "during-a-pass"])
+    def test_delete_marker_at_the_source_does_not_remove_a_tagged_copy(self, zapfs, is_denied):
+        move = Move(zapfs, source(versioned=False), started=True)
+        move.turns()
+        amend(move, "k01", tags={"kept": "yes"})
+
+        def enable_and_delete():
+            del move.there.faults["list_objects_v2"]
+            move.there.versioned = True
+            move.there.put("k01", None, PAST + 9_000)
+
+        move.there.faults["list_objects_v2"] = enable_and_delete
+        move.there.denied |= {"get_bucket_versioning"} if is_denied else set()
+        move.turns()
+        move.there.denied.clear()
+        move.turns(3_600)
+        assert move.finish() == "finished"
+        assert [each.attributes.tags for each in move.stack("k01") if not each.delete_marker] == [{"kept": "yes"}]
+        assert_absent(move, "k01")
 
     def test_start_that_was_forced_without_versioning_keeps_its_null_versions(self, zapfs):
         there = source(versioned=False)
@@ -262,8 +282,11 @@ class TestVersions:
         move.turns()
         assert (move.get("k01", "null"), len(move.stack("k01"))) == (b"new", 1)
         move.store.bucket_amend(move.bucket.bucket_id, lambda bucket: replace(bucket, versioning=Versioning.ENABLED))
-        assert "versioning: Enabled at the source, but only current objects are migrated" in move.verify().differences
-        assert (move.finish(), move.finish(force=True)) == ("finishing", "finished")
+        (difference,) = move.verify().differences
+        assert "noncurrent versions are not migrated" in difference
+        with pytest.raises(CommandRefused, match="noncurrent versions are not migrated"):
+            move.finish()
+        assert move.finish(force=True) == "finished"
 
     @pytest.mark.parametrize("by_0_2_0", [False, True])
     def test_versioning_can_be_enabled_locally_if_the_source_has_none(self, zapfs, by_0_2_0):
