@@ -92,7 +92,8 @@ class FileHost:
             try:
                 self._register({**self._registered, **{one: self._capacity(one) for one in up - foreign}})
             except StoreError as error:
-                self._refused = str(error)
+                is_absent = isinstance(error, Unavailable)  # its text names addresses, and /ready is public
+                self._refused = "no manager with a leader has registered this host yet" if is_absent else str(error)
                 self._has_joined &= not elsewhere
 
     def readiness(self) -> Iterator[Condition]:

@@ -53,6 +53,7 @@ class _Creator:
         self._store = store
         self._cluster = cluster
         self._pending = list(self._settings.buckets)
+        self._last_reason = ""
         self.postponed: list[str] = []  # their shard is unusable, which must not keep the others from being served
         directory = AccountDirectory(cluster)
         guard, defaults = Authorizer(store, directory), bucket_defaults(self._settings)
@@ -74,7 +75,7 @@ class _Creator:
             if self.postponed:
                 self.retry()
             if self._pending and (reason := self.unready()):
-                self._log.write("warning", "bucket not created", reason=reason)
+                self._logged(reason)
 
         return check
 
@@ -99,12 +100,18 @@ class _Creator:
                 return f"bucket {name} (setting buckets) cannot be created before the database is verified"
             try:
                 self._create_or_postpone(name, root)
-            except (S3Error, StoreError) as error:  # /ready is public, and the text may name the database's address
-                return (
-                    f"bucket {name} (setting buckets) cannot be created: {getattr(error, 'code', type(error).__name__)}"
-                )
+            except (S3Error, StoreError) as error:
+                cause = getattr(error, "code", type(error).__name__)
+                return self._logged(f"bucket {name} (setting buckets) cannot be created: {cause}")
             self._pending = [other for other in self._pending if other != name]
         return ""
+
+    def _logged(self, reason: str) -> str:
+        """A start waits for these buckets, and /ready does not name them."""
+        if reason != self._last_reason:
+            self._last_reason = reason
+            self._log.write("warning", "bucket not created", reason=reason)
+        return reason
 
     def _root(self) -> Caller | None:
         root = next((account for account in self._cluster.state().accounts.values() if account.root), None)

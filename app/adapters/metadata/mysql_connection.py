@@ -262,7 +262,8 @@ def interrupt_connection(connection: Connection) -> None:
 def connect_error(address: MysqlAddress, error: Exception) -> Unavailable:
     """The store error for a failed connection attempt."""
     if error_code(error) in NO_TABLES:
-        return WrongDatabase(f"{address}: {error_text(error)}. Create the database, or restore it if it was lost")
+        cause = f"metadata_url: {error_text(error)}"  # without the address, because /ready shows this message
+        return WrongDatabase(f"{cause}. Create the database, or restore it if it was lost")
     if address.shard and is_routing_error(error):
         return ShardUnreachable(f"{address}: {error_text(error)}")
     return (ReadOnlyServer if is_read_only(error) else Unavailable)(f"{address}: {error_text(error)}")

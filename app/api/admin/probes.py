@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import parse_qs, quote
 
 from app.core.errors import S3Error, StoreError
-from app.core.health.verdict import HEALTH_HEADER, Verdict, kind_of, line_of
+from app.core.health.verdict import HEALTH_HEADER, Verdict
 
 CAUGHT_UP: Final = "caught-up"
 """A query parameter of /ready. Earlier releases ignore it, so one probe suits all releases."""
@@ -45,12 +45,10 @@ class Probes(NamedTuple):
     def readiness(self, query: str = "") -> tuple[int, str, list[tuple[str, str]]]:
         """Status, body and headers of /ready with this query string."""
         verdict = self.verdict()
-        lines = (kind_of(each).summary if kind_of(each).is_private else line_of(each) for each in verdict.problems)
-        text = verdict.unready or "; ".join(["ready", *dict.fromkeys(lines)])
         headers = [(HEALTH_HEADER, verdict.state), ("X-Zapfs-Conditions", ", ".join(map(quote, verdict.codes)))]
         if verdict.ready and CAUGHT_UP in parse_qs(query, keep_blank_values=True) and (why := self.catch_up_obstacle()):
             return 503, f"catching up: {why}\n", headers
-        return 200 if verdict.ready else 503, f"{text}\n", headers
+        return 200 if verdict.ready else 503, f"{verdict.public_text}\n", headers
 
 
 class _Response(NamedTuple):

@@ -52,7 +52,7 @@ class MinioApplication:
         if not found.ready:
             return 503, "not ready: /ready on the admin or operations port has the reason"
         if (check == "cluster" and not found.writable) or (check == "cluster/read" and not found.readable):
-            return 503, "too few devices are known to be up: run `zapfs admin status` or `zapfs admin cluster status`"
+            return 503, "too few devices or shards are known to be up: run `zapfs admin check`"
         if check != "ready" and "true" in parse_qs(query).get("maintenance", ()) and not found.replaceable:
             return 412, "no other gateway is ready to serve requests"
         return 200, ""

@@ -6,7 +6,17 @@ Within a severity, the order of this file is the order in which conditions are s
 from collections.abc import Mapping
 from typing import Final
 
-from app.core.health.conditions import CRITICAL, INFO, READS, SERVING, UNKNOWN, WARNING, WRITES, ConditionKind
+from app.core.health.conditions import (
+    CRITICAL,
+    INFO,
+    READINESS,
+    READS,
+    SERVING,
+    UNKNOWN,
+    WARNING,
+    WRITES,
+    ConditionKind,
+)
 
 _FREE_SPACE: Final = (
     "check with `zapfs admin gc status` whether deleted data is waiting or held; otherwise free space on the disk, "
@@ -32,7 +42,7 @@ SHARD_UNAVAILABLE: Final = ConditionKind(
     CRITICAL,
     "a shard of the metadata database cannot be used, so its buckets are unavailable",
     "start the primary of that shard, or promote a replica; see docs/sharding.md",
-    is_private=True,
+    blocks=READS | WRITES,
 )
 NO_GATEWAY: Final = ConditionKind(
     "no_gateway",
@@ -40,6 +50,7 @@ NO_GATEWAY: Final = ConditionKind(
     "no gateway can serve requests",
     "check /ready on each gateway, and start those that do not respond",
     has_field=True,
+    blocks=READS | WRITES,
 )
 DATABASE_PROBLEM: Final = ConditionKind(
     "database_problem",
@@ -47,6 +58,7 @@ DATABASE_PROBLEM: Final = ConditionKind(
     "the database is damaged or has failed over",
     "follow the procedure for this message in docs/recovery.md",
     has_field=True,
+    is_public=True,
 )
 NOT_JOINED: Final = ConditionKind(
     "not_joined",
@@ -54,13 +66,14 @@ NOT_JOINED: Final = ConditionKind(
     "this node is not a working member of the cluster yet",
     "check that a majority of the managers is reachable, and that devices have been added",
     blocks=SERVING,
+    is_public=True,
 )
 NO_LEADER: Final = ConditionKind(
     "no_leader",
     CRITICAL,
-    "no manager with a leader is reachable; reads work, but changes are rejected",
-    "start managers until a majority is running. Until then, the status of the other nodes is out of date",
-    blocks=SERVING,
+    "no manager with a leader is reachable, so changes of users, keys and the layout are rejected",
+    "start managers until a majority is running. Until then, the status of the other nodes is incomplete",
+    blocks=READINESS,
 )
 MASTER_KEY_MISMATCH: Final = ConditionKind(
     "master_key_mismatch",
@@ -82,13 +95,14 @@ DATABASE_UNAVAILABLE: Final = ConditionKind(
     "the metadata database cannot be used",
     "check the database and its disk; see docs/recovery.md",
     blocks=SERVING,
+    is_public=True,
 )
 BUCKET_NOT_CREATED: Final = ConditionKind(
     "bucket_not_created",
     CRITICAL,
     "a bucket of the setting `buckets` cannot be created",
     "fix the cause, or remove the bucket from the setting",
-    blocks=SERVING,
+    blocks=READINESS,
 )
 WORKERS_UNAVAILABLE: Final = ConditionKind(
     "workers_unavailable",
@@ -96,6 +110,7 @@ WORKERS_UNAVAILABLE: Final = ConditionKind(
     "the S3 workers do not respond",
     "check the log and the load of this node",
     blocks=SERVING,
+    is_public=True,
 )
 NO_WORKING_DEVICE: Final = ConditionKind(
     "no_working_device",
@@ -110,6 +125,7 @@ NOT_RESPONDING: Final = ConditionKind(
     "the readiness check did not finish",
     "check the database, the disks and the load of this node",
     blocks=SERVING,
+    is_public=True,
 )
 READS_UNAVAILABLE: Final = ConditionKind(
     "reads_unavailable",
@@ -117,6 +133,7 @@ READS_UNAVAILABLE: Final = ConditionKind(
     "too few devices are up to read all objects",
     "bring the unavailable disks and hosts back online",
     blocks=READS,
+    has_field=True,
 )
 REDUNDANCY_CRITICAL: Final = ConditionKind(
     "redundancy_critical",
@@ -131,6 +148,7 @@ WRITES_UNAVAILABLE: Final = ConditionKind(
     "too few devices are up and have free space to store new objects",
     "bring the unavailable disks and hosts back online, delete objects, or add disks",
     blocks=WRITES,
+    has_field=True,
 )
 OBJECTS_UNREADABLE: Final = ConditionKind(
     "objects_unreadable",
@@ -138,35 +156,40 @@ OBJECTS_UNREADABLE: Final = ConditionKind(
     "some objects are unreadable",
     "bring unavailable disks and hosts back online, run `zapfs backup restore --repair`, or delete the objects that "
     "`zapfs admin loss list` shows. To accept the loss, run `zapfs admin loss acknowledge --reason TEXT --all`",
+    is_public=True,
 )
 INTEGRITY_CHECK_FAILED: Final = ConditionKind(
     "integrity_check_failed",
     CRITICAL,
     "the database failed its integrity check",
     "run `zapfs fsck`, then follow docs/recovery.md",
+    is_public=True,
 )
 DATABASE_DISK_FULL: Final = ConditionKind(
-    "database_disk_full", CRITICAL, "the disk of the database is full", "free some space on that disk", is_private=True
+    "database_disk_full",
+    CRITICAL,
+    "the disk of the database is full",
+    "free some space on that disk",
+    blocks=WRITES,
 )
 CERTIFICATE_EXPIRED: Final = ConditionKind(
     "certificate_expired",
     CRITICAL,
     "a TLS certificate has expired or is not valid yet, so clients reject it",
     "renew it; the file is reloaded automatically. Also check the clock",
-    is_private=True,
 )
 REQUESTS_FAILING: Final = ConditionKind(
     "requests_failing",
     CRITICAL,
     "requests keep failing with 5xx",
     'search the log for "status": 5 to find the reason',
-    is_private=True,
 )
 TOO_MANY_ORPHANS: Final = ConditionKind(
     "too_many_orphans",
     CRITICAL,
     "many stored blobs are missing from the database",
     "restore the right database; see docs/garbage-collection.md",
+    is_public=True,
 )
 OBJECTS_UNCONFIRMED: Final = ConditionKind(
     "objects_unconfirmed",
@@ -180,19 +203,20 @@ CHECK_FAILED: Final = ConditionKind(
     UNKNOWN,
     "a health check failed or did not finish",
     "check the database, the disks and the log of the node",
+    is_public=True,
 )
 DATABASE_DISK_UNKNOWN: Final = ConditionKind(
     "database_disk_unknown",
     UNKNOWN,
     "a database member has not reported its free space recently",
     "run `zapfs database members`, and check the disk and the log of that member",
-    is_private=True,
 )
 MANAGERS_UNREACHABLE: Final = ConditionKind(
     "managers_unreachable",
     UNKNOWN,
     "there is no connection to the managers",
     "check the network, and start managers until a majority is running",
+    is_public=True,
 )
 REDUNDANCY_UNKNOWN: Final = ConditionKind(
     "redundancy_unknown",
@@ -216,6 +240,7 @@ DATABASE_UNKNOWN: Final = ConditionKind(
     "start a gateway, or wait for its heartbeat",
     is_routine=True,
     has_field=True,
+    blocks=READS | WRITES,
 )
 READS_UNCONFIRMED: Final = ConditionKind(
     "reads_unconfirmed",
@@ -246,15 +271,28 @@ DISK_DOWN: Final = ConditionKind(
     "a disk is down or failing",
     "check its mount, its cable and `smartctl -a`; replace it if it has failed",
     has_field=True,
+    is_public=True,
 )
-DISK_FULL: Final = ConditionKind("disk_full", WARNING, "a disk is full", _FREE_SPACE, has_field=True)
-DISK_NEARLY_FULL: Final = ConditionKind("disk_nearly_full", WARNING, "a disk is nearly full", _FREE_SPACE)
+DISK_FULL: Final = ConditionKind(
+    "disk_full",
+    WARNING,
+    "a disk is full",
+    _FREE_SPACE,
+    has_field=True,
+    is_public=True,
+)
+DISK_NEARLY_FULL: Final = ConditionKind(
+    "disk_nearly_full",
+    WARNING,
+    "a disk is nearly full",
+    _FREE_SPACE,
+    is_public=True,
+)
 DATABASE_DISK_NEARLY_FULL: Final = ConditionKind(
     "database_disk_nearly_full",
     WARNING,
     "the disk of the database is nearly full",
     "free space on that disk or enlarge it, before uploads are rejected",
-    is_private=True,
 )
 HOST_DOWN: Final = ConditionKind(
     "host_down",
@@ -262,7 +300,6 @@ HOST_DOWN: Final = ConditionKind(
     "a file host is down",
     "start the host, or replace it; see docs/cluster.md",
     has_field=True,
-    is_private=True,
 )
 GATEWAY_UNREADY: Final = ConditionKind(
     "gateway_unready", WARNING, "a gateway cannot serve requests", "check /ready and the log of that gateway"
@@ -272,7 +309,6 @@ SETTINGS_DIFFER: Final = ConditionKind(
     WARNING,
     "a setting that must be the same on all machines is not",
     "correct node.toml on those machines, then run `zapfs admin node restart --all`",
-    is_private=True,
 )
 GATEWAY_DOWN: Final = ConditionKind(
     "gateway_down",
@@ -280,14 +316,12 @@ GATEWAY_DOWN: Final = ConditionKind(
     "a gateway is down",
     "start the gateway. One that was removed is reported for a day",
     has_field=True,
-    is_private=True,
 )
 MANAGERS_DISAGREE: Final = ConditionKind(
     "managers_disagree",
     WARNING,
     "the managers in the setting managers belong to different clusters",
     "stop the manager that was bootstrapped by mistake, empty its directories, and let it join under a new name",
-    is_private=True,
 )
 MANAGER_DOWN: Final = ConditionKind(
     "manager_down",
@@ -295,21 +329,18 @@ MANAGER_DOWN: Final = ConditionKind(
     "a manager is unreachable",
     "start the manager, and do not stop another one",
     has_field=True,
-    is_private=True,
 )
 DATABASE_MEMBER_DOWN: Final = ConditionKind(
     "database_member_down",
     WARNING,
     "a database member is not synced",
     "run `zapfs database members`; start or replace the member, and do not stop another one",
-    is_private=True,
 )
 DATABASE_LAGGING: Final = ConditionKind(
     "database_lagging",
     WARNING,
     "a database member is far behind",
     "check its disk and its CPU load",
-    is_private=True,
 )
 MACHINE_EXCLUDED: Final = ConditionKind(
     "machine_excluded",
@@ -317,21 +348,18 @@ MACHINE_EXCLUDED: Final = ConditionKind(
     "a machine is excluded because it would slow down the others",
     "repair its network or its load, and do not stop another machine. It returns automatically; "
     "`zapfs database members` shows when",
-    is_private=True,
 )
 DATABASE_LINK_BAD: Final = ConditionKind(
     "database_link_bad",
     WARNING,
     "a bad network link between database members delays all requests",
     "repair the network between these machines",
-    is_private=True,
 )
 DATABASE_BACKUP_FAILED: Final = ConditionKind(
     "database_backup_failed",
     WARNING,
     "the database backup has failed or is overdue",
     "fix the cause, then run `zapfs backup create`, or `zapfs database backup` for database_backup_to",
-    is_private=True,
 )
 SERVER_BACKUP_FAILED: Final = ConditionKind(
     "server_backup_failed",
@@ -356,76 +384,69 @@ BACKUP_MISSING: Final = ConditionKind(
     WARNING,
     "the destination lacks the newest backup that this installation made",
     "find out who deleted it, or whether the destination is mounted; then run `zapfs backup create`",
-    is_private=True,
 )
 BACKUP_SHRUNK: Final = ConditionKind(
     "backup_shrunk",
     WARNING,
     "most data or a KMS key was lost between two backups, so the previous backup is kept for a time",
     "if that was not intended, restore from the kept backup before it is pruned; see docs/backup.md",
-    is_private=True,
 )
 BACKUP_LOCK_EXPIRING: Final = ConditionKind(
     "backup_lock_expiring",
     WARNING,
     "Object Lock at the backup destination could not be renewed, and ends soon",
     "fix the cause that `zapfs backup status` shows, then run `zapfs backup create`",
-    is_private=True,
 )
 BACKUP_PARTIAL: Final = ConditionKind(
     "backup_partial",
     INFO,
     "some data is only in tiers, and in no backup",
     "protect the tier's bucket where it is stored; see docs/backup.md",
-    is_private=True,
 )
 BACKUP_HOLD_ENDED: Final = ConditionKind(
     "backup_hold_ended",
     WARNING,
     "data that a backup needs is no longer held",
     "fix the cause, then run `zapfs backup create`",
-    is_private=True,
 )
 RECOVERY_FILE_OUTDATED: Final = ConditionKind(
     "recovery_file_outdated",
     WARNING,
     "the recovery file is outdated",
     "run `zapfs backup recovery-file FILE`",
-    is_private=True,
 )
 RESTORE_DRILL_FAILED: Final = ConditionKind(
     "restore_drill_failed",
     WARNING,
     "the restore drill has failed or is overdue",
     "fix the cause that `zapfs backup status` shows, then run `zapfs backup create` and `zapfs backup drill`",
-    is_private=True,
 )
 CONTROL_BACKUP_FAILED: Final = ConditionKind(
     "control_backup_failed",
     WARNING,
     "the last control state backup failed",
     "run `zapfs admin backups`, and fix the cause that it shows",
-    is_private=True,
 )
 CHECKPOINT_FAILED: Final = ConditionKind(
     "checkpoint_failed", WARNING, "the last checkpoint failed", "fix the cause, then run `zapfs checkpoint create`"
 )
 GC_PAUSED: Final = ConditionKind(
-    "gc_paused", WARNING, "garbage collection is paused", "check the reason with `zapfs admin gc status`"
+    "gc_paused",
+    WARNING,
+    "garbage collection is paused until `zapfs admin gc resume`",
+    "check the reason with `zapfs admin gc status`",
 )
 DELETION_BACKLOG: Final = ConditionKind(
     "deletion_backlog",
     WARNING,
     "deleted data is not freed as fast as it accumulates",
     "look for errors of garbage collection with `zapfs admin work`; if there are none, delete more slowly or add disks",
-    is_private=True,
 )
 OLD_HOLD: Final = ConditionKind(
     "old_hold",
     WARNING,
     "deleted data has been held for a long time",
     "find the holder with `zapfs admin gc status`",
-    is_private=True,
 )
 SPACE_UNEXPLAINED: Final = ConditionKind(
     "space_unexplained",
@@ -438,6 +459,7 @@ SERVER_ISOLATED: Final = ConditionKind(
     WARNING,
     "this restored server is isolated",
     "run `zapfs backup promote` only if this server replaces the original",
+    is_public=True,
 )
 STATE_ROLLED_BACK: Final = ConditionKind(
     "state_rolled_back",
@@ -446,21 +468,23 @@ STATE_ROLLED_BACK: Final = ConditionKind(
     "revoke the keys again with `zapfs admin key delete`, or delete the named file to accept the rollback",
 )
 CLOCK_JUMPED: Final = ConditionKind(
-    "clock_jumped", WARNING, "the clock has jumped", "correct the clock; see docs/garbage-collection.md"
+    "clock_jumped",
+    WARNING,
+    "the clock has jumped",
+    "correct the clock; see docs/garbage-collection.md",
+    is_public=True,
 )
 SNAPSHOTS_OVERDUE: Final = ConditionKind(
     "snapshots_overdue",
     WARNING,
     "scheduled snapshots are overdue",
     "run `zapfs admin work` to see the error",
-    is_private=True,
 )
 REPLICATION_BEHIND: Final = ConditionKind(
     "replication_behind",
     WARNING,
     "a replication destination is unreachable or far behind",
     "fix the cause that `zapfs admin replication status` shows; nothing is lost meanwhile",
-    is_private=True,
 )
 REPLICATION_FAILED: Final = ConditionKind(
     "replication_failed",
@@ -468,7 +492,6 @@ REPLICATION_FAILED: Final = ConditionKind(
     "a replication destination has rejected versions",
     "fix the cause that `zapfs admin replication status` shows, then run `zapfs admin replication resync BUCKET "
     "--failed`",
-    is_private=True,
 )
 REPLICA_DIFFERS: Final = ConditionKind(
     "replica_differs",
@@ -476,56 +499,48 @@ REPLICA_DIFFERS: Final = ConditionKind(
     "current versions were deleted permanently, so a replica serves other data than its source",
     "write or delete those keys again without a version id if the replica should follow, then run `zapfs admin "
     "replication resync BUCKET --failed`; see docs/replication.md",
-    is_private=True,
 )
 TIER_FAILING: Final = ConditionKind(
     "tier_failing",
     WARNING,
     "a tier is unreachable, or its transfers keep failing",
     "check its remote and the access key; `zapfs admin tier list` shows the last error of transfers",
-    is_private=True,
 )
 EVENTS_UNDELIVERED: Final = ConditionKind(
     "events_undelivered",
     WARNING,
     "events cannot be delivered to their target",
     "repair the target before notification_retention_days have passed",
-    is_private=True,
 )
 MIGRATION_STALLED: Final = ConditionKind(
     "migration_stalled",
     WARNING,
     "a bucket migration makes no progress",
     "fix the cause that `zapfs admin migrate status` shows",
-    is_private=True,
 )
 TASK_STALLED: Final = ConditionKind(
     "task_stalled",
     WARNING,
     "a background task does not finish",
     "run `zapfs admin work` to see the error",
-    is_private=True,
 )
 AUDIT_INCOMPLETE: Final = ConditionKind(
     "audit_incomplete",
     WARNING,
     "the audit log has dropped records within the last hour",
     "check its file and its webhook",
-    is_private=True,
 )
 CERTIFICATE_EXPIRING: Final = ConditionKind(
     "certificate_expiring",
     WARNING,
     "a TLS certificate expires soon",
     "renew it; the file is reloaded automatically",
-    is_private=True,
 )
 CERTIFICATE_UNUSABLE: Final = ConditionKind(
     "certificate_unusable",
     WARNING,
     "the files of a TLS certificate have changed and cannot be used, so the next start would fail",
     "correct the files; they are reloaded automatically",
-    is_private=True,
 )
 RULE_STOPPED: Final = ConditionKind(
     "rule_stopped",
@@ -533,7 +548,6 @@ RULE_STOPPED: Final = ConditionKind(
     "a replication, inventory, logging or notification rule is stopped",
     "restore the permission, raise the quota with `zapfs admin limit set`, or save the rule again as a user with "
     "access; see docs/rule-permissions.md",
-    is_private=True,
 )
 DIRECTORY_UNCHECKED: Final = ConditionKind(
     "directory_unchecked",
@@ -541,48 +555,51 @@ DIRECTORY_UNCHECKED: Final = ConditionKind(
     "LDAP users cannot be checked against the directory, so leavers keep their access",
     "find the cause with `zapfs admin test-sign-in --ldap-user NAME`; until then, remove leavers with "
     "`zapfs admin user disable NAME`",
-    is_private=True,
 )
 DIRECTORY_DN_MISSING: Final = ConditionKind(
     "directory_dn_missing",
     WARNING,
     "a policy or mapping names an LDAP group or user that the directory does not have",
     "replace the DN with the one that `zapfs admin test-sign-in --ldap-user NAME` shows, or remove it",
-    is_private=True,
 )
 POLICY_KEY_ABSENT: Final = ConditionKind(
     "policy_key_absent",
     INFO,
     "a policy uses a condition key or variable that never has a value",
     "correct or remove the statement, and check the result with `zapfs admin simulate`",
-    is_private=True,
 )
 KEY_TOKEN_EXPIRING: Final = ConditionKind(
     "key_token_expiring",
     WARNING,
     "the token for a key service expires soon, or is rejected",
     "write a new token to its file",
-    is_private=True,
 )
 KEY_DESTRUCTION_PENDING: Final = ConditionKind(
     "key_destruction_pending",
     WARNING,
     "a KMS key will be destroyed",
     "to keep it, run `zapfs admin kms enable KEY`; otherwise wait",
-    is_private=True,
 )
 KEY_DELETION_WAITING: Final = ConditionKind(
     "key_deletion_waiting",
     WARNING,
     "the deletion of KMS keys waits for an operator",
     "confirm or cancel it; see docs/encryption-keys.md",
-    is_private=True,
 )
 REPAIR_PAUSED: Final = ConditionKind(
-    "repair_paused", WARNING, "repair is paused, so damage that reads or fsck find is not shown", "resume the repair"
+    "repair_paused",
+    WARNING,
+    "repair is paused, so damage that reads or fsck find is not shown",
+    "resume the repair",
+    is_public=True,
 )
 MAINTENANCE_PAUSED: Final = ConditionKind(
-    "maintenance_paused", WARNING, "the scrub or the rebalancing is paused", "resume it", has_field=True
+    "maintenance_paused",
+    WARNING,
+    "the scrub or the rebalancing is paused",
+    "resume it",
+    has_field=True,
+    is_public=True,
 )
 TAKEOVER_STALLED: Final = ConditionKind(
     "takeover_stalled",
@@ -638,14 +655,12 @@ MIXED_RELEASES: Final = ConditionKind(
     WARNING,
     "nodes run different releases",
     "finish the upgrade; see docs/upgrading.md",
-    is_private=True,
 )
 NODE_TLS_MISMATCH: Final = ConditionKind(
     "node_tls_mismatch",
     WARNING,
     "some nodes cannot exchange data because of their node_tls",
     "use compatible values on all nodes; see docs/tls.md",
-    is_private=True,
 )
 FILES_SET_ASIDE: Final = ConditionKind(
     "files_set_aside",
@@ -692,7 +707,6 @@ NO_RECOVERY_FILE: Final = ConditionKind(
     INFO,
     "no recovery file was written, and a backup cannot be restored without its master key",
     "run `zapfs backup recovery-file FILE`",
-    is_private=True,
 )
 LOSS_ACKNOWLEDGED: Final = ConditionKind(
     "loss_acknowledged",

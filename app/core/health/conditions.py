@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from enum import Flag, auto
 from typing import Final
 
 CRITICAL: Final = "critical"
@@ -11,9 +12,20 @@ INFO: Final = "info"
 SEVERITIES: Final = (CRITICAL, UNKNOWN, WARNING, INFO)
 """The order of display. A missing observation can hide a critical fault, so it is shown before warnings."""
 
-SERVING: Final = "serving"
-READS: Final = "reads"
-WRITES: Final = "writes"
+
+class Blocks(Flag):
+    """The fields of the verdict that a condition makes false: `ready`, `readable` and `writable`."""
+
+    NOTHING = 0
+    READINESS = auto()
+    READS = auto()
+    WRITES = auto()
+
+
+READINESS: Final = Blocks.READINESS
+READS: Final = Blocks.READS
+WRITES: Final = Blocks.WRITES
+SERVING: Final = READINESS | READS | WRITES
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,9 +48,10 @@ class ConditionKind:
     """The properties of all conditions with one code.
 
     - `summary`, `remedy`: the defaults for a condition's message and remedy.
-    - `blocks`: SERVING, READS or WRITES, for the probes that must fail.
+    - `blocks`: what fails, or is not known to work.
     - `is_routine`: it occurs after every start or layout change, and ends without an operator.
-    - `is_private`: its message can contain addresses or users' names, so /ready shows the summary instead.
+    - `is_public`: /ready, which needs no credentials, shows its message instead of the summary. No message or remedy
+      of the kind may contain an address, a bucket, a key, or a text of a user, an operator or a remote.
     - `has_field`: the status reports it in a field of its own, and not in `warnings`.
     """
 
@@ -46,9 +59,9 @@ class ConditionKind:
     severity: str
     summary: str
     remedy: str
-    blocks: str = ""
+    blocks: Blocks = Blocks.NOTHING
     is_routine: bool = False
-    is_private: bool = False
+    is_public: bool = False
     has_field: bool = False
 
     def __call__(self, message: str = "", *, subject: str = "", remedy: str = "") -> Condition:

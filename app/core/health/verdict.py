@@ -8,12 +8,13 @@ from app.core.health.codes import CHECK_FAILED, KINDS
 from app.core.health.conditions import (
     CRITICAL,
     INFO,
+    READINESS,
     READS,
-    SERVING,
     SEVERITIES,
     UNKNOWN,
     WARNING,
     WRITES,
+    Blocks,
     Condition,
     ConditionKind,
 )
@@ -53,12 +54,23 @@ class Verdict:
     @property
     def unready(self) -> str:
         """Why the node cannot serve; "" if it can."""
-        return next((line_of(each) for each in self.conditions if kind_of(each).blocks == SERVING), "")
+        return next(map(line_of, self._obstacles), "")
+
+    @property
+    def public_text(self) -> str:
+        """For callers without credentials: why the node cannot serve, or else "ready" and the problems."""
+        if not self.ready:
+            return _public_line(self._obstacles[0])
+        return "; ".join(["ready", *dict.fromkeys(map(_public_line, self.problems))])
+
+    @property
+    def _obstacles(self) -> list[Condition]:
+        return [each for each in self.conditions if READINESS in kind_of(each).blocks]
 
     @property
     def warnings(self) -> list[str]:
         """The status field `warnings`: the problems that no other field reports."""
-        return [line_of(each) for each in self.problems if not (kind_of(each).has_field or kind_of(each).blocks)]
+        return [line_of(each) for each in self.problems if not (kind_of(each).has_field or each in self._obstacles)]
 
     def as_json(self) -> dict[str, Any]:
         """The status field `health`."""
@@ -78,24 +90,30 @@ def judge(conditions: Iterable[Condition]) -> Verdict:
     ordered = sorted(
         dict.fromkeys(known), key=lambda one: (SEVERITIES.index(one.severity), _RANKS.get(one.code, len(_RANKS)))
     )
-    blocked = {kind_of(each).blocks for each in ordered}
     severities = {each.severity for each in ordered}
     state = next((severity for severity in _PRECEDENCE if severity in severities), HEALTHY)
-    if any((each.code, each.subject) == (CHECK_FAILED.code, DEVICES) for each in ordered):
-        blocked |= {READS, WRITES}
-    return Verdict(state, SERVING not in blocked, READS not in blocked, WRITES not in blocked, tuple(ordered))
+    blocked = Blocks.NOTHING
+    for each in ordered:
+        is_unchecked = each.code == CHECK_FAILED.code and each.subject in (DEVICES, SHARDS)
+        blocked |= READS | WRITES if is_unchecked else kind_of(each).blocks
+    return Verdict(state, READINESS not in blocked, READS not in blocked, WRITES not in blocked, tuple(ordered))
 
 
 def kind_of(condition: Condition) -> ConditionKind:
     """Look up the kind of a condition. A node of a later release can send a code that is not known here."""
     code = condition.code
-    return KINDS.get(code) or ConditionKind(code, condition.severity, code, condition.remedy, is_private=True)
+    return KINDS.get(code) or ConditionKind(code, condition.severity, code, condition.remedy)
 
 
 def line_of(condition: Condition) -> str:
     """Format a condition as one line: its message, and its remedy if that is more specific than the default."""
     is_default = condition.remedy == kind_of(condition).remedy
     return condition.message if is_default else f"{condition.message}: {condition.remedy}"
+
+
+def _public_line(condition: Condition) -> str:
+    kind = kind_of(condition)
+    return line_of(condition) if kind.is_public else kind.summary
 
 
 def joined(conditions: Iterable[Condition]) -> str:

@@ -6,7 +6,7 @@ from typing import Final
 
 from app.core import limits
 from app.core.health import codes
-from app.core.health.conditions import Condition
+from app.core.health.conditions import READINESS, Condition
 from app.core.health.verdict import SHARDS, Verdict, kind_of
 from app.core.placement.cluster_map import DRAINING, IN, REPAIR, NodeHealth, Placement
 from app.services.cluster.redundancy_history import CRITICAL, LOST, REDUCED, UNKNOWN
@@ -24,6 +24,10 @@ _KNOWN_TO_MANAGERS: Final = (
     codes.MANAGERS_UNREACHABLE,
     codes.SHARD_UNAVAILABLE,
     codes.DATABASE_UNKNOWN,
+    codes.READS_UNAVAILABLE,
+    codes.READS_UNCONFIRMED,
+    codes.WRITES_UNAVAILABLE,
+    codes.WRITES_UNCONFIRMED,
 )
 _OF_ONE_NODE: Final = (
     codes.CHECK_FAILED,
@@ -105,7 +109,8 @@ def for_heartbeat(verdict: Verdict, node_id: str) -> tuple[Condition, ...]:
         kind = kind_of(condition)
         if kind is codes.CHECK_FAILED and (not verdict.ready or condition.subject == SHARDS):
             continue  # managers report the cause, as `gateway_unready` or `shard_unavailable`
-        if not kind.blocks and kind not in _KNOWN_TO_MANAGERS and (condition.subject or kind not in _OF_CENSUS):
+        is_known = READINESS in kind.blocks or kind in _KNOWN_TO_MANAGERS
+        if not is_known and (condition.subject or kind not in _OF_CENSUS):
             is_local = kind in _OF_ONE_NODE
             is_local |= kind in (codes.DATABASE_DISK_FULL, codes.DATABASE_DISK_NEARLY_FULL) and not condition.subject
             named = replace(condition, subject=node_id, message=f"on {node_id}, {condition.message}")
