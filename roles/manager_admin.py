@@ -50,6 +50,7 @@ from roles.admin.nodes import nodes_of_cluster
 from roles.control import cluster_client
 from roles.control.cluster_client import follow_managers, manager_access
 from roles.control.key_services import build_key_services
+from roles.control.machine_probes import MachineProbes
 from roles.control.observed_nodes import ObservedNodes
 from roles.control.replaced_states import ReplacedStates
 from roles.control.sealing import build_sealer
@@ -101,7 +102,10 @@ def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer, j
     raft = _RaftMetrics(settings)
     running.at_end(raft.core.close)
     catch_up = ManagerCatchUp(raft.core.managers, partial(_acknowledged_version, cluster))
-    health = node_health.registry(running, cluster, partial(_readiness, cluster))
+    probes = MachineProbes(cluster, nodes, settings.node_dir)
+    running.run_every("machine probes", limits.HEARTBEAT_SECONDS, probes.refresh).run_now()
+    status.probed = probes.recent
+    health = node_health.registry(running, cluster, partial(_readiness, cluster, probes))
     status.verdict = health.verdict
     components = [
         ManagedMachines(running, cluster, nodes, rollout.managers).start(status, sealer, was_leader, joins),
@@ -190,8 +194,11 @@ def _acknowledged_version(cluster: RemoteCluster) -> int:
     return cluster.state().version
 
 
-def _readiness(cluster: RemoteCluster) -> Iterator[Condition]:
-    if not cluster.is_current():
-        yield codes.NO_LEADER()
-    elif not cluster.state().cluster_id:
-        yield codes.NOT_JOINED("the cluster is not bootstrapped yet")
+def _readiness(cluster: RemoteCluster, probes: MachineProbes) -> Iterator[Condition]:
+    if cluster.is_current():
+        if not cluster.state().cluster_id:
+            yield codes.NOT_JOINED("the cluster is not bootstrapped yet")
+    elif (probed := probes.recent()) and not probed.has_leader:
+        yield probed.no_leader()
+    else:  # the last heartbeats may be older than the failure
+        yield from (codes.NO_LEADER(), codes.READS_UNCONFIRMED(), codes.WRITES_UNCONFIRMED())

@@ -9,7 +9,7 @@ groups:
       - alert: ZapfsNotServing
         expr: >-
           group by (job) (up{job=~".*zapfs.*"}) unless on (job) zapfs_ready{role=~"server|metadata"} == 1
-          or max by (job) (zapfs_condition{code=~"no_devices|no_gateway"})
+          or max by (job) (zapfs_condition{code=~"no_devices|no_gateway|database_stopped"})
         for: 2m
         labels: {severity: critical}
         annotations:

@@ -49,6 +49,7 @@ _ABOUT: Final[Mapping[str, str]] = {
     "usage": "records the size of each bucket for the history",
     "savings": "measures the space that deduplication and compression save",
     "space": "measures what occupies the disk space",
+    "machine probes": "asks the machines for their state while there is no leader, or no gateway serves",
     "rollout": "performs format upgrades once every node runs the new release",
     "backup": "creates scheduled backups of the control state",
     "checkpoints": "starts scheduled metadata checkpoints",

@@ -115,7 +115,7 @@ class ManagedMachines:
                 self._commands, changes, self._observe, self._nodes.stop_check, self._cluster.remove_manager
             )
         )
-        machines = MachineStatus(self._last_view, status.redundancy, now_ms)
+        machines = MachineStatus(lambda: replace(self._last_view(), probed=status.probed()), status, now_ms)
         status.machines = machines.summary
         is_node = self._running.config.settings.node_dir is not None
         admission = Admission(

@@ -159,7 +159,7 @@ class ConsoleCluster:
 
     def _console(self, submitter, sources: ClockAndIds) -> Flask:
         store = SignedIn(self.writer, lambda key, sealed: SECRET)
-        machines = MachineStatus(self._machines_view, self.status.redundancy, now_ms)
+        machines = MachineStatus(self._machines_view, self.status, now_ms)
         self.status.machines = machines.summary
         endpoints = [
             *cluster_endpoints(self.status, self.changes, Rehearsal(submitter, self)),

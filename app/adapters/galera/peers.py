@@ -92,6 +92,16 @@ def receive_line(connection: Callable[[], socket.socket]) -> bytes:
     return line
 
 
+def request_report(name: str, context: ssl.SSLContext, without: Collection[str] = ()) -> Report:
+    """Ask one supervisor. Raises OSError, and the errors of `parse_report`."""
+    with (
+        connect_supervisor(MemberAddress.of(name), _SECONDS_MAX, small_packets=True) as plain,
+        context.wrap_socket(plain) as connection,
+    ):
+        connection.sendall(encode_request(without=list(without)))
+        return parse_report(receive_line(lambda: connection), name)
+
+
 def _serve_connection(connection: socket.socket, respond: Callable[[Sequence[str]], Report]) -> None:
     with connection.makefile("rb") as stream:
         while True:
@@ -151,7 +161,7 @@ class Peers:
         """The reports of those that respond in time. Each was created after this call began."""
         # A name lookup has no time limit. A member whose last request still hangs is not asked again.
         idle = [name for name in self._members if name not in self._asked or self._asked[name].done()]
-        asked = {name: self._threads.submit(self._ask, name, without) for name in idle}
+        asked = {name: self._threads.submit(request_report, name, self._context, without) for name in idle}
         self._asked |= asked
         wait(asked.values(), _SECONDS_MAX)
         reports = {}
@@ -166,11 +176,3 @@ class Peers:
                 except (OSError, ValueError, LookupError) as error:
                     self.failures[name] = str(error)
         return reports
-
-    def _ask(self, name: str, without: Collection[str]) -> Report:
-        with (
-            connect_supervisor(MemberAddress.of(name), _SECONDS_MAX, small_packets=True) as plain,
-            self._context.wrap_socket(plain) as connection,
-        ):
-            connection.sendall(encode_request(without=list(without)))
-            return parse_report(receive_line(lambda: connection), name)

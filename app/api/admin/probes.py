@@ -15,6 +15,7 @@ from app.core.health.verdict import HEALTH_HEADER, Verdict
 
 CAUGHT_UP: Final = "caught-up"
 """A query parameter of /ready. Earlier releases ignore it, so one probe suits all releases."""
+CONDITIONS_HEADER: Final = "X-Zapfs-Conditions"
 _TEXT: Final = "text/plain"
 _UNAUTHORIZED: Final = "A file host cannot verify signatures. Send the setting metrics_token as a bearer token."
 
@@ -45,7 +46,7 @@ class Probes(NamedTuple):
     def readiness(self, query: str = "") -> tuple[int, str, list[tuple[str, str]]]:
         """Status, body and headers of /ready with this query string."""
         verdict = self.verdict()
-        headers = [(HEALTH_HEADER, verdict.state), ("X-Zapfs-Conditions", ", ".join(map(quote, verdict.codes)))]
+        headers = [(HEALTH_HEADER, verdict.state), (CONDITIONS_HEADER, ", ".join(map(quote, verdict.codes)))]
         if verdict.ready and CAUGHT_UP in parse_qs(query, keep_blank_values=True) and (why := self.catch_up_obstacle()):
             return 503, f"catching up: {why}\n", headers
         return 200 if verdict.ready else 503, f"{verdict.public_text}\n", headers

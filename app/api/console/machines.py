@@ -32,6 +32,7 @@ _BADGE_KINDS: Final = {"full": "good", "reduced": "warn", "critical": "bad", "lo
 _TITLES: Final = {
     codes.NO_DEVICES: "empty",
     codes.OBJECTS_LOST: "lost",
+    codes.DATABASE_STOPPED: "database_stopped",
     codes.NO_GATEWAY: "not_serving",
     codes.NO_LEADER: "no_leader",
     codes.DATABASE_PROBLEM: "database",

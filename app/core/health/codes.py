@@ -44,11 +44,19 @@ SHARD_UNAVAILABLE: Final = ConditionKind(
     "start the primary of that shard, or promote a replica; see docs/sharding.md",
     blocks=READS | WRITES,
 )
+DATABASE_STOPPED: Final = ConditionKind(
+    "database_stopped",
+    CRITICAL,
+    "the replicated database is not running, so all S3 requests fail",
+    "wait for its members to start; `zapfs database members` shows what each one waits for",
+    blocks=READS | WRITES,
+)
 NO_GATEWAY: Final = ConditionKind(
     "no_gateway",
     CRITICAL,
     "no gateway can serve requests",
-    "check /ready on each gateway, and start those that do not respond",
+    "check /ready on each gateway, and start those that do not respond. They need the database; if it is replicated, "
+    "`zapfs database members` shows its state",
     has_field=True,
     blocks=READS | WRITES,
 )

@@ -43,7 +43,7 @@ from app.core.placement.savings import status_field
 from app.core.placement.shared_disks import count_unverified, physical_losses_survived
 from app.core.placement.zones import zone_losses_survived_now, zone_losses_with_quorum, zones_in_service
 from app.ports.cluster import Cluster, HeartbeatClient
-from app.services.cluster.availability import drives_of, quorum_conditions
+from app.services.cluster.availability import drives_of, probed_quorum_conditions, quorum_conditions
 from app.services.cluster.census_exchange import result_of
 from app.services.cluster.conditions import (
     disk_down,
@@ -54,6 +54,7 @@ from app.services.cluster.conditions import (
 )
 from app.services.cluster.database_gauges import database_gauges
 from app.services.cluster.last_copies import classes_on_silent_devices
+from app.services.cluster.machines.outage import ProbedMachines
 from app.services.cluster.metadata_status import (
     MetadataStatus,
     cluster_metadata_conditions,
@@ -117,6 +118,8 @@ class ClusterStatus:
         """The verdict that the summary shows. A process replaces it with that of its health registry."""
         self.machines: Callable[[], JsonObject] = empty_dict
         """The fields that the summary has in a cluster that `zapfs node` runs."""
+        self.probed: Callable[[], ProbedMachines | None] = lambda: None
+        """What a manager of such a cluster has found out by itself during an outage."""
         self.disk_paths: Callable[[], DiskPaths] = empty_dict
         self._stored: set[int] = set()  # profiles that had chunks when they could last be counted
         self.history = history or RedundancyHistory(now_ms)
@@ -124,6 +127,7 @@ class ClusterStatus:
         self._warned: tuple[Placement | None, list[Condition]] = None, []
         self._stranded: tuple[object, list[str]] = None, []
         self._unheard: dict[str, int] = {}  # file host -> since when the managers' leader has not heard of it
+        self._gateways_unheard_ms: int | None = None  # since when it has heard of no gateway
         self._survived: tuple[Placement | None, dict[int, tuple[int, int]]] = None, {}
         self._zones_survived: tuple[Placement | None, set[int], dict[int, int]] = None, set(), {}
         self._zones_warned: tuple[Placement | None, list[Condition]] = None, []
@@ -195,13 +199,28 @@ class ClusterStatus:
         self._unheard = {
             one: self._unheard.get(one, self._now_ms()) for one in nodes.keys() - health.keys() if is_current
         }
+        has_gateway = any(node.report and node.report.role == "metadata" for node in health.values())
+        if has_gateway or not is_current:
+            self._gateways_unheard_ms = None
+        elif self._gateways_unheard_ms is None:
+            self._gateways_unheard_ms = self._now_ms()
         self.history.observe({subject: (one.level, one.waiting) for subject, one in self._levels().items()})
 
     def metadata(self) -> MetadataStatus:
         """Where the database is, whether it works, and how many failures it and the control state survive."""
         if self._copies is not None:
             return metadata_of_server(self._copies())
-        return metadata_of_cluster(self._cluster.state(), self._heartbeats.health(), self._now_ms())
+        state, health = self._cluster.state(), self._heartbeats.health()
+        return metadata_of_cluster(state, health, self._now_ms(), is_serving=self._is_serving())
+
+    def _is_serving(self) -> bool | None:
+        """None if the heartbeats decide. A new leader knows only the gateways that are running; but a cluster that is
+        bound to a database has had one."""
+        if probed := self.probed():
+            return probed.is_serving
+        since_ms = self._gateways_unheard_ms
+        is_silent = since_ms is not None and self._now_ms() - since_ms > _UNHEARD_MS_MAX
+        return False if is_silent and self._cluster.state().database_id else None
 
     def redundancy(self) -> JsonObject:
         """Of everything, and of each profile that has chunks or is in force: `level` (redundancy_history.py), since
@@ -331,7 +350,10 @@ class ClusterStatus:
         if not placement.current.epoch:
             yield codes.NO_DEVICES()
         yield from redundancy_conditions(level, disks_may_fail)
-        yield from quorum_conditions(placement, health, is_cluster=self._copies is None)
+        if (probed := self.probed()) and not probed.has_leader:
+            yield from probed_quorum_conditions(placement, probed.nodes, probed.intact_hosts)
+        else:
+            yield from quorum_conditions(placement, health, is_cluster=self._copies is None)
         yield from self.layout_conditions()
         if result_of(self._cluster.state(), health) is None:
             yield from self._stranded_conditions(placement)
@@ -347,7 +369,9 @@ class ClusterStatus:
 
     def _cluster_conditions(self, placement: Placement, health: Mapping[str, NodeHealth]) -> Iterator[Condition]:
         now_ms, managers = self._now_ms(), self._managers()
-        yield from cluster_metadata_conditions(self.metadata(), now_ms)
+        if probed := self.probed():
+            yield from probed.conditions()
+        yield from cluster_metadata_conditions(self.metadata(), now_ms, is_probed=probed is not None)
         if self._zones_warned[0] is not placement:
             self._zones_warned = placement, list(layout_zone_conditions(placement))
         yield from self._zones_warned[1]

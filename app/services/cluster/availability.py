@@ -1,8 +1,9 @@
 """Whether enough devices are up to read and write, and the details that MinIO's APIs show."""
 
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Container, Iterator, Mapping
+from dataclasses import dataclass, field, replace
 from functools import partial
+from typing import Final
 
 from app.core.health import codes
 from app.core.health.conditions import UNKNOWN, Condition
@@ -29,6 +30,9 @@ class Drive:
     def takes_data(self) -> bool:
         """Whether it can store any chunk. A device that uploads have filled keeps a remainder of less than one."""
         return self.up and self.bytes_free >= CHUNK_BYTES_MAX
+
+
+_WORKING: Final = Drive("", True, CHUNK_BYTES_MAX, CHUNK_BYTES_MAX)
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,13 +89,30 @@ def quorum_conditions(
 
     The result is only unconfirmed if the devices that have not reported yet would be enough.
     """
+    drives = drives_of(placement, health)
+    awaited = (number for number in drives if _is_awaited(placement, health, number))
+    return _quorum_conditions(placement, drives, drives | dict.fromkeys(awaited, _WORKING), is_cluster=is_cluster)
+
+
+def probed_quorum_conditions(
+    placement: Placement, responding: Container[str], intact: Container[str]
+) -> Iterator[Condition]:
+    """As `quorum_conditions`, from the file hosts that respond to a probe, and those whose devices are all up. A probe
+    does not show the free space, so it cannot confirm writes."""
+    drives = drives_of(placement, {})
+    hosts = {number: placement.devices[number].node_id for number in drives}
+    confirmed = {number: replace(drive, up=hosts[number] in intact) for number, drive in drives.items()}
+    at_best = drives | {number: _WORKING for number in drives if hosts[number] in responding}
+    return _quorum_conditions(placement, confirmed, at_best, is_cluster=True)
+
+
+def _quorum_conditions(
+    placement: Placement, drives: Mapping[int, Drive], at_best: Mapping[int, Drive], *, is_cluster: bool
+) -> Iterator[Condition]:
     standard = placement.profile_for(STANDARD)
     if standard is None:
         yield from (codes.READS_UNCONFIRMED(), codes.WRITES_UNCONFIRMED())
         return
-    drives = drives_of(placement, health)
-    awaited = (number for number in drives if _is_awaited(placement, health, number))
-    at_best = drives | dict.fromkeys(awaited, Drive("", True, CHUNK_BYTES_MAX, CHUNK_BYTES_MAX))
     if not _is_readable(placement, drives):
         yield codes.READS_UNCONFIRMED() if _is_readable(placement, at_best) else codes.READS_UNAVAILABLE()
     is_writable = partial(_is_writable, placement, standard, is_cluster=is_cluster)

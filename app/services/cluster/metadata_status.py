@@ -89,8 +89,11 @@ def metadata_of_server(copies: MetadataCopies) -> MetadataStatus:
     )
 
 
-def metadata_of_cluster(state: ClusterState, health: Mapping[str, NodeHealth], now_ms: int) -> MetadataStatus:
+def metadata_of_cluster(
+    state: ClusterState, health: Mapping[str, NodeHealth], now_ms: int, *, is_serving: bool | None = None
+) -> MetadataStatus:
     """By the heartbeats of the gateways that are up. Replicas that no gateway has reported are not counted.
+    `is_serving`: whether a gateway serves, if there is better evidence than the heartbeats.
 
     Every manager has the whole control state, so it outlives all of their hosts but one."""
     known = [(one.up, one.report) for one in health.values() if one.report and one.report.role == "metadata"]
@@ -106,6 +109,8 @@ def metadata_of_cluster(state: ClusterState, health: Mapping[str, NodeHealth], n
             by_reason.setdefault(report.unready, []).append(report.node_id)
     if known and not gateways:
         by_reason["no gateway is reachable"] = [report.node_id for _, report in known]
+    if is_serving is None:
+        is_serving = not known or any(not report.unready for report in gateways)
     manager_hosts = Counter(address.rpartition(":")[0] or node_id for node_id, address in state.managers.items())
     shards = shards_of_cluster(gateways)
     database_risk = shard_risk(shards) or _database_risk(worst)
@@ -117,7 +122,7 @@ def metadata_of_cluster(state: ClusterState, health: Mapping[str, NodeHealth], n
         ", ".join(sorted({report.database for report in informed})),
         min(worst.database_replicas if worst else 0, max(0, len(manager_hosts) - 1)),
         problems=tuple(f"{', '.join(sorted(names))} cannot serve: {why}" for why, names in sorted(by_reason.items())),
-        serving=not known or any(not report.unready for report in gateways),
+        serving=is_serving,
         single_points_of_failure=tuple(singles.values()),
         replication=observed.replication,
         members=members,
@@ -208,11 +213,12 @@ def server_metadata_conditions(status: MetadataStatus, *, needs_standby: bool) -
     yield from (kind(risk, subject="database", remedy=remedy) for risk in status.single_points_of_failure)
 
 
-def cluster_metadata_conditions(status: MetadataStatus, now_ms: int) -> Iterator[Condition]:
-    """The conditions of a cluster's gateways, database and control state."""
+def cluster_metadata_conditions(status: MetadataStatus, now_ms: int, *, is_probed: bool = False) -> Iterator[Condition]:
+    """The conditions of a cluster's gateways, database and control state. `is_probed`: `status.serving` is the result
+    of a probe, so it needs no report."""
     if not status.serving:
         yield codes.NO_GATEWAY()
-    elif not status.database:
+    elif not (status.database or is_probed):
         yield codes.DATABASE_UNKNOWN()
     yield from shard_conditions(status.shards)
     yield from codes.GATEWAY_UNREADY.each(status.problems)

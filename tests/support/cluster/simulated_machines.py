@@ -84,7 +84,7 @@ class SimulatedCluster(ZonedState):
         self.joins: list[tuple] = []
         self.desk = JoinDesk(self.admission, self.sealer, lambda *record: self.joins.append(record))
         self.cluster_status = ClusterStatus(self, self, self.now_ms, self.managers)
-        self.status = MachineStatus(self.view, self.cluster_status.redundancy, self.now_ms)
+        self.status = MachineStatus(self.view, self.cluster_status, self.now_ms)
         first = Machine("a", "10.0.0.1", "default", "key", 1, True, devices, "file-a", VOTING)
         self.apply(PutRoster, Roster(1, (first,)))
         self.machines = {"a": SimulatedMachine("key", self.roster, _device_ids(devices))}

@@ -1,12 +1,15 @@
 """The state of each machine, and which machines must not fail."""
 
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 from app.core.cluster.machines import RESIGNING, VOTING, VOTING_NODES, Machine
 from app.core.health import codes
 from app.core.health.conditions import Condition
+from app.core.health.verdict import kind_of
 from app.core.placement.cluster_map import DRAINING, IN
+from app.services.cluster.admin import ClusterStatus
 from app.services.cluster.availability import drives_of
 from app.services.cluster.machines.view import MachinesView
 
@@ -21,13 +24,11 @@ class _Risk(NamedTuple):
 
 
 class MachineStatus:
-    """For a manager. `redundancy`: as ClusterStatus.redundancy."""
+    """For a manager."""
 
-    def __init__(
-        self, observe: Callable[[], MachinesView], redundancy: Callable[[], JsonObject], now_ms: Callable[[], int]
-    ) -> None:
+    def __init__(self, observe: Callable[[], MachinesView], cluster: ClusterStatus, now_ms: Callable[[], int]) -> None:
         self._observe = observe
-        self._redundancy = redundancy
+        self._cluster = cluster
         self._now_ms = now_ms
 
     def summary(self) -> JsonObject:
@@ -36,7 +37,10 @@ class MachineStatus:
         return {"machines": self._availability(view)} if view.roster.revision else {}
 
     def listing(self) -> JsonObject:
-        """Every machine, the tokens that can still be used, and the restarts."""
+        """Every machine, the tokens that can still be used, the restarts, and the verdict with only the conditions that
+        interrupt the service."""
+        verdict = self._cluster.verdict()
+        outages = tuple(condition for condition in verdict.conditions if kind_of(condition).blocks)
         view = self._observe()
         roster = view.roster
         if not roster.revision:
@@ -45,6 +49,7 @@ class MachineStatus:
         return {
             "machines": [_row(view, machine) for machine in sorted(roster.machines, key=lambda machine: machine.name)],
             **self._availability(view),
+            "health": replace(verdict, conditions=outages).as_json(),
             "restarting": list(roster.restarts.queue),
             "differing_settings": differing_settings(view),
             "tokens": [
@@ -84,9 +89,9 @@ class MachineStatus:
             for machine in view.roster.machines
             if any(device.state in (IN, DRAINING) for device in view.devices_of(machine))
         ]
-        running = [machine for machine in storing if view.is_node_up(machine.file_host)]
+        running = [machine for machine in storing if view.is_file_host_up(machine)]
         drives = drives_of(view.state.placement, view.health)
-        redundancy = self._redundancy()
+        redundancy = self._cluster.redundancy()
         unconverted = set(view.roster.former_profiles) - set(view.state.placement.retired)
         if len(storing) < VOTING_NODES:
             yield _Risk(storing, "data is spread once three machines have devices")
@@ -154,7 +159,7 @@ def _row(view: MachinesView, machine: Machine) -> JsonObject:
     if machine.is_full:
         roles["gateway"] = view.is_gateway_ready(machine)
     if devices or (machine.devices and not machine.is_leaving):
-        roles["file host"] = view.is_node_up(machine.file_host)
+        roles["file host"] = view.is_file_host_up(machine)
     host = view.state.placement.nodes.get(machine.file_host)
     return {
         "name": machine.name,
@@ -182,5 +187,5 @@ def _state(view: MachinesView, machine: Machine, *, is_healthy: bool) -> str:
     if machine.name not in view.state.machine_reports:
         return "joining"
     if not view.is_up(machine):
-        return "down" if view.health else "unknown"
+        return "down" if view.health or view.probed else "unknown"
     return "up" if is_healthy else "degraded"

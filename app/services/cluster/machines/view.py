@@ -11,6 +11,7 @@ from app.core.cluster.machines import VOTING, Machine, MachineReport, Roster
 from app.core.placement.cluster_map import DRAINING, IN, STANDARD, Device, NodeHealth
 from app.core.placement.database_report import DONOR, SYNCED, UNKNOWN
 from app.services.cluster.last_copies import working_devices
+from app.services.cluster.machines.outage import ProbedMachines
 from app.services.cluster.rollout import Releases
 from app.services.cluster.stop_check import StopCheck
 from app.services.context import CommandSubmitter
@@ -31,6 +32,7 @@ class MachinesView:
     state: ClusterState
     health: Mapping[str, NodeHealth]
     managers: Releases
+    probed: ProbedMachines | None = None  # only for the status: no change of the roster relies on it
 
     @classmethod
     def of(cls, check: StopCheck) -> "MachinesView":
@@ -63,15 +65,22 @@ class MachinesView:
     def is_node_up(self, node_id: str) -> bool:
         return node_id in self.health and self.health[node_id].up
 
+    def is_file_host_up(self, machine: Machine) -> bool:
+        return machine.file_host in self.probed.nodes if self.probed else self.is_node_up(machine.file_host)
+
     def is_manager_up(self, machine: Machine) -> bool:
         return self.managers.get(machine.manager) is not None
 
     def is_gateway_ready(self, machine: Machine) -> bool:
+        if self.probed:
+            return self.probed.is_ready(machine.gateway)
         report = self.health[machine.gateway].report if self.is_node_up(machine.gateway) else None
         return report is not None and not report.unready
 
     def is_up(self, machine: Machine) -> bool:
         """Whether any of its roles is."""
+        if self.probed:
+            return self.probed.has_responded(machine) or self.is_manager_up(machine)
         return (
             self.is_node_up(machine.gateway)
             or self.is_node_up(machine.file_host)
@@ -87,6 +96,8 @@ class MachinesView:
 
     def is_synced(self, machine: Machine) -> bool:
         """Whether its database member receives every write."""
+        if self.probed:
+            return self.probed.is_synced(machine)
         states = self.member_states(machine)
         return bool(machine.vote and states) and states <= {SYNCED, DONOR}
 

@@ -1,0 +1,113 @@
+"""The state of a `zapfs node` cluster during an outage, and the step that ends it.
+
+Heartbeats cannot show an outage: they need a leader, and the state of the database reaches the managers only through
+gateways, which do not start without it. A manager without a leader, or without a gateway that serves, therefore probes
+the machines of the roster itself.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+
+from app.core.cluster.machines import Machine, Roster
+from app.core.database_members import CONTINUE_COMMAND, Data, Phase, Report, Reports
+from app.core.health import codes
+from app.core.health.conditions import Condition
+
+
+@dataclass(frozen=True, slots=True)
+class NodeProbe:
+    """The response of a gateway or file host to /ready."""
+
+    is_ready: bool
+    codes: tuple[str, ...] = ()  # of its conditions
+
+
+@dataclass(frozen=True, slots=True)
+class ProbedMachines:
+    """One round of probes. A role that did not respond has no entry."""
+
+    roster: Roster
+    members: Reports
+    nodes: Mapping[str, NodeProbe]  # by node ID
+    has_leader: bool
+
+    def is_ready(self, node_id: str) -> bool:
+        return node_id in self.nodes and self.nodes[node_id].is_ready
+
+    def is_synced(self, machine: Machine) -> bool:
+        return machine.database in self.members and self.members[machine.database].phase is Phase.SYNCED
+
+    def has_responded(self, machine: Machine) -> bool:
+        """Whether any of its roles has."""
+        return machine.database in self.members or machine.gateway in self.nodes or machine.file_host in self.nodes
+
+    @property
+    def is_serving(self) -> bool:
+        """Whether a gateway is ready, which includes a write to the database."""
+        return any(self.is_ready(machine.gateway) for machine in self.roster.machines)
+
+    @property
+    def intact_hosts(self) -> set[str]:
+        """The file hosts whose devices are all up."""
+        doubts = {codes.DISK_DOWN.code, codes.CHECK_FAILED.code}
+        return {name for name, node in self.nodes.items() if node.is_ready and doubts.isdisjoint(node.codes)}
+
+    def no_leader(self) -> Condition:
+        """The condition of a manager without a leader, with the machines that it lacks."""
+        absent = [machine for machine in self._voters if not self.has_responded(machine)]
+        if not absent:
+            return codes.NO_LEADER()
+        return codes.NO_LEADER(
+            remedy=f'start {_machines(absent)}. For a permanent loss, see "Most machines are down" in docs/recovery.md'
+        )
+
+    def conditions(self) -> Iterator[Condition]:
+        """Report a database that has stopped."""
+        voters = self._voters
+        if self.is_serving or any(map(self.is_synced, voters)):
+            return
+        states = ", ".join(
+            f"{machine.name} is {_member_state(self.members.get(machine.database))}" for machine in voters
+        )
+        yield codes.DATABASE_STOPPED(
+            f"{codes.DATABASE_STOPPED.summary} (members: {states})", remedy=self._restart_step()
+        )
+
+    @property
+    def _voters(self) -> list[Machine]:
+        return sorted(self.roster.voters, key=lambda machine: machine.name)
+
+    def _restart_step(self) -> str:
+        """Names the members that `continue-without` requires; "" if the database starts without an operator."""
+        reports = {machine: self.members.get(machine.database) for machine in self._voters}
+        absent = [machine for machine, report in reports.items() if report is None]
+        holders = [machine for machine, report in reports.items() if report and report.data is Data.INTACT]
+        emptied = [machine for machine, report in reports.items() if report and _has_lost_data(report)]
+        if not holders:
+            return f"start {_machines(absent)}; no other member has reported a copy of the database" if absent else ""
+        if not (absent or emptied):
+            return ""
+        repairs = [f"start {_machines(absent)}"] if absent else []
+        repairs += [f"mount or repair the database disk of {_machines(emptied)}"] if emptied else []
+        they_are = "they are" if len(absent) > 1 else "it is"
+        check = f"make sure that {they_are} switched off and not merely unreachable, then " if absent else ""
+        addresses = " ".join(machine.address for machine in (*absent, *emptied))
+        return (
+            f"{' and '.join(repairs)}. If that is impossible, {check}run `{CONTINUE_COMMAND} {addresses} --yes` on "
+            f"{holders[0].name}. That gives up any writes that no remaining member has"
+        )
+
+
+def _has_lost_data(report: Report) -> bool:
+    return report.phase is Phase.WAITING and report.data in (Data.EMPTY, Data.DAMAGED)
+
+
+def _member_state(report: Report | None) -> str:
+    if report is None:
+        return "unreachable"
+    return report.data if _has_lost_data(report) else report.phase
+
+
+def _machines(machines: Iterable[Machine]) -> str:
+    *others, last = (machine.name for machine in machines)
+    return f"the machines {', '.join(others)} and {last}" if others else f"the machine {last}"

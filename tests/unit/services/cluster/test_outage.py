@@ -1,0 +1,85 @@
+"""The verdict of a cluster whose heartbeats cannot show that it is down."""
+
+import pytest
+
+from app.cli.admin.node_commands import format_machines
+from app.core.cluster.commands import BindDatabase
+from app.core.database_members import Data, Phase, Report
+from app.services.cluster.machines.outage import NodeProbe, ProbedMachines
+from tests.support.cluster.simulated_machines import SimulatedCluster
+
+READY = NodeProbe(True)
+WAITING = Phase.WAITING, Data.INTACT
+SYNCED = Phase.SYNCED, Data.INTACT
+
+
+@pytest.fixture
+def cluster():
+    return SimulatedCluster().grow()
+
+
+def probe(cluster, nodes, **members):
+    """As a manager without a leader, which has no heartbeats."""
+    roster = cluster.roster
+    names = {roster.named(name).database: state for name, state in members.items()}
+    reports = {name: Report(name, roster.members, *state) for name, state in names.items()}
+    cluster.nodes.clear()
+    cluster.cluster_status.probed = lambda: ProbedMachines(roster, reports, nodes, has_leader=False)
+    return cluster.cluster_status.verdict()
+
+
+@pytest.mark.parametrize(
+    ("members", "first_step", "given_up"),
+    [
+        ({"a": WAITING, "b": WAITING}, "start the machine c.", "c"),
+        ({"a": (Phase.DETACHED, Data.INTACT)}, "start the machines b and c.", "bc"),
+        ({"a": WAITING, "b": (Phase.WAITING, Data.EMPTY)}, "start the machine c and mount or repair", "cb"),
+        ({"a": WAITING, "b": WAITING, "c": (Phase.WAITING, Data.DAMAGED)}, "mount or repair", "c"),
+        ({"a": (Phase.WAITING, Data.EMPTY)}, "start the machines b and c; no other member", ""),
+        ({"a": WAITING, "b": WAITING, "c": (Phase.CHECKING, Data.EMPTY)}, "wait", ""),
+    ],
+)
+def test_stopped_database_is_critical_and_its_next_step_names_the_members_to_give_up(
+    cluster, members, first_step, given_up
+):
+    verdict = probe(cluster, {"file-a": READY}, **members)
+    assert (verdict.state, verdict.readable, verdict.writable) == ("critical", False, False)
+    first = verdict.problems[0]
+    assert (first.code, first.remedy[: len(first_step)]) == ("database_stopped", first_step)
+    addresses = " ".join(cluster.roster.named(name).address for name in given_up)
+    command = f"`zapfs database continue-without {addresses} --yes` on a" if given_up else "continue-without"
+    assert (command in first.remedy) == bool(given_up)
+    assert f"  next step {first.remedy}" in format_machines(cluster.status.listing())
+
+
+@pytest.mark.parametrize(
+    ("nodes", "readable", "code"),
+    [
+        ({"gateway-a": READY, "file-a": READY}, True, "writes_unavailable"),
+        ({"gateway-a": READY, "file-a": READY, "file-b": READY}, True, "writes_unconfirmed"),
+        ({"gateway-a": READY, "file-a": NodeProbe(True, ("disk_down",))}, False, "reads_unconfirmed"),
+        ({"gateway-a": READY}, False, "reads_unavailable"),
+        ({"gateway-a": NodeProbe(False), "file-a": READY}, False, "no_gateway"),
+    ],
+)
+def test_manager_without_a_leader_confirms_reads_only_with_a_gateway_and_the_data(cluster, nodes, readable, code):
+    verdict = probe(cluster, nodes, a=SYNCED)
+    assert (verdict.readable, verdict.writable) == (readable, False)
+    assert code in verdict.codes
+    assert "database_stopped" not in verdict.codes
+
+
+@pytest.mark.parametrize(("has_served", "code"), [(True, "no_gateway"), (False, "database_unknown")])
+def test_silence_of_all_gateways_is_critical_unless_the_cluster_is_being_installed(cluster, has_served, code):
+    if has_served:
+        cluster.apply(BindDatabase, "d" * 32)
+    for machine in cluster.roster.machines:
+        del cluster.nodes[machine.gateway]
+    status = cluster.cluster_status
+    status.observe()
+    assert "database_unknown" in status.verdict().codes
+    cluster.clock_ms += 11_000
+    status.observe()
+    verdict = status.verdict()
+    assert code in verdict.codes
+    assert (verdict.state == "critical", verdict.readable, verdict.writable) == (has_served, False, False)
