@@ -20,6 +20,7 @@ from app.core.auth.sigv4 import Credentials
 from app.core.cluster import ClusterState
 from app.core.cluster.remotes import Remote, rate_at
 from app.core.errors import Missing, Unavailable
+from app.core.foreign_text import inert
 from app.core.limits import MIB
 from app.ports.nodes import NodeAddress, Readable
 from app.ports.remotes import NO_HEADERS, RemoteRefusal
@@ -192,7 +193,7 @@ def _translating_errors(remote: Remote) -> Iterator[None]:
         if is_transient(status, code):
             raise Unavailable(f"{remote.url} returned {status} {code}") from error
         region = response.get("HTTPHeaders", {}).get("x-amz-bucket-region") or details.get("Region", "")
-        raise RemoteRefusal(code, status, str(details.get("Message", "")), region) from error
+        raise RemoteRefusal(inert(code), status, inert(str(details.get("Message", ""))), region) from error
     except ParamValidationError as error:
         raise RemoteRefusal("InvalidArgument", 400, str(error)) from error
     except (BotoCoreError, UnicodeError, OSError) as error:

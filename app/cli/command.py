@@ -42,6 +42,7 @@ from app.config.settings import (
     resolve_settings,
     variable_of,
 )
+from app.core.foreign_text import Verbatim
 
 ADMIN_ENDPOINT: Final = "http://127.0.0.1:8060"
 _ROLE_TEXTS: Final[Mapping[str, str]] = {
@@ -211,14 +212,14 @@ def _print_document(given: argparse.Namespace) -> int:
     elif given.command == "completion":
         from app.cli.completion import completion_script
 
-        print_lines([completion_script(build_parser(), given.shell)])
+        print_lines([Verbatim(completion_script(build_parser(), given.shell))])
     else:
         from app.cli.manual_page import manual_page
 
         page = manual_page(build_parser(), version("zapfs"))
         if sys.stdout.isatty() and (viewer := shutil.which("man")):
             return subprocess.run([viewer, "--local-file", "-"], input=page.encode(), check=False).returncode  # noqa: S603
-        print_lines([page])
+        print_lines([Verbatim(page)])
     return 0
 
 

@@ -16,6 +16,7 @@ from app.cli.output import print_error, print_line
 from app.config.settings import Settings
 from app.config.volume import MINIO_INDEX, minio_volume
 from app.core.errors import StoreError
+from app.core.foreign_text import Verbatim
 from app.core.s3.migration import TAKEOVER, Migration
 from app.operations.node import server_places
 from app.operations.node.data_dir import MARKER, CannotStart, DataDir, inspect_data_dir
@@ -99,7 +100,7 @@ def _require_complete(store: MetadataStore, survey: VolumeSurvey | None, *, forc
         return
     if changes := [*map(str, changes_in_minio(store, survey).since_accepted), *survey.problems.lines()]:
         heading = "MinIO's data has changed since the takeover began; a start of ZapFS shows how to continue"
-        raise CannotStart("\n  ".join([heading, *changes]))
+        raise CannotStart(Verbatim.of_lines([heading, *(f"  {change}" for change in changes)]))
     left = [*survey.omissions.lines(), *_given_up(store, takeover)]  # a rollback may have added omissions
     lines = dict.fromkeys([*remark_lines(takeover), *(LEFT_BEHIND + line for line in left)])
     for line in lines:

@@ -10,8 +10,9 @@ from datetime import UTC, datetime
 from typing import Any, Final, TextIO
 
 from app.config import values
+from app.core.foreign_text import Verbatim, printable
 from app.core.harm import Harm, consent_flag
-from app.core.health.verdict import Verdict, line_of
+from app.core.health.verdict import Verdict
 from app.core.limits import TIB
 from app.core.sizes import rounded_size
 from app.services.cluster.redundancy_history import has_stalled
@@ -37,8 +38,8 @@ class WorkFailed(Exception):
 
 
 def print_line(line: str) -> None:
-    """Print a line on standard output."""
-    sys.stdout.write(line + "\n")
+    """Print a line on standard output. Unless it is Verbatim, no text in it can begin a line or control a terminal."""
+    sys.stdout.write(printable(line) + "\n")
     sys.stdout.flush()
 
 
@@ -55,22 +56,22 @@ def print_lines(lines: Iterable[str]) -> None:
         raise OutputFailed(1, f"the output cannot be written: {error.strerror}") from error
 
 
-def print_error(line: str) -> None:
-    """Print a line on standard error."""
-    sys.stderr.write(f"zapfs: {line}\n")
+def print_error(line: str, program: str = "zapfs") -> None:
+    """Print a line on standard error, escaped as by `print_line`."""
+    sys.stderr.write(f"{program}: {printable(line)}\n")
     sys.stderr.flush()
 
 
-def printable(text: str) -> str:
-    """Keys and names as they can be printed: a terminal must not obey them."""
-    return "".join(one if one.isprintable() else one.encode("unicode_escape").decode() for one in text)
+def format_json(value: Any, indent: int = 1) -> Verbatim:
+    """The output of --json. JSON's own escapes leave only printable ASCII."""
+    return Verbatim(json.dumps(value, indent=indent))
 
 
 def format_harm(field: Iterable[Mapping[str, Any]], flag: str = "") -> list[str]:
     """The JSON field `harm`. `flag`: the option that gives consent, for a command without --allow."""
     harms, lines = [Harm.from_json(each) for each in field], []
     for each in harms:
-        lines += [printable(str(each)), *(f"  {printable(name)}" for name in each.examples)]
+        lines += [str(each), *(f"  {name}" for name in each.examples)]
     needed = consent_flag(harms)
     return [*lines, f"to accept this harm, add {flag or needed}"] if needed else lines
 
@@ -172,7 +173,7 @@ def format_status(response: Row) -> list[str]:
         *_redundancy_of_cluster(response.get("redundancy")),
         *_zones(response.get("zones")),
         *_metadata(response.get("metadata"), 12, problems=False),
-        *_health(response, 12),
+        *format_health(response, 12),
         f"nodes       {_nodes(nodes)}",
         f"releases    {_releases(response.get('releases', {}))}",
         *_node_tls(response.get("node_tls")),
@@ -188,17 +189,22 @@ def format_status(response: Row) -> list[str]:
     return [*lines, *format_table(profiles), "", *format_table(work)]
 
 
-def _health(status: Row, width: int) -> list[str]:
+def format_health(status: Row, width: int) -> list[str]:
     """The verdict, and each problem with its next step. Releases before 0.4.0 send only warnings."""
     if "health" not in status:
         return ["warning".ljust(width) + line for line in status.get("warnings", ())]
     verdict = Verdict.from_json(status["health"])
     lines = ["health".ljust(width) + verdict.state + (f" ({', '.join(verdict.codes)})" if verdict.codes else "")]
+    if not (verdict.readable and verdict.writable):
+        lines.append("objects".ljust(width) + format_access(verdict))
     for problem in verdict.problems:
-        lines.append("warning".ljust(width) + line_of(problem))
-        if problem.remedy not in lines[-1]:
-            lines.append("  next step".ljust(width) + problem.remedy)
+        lines += ["warning".ljust(width) + problem.message, "  next step".ljust(width) + problem.remedy]
     return lines
+
+
+def format_access(verdict: Verdict) -> str:
+    """The fields `readable` and `writable`."""
+    return f"readable: {format_cell(verdict.readable)}, writable: {format_cell(verdict.writable)}"
 
 
 def _capacity(capacity: Row, status: Row, width: int) -> list[str]:
@@ -219,7 +225,7 @@ def format_conversion(row: Row) -> str:
     counts = (
         f"{row['checked']} objects checked, {format_size(row['converted_bytes'])} converted, {row['failed']} failed"
     )
-    return f"{row['storage_class']} {state}: {counts}" + (f"; {printable(row['problem'])}" if row["problem"] else "")
+    return f"{row['storage_class']} {state}: {counts}" + (f"; {row['problem']}" if row["problem"] else "")
 
 
 def format_profile_change(response: Row | None) -> list[str]:
@@ -430,7 +436,7 @@ def format_disks(response: Row) -> list[str]:
         *_capacity(response.get("capacity", {}), response, 14),
         *_space(response.get("space"), 14),
         *_savings(response, 14),
-        *_health(response, 14),
+        *format_health(response, 14),
         "",
         *format_table(rows),
         *reasons,
@@ -617,7 +623,7 @@ class ProgressDisplay:
 
     def show(self, share: float, left: str) -> None:
         """Display the progress. `share`: 0..1. `left`: describes the remaining work."""
-        percent = f"{share * 100:3.0f} %  {left}"
+        percent = f"{share * 100:3.0f} %  {printable(left)}"
         if percent == self._last:
             return
         self._last = percent

@@ -16,6 +16,7 @@ from gevent.pool import Pool
 from app.core import limits
 from app.core.callbacks import do_nothing
 from app.core.errors import Corrupt, Missing, StoreError, describe_error
+from app.core.foreign_text import inert
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.model import Bucket, Task, Version
@@ -232,7 +233,7 @@ class EventDelivery:
         """Report the targets that keep failing, while this process attempts them."""
         now_ms = self._sources.now_ms()
         self._late = {arn: late for arn, late in self._late.items() if now_ms - late[0] < _LATE_SHOWN_MS}
-        if late := [f"{arn}: {reason}" for arn, (_, reason) in sorted(self._late.items())]:
+        if late := [f"{arn}: {inert(reason)}" for arn, (_, reason) in sorted(self._late.items())]:
             yield codes.EVENTS_UNDELIVERED(f"events wait for their target: {'; '.join(late[:3])}")
 
     def run(self, holder: str) -> int:

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
+from app.core.foreign_text import inert
 from app.core.health import codes
 from app.core.health.conditions import Condition
 
@@ -52,7 +53,7 @@ def task_conditions(name: str, unfinished_s: float, recent_error: str) -> Iterat
     """Report a task that has failed for an hour, or has not finished its work for a day."""
     is_long = unfinished_s > 86_400 and name != "former disk"  # that move may take weeks, and has `converting`
     if is_long or (recent_error and unfinished_s > 3_600):
-        cause = f": {recent_error}" if recent_error else ""
+        cause = f": {inert(recent_error)}" if recent_error else ""
         yield codes.TASK_STALLED(
             f"the task {name} has not finished for {unfinished_s // 3_600:.0f} h{cause}", subject=name
         )

@@ -18,6 +18,7 @@ from app.core.callbacks import empty_tuple
 from app.core.cluster import AccessKey, Account, ClusterState, Command, Outcome, Who, build_state
 from app.core.cluster.restore_transitions import why_in_use
 from app.core.errors import CommandRefused, Corrupt
+from app.core.foreign_text import Verbatim, shell_word
 from app.core.harm import UNRESTRICTED
 from app.core.placement.local_disks import NODE_ID
 from app.operations.database.state_files import read_state
@@ -80,7 +81,9 @@ def _add_oidc_provider(submitter: CommandSubmitter, settings: Settings, say: Cal
     except CommandRefused as error:
         raise InvalidSetting(f"oidc_issuer: {error.message}") from error
     for name in sorted(account.oidc_providers.keys() - {who.name}):
-        say(f"the OIDC provider {name} is trusted too; `zapfs admin oidc-provider delete {name}` removes it")
+        say(
+            f"the OIDC provider {name} is trusted too; `zapfs admin oidc-provider delete {shell_word(name)}` removes it"
+        )
 
 
 def _restore(
@@ -97,7 +100,7 @@ def _restore(
         standbys, rotation = _standby_states(settings, state), master_key_rotation(submitter, sealer)
         backups = control_state_backups(submitter, sealer, rotation, survivors=lambda: standbys)
         for harm in backups.restore(document, (UNRESTRICTED,), has_data=has_data).harm:
-            say(f"restore_from: {harm}" + "".join(f"\n  {name}" for name in harm.examples))
+            say(Verbatim.of_lines([f"restore_from: {harm}", *(f"  {name}" for name in harm.examples)]))
     except (OSError, Corrupt, CommandRefused) as error:
         raise InvalidSetting(f"restore_from: {backup}: {getattr(error, 'message', error)}") from error
 

@@ -2,12 +2,13 @@
 zone."""
 
 import re
-import shlex
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Final
 
 from markupsafe import Markup
+
+from app.core.foreign_text import printable, shell_word
 
 NOTHING: Final = "\N{EN DASH}"
 _UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB")
@@ -58,15 +59,17 @@ def time(moment: float | str | datetime | None) -> Markup:
 
 
 def with_code(text: str) -> Markup:
-    """Escaped text with its `commands` as code. A backtick without a partner remains."""
-    pieces = re.split("`([^`]+)`", text)
+    """Escaped text with its `commands` as code. A backtick without a partner remains.
+
+    Only for the console's own texts and for next steps. Other messages can contain the text of a user or a remote."""
+    pieces = re.split("`([^`]+)`", printable(text))
     return Markup().join(Markup("<code>{}</code>").format(each) if at % 2 else each for at, each in enumerate(pieces))
 
 
-def sentence(text: str) -> Markup:
-    """A remark of the API with a capital letter and a full stop, and with its `commands` as code."""
+def sentence(text: str) -> str:
+    """A message of the API with a capital letter and a full stop. No part of it is formatted as a command."""
     is_word = text.partition(" ")[0].rstrip(":").isalpha()  # not a setting or a URL
-    return with_code(f"{text[:1].upper() if is_word else text[:1]}{text[1:].removesuffix('.')}.")
+    return printable(f"{text[:1].upper() if is_word else text[:1]}{text[1:].removesuffix('.')}.")
 
 
 FILTERS: Final[Mapping[str, object]] = {
@@ -76,6 +79,7 @@ FILTERS: Final[Mapping[str, object]] = {
     "time": time,
     "sentence": sentence,
     "with_code": with_code,
-    "shell": shlex.quote,
+    "printable": printable,
+    "shell": shell_word,
 }
 """By their names in templates."""

@@ -33,6 +33,7 @@ from app.cli.output import (
     EXIT_PIPE_CLOSED,
     OutputFailed,
     format_fields,
+    format_json,
     format_size,
     format_table,
     print_error,
@@ -45,6 +46,7 @@ from app.config.volume import find_data_dir
 from app.core.auth import sigv4
 from app.core.cluster.versions import CONFIRM_HEADER, UNCONFIRMED_HEADER
 from app.core.errors import StoreError
+from app.core.foreign_text import Verbatim, printable
 from app.core.typed_text import parse_toml
 from app.operations.node import server_places
 from app.operations.node.data_dir import MARKER, CannotStart, DataDir, is_stopped
@@ -294,7 +296,7 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
         waits = command.settled is not None and given.wait and not vars(given).get("dry_run")
         return _wait(client, command, given, response) if waits else 0
     except (OSError, ValueError) as error:
-        print_error(f"invalid arguments: {_error_text(error)}")
+        print_error(Verbatim(f"invalid arguments: {printable(_error_text(error))}"))
         return command.error_code or _USAGE_ERROR
     except Absent as error:
         print_error(f"{error}{'' if given.endpoint else '; use --endpoint URL for a server at another address'}")
@@ -350,7 +352,7 @@ def _send_command(client: AdminClient, command: AdminCommand, given: argparse.Na
             print_error(f"warning: {warning}")
     if not chosen.get("detach"):
         response = final_response(client, command, response)
-    print_lines([json.dumps(response, indent=1)] if given.json else _format_response(command, given, response))
+    print_lines([format_json(response)] if given.json else _format_response(command, given, response))
     if reason := command.failure(response):
         raise RequestRefused(reason)
     if bucket := command.bucket(chosen):

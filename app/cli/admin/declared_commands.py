@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from app.cli.admin.spec import AdminCommand, Arguments, RequestBody
 from app.config.secret_files import read_secret_file
+from app.core.foreign_text import Verbatim
 from app.core.limits import SEED_BYTES_MAX
 from app.core.typed_text import decode_text, parse_secret, parse_toml
 
@@ -49,7 +50,8 @@ def _declaration(given: Arguments) -> RequestBody:
             reason = f"{error.filename}: {error.strerror}" if isinstance(error, OSError) else str(error)
             mistakes.append(f"{kind} {entry.get('name', '')}: {reason}")
     if mistakes:
-        raise ValueError("\n  ".join([f"{path} cannot be applied, and nothing was changed.", *mistakes]))
+        heading = f"{path} cannot be applied, and nothing was changed."
+        raise ValueError(Verbatim.of_lines([heading, *(f"  {mistake}" for mistake in mistakes)]))
     return {"state": state, "dry_run": bool(given.get("dry_run"))}
 
 
@@ -127,7 +129,12 @@ def _resolve_secret(key: dict[str, Any], directory: Path) -> None:
 
 
 def _string(text: str) -> str:
-    return json.dumps(text, ensure_ascii=False).replace("\x7f", "\\u007f")
+    escaped = json.dumps(text, ensure_ascii=False)
+    return "".join(one if one.isprintable() else _toml_escape(ord(one)) for one in escaped)
+
+
+def _toml_escape(code: int) -> str:
+    return f"\\u{code:04x}" if code <= 0xFFFF else f"\\U{code:08x}"
 
 
 def _key(name: str) -> str:
@@ -143,19 +150,21 @@ def _inline(value: Any) -> str:
     return _string(value) if isinstance(value, str) else json.dumps(value)
 
 
-def _policy(document: Any) -> str:
+def _policy_lines(name: str, document: Any) -> list[str]:
     """JSON, as policies are written everywhere else. Its escapes cover what a literal TOML string cannot hold."""
-    text = json.dumps(document, indent=2, ensure_ascii=False).replace("'''", "\\u0027" * 3).replace("\x7f", "\\u007f")
-    return f"'''\n{text}\n'''"
+    text = json.dumps(document, indent=2, ensure_ascii=False).replace("'''", "\\u0027" * 3)
+    lines = ("".join(one if one.isprintable() else json.dumps(one)[1:-1] for one in line) for line in text.split("\n"))
+    return [f"{name} = '''", *lines, "'''"]
 
 
 def _entry_lines(kind: str, entry: Mapping[str, Any]) -> list[str]:
     lines, tables = ["", f"[[{kind}]]"], list[str]()
     for name, value in entry.items():
         if name in ("document", "policy", "trust") and value:
-            lines.append(f"{name} = {_policy(value)}")
+            lines += _policy_lines(name, value)
         elif name == "inline":
-            lines += [f"inline.{_key(policy)} = {_policy(document)}" for policy, document in value.items()]
+            for policy, document in value.items():
+                lines += _policy_lines(f"inline.{_key(policy)}", document)
         elif _tables(value) and name != "keys":
             for rule in value:
                 tables += ["", f"[[{kind}.{name}]]", *(f"{key} = {_inline(item)}" for key, item in rule.items())]

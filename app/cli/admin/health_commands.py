@@ -1,11 +1,10 @@
 """`zapfs admin check`, `zapfs admin loss` and `zapfs admin cluster ok-to-stop`."""
 
-import json
 from collections.abc import Mapping
 from typing import Any, Final
 
 from app.cli.admin.spec import AdminCommand, Arguments, RequestBody, SendRequest, given_fields
-from app.cli.output import Row, format_size, format_table, format_time, print_lines
+from app.cli.output import Row, format_access, format_json, format_size, format_table, format_time, print_lines
 from app.core.durations import parse_duration
 from app.core.health.conditions import CRITICAL, UNKNOWN, WARNING
 from app.core.health.verdict import HEALTHY, Verdict
@@ -17,7 +16,7 @@ _EXIT_CODES: Final = {HEALTHY: 0, WARNING: 1, CRITICAL: 2, UNKNOWN: 3}  # as for
 def _check(send: SendRequest, given: Arguments) -> int:
     change = next((name for name in ("silence", "unsilence") if given[name] is not None), "")
     response = send("POST", f"{_HEALTH}/{change}", _silence(given, change)) if change else send("GET", _HEALTH, None)
-    print_lines([json.dumps(response, indent=1)] if given["json"] else _format_check(response))
+    print_lines([format_json(response)] if given["json"] else _format_check(response))
     return _EXIT_CODES.get(response["state"], _EXIT_CODES[UNKNOWN])
 
 
@@ -52,39 +51,35 @@ def _silence(given: Arguments, change: str) -> RequestBody:
 
 def _format_check(response: Row) -> list[str]:
     verdict = Verdict.from_json(response)
-    lines = [verdict.state]
+    lines = [verdict.state] if verdict.readable and verdict.writable else [verdict.state, format_access(verdict)]
     for one in verdict.conditions:
         lines += [
             "",
             f"{one.severity:9} {_name(one.code, one.subject)}",
-            f"  {_printable(one.message)}",
+            f"  {one.message}",
             f"  next step: {one.remedy}",
         ]
     for each in response["silences"]:
         until = f" until {format_time(each['until_ms'])}" if each["until_ms"] else ""
         since = f"since {format_time(each['since_ms'])}{until}"
-        lines += ["", f"silenced  {_name(each['code'], each['subject'])}", f"  {since}: {_printable(each['reason'])}"]
+        lines += ["", f"silenced  {_name(each['code'], each['subject'])}", f"  {since}: {each['reason']}"]
     return lines
 
 
 def _name(code: str, subject: str) -> str:
-    return _printable(f"{code}:{subject}" if subject else code)
-
-
-def _printable(text: str) -> str:
-    return text if text.isprintable() else repr(text)
+    return f"{code}:{subject}" if subject else code
 
 
 def _format_losses(response: Row) -> list[str]:
     rows = [
         {
             "bucket": one["bucket"],
-            "key": _printable(one["key"]),
+            "key": one["key"],
             "version": one["version_id"] + (" (only in snapshots)" if one["snapshots_only"] else ""),
             "size": format_size(one["size"]),
             "found": format_time(one["found_ms"]),
             "cause": one["cause"],
-            **({"acknowledged": _printable(one["reason"])} if one["reason"] else {}),
+            **({"acknowledged": one["reason"]} if one["reason"] else {}),
         }
         for one in response["objects"]
     ]

@@ -14,7 +14,7 @@ from app.cli.admin.spec import (
     number_field,
     preview_fields,
 )
-from app.cli.output import format_harm, format_table, printable
+from app.cli.output import format_harm, format_table
 
 Job = Mapping[str, Any]
 
@@ -118,17 +118,17 @@ def _format_job(job: Job) -> list[str]:
     lines = [_progress(job) if job["total"] is not None or not job["finished"] else f"job {job['id']}: {job['state']}"]
     counts = ", ".join(f"{count} {outcome}" for outcome, count in sorted(job["counts"].items()))
     lines += [f"{'dry run, nothing was changed: ' if job['dry_run'] else ''}{counts}"] if counts else []
-    lines += [f"would be {each['outcome']}: {printable(each['key'])}" for each in job["changes"]]
+    lines += [f"would be {each['outcome']}: {each['key']}" for each in job["changes"]]
     changes = (
         sum(job["counts"].get(outcome, 0) for outcome in ("restored", "deleted", "undeleted", "repaired"))
         if job["dry_run"]
         else 0
     )
     lines += [f"and {more} more changes"] if (more := changes - len(job["changes"])) > 0 else []
-    lines += [f"{each['outcome']}: {printable(each['key'])}: {printable(each['reason'])}" for each in job["problems"]]
+    lines += [f"{each['outcome']}: {each['key']}: {each['reason']}" for each in job["problems"]]
     lines += [f"and {more} more skipped or failed"] if (more := _problem_count(job) - len(job["problems"])) > 0 else []
     lines += format_harm(job.get("harm", ()))  # absent up to 0.3.0
-    lines += [f"prefix: {printable(prefix)}" for prefix in job.get("prefixes", ()) if prefix]
+    lines += [f"prefix: {prefix}" for prefix in job.get("prefixes", ()) if prefix]
     if job["counts"].get("kept"):
         lines.append("newer keys are kept; --delete-newer deletes them")
     if job["undo_snapshot"]:
@@ -143,7 +143,7 @@ def _problem_count(job: Job) -> int:
 def _failure(job: Job) -> str:
     return {
         "incomplete": f"the job is incomplete: {_problem_count(job)} of {job['processed']} keys were skipped or failed",
-        "failed": f"the job failed: {printable(job['error'])}",
+        "failed": f"the job failed: {job['error']}",
         "cancelled": "the job was cancelled; the changes that it had made remain",
     }.get(job["state"], "")
 

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from app.cli.admin.spec import AdminCommand, unreachable_nodes
-from app.cli.output import Row, format_size, format_table, format_time, printable
+from app.cli.output import Row, format_size, format_table, format_time
 from app.runtime.telemetry.activity import latency
 
 _LINES_MAX: Final = 30  # of a history; a longer one has several steps in a line
@@ -62,8 +62,8 @@ def _requests(response: Row) -> list[str]:
             "status": one["status"],
             "duration": _seconds(one["seconds"]),
             "operation": one["operation"],
-            "resource": printable(f"{one['bucket']}/{one['key']}" if one["key"] else one["bucket"]),
-            "caller": printable(one["arn"]),
+            "resource": f"{one['bucket']}/{one['key']}" if one["key"] else one["bucket"],
+            "caller": one["arn"],
             "stages": " ".join(f"{name}={_seconds(spent)}" for name, spent in one["stages"].items()),
         }
         for one in response["requests"]
@@ -74,7 +74,7 @@ def _requests(response: Row) -> list[str]:
 def _audit(response: Row) -> list[str]:
     names = ("time", "action", "status", "code", "resource", "arn", "remote", "person")
     rows = [
-        {name: printable(str(line.get(name, ""))) for name in names}
+        {name: str(line.get(name, "")) for name in names}
         | {**_node_column(response, line), "parameters": _parameters(line)}
         for line in response["lines"]
     ]
@@ -90,7 +90,7 @@ def _audit(response: Row) -> list[str]:
 def _parameters(line: Row) -> str:
     """Their beginning; --json prints all."""
     text = " ".join(f"{name}={value}" for name, value in line.get("parameters", {}).items() if value)
-    return printable(text if len(text) <= 120 else f"{text[:117]}...")
+    return text if len(text) <= 120 else f"{text[:117]}..."
 
 
 def _work(response: Row) -> list[str]:

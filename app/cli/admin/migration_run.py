@@ -1,6 +1,5 @@
 """`zapfs admin migrate run`: all steps of a bucket migration in one command, which can be repeated."""
 
-import json
 import time
 from typing import Any, Final
 from urllib.parse import quote
@@ -8,7 +7,7 @@ from urllib.parse import quote
 from app.cli.admin.migration_commands import MIGRATION_COMMANDS, format_migration, format_report, new_migration
 from app.cli.admin.remote_commands import remote_fields
 from app.cli.admin.spec import AdminCommand, Arguments, RequestBody, SendRequest
-from app.cli.output import print_error, print_lines
+from app.cli.output import format_json, print_error, print_lines
 
 _POLL_SECONDS: Final = 1.0
 _PROBLEM_POLLS: Final = 5  # after a command, the status shows the previous problem until the worker's next turn
@@ -45,7 +44,7 @@ class _Run:
             status = self._complete(status)
         self._show("migration", status, format_migration(status))
         if given["json"]:
-            print_lines([json.dumps(self._results, indent=1)])
+            print_lines([format_json(self._results)])
         for fault in self._faults:
             print_error(fault)
         return int(bool(self._faults))

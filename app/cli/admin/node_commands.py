@@ -1,12 +1,11 @@
 """The commands of `zapfs admin node`. Manual: docs/cluster.md"""
 
-import json
 import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from app.cli.admin.spec import AdminCommand, Arguments, SendRequest, ServerUnavailable, given_fields
-from app.cli.output import format_table, print_error, print_lines
+from app.cli.output import format_health, format_json, format_table, print_error, print_lines
 from app.core.model import iso_time
 
 MACHINES_PATH: Final = "/v1/cluster/machines"
@@ -29,7 +28,7 @@ def format_machines(listing: Listing) -> list[str]:
         }
         for machine in listing["machines"]
     ]
-    lines = [*format_table(rows), "", listing["summary"], *_problems(listing)]
+    lines = [*format_table(rows), "", *_outage(listing), listing["summary"], *_problems(listing)]
     if listing.get("waiting_for"):
         lines.append(f"in progress: {listing['waiting_for']}")
     if listing.get("restarting"):
@@ -41,6 +40,11 @@ def format_machines(listing: Listing) -> list[str]:
         for token in listing.get("tokens", ())
     ]
     return lines
+
+
+def _outage(listing: Listing) -> list[str]:
+    """Releases before 0.6.0 send no verdict."""
+    return [*format_health(listing, 12), ""] if listing.get("health", {}).get("conditions") else []
 
 
 def _problems(listing: Listing) -> list[str]:
@@ -78,7 +82,7 @@ def _wait(send: SendRequest, given: Arguments, is_done: Callable[[Listing], bool
 
 
 def _show(given: Arguments, listing: Listing) -> None:
-    print_lines([json.dumps(listing, indent=1)] if given["json"] else format_machines(listing))
+    print_lines([format_json(listing)] if given["json"] else format_machines(listing))
 
 
 def _remove(send: SendRequest, given: Arguments) -> int:

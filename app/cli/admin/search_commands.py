@@ -10,7 +10,7 @@ from typing import Any, Final
 from urllib.parse import quote, urlencode
 
 from app.cli.admin.spec import AdminCommand, Arguments, RequestBody, SendRequest, number_field
-from app.cli.output import Row, format_size, format_time, parse_size, print_error, print_lines, printable
+from app.cli.output import Row, format_size, format_time, parse_size, print_error, print_lines
 from app.core.durations import parse_duration
 from app.core.model import parse_iso_time
 
@@ -116,7 +116,7 @@ def _find(send: SendRequest, given: Arguments) -> None:
 
 
 def _hit_line(hit: Row) -> str:
-    return f"{hit['modified'][:19]}Z  {format_size(hit['size']):>10}  {printable(hit['key'])}"
+    return f"{hit['modified'][:19]}Z  {format_size(hit['size']):>10}  {hit['key']}"
 
 
 def _du(send: SendRequest, given: Arguments) -> None:
@@ -133,7 +133,7 @@ def _du(send: SendRequest, given: Arguments) -> None:
     for number, row in enumerate(rows):
         heading = [] if number else [f"{'SIZE':>10}  {'OBJECTS':>12}  {'NONCURRENT':>10}  FOLDER"]
         sizes = f"{format_size(row['bytes']):>10}  {row['objects']:>12,}  {format_size(row['noncurrent_bytes']):>10}"
-        print_lines([*heading, f"{sizes}  {printable(row['folder']) or '(whole bucket)'}"])
+        print_lines([*heading, f"{sizes}  {row['folder'] or '(whole bucket)'}"])
 
 
 def _folder_rows(parts: Iterator[Row], prefix: str) -> Iterator[Row]:

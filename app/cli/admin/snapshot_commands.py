@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from app.cli.admin.spec import AdminCommand, Arguments, RequestBody, given_fields
-from app.cli.output import format_fields, format_size, format_table, printable
+from app.cli.output import format_fields, format_size, format_table
 
 _SNAPSHOTS: Final = "/v1/buckets/{bucket}/snapshots"
 _SNAPSHOT: Final = _SNAPSHOTS + "/{snapshot}"
@@ -34,7 +34,7 @@ def _listing(response: Mapping[str, Any]) -> list[str]:
 
 def _differences(response: Mapping[str, Any]) -> list[str]:
     """A key with control characters is quoted, so that it cannot pass for another line."""
-    lines = [f"{each['change']:9} {printable(each['key'])}" for each in response["changes"]]
+    lines = [f"{each['change']:9} {each['key']}" for each in response["changes"]]
     return lines or ["no differences among the keys that you may list"]
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
-from app.cli.output import Row, format_fields, format_size, format_time, printable
+from app.cli.output import Row, format_fields, format_size, format_time
 
 _CATEGORIES: Final = {
     "live": "live data",
@@ -38,12 +38,12 @@ def _space_lines(space: Row) -> Iterator[str]:
     if space["file_system_saved_bytes"]:
         yield _line("  saved by the file system", space["file_system_saved_bytes"], "")
     for device in space["unreachable"]:
-        yield f"{'  unreachable device':28} {'unknown':>10}  {printable(device)}"
+        yield f"{'  unreachable device':28} {'unknown':>10}  {device}"
 
 
 def _pending_line(part: Row) -> str:
     remarks = [
-        printable(part["holder"]),
+        part["holder"],
         f"since {format_time(part['since_ms'])}" if part["since_ms"] else "",
         "estimate" if part["estimated"] else "",
         "" if part["counted"] else "not in the total",

@@ -1,14 +1,22 @@
 """`zapfs checkpoint list`, `verify` and `restore`: they read the server's disks directly."""
 
 import argparse
-import json
 import os
 from collections.abc import Sequence
 from contextlib import closing
 
 from app.adapters.backup.checkpoints import MASTER_KEY, Checkpoint
 from app.cli.backup.reports import object_lines, shown_progress, tier_lines
-from app.cli.output import format_harm, format_size, format_table, format_time, print_error, print_line, print_lines
+from app.cli.output import (
+    format_harm,
+    format_json,
+    format_size,
+    format_table,
+    format_time,
+    print_error,
+    print_line,
+    print_lines,
+)
 from app.config.settings import Settings
 from app.core.errors import Missing
 from app.core.harm import UNREADABLE, Harm, consent_flag, parse_kinds
@@ -66,7 +74,7 @@ def _list(found: Sequence[Checkpoint], *, as_json: bool) -> None:
         for manifest, copies in found
     ]
     columns = (*_COLUMNS, "database_id") if len({row["database_id"] for row in rows}) > 1 else _COLUMNS
-    print_lines([json.dumps({"checkpoints": rows}, indent=1)] if as_json else format_table(rows, columns))
+    print_lines([format_json({"checkpoints": rows})] if as_json else format_table(rows, columns))
 
 
 def _verify(chosen: Sequence[Checkpoint]) -> int:

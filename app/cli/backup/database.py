@@ -19,7 +19,16 @@ from app.adapters.kms.local import Sealer
 from app.adapters.metadata.mysql_restore import DatabaseInUse
 from app.adapters.remotes import RemoteClients
 from app.cli.backup.reports import shown_progress
-from app.cli.output import format_harm, format_size, format_table, format_time, print_error, print_line, print_lines
+from app.cli.output import (
+    format_harm,
+    format_json,
+    format_size,
+    format_table,
+    format_time,
+    print_error,
+    print_line,
+    print_lines,
+)
 from app.config.settings import Settings
 from app.core.backup.database_backups import DatabaseManifest
 from app.core.backup.destination import BackupDestination, parse_destination
@@ -86,14 +95,14 @@ def _back_up(given: argparse.Namespace, settings: Settings, destination: BackupD
             manifest = backups.back_up(destination)
     size = format_size(manifest.stored_bytes)
     line = f"backup {manifest.name} is stored at {destination} and verified: {manifest.versions} versions, {size}"
-    print_lines([json.dumps(_row(manifest), indent=1) if given.json else line])
+    print_lines([format_json(_row(manifest)) if given.json else line])
     return 0
 
 
 def _list(given: argparse.Namespace, settings: Settings, destination: BackupDestination, offload: ThreadPool) -> int:
     _, listing = _open(given, settings, destination, offload)
     rows = [_row(backup) for backup in listing.backups]
-    print_lines([json.dumps({"backups": rows}, indent=1)] if given.json else format_table(rows))
+    print_lines([format_json({"backups": rows})] if given.json else format_table(rows))
     return int(bool(listing.unreadable))
 
 
@@ -146,7 +155,7 @@ def _restore(given: argparse.Namespace, settings: Settings, destination: BackupD
         "Garbage collection and lifecycle rules are paused.",
         "Run `zapfs fsck` on a gateway, then `zapfs admin gc resume`.",
     ]
-    print_lines([json.dumps({"restored": True, **_row(manifest), "harm": harm}, indent=1)] if given.json else lines)
+    print_lines([format_json({"restored": True, **_row(manifest), "harm": harm})] if given.json else lines)
     return 0
 
 

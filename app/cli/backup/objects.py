@@ -4,7 +4,6 @@ A running installation executes them, unless the command has the keys or writes 
 """
 
 import argparse
-import json
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -15,7 +14,7 @@ from app.cli.admin import client as admin
 from app.cli.admin.client import AdminClient, RequestRefused, ServerUnavailable
 from app.cli.admin.job_commands import JOB_COMMANDS
 from app.cli.backup.arguments import OBJECT_OPTIONS
-from app.cli.output import EXIT_INTERRUPTED, format_table, format_time, print_error, print_lines
+from app.cli.output import EXIT_INTERRUPTED, format_json, format_table, format_time, print_error, print_lines
 from app.config.settings import Settings
 from app.core.backup.destination import INDEXING, parse_destination
 
@@ -113,7 +112,7 @@ def _list(contents: Contents, given: argparse.Namespace, body: dict[str, Any]) -
     kind = "objects" if given.bucket else "buckets"
     if given.json:
         pages = list(_pages(contents, body))
-        print_lines([json.dumps(pages[-1] | {kind: [row for page in pages for row in page[kind]]}, indent=1)])
+        print_lines([format_json(pages[-1] | {kind: [row for page in pages for row in page[kind]]})])
         return 0
     columns = (*_COLUMNS, "version_id", "delete_marker") if given.versions else _COLUMNS
     for number, page in enumerate(_pages(contents, body)):
@@ -131,7 +130,7 @@ def _restore(client: AdminClient, given: argparse.Namespace, body: dict[str, Any
     if not given.no_wait:
         job = admin.final_response(client, waiting, job)
     assert waiting.shown is not None
-    print_lines([json.dumps(job, indent=1)] if given.json else [*waiting.shown(job), *_notes(job)])
+    print_lines([format_json(job)] if given.json else [*waiting.shown(job), *_notes(job)])
     if reason := waiting.failure(job):
         raise RequestRefused(reason)
     return 0

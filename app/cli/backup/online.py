@@ -1,8 +1,6 @@
 """The verbs of `zapfs backup` and `zapfs checkpoint` that a running server carries out."""
 
 import argparse
-import json
-import shlex
 import time
 from collections.abc import Mapping
 from pathlib import Path
@@ -13,9 +11,18 @@ from app.cli.admin.client import AdminClient, RequestRefused, ServerUnavailable
 from app.cli.backup import promote
 from app.cli.backup.reports import CLUSTER_REFUSALS, shown_progress, tier_lines
 from app.cli.backup.status import attention_lines, backup_status, print_status
-from app.cli.output import EXIT_INTERRUPTED, format_fields, format_size, format_time, print_error, print_lines
+from app.cli.output import (
+    EXIT_INTERRUPTED,
+    format_fields,
+    format_json,
+    format_size,
+    format_time,
+    print_error,
+    print_lines,
+)
 from app.config.settings import Settings
 from app.core.backup.destination import parse_destination
+from app.core.foreign_text import shell_word
 
 _PATHS: Final = {"backup": "/v1/server-backups", "checkpoint": "/v1/checkpoints"}
 _POLL_SECONDS_MIN: Final = 0.05
@@ -52,7 +59,7 @@ def _run_job(client: AdminClient, path: str, given: argparse.Namespace) -> int:
         body |= {"initialize": given.initialize} if given.verb == "create" else {}
     job: Job = client.request("POST", path + ("" if given.verb == "create" else f"/{given.verb}"), body)
     if given.no_wait:
-        print_lines([json.dumps(job, indent=1) if given.json else "started; `zapfs backup status` shows the progress"])
+        print_lines([format_json(job) if given.json else "started; `zapfs backup status` shows the progress"])
         return 0
     try:
         job = _wait(client, path, job)
@@ -66,10 +73,11 @@ def _run_job(client: AdminClient, path: str, given: argparse.Namespace) -> int:
             raise
         print_error(
             f"the {job['kind']} was started, but its result is unknown because this user cannot read its status. "
-            f"Allow the action below, or use --no-wait.\n{error}"
+            f"Allow the action below, or use --no-wait."
         )
+        print_error(str(error))
         return 1
-    print_lines([json.dumps(job, indent=1)] if given.json else _result_lines(job))
+    print_lines([format_json(job)] if given.json else _result_lines(job))
     for line in attention_lines(job):
         print_error(line)
     if migrations := job["result"].get("unfinished_migrations"):
@@ -120,7 +128,7 @@ def _result_lines(job: Job) -> list[str]:
             f"{format_size(result['chunk_bytes'])}); {format_size(result['written_bytes'])} written, database included",
             *tier_lines(result["tiered_objects"]),
             f"A restore needs master key {', '.join(result['master_keys'])}, which is not in the backup but in "
-            f"{result['master_key_location']}. `zapfs backup recovery-file FILE {shlex.quote(job['destination'])}` "
+            f"{result['master_key_location']}. `zapfs backup recovery-file FILE {shell_word(job['destination'])}` "
             "saves it with the settings.",
         ]
     if "pruned_backups" in result:

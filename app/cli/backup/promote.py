@@ -1,14 +1,13 @@
 """`zapfs backup promote`. Functions raise RequestRefused."""
 
 import argparse
-import json
 import time
 from collections.abc import Mapping
 from typing import Any, Final
 from urllib.parse import urlencode
 
 from app.cli.admin.client import AdminClient, RequestRefused
-from app.cli.output import format_harm, print_error, print_lines, printable
+from app.cli.output import format_harm, format_json, print_error, print_lines
 from app.core.backup.promotion import RECENT
 from app.core.harm import parse_kinds
 
@@ -36,16 +35,14 @@ def run(client: AdminClient, given: argparse.Namespace) -> int:
     if not (given.dry_run or given.force) and all(harm["allowed"] for harm in preview["harm"]):
         preview = _await_silence(client, query, preview)
     if not given.json:
-        print_lines(
-            [printable(f"original: {preview['original']}: {preview['evidence']}"), *format_harm(preview["harm"])]
-        )
+        print_lines([f"original: {preview['original']}: {preview['evidence']}", *format_harm(preview["harm"])])
     if given.dry_run:
-        print_lines([json.dumps(preview, indent=1) if given.json else "dry run, nothing was changed"])
+        print_lines([format_json(preview) if given.json else "dry run, nothing was changed"])
         if preview["refusal"]:
             print_error(f"the command would be refused: {preview['refusal']}")
         return int(bool(preview["refusal"]))
     client.request("POST", f"{_PATH}/promote{query}")
-    print_lines([json.dumps(preview, indent=1) if given.json else _DONE])
+    print_lines([format_json(preview) if given.json else _DONE])
     if not preview["scheduled"]:
         print_error(_UNSCHEDULED)
     return 0

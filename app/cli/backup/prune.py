@@ -1,7 +1,6 @@
 """`zapfs backup prune --recovery-file`, for a machine whose key may delete where that of the server may not."""
 
 import argparse
-import json
 import os
 import socket
 import tempfile
@@ -17,7 +16,7 @@ from app.adapters.backup.catalog import Catalog
 from app.adapters.backup.repository import MARKER, DestinationLock, Repository
 from app.cli.backup import recovery
 from app.cli.backup.reports import shown_progress
-from app.cli.output import format_harm, format_size, print_error, print_lines
+from app.cli.output import format_harm, format_json, format_size, print_error, print_lines
 from app.config.settings import Settings
 from app.core.backup.manifests import BackupManifest
 from app.core.backup.recovery_file import RecoveryFile
@@ -61,7 +60,7 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
     lines = [f"pruned {result['pruned_backups']} backups, {format_size(result['freed_bytes'])} freed"]
     if result["retained_bytes"]:
         lines.append(f"{format_size(result['retained_bytes'])} remain in the bucket as old versions")
-    print_lines([json.dumps(result, indent=1)] if given.json else lines)
+    print_lines([format_json(result)] if given.json else lines)
     for line in () if is_allowed else spared:
         print_error(f"kept {line}")
     return 0
@@ -71,7 +70,7 @@ def _preview(expired: Sequence[str], spared: tuple[str, ...], *, is_allowed: boo
     protected = Harm(DELETED, "expired backups that are still protected", len(spared), spared, allowed=is_allowed)
     harm = [protected.to_json()] if spared else []
     if as_json:
-        print_lines([json.dumps({"backups": expired, "harm": harm}, indent=1)])
+        print_lines([format_json({"backups": expired, "harm": harm})])
     else:
         print_lines([f"would prune {len(expired)} backups", *(f"  {name}" for name in expired), *format_harm(harm)])
 

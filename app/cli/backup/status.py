@@ -1,11 +1,10 @@
 """`zapfs backup status`, which shows all kinds of backup of a server or cluster, and `zapfs checkpoint status`."""
 
-import json
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from app.cli.admin.client import AdminClient, RequestRefused
-from app.cli.output import format_fields, format_table, print_lines
+from app.cli.output import format_fields, format_json, format_table, print_lines
 
 _JOB_COLUMNS: Final = ("kind", "started_ms", "state", "phase", "done_bytes", "total_bytes", "destination", "error")
 _UNSCHEDULED: Final = "not scheduled"
@@ -38,7 +37,7 @@ def backup_status(client: AdminClient) -> Json:
 def print_status(status: Json, *, as_json: bool) -> None:
     """The fields, the tables, and what needs attention in the newest job."""
     if as_json:
-        print_lines([json.dumps(status, indent=1)])
+        print_lines([format_json(status)])
         return
     fields = {name: value for name, value in status.items() if name not in ("jobs", "kinds")}
     print_lines(format_fields(fields) if fields else [])

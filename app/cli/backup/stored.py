@@ -1,7 +1,6 @@
 """`zapfs backup list`, `verify` and `restore`: they read a destination directly, and need no running server."""
 
 import argparse
-import json
 import os
 import tempfile
 from collections.abc import Callable, Sequence
@@ -16,7 +15,7 @@ from app.adapters.backup.repository import MARKER, BackupListing, Repository
 from app.adapters.backup.turnover_file import read_turnover
 from app.cli.backup import keyless, recovery, restore
 from app.cli.backup.reports import shown_progress
-from app.cli.output import format_table, print_error, print_line, print_lines
+from app.cli.output import format_json, format_table, print_error, print_line, print_lines
 from app.config.settings import Settings
 from app.core.backup.manifests import BackupManifest
 from app.core.backup.progress import Progress
@@ -96,7 +95,7 @@ def _list(repository: Repository, listing: BackupListing[BackupManifest], *, as_
         }
         for backup in listing.backups
     ]
-    print_lines([json.dumps({"backups": rows}, indent=1)] if as_json else format_table(rows))
+    print_lines([format_json({"backups": rows})] if as_json else format_table(rows))
     return int(bool(listing.unreadable))
 
 

@@ -23,6 +23,7 @@ from app.adapters.certificate_trust import default_context
 from app.cli.login.profiles import LoginFailed, Offer, SavedLogin, load_login, locked, save_login
 from app.cli.output import print_error
 from app.core.auth.oidc_discovery import discovery_url, read_configuration, read_object
+from app.core.foreign_text import shell_word
 from app.core.limits import OIDC_DOCUMENT_BYTES_MAX
 
 _SECONDS_MAX: Final = 30
@@ -240,7 +241,7 @@ def current_credentials(profile: str) -> Mapping[str, str]:
                 cause = f" and cannot be renewed: {error}"
     if _seconds_left(login) <= 0:
         state = f"the sign-in has expired{cause}" if login.credentials else "you are not signed in"
-        raise LoginFailed(f"{state}; run `zapfs login --profile {profile}`")
+        raise LoginFailed(f"{state}; run `zapfs login --profile {shell_word(profile)}`")
     return login.credentials
 
 

@@ -12,6 +12,8 @@ from urllib.parse import quote, urlencode
 from app.cli.mc.aliases import key_pair, why_rejected
 from app.cli.mc.call import ANY, START_SECONDS_MAX, Call, Failed, McCommand, Server
 from app.cli.mc.migrated_data import Change, check_change, read_policy
+from app.cli.output import format_json
+from app.core.foreign_text import Verbatim
 from app.core.policy.anonymous_access import Statement
 from app.core.policy.widening import statements_of
 from app.core.typed_text import parse_json
@@ -53,7 +55,7 @@ def _send(call: Call, route: str, content: object = None, **query: str) -> Any:
 def _by_name(route: str, parameter: str, call: Call, **query: str) -> None:
     """A call whose only input is the argument after the alias."""
     found = _send(call, route, **dict(zip([parameter], call.arguments[1:], strict=False)), **query)
-    call.say("Done." if found is None else json.dumps(found, indent=1), **(found or {}))
+    call.say("Done." if found is None else format_json(found), **(found or {}))
 
 
 def _list(route: str, field: str, call: Call) -> None:
@@ -71,7 +73,9 @@ def _show_user(call: Call) -> None:
     name = call.arguments[1]
     user = _send(call, "GET user-info", accessKey=name)
     status, policies, groups = user["status"], user.get("policyName", ""), " ".join(user.get("memberOf", ()))
-    text = f"AccessKey: {name}\nStatus: {status}\nPolicyName: {policies}\nMemberOf: [{groups}]"
+    text = Verbatim.of_lines(
+        [f"AccessKey: {name}", f"Status: {status}", f"PolicyName: {policies}", f"MemberOf: [{groups}]"]
+    )
     call.say(text, accessKey=name, policyName=policies, userStatus=status)
 
 
@@ -224,7 +228,7 @@ def _add_service_account(call: Call) -> None:
             call.legacy_forms.append(f"give --{flag} {rule}")
     _check(call, lambda: _delegating(call, parent, fields.get("policy")))
     keys = _send(call, "PUT add-service-account", {"targetUser": parent, **fields})["credentials"]
-    call.say(f"Access Key: {keys['accessKey']}\nSecret Key: {keys['secretKey']}", **keys)
+    call.say(Verbatim.of_lines([f"Access Key: {keys['accessKey']}", f"Secret Key: {keys['secretKey']}"]), **keys)
 
 
 def _set_quota(call: Call) -> None:

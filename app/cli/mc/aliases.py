@@ -7,7 +7,9 @@ import time
 from typing import Final
 
 from app.cli.mc.call import LEGACY_ALIAS, POLL_SECONDS, Call, Failed, McCommand, Server
+from app.cli.output import print_error
 from app.core.errors import Unavailable
+from app.core.foreign_text import Verbatim
 from app.runtime.durable_files import write_durably
 
 
@@ -66,7 +68,7 @@ def _remove(call: Call) -> None:
 def _list(call: Call) -> None:
     for alias in call.arguments or sorted({"local", *call.saved_aliases()}):
         url = call.remote(alias).server.url
-        call.say(f"{alias}\n  URL : {url}", alias=alias, URL=url)
+        call.say(Verbatim.of_lines([alias, f"  URL : {url}"]), alias=alias, URL=url)
 
 
 def _ready(call: Call) -> None:
@@ -81,7 +83,7 @@ def _ready(call: Call) -> None:
         except (Failed, Unavailable, OSError) as error:
             reason = str(error)
         if reason != printed:
-            sys.stderr.write(f"mc: waiting: {reason}\n")
+            print_error(f"waiting: {reason}", "mc")
         printed = reason
         time.sleep(POLL_SECONDS)
     call.say(f"The cluster '{call.arguments[0]}' is ready", healthy=True)

@@ -13,7 +13,7 @@ from urllib.parse import parse_qsl
 from app.cli.mc.call import ANY, AliasPath, Call, Failed, McCommand
 from app.cli.mc.migrated_data import Change, Withheld, check_bucket, check_removal, is_migrated, read_policy
 from app.cli.mc.objects import delete_entries
-from app.cli.output import printable
+from app.cli.output import print_error
 from app.core.policy.anonymous_access import LEVELS, as_list, level_of, with_level
 from app.core.policy.widening import statements_of, widened_buckets
 from app.core.typed_text import parse_json
@@ -77,7 +77,7 @@ def _may_change(call: Call, at: AliasPath, change: Callable[[], Change]) -> bool
     except Withheld as withheld:
         if not call.name.startswith("policy"):
             raise
-        sys.stderr.write(f"mc: warning: {printable(str(withheld))}\n")
+        print_error(f"warning: {withheld}", "mc")
         return False
     return True
 
@@ -97,7 +97,7 @@ def _set_access(call: Call) -> None:
     else:
         at.call("delete_bucket_policy")
     if set(LEVELS.get(level_of(statements, at.bucket, at.key), ())) - set(LEVELS[level]):
-        sys.stderr.write(f"mc: warning: a permission for the bucket or a shorter prefix still applies to `{at}`\n")
+        print_error(f"warning: a permission for the bucket or a shorter prefix still applies to `{at}`", "mc")
     call.say(f"Access permission for `{at}` is set to `{level}`", bucket=str(at), permission=level)
 
 

@@ -1,7 +1,6 @@
 """Parses and runs an `mc` command. As in MinIO's client, flags can be anywhere, and every failure exits with 1."""
 
 import os
-import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
@@ -12,7 +11,7 @@ from urllib3.exceptions import HTTPError
 from app.cli.mc import admin, aliases, buckets, objects
 from app.cli.mc.call import Call, Failed, McCommand
 from app.cli.mc.migrated_data import mark_script
-from app.cli.output import print_lines, printable
+from app.cli.output import print_error, print_lines
 from app.core.errors import S3Error, Unavailable
 
 _TABLE: Final = (*aliases.COMMANDS, *buckets.COMMANDS, *objects.COMMANDS, *admin.COMMANDS)
@@ -68,7 +67,7 @@ def _report(call: Call, error: Exception) -> int:
     if call.has("json"):
         call.say("", status="error", error={"message": message, "cause": {"error": {"Code": code}}})
     else:
-        sys.stderr.write(f"mc: <ERROR> {printable(message)}\n")
+        print_error(f"<ERROR> {message}", "mc")
     return 1
 
 

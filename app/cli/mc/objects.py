@@ -17,8 +17,9 @@ from urllib.parse import quote, urlsplit
 
 from app.cli.mc.call import ANY, AliasPath, Call, Failed, McCommand
 from app.cli.mc.migrated_data import Withheld, check_removal
-from app.cli.output import format_size, printable
+from app.cli.output import format_size, print_error
 from app.core.auth import sigv4
+from app.core.foreign_text import Verbatim
 
 _DELETED_KEYS_MAX: Final = 1_000  # in one request
 _SECONDS: Final = {"d": 86_400, "h": 3_600, "m": 60, "s": 1}
@@ -33,7 +34,7 @@ def _buckets(at: AliasPath) -> list[dict[str, Any]]:
 def _list_locally(call: Call, path: Path) -> None:
     """A name that matches nothing is no error. Some health checks depend on that by accident."""
     if not path.exists():
-        sys.stderr.write(f"mc: warning: `{path}` is neither an alias nor a file\n")
+        print_error(f"warning: `{path}` is neither an alias nor a file", "mc")
     for each in sorted(path.iterdir()) if path.is_dir() else filter(Path.exists, [path]):
         status = each.lstat()
         entry = {"Size": status.st_size, "LastModified": datetime.fromtimestamp(status.st_mtime, UTC)}
@@ -59,7 +60,7 @@ def _list(call: Call) -> None:
 
 def _show(call: Call, name: str, entry: dict[str, Any]) -> None:
     moment, size = entry.get("LastModified") or datetime.now(UTC), entry.get("Size", 0)
-    columns = f"{format_size(size).replace(' ', ''):>6}", entry.get("StorageClass"), printable(name)
+    columns = f"{format_size(size).replace(' ', ''):>6}", entry.get("StorageClass"), name
     text = f"[{moment:%Y-%m-%d %H:%M:%S} UTC] {' '.join(filter(None, columns))}"
     call.say(text, type="folder" if name[-1] == "/" else "file", lastModified=moment.isoformat(), size=size, key=name)
 
@@ -68,7 +69,7 @@ def _find(call: Call) -> None:
     at = call.remote()
     for entry in at.entries():
         name = str(at._replace(key=entry["Key"]))
-        call.say(printable(name), key=name)
+        call.say(name, key=name)
 
 
 def _stat(call: Call) -> None:
@@ -79,7 +80,7 @@ def _stat(call: Call) -> None:
     elif not head and not any(at.folder().entries(MaxKeys=1)) and at.key:
         raise Failed(f"`{at}` does not exist")
     fields = {"name": Path(str(at)).name, "size": head.get("ContentLength", 0), "type": "file" if head else "folder"}
-    call.say("\n".join(f"{name.title():10}: {value}" for name, value in fields.items()), **fields)
+    call.say(Verbatim.of_lines(f"{name.title():10}: {value}" for name, value in fields.items()), **fields)
 
 
 def delete_entries(at: AliasPath, entries: Iterable[dict[str, Any]]) -> None:
@@ -157,7 +158,7 @@ def _may_replace(call: Call, target: AliasPath) -> bool:
         check_removal(call, target)
     except Withheld as withheld:
         if target.head():
-            sys.stderr.write(f"mc: warning: {printable(str(withheld))}\n")
+            print_error(f"warning: {withheld}", "mc")
             return False
     return True
 
@@ -193,7 +194,7 @@ def _transfer(call: Call, source: AliasPath | Path, target: AliasPath | Path) ->
                 part.replace(target)
             finally:
                 part.unlink(missing_ok=True)
-    call.say(printable(f"`{source}` -> `{target}`"), source=str(source), target=str(target))
+    call.say(f"`{source}` -> `{target}`", source=str(source), target=str(target))
 
 
 def _check_separate(source: AliasPath | Path, target: AliasPath | Path) -> None:
@@ -248,7 +249,7 @@ def _mirror(call: Call) -> None:
         elif call.has("overwrite") or (size := _size(copy)) is None:
             _transfer(call, original, copy)
         elif size != _size(original):
-            sys.stderr.write(printable(f"mc: `{copy}` differs and was kept; use --overwrite to replace it") + "\n")
+            print_error(f"`{copy}` differs and was kept; use --overwrite to replace it", "mc")
 
 
 def _cat(call: Call) -> None:
@@ -272,7 +273,7 @@ def _share(call: Call) -> None:
         raise Failed(f"`{at}` is not an object")
     url, path = at.server.url, quote(f"/{at.bucket}/{at.key}")
     link = url + sigv4.presign(at.server.keys, "GET", path, {"host": urlsplit(url).netloc}, time.time(), seconds)
-    call.say(f"URL: {url}{path}\nExpire: {text}\nShare: {link}", url=url + path, share=link)
+    call.say(Verbatim.of_lines([f"URL: {url}{path}", f"Expire: {text}", f"Share: {link}"]), url=url + path, share=link)
 
 
 COMMANDS: Final = (

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 from app.adapters.cluster import joining
 from app.adapters.cluster.joining import TokenText
-from app.cli.output import print_error, printable
+from app.cli.output import print_error
 from app.core.cluster.joins import JoinGrant, JoinRequest
 from app.core.errors import Corrupt
 from app.operations.clock import now_ms
@@ -100,7 +100,7 @@ class JoinClient:
             status, body = self._send(url, joining.encode_request(self._token, request, os.urandom))
             if status == 200:
                 return joining.decode_grant(self._token.secret, self._private_key, body)
-            refusal = printable(str(json.loads(body)["message"]))
+            refusal = str(json.loads(body)["message"])
         except (OSError, HTTPException, Corrupt) as error:
             return str(error) or type(error).__name__
         except (ValueError, LookupError, TypeError):

@@ -11,6 +11,7 @@ from app.cli.node.plan import MachinePlan, read_plan
 from app.cli.output import print_error, print_line
 from app.cli.serve.role_plan import FILE_HOST
 from app.config.settings import Settings, resolve_settings
+from app.core.foreign_text import shell_word
 from app.operations.node.data_dir import InvalidSetting
 from app.operations.storage.known_devices import KnownDevices
 from app.runtime import mounts
@@ -44,5 +45,5 @@ def _new_device_problems(plan: MachinePlan) -> Iterator[str]:
         else:
             yield (
                 f"the service cannot write to {path}. Mount its disk below /disks, and run "
-                f"`install -d -o zapfs -g zapfs -m 700 {path}`"
+                f"`install -d -o zapfs -g zapfs -m 700 {shell_word(str(path))}`"
             )

@@ -4,7 +4,6 @@ Manual: docs/database.md.
 """
 
 import argparse
-import json
 import os
 import signal
 import socket
@@ -25,7 +24,7 @@ from app.adapters.galera.link_probe import LinkProbe
 from app.adapters.galera.peers import Peers, report_as_json, serve_reports
 from app.adapters.galera.server import MemberServer
 from app.adapters.node_tls import TlsIdentity, create_identity, socket_context
-from app.cli.output import print_error, print_line
+from app.cli.output import format_json, print_error, print_line
 from app.cli.serve.database_probe import serve_probes
 from app.cli.serve.listeners import listen
 from app.config.settings import Settings
@@ -254,7 +253,7 @@ def _show_members(given: argparse.Namespace, settings: Settings, identity: TlsId
         excluded = exclusions(reports)
         for member in members:
             member["symptom"] = excluded.get(member["name"], "")
-        print_line(json.dumps({"healthy": is_healthy, "members": members}, indent=2))
+        print_line(format_json({"healthy": is_healthy, "members": members}, indent=2))
     else:
         _print_members(names, reports, peers)
     return int(not is_healthy)

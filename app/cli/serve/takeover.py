@@ -21,6 +21,7 @@ from app.cli.output import format_size, print_error, print_line
 from app.config.settings import Settings
 from app.config.volume import MINIO_INDEX
 from app.core.errors import CommandRefused, StoreError
+from app.core.foreign_text import Verbatim, shell_word
 from app.core.s3.migration import TAKEOVER, TAKEOVER_CONTENTS_NOTE, TAKEOVER_NOTE, Migration
 from app.operations.node.data_dir import MARKER, TAKEOVER_DRAFT, CannotStart, DataDir, DataDirInUse, InvalidSetting
 from app.operations.storage import stores
@@ -142,7 +143,8 @@ class Takeover:
         for line in remark_lines(takeover):
             print_error(f"takeover: {line}")
         state = "running" if takeover.state == "finishing" else takeover.state
-        print_line(f"takeover: {state}; see `zapfs admin migrate status {TAKEOVER} --data-dir {settings.data_dir}`")
+        directory = shell_word(str(settings.data_dir))
+        print_line(f"takeover: {state}; see `zapfs admin migrate status {TAKEOVER} --data-dir {directory}`")
         print_line("takeover: MinIO's files are kept for a rollback, but do not get the changes that clients make here")
 
     def _describe_unchanged(self, store: MetadataStore) -> None:
@@ -244,31 +246,35 @@ class Takeover:
         return self._survey
 
     def _refusal(self, problems: Sequence[str]) -> str:
-        lines = "".join(f"\n  {line}" for line in problems)
-        return f"{self._volume} cannot be taken over:{lines}\nMinIO's files were not changed. Fix this, or {ONLINE}"
+        advice = f"MinIO's files were not changed. Fix this, or {ONLINE}"
+        return _listed(f"{self._volume} cannot be taken over:", problems, advice)
 
     def _blocked(self, changes: Sequence[VolumeChange]) -> str:
-        lines = "".join(f"\n  {change}" for change in changes)
-        return (
-            f"The copy of {self._volume} has not finished, and cannot follow these changes in MinIO:{lines}\n"
+        return _listed(
+            f"The copy of {self._volume} has not finished, and cannot follow these changes in MinIO:",
+            changes,
             "It would serve MinIO's new objects under the earlier access rules, or miss a bucket. Keep clients away, "
             "undo these changes in MinIO, start ZapFS, and repeat them there. If they cannot be undone, move "
             f"{self._settings.data_dir} elsewhere to take the volume over again, and keep it: it has the only copy of "
-            "the changes made in ZapFS. See docs/takeover.md#rolling-back"
+            "the changes made in ZapFS. See docs/takeover.md#rolling-back",
         )
 
     def _divergence(self, changes: Sequence[str], code: str, takeover: Migration) -> str:
-        lines = "".join(f"\n  {line}" for line in changes)
         effect = "MinIO's changes are not applied"
         if takeover.state not in _ENDED:
             effect = (
                 "buckets that are still being copied get MinIO's new and deleted objects, under the access rules of "
                 "ZapFS; a version that was written or changed in ZapFS is kept"
             )
-        return (
-            f"MinIO's data in {self._volume} has changed since the takeover began:{lines}\n"
+        return _listed(
+            f"MinIO's data in {self._volume} has changed since the takeover began:",
+            changes,
             f"To keep the objects that were written to ZapFS, set ZAPFS_MINIO_TAKEOVER_ACCEPT={code}; {effect}. "
             "Then repeat in ZapFS every change of users and policies that you made in MinIO, or undid there. "
             f"To take the volume over again, WITHOUT the changes made in ZapFS, move {self._settings.data_dir} "
-            "elsewhere. See docs/takeover.md"
+            "elsewhere. See docs/takeover.md",
         )
+
+
+def _listed(heading: str, items: Sequence[object], advice: str) -> Verbatim:
+    return Verbatim.of_lines([heading, *(f"  {item}" for item in items), advice])

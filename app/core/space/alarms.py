@@ -4,6 +4,7 @@ from collections import deque
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
+from app.core.foreign_text import inert
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.limits import GIB, MIB
@@ -138,7 +139,7 @@ def _old_holds(report: SpaceReport, workload: Workload, least: int, now_ms: int)
         ]
         if (size := sum(part.bytes for part in old)) >= least:
             oldest = min(old, key=lambda part: part.since_ms)
-            named = f"{holder} ({oldest.holder})" if oldest.holder else holder
+            named = f"{holder} ({inert(oldest.holder)})" if oldest.holder else holder
             yield codes.OLD_HOLD(
                 f"{named} has held {rounded_size(size)} of deleted data since {iso_time(oldest.since_ms)}",
                 subject=reason,

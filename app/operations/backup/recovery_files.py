@@ -18,6 +18,7 @@ from app.core.backup.destination import parse_destination
 from app.core.backup.recovery_file import RecoveryFile
 from app.core.cluster import ClusterState
 from app.core.errors import Corrupt, Missing
+from app.core.foreign_text import shell_word
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.operations.backup.destination_keys import is_known_as_encrypted
@@ -104,7 +105,7 @@ class RecoveryFileStatus:
     def conditions(self, destination: str) -> Iterator[Condition]:
         """Report a missing or outdated file."""
         state = self.describe(destination)
-        remedy = f"run `zapfs backup recovery-file FILE {destination}` with this node's settings"
+        remedy = f"run `zapfs backup recovery-file FILE {shell_word(destination)}` with this node's settings"
         if state == _NOT_WRITTEN:
             yield codes.NO_RECOVERY_FILE(remedy=remedy)
         elif state != _CURRENT:

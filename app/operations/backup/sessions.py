@@ -18,6 +18,7 @@ from app.adapters.backup.watchdog import CallWatchdog
 from app.core import limits
 from app.core.backup.destination import BackupDestination
 from app.core.errors import Conflict, Missing, StoreError, Unavailable
+from app.core.foreign_text import shell_word
 from app.operations.backup import destination_keys
 from app.operations.backup.destinations import DestinationAccess
 from app.operations.backup.history import BackupHistory
@@ -193,5 +194,5 @@ def _no_backups(name: str, *, was_used: bool) -> StoreError:
         return Missing(f"{name} has no backups")
     return Unavailable(
         f"{name} had backups of this server and has none now. Mount its disk; to start over there, run "
-        f"`zapfs backup create --initialize {name}`"
+        f"`zapfs backup create --initialize {shell_word(name)}`"
     )

@@ -14,6 +14,7 @@ from typing import Final
 from app.adapters.standby.inspection import Inspection, differs, inspect_database, only_contents_are_damaged
 from app.adapters.standby.set_aside import set_aside
 from app.adapters.standby.wal_index import read_index
+from app.core.foreign_text import shell_word
 from app.core.health.database_space import sqlite_floor
 from app.core.limits import COPY_SECONDS_MAX
 from app.core.lineage import Lineage
@@ -226,7 +227,7 @@ def _refusal(survey: Survey, found: Mapping[Path, Inspection]) -> CannotStart:
     if own is not None and own.lineage is not None:
         accept = "`zapfs database accept` uses the database in its current state"
     elif source := next((path for path in (*found, *stale) if path in stale or found[path].lineage), None):
-        accept = f"`zapfs database accept --from {source}` uses an older copy"
+        accept = f"`zapfs database accept --from {shell_word(str(source))}` uses an older copy"
     else:
         accept = "`zapfs database accept --empty` starts without objects"
     kind = InvalidSetting if own is not None else CannotStart  # a disk that is mounted late may still appear

@@ -14,6 +14,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from app.core.foreign_text import shell_word
 from app.core.limits import MIB
 from app.runtime import disk_space
 from app.runtime.durable_files import sync_directory, sync_file_system, write_durably
@@ -377,7 +378,8 @@ def _why_not_writable(root: Path) -> str:
     if own in (0, owner):
         return "its file system or its permissions do not allow writing"
     return (
-        f"it belongs to user {owner}, but the server runs as user {own}. Run `chown -R {own} {root}`, or start the "
+        f"it belongs to user {owner}, but the server runs as user {own}. "
+        f"Run `chown -R {own} {shell_word(str(root))}`, or start the "
         "server as the owner"
     )
 

@@ -17,6 +17,7 @@ from app.adapters.storage.index_rebuild import Progress
 from app.core import limits
 from app.core.callbacks import do_nothing
 from app.core.errors import Conflict, StoreError, Unavailable
+from app.core.foreign_text import shell_word
 from app.core.placement.cluster_map import IN, OUT, Placement
 from app.core.placement.local_disks import NODE_ID
 from app.operations.node.data_dir import DataDir
@@ -126,7 +127,8 @@ class ServerDisks:
         if marker is None or marker.device_id != device_id:
             there = "is empty" if marker is None else "contains a different disk"
             raise Unavailable(
-                f"{path} {there}: mount the original disk, or run `zapfs admin disk replace {path}` to use a new one"
+                f"{path} {there}: mount the original disk, or run `zapfs admin disk replace {shell_word(str(path))}` "
+                "to use a new one"
             )
         require_writable(limits.COPY_SECONDS_MAX, Path(path))
         return self.prepare(path, cluster_id, progress)

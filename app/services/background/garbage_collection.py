@@ -17,6 +17,7 @@ from gevent.lock import Semaphore
 from app.core import limits
 from app.core.callbacks import always_false
 from app.core.errors import CommandRefused, StoreError
+from app.core.foreign_text import inert
 from app.core.garbage_collection import Pause
 from app.core.health import codes
 from app.core.health.conditions import Condition
@@ -103,7 +104,8 @@ class GcSafety:
         """Report each pause, with the command that ends it."""
         if self.paused:
             yield codes.GC_PAUSED(
-                f"garbage collection is paused ({self.pause_reason})", remedy="to resume it, run zapfs admin gc resume"
+                f"garbage collection is paused ({inert(self.pause_reason)})",
+                remedy="to resume it, run zapfs admin gc resume",
             )
         if self.too_many_orphans:
             yield codes.TOO_MANY_ORPHANS(

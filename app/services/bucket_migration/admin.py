@@ -15,6 +15,7 @@ from app.core import limits
 from app.core.cluster import ClusterState
 from app.core.cluster.state import MINIO_VERSION_IDS, REMOTES, SCOPE_BUCKET, Scope
 from app.core.errors import CommandRefused, Conflict, Missing, S3Error, StoreError, Unavailable, describe_error
+from app.core.foreign_text import printable
 from app.core.model import Bucket, Versioning
 from app.core.s3.buckets import check_bucket_name
 from app.core.s3.migration import (
@@ -513,7 +514,7 @@ def _refuse_blockers(adopted: Sequence[AdoptedBucket], remote: str) -> None:
     advice = " Fix the cause and try again, or use --force to migrate without these settings."
     blockers = [f"{each.name}: {blocker}" for each in adopted for blocker in each.blockers]
     if blockers and remote == VOLUME_REMOTE:
-        raise CommandRefused("InvalidInput", "\n".join(blockers))
+        raise CommandRefused("InvalidInput", "\n".join(map(printable, blockers)))
     _refuse_any(blockers, f"Nothing was started.{advice}")
 
 

@@ -10,6 +10,7 @@ from typing import Final
 
 from app.core.cluster.remotes import Tier
 from app.core.errors import Corrupt, Missing, Unavailable
+from app.core.foreign_text import inert
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.model import RemoteObject, Task
@@ -57,9 +58,10 @@ class TierWatch:
             if name not in self._errors and (is_due or name in failed_before):
                 self._probe(name)
             if name in self._errors and name in failed_before:
-                found.append(codes.TIER_FAILING(f"tier {name} cannot be read: {self._errors[name]}", subject=name))
+                message = f"tier {name} cannot be read: {inert(self._errors[name])}"
+                found.append(codes.TIER_FAILING(message, subject=name))
             elif error := self._transfer_error(name):
-                found.append(codes.TIER_FAILING(f"transfers of tier {name} keep failing: {error}", subject=name))
+                found.append(codes.TIER_FAILING(f"transfers of tier {name} keep failing: {inert(error)}", subject=name))
         self.conditions = found
 
     def _probe(self, storage_class: str) -> None:

@@ -2,10 +2,10 @@
 
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
-from shlex import quote
 
 from app.core.cluster import ClusterState, Command, apply
 from app.core.errors import CommandRefused
+from app.core.foreign_text import inert, shell_word
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.limits import CHUNK_BYTES_MAX
@@ -70,7 +70,7 @@ def blocked_moves(
             continue
         path, problem, remedy = _path_of(device, paths), "", ""
         if not node.up or (report and report.status == DEVICE_DOWN):
-            remove = f"disk remove {quote(path)} --lost --dry-run" if path else f"cluster remove-devices {number}"
+            remove = f"disk remove {shell_word(path)} --lost --dry-run" if path else f"cluster remove-devices {number}"
             verb = "preview its removal" if path else "remove it"
             problem = "unreachable"
             remedy = f"bring it back online. If it has failed permanently, {verb} with `zapfs admin {remove}`"
@@ -112,11 +112,11 @@ def conversion_conditions(placement: Placement) -> Iterator[Condition]:
             redundancy = f"{profile.data}+{profile.parity}" if profile.erasure else profile.width
             options = f"--compression {profile.compression} --inline {profile.inline_bytes} --convert"
             yield codes.CONVERSION_INCOMPLETE(
-                f"{one.failed} objects of {one.storage_class} were not converted: {one.problem}",
+                f"{one.failed} objects of {one.storage_class} were not converted: {inert(one.problem)}",
                 subject=one.storage_class,
                 remedy="restore or delete the objects that `zapfs fsck` lists, then run "
                 f"`zapfs admin cluster profile {one.storage_class} {redundancy} {options}`",
             )
         elif one.problem and not one.finished:
-            message = f"the conversion of {one.storage_class} has a problem: {one.problem}"
+            message = f"the conversion of {one.storage_class} has a problem: {inert(one.problem)}"
             yield codes.CONVERSION_INCOMPLETE(message, subject=one.storage_class)

@@ -13,6 +13,7 @@ from app.core.cluster.commands import MergeSurvivor
 from app.core.cluster.key_deletion import with_unconfirmed_deletions
 from app.core.cluster.merging import conflicts, with_survivor
 from app.core.cluster.state import INCARNATIONS
+from app.core.foreign_text import shell_word
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.services.cluster.backups import begin_restore_command, restored_maps
@@ -56,7 +57,8 @@ def replaced_state_conditions(
         if lost := [*conflicts(state, replaced, key_of), *keys]:
             yield codes.STATE_ROLLED_BACK(
                 f"the restored control state lacks {_listed(lost)} of {path}; objects may be unreadable",
-                remedy=f"run `zapfs admin restore {path}` against new managers, or delete that file to accept the loss",
+                remedy=f"run `zapfs admin restore {shell_word(path)}` against new managers, or delete that file to "
+                "accept the loss",
             )
         revived = revived_keys(replaced, state) if replaced.version > state.origin.compared_version else {}
         if names := [name for name, key in revived.items() if key.created_ms < state.origin.restored_ms]:

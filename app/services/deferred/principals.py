@@ -18,6 +18,7 @@ from app.core.cluster import ClusterState, find_access_key_holder, sessions
 from app.core.cluster.people import person_keys
 from app.core.cluster.sessions import Party, Session
 from app.core.errors import Conflict, Missing, S3Error
+from app.core.foreign_text import quoted
 from app.core.model import Bucket
 from app.core.policy.evaluation import Effect
 from app.ports.metadata import MetadataStore
@@ -113,7 +114,8 @@ class RulePrincipal(NamedTuple):
         if is_denied or not (is_granted or self.is_implied or Effect.ALLOW in effects):
             refused = choices[effects.index(Effect.EXPLICIT_DENY) if is_denied else 0]
             name = self.call.caller.identity.arn or "An anonymous caller"
-            raise RuleDenied(f"{name} is not authorized to perform {refused.action} on {refused.arn}.")
+            resource = quoted(refused.arn) if refused.key else refused.arn
+            raise RuleDenied(f"{name} is not authorized to perform {refused.action} on {resource}.")
 
 
 class RulePrincipals:

@@ -6,6 +6,7 @@ from typing import Final
 
 from app.core.cluster import ClusterState
 from app.core.errors import Corrupt
+from app.core.foreign_text import inert
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.model import Bucket
@@ -64,4 +65,4 @@ class StoppedRules:
             except Corrupt:
                 reason = "the configuration cannot be parsed"
             if reason:
-                yield f"{bucket.name}: {reason.rstrip('.')}"
+                yield f"{bucket.name}: {inert(reason.rstrip('.'))}"

@@ -13,6 +13,7 @@ from app.core.cluster import Account, User
 from app.core.cluster.people import ExternalIdentity
 from app.core.cluster.state import find_user
 from app.core.errors import CommandRefused, StoreError, Unavailable
+from app.core.foreign_text import inert
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.policy.claims import DN_CLAIMS, LDAP_PROVIDER
@@ -58,12 +59,12 @@ class DirectoryCheck:
             problem = self._check_all(due)
         except (StoreError, CommandRefused) as error:
             problem = f"LDAP users keep their last known groups: {error}"
-        conditions = [codes.DIRECTORY_UNCHECKED(problem)] if problem else []
+        conditions = [codes.DIRECTORY_UNCHECKED(inert(problem))] if problem else []
         if self._missing:
             text = (
                 f"DNs that the directory does not have: {len(self._missing)}; {'; '.join(self._missing[:_SHOWN_MAX])}"
             )
-            conditions.append(codes.DIRECTORY_DN_MISSING(text))
+            conditions.append(codes.DIRECTORY_DN_MISSING(inert(text)))
         self.conditions = conditions
 
     def _check_all(self, due: list[tuple[str, str]]) -> str | None:

@@ -9,6 +9,7 @@ from typing import Final
 import gevent
 
 from app.core.cluster import ClusterState, Group, Role, User, entity_arn
+from app.core.foreign_text import inert
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.limits import DOCUMENTS_PARSED_MAX
@@ -40,7 +41,7 @@ class PolicyReview:
         policies = chain(account_policies(state), bucket_policies(self._store))
         lines = [f"{name}, {found}" for name, text in policies if (found := _first_finding(text, issuers))]
         message = f"policies with keys that never have a value: {len(lines)}; {'; '.join(lines[:_SHOWN_MAX])}"
-        self.conditions = [codes.POLICY_KEY_ABSENT(message)] if lines else []
+        self.conditions = [codes.POLICY_KEY_ABSENT(inert(message))] if lines else []
         self._version = state.version
         self._gate.rest(math.inf)
 

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from app.core import limits
 from app.core.errors import CommandRefused, Missing, S3Error, Unavailable
+from app.core.foreign_text import inert, quoted
 from app.core.health import codes
 from app.core.health.codes import KINDS
 from app.core.health.conditions import Condition
@@ -111,18 +112,18 @@ class ReplicationStatus:
 
     def _route_conditions(self, route: Route, waiting_ms: int, now_ms: int) -> Iterator[Condition]:
         """The problems of one route, whose oldest version has waited since `waiting_ms`."""
-        name = f"{route.bucket} to {route.destination.arn}"
+        name = f"{route.bucket} to {inert(route.destination.arn)}"
         standing = RouteStatistics.read(self._store, route)
         is_failing = standing.error_ms > now_ms - _FAILING_MS
         if now_ms - waiting_ms > (_FAILING_MS if is_failing else _BEHIND_MS):
-            cause = f" ({standing.error})" if is_failing else ""
+            cause = f" ({inert(standing.error)})" if is_failing else ""
             yield codes.REPLICATION_BEHIND(f"replication of {name} has waited since {iso_time(waiting_ms)}{cause}")
         if failed := failed_since_resync(self._store, route, standing.failed):
             yield codes.REPLICATION_FAILED(f"replication of {name} has failed for {failed} versions")
         for task in self._store.tasks_scan(diverged_queue(route.bucket_id, route.destination), b"", 1):
+            key = quoted(task.body.decode(errors="replace"))
             yield codes.REPLICA_DIFFERS(
-                f"permanent deletions of current versions, such as that of {task.body.decode(errors='replace')!r}, "
-                f"are not replicated from {name}"
+                f"permanent deletions of current versions, such as that of {key}, are not replicated from {name}"
             )
 
     def _forget_divergence(self, route: Route) -> None:

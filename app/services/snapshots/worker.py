@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from app.core.durations import duration_text
 from app.core.errors import CommandRefused, Missing, S3Error, StoreError, describe_error
+from app.core.foreign_text import inert
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.model import Bucket
@@ -81,7 +82,7 @@ class SnapshotWorker:
         if overdue := self._overdue():
             first, others = min(overdue), len({each.bucket for each in overdue}) - 1
             buckets = first.bucket + (f" and {others} more" if others else "")
-            cause = first.error or "see zapfs admin work"
+            cause = inert(first.error) or "see zapfs admin work"
             yield codes.SNAPSHOTS_OVERDUE(f"scheduled snapshots are overdue for bucket {buckets}: {cause}")
 
     def _overdue(self) -> list[_Next]:

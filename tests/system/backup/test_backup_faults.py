@@ -79,8 +79,8 @@ def test_damaged_objects_are_named_and_everything_else_is_saved(tmp_path):
             ask(server, "POST", "/v1/checkpoints")
             wait_until(lambda: ask(server, "GET", "/v1/checkpoints")[1]["jobs"][0]["finished_ms"])
         assert metric(server, "zapfs_gc_paused") == 0
-        ready, name = server.admin_get("/ready")[1], newest_job(server)["result"]["name"]
-        assert ("is incomplete" in ready, "photos/" in ready) == (True, False)
+        status, name = server.admin("status"), newest_job(server)["result"]["name"]
+        assert ("is incomplete" in status, "photos/" in status) == (True, False)
     kept = [each["complete"] for each in zapfs_json(server, "checkpoint", "list")["checkpoints"]]
     assert (kept[0], kept[-1]) == (False, True)
     assert "  photos/small\n" in zapfs(server, "checkpoint", "restore", "--dry-run", code=1).stdout

@@ -80,7 +80,7 @@ def test_backup_is_restored_from_one_disk_to_four_and_through_s3_back_to_one(ori
         assert '"lifecycle_paused": true' in four.admin("gc", "status", "--json")
         status = json.loads(four.admin("status", "--json"))
         assert len(status["warnings"]) == 2
-        assert "; ".join(status["warnings"]) in four.admin_get("/ready")[1]
+        assert f"; {status['warnings'][1]}" in four.admin_get("/ready")[1]
         zapfs(four, "backup", "promote")
         (warning,) = json.loads(four.admin("status", "--json"))["warnings"]
         assert "makes no scheduled backups" in warning
@@ -239,7 +239,8 @@ def test_schedule_prunes_expired_backups_and_reports_a_lost_destination(tmp_path
         wait_until(lambda: size() < MIB)
         assert metric(server, "zapfs_server_backup_age_seconds") < float("inf")
         destination.rename(tmp_path / "unmounted")
-        wait_until(lambda: "Mount its disk" in server.admin_get("/ready")[1])
+        wait_until(lambda: "Mount its disk" in server.admin("status"))
+        assert str(destination) not in server.admin_get("/ready")[1]
         assert metric(server, "zapfs_server_backup_failed") == 1
     assert len(zapfs_json(server, "backup", "list", tmp_path / "unmounted")["backups"]) in (2, 3)
     zapfs(server, "backup", "verify", tmp_path / "unmounted")
@@ -261,7 +262,7 @@ def test_failure_and_damage_stay_reported_across_restarts_until_a_backup_succeed
         server.kill()
         server.start()
         assert "the last server backup failed" in server.admin("status")
-        wait_until(lambda: "found damage" in server.admin_get("/ready")[1])
+        wait_until(lambda: "found damage" in server.admin("status"))
         assert metric(server, "zapfs_server_backup_failed") == 1
         zapfs(server, "backup", "create")
         zapfs(server, "backup", "verify")

@@ -75,6 +75,14 @@ def test_rules_saved_by_an_older_release_are_stopped_only_by_a_deny(env):
     assert not may_read(env, older, of=replace(foreign, configs={"policy": DENIAL}))
 
 
+def test_refusal_quotes_the_prefix_of_the_rule(env):
+    bucket = saved_by(env, env.call("AKIATOM"))
+    principal = RulePrincipals(AccountDirectory(env)).of_config(bucket, "notification", env.now_ms)
+    with pytest.raises(RuleDenied) as denied:
+        principal.require([RequestedAction(bucket, "s3:GetObject", b"x\n  next step `id`")])
+    assert denied.value.message.endswith(r'on "arn:aws:s3:::bucket/x\n  next step \x60id\x60".')
+
+
 def test_damaged_record_grants_nothing(env):
     assert not may_read(env, replace(saved_by(env, env.call("AKIAMIA")), configs={"notification-principal": b"["}))
 
