@@ -105,15 +105,15 @@ class RequestFacts(NamedTuple):
     """What policy conditions may refer to, besides the caller. The defaults are those of a call without an HTTP
     request.
 
-    `headers`: names in lower case; the fields of an HTML form count as headers. `parameters`: of the query, decoded.
-    `remote`: the client's address. `secure`: the request came over TLS. `auth_type`: REST-HEADER, REST-QUERY-STRING,
-    POST or "". `signature_version`: AWS4-HMAC-SHA256, AWS or "". `signature_age_ms`: of a presigned request,
-    otherwise None. `condition_overrides`: condition keys in lower case, with values that replace those of the
-    request.
+    `headers`: names in lower case; the fields of an HTML form count as headers. `remote`: the client's address.
+    `secure`: the request came over TLS. `auth_type`: REST-HEADER, REST-QUERY-STRING, POST or "". `signature_version`:
+    AWS4-HMAC-SHA256, AWS or "". `signature_age_ms`: of a presigned request, otherwise None. `condition_overrides`: the
+    condition keys of a simulation, in lower case, with values that replace all others.
+
+    The keys of each action are passed with that action; see app/core/policy/action_keys.py.
     """
 
     headers: Mapping[str, str] = {}
-    parameters: Mapping[str, str] = {}
     remote: str = ""
     secure: bool = False
     auth_type: str = ""
@@ -219,10 +219,6 @@ class RequestContext(NamedTuple):
     def at(self, date: TrustedDate) -> "RequestContext":
         """The call with the date that it needs to change data."""
         return self._replace(now_ms=date.now_ms, guarded_date=date)
-
-    def with_headers(self, headers: Mapping[str, str]) -> "RequestContext":
-        """The call as policy conditions would see it with these headers instead of its own."""
-        return self._replace(facts=self.facts._replace(headers=headers))
 
 
 # Commands that change the control state.

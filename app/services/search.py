@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from app.core.errors import S3Error
 from app.core.model import Bucket, Version, Versioning
+from app.core.policy.action_keys import ActionKeys, listing_keys
 from app.core.s3.listing import end_of_prefix
 from app.core.s3.versions import MIGRATION_CONFIG
 from app.core.search import HITS_MAX, FolderSize, Hit, Order, ScanBounds, SearchFilter, best_hits
@@ -97,7 +98,7 @@ class Search:
         """Sums of the keys examined in this call by folder, and whether they include noncurrent versions, which needs
         s3:ListBucketVersions. The first and the last folder may have further keys in other calls."""
         bucket = self._authorize(call, name, prefix)
-        counts_old = self._authorizer.is_allowed(_as_listing(call, prefix), bucket, "s3:ListBucketVersions")
+        counts_old = self._authorizer.is_allowed(call, bucket, "s3:ListBucketVersions", keys=_listing_keys(prefix))
         all_versions = counts_old and bucket.versioning is not Versioning.OFF
         sums: dict[bytes, FolderSize] = {}
         examined, keys = 0, _key_range(bucket, prefix, cursor)
@@ -113,7 +114,7 @@ class Search:
     def _authorize(self, call: RequestContext, name: str, prefix: bytes) -> Bucket:
         if name.endswith(ALIAS_SUFFIX):
             raise S3Error("InvalidRequest", "Snapshots cannot be searched. List or clone the snapshot instead.")
-        return self._authorizer.authorize(_as_listing(call, prefix), name, "s3:ListBucket").bucket
+        return self._authorizer.authorize(call, name, "s3:ListBucket", keys=_listing_keys(prefix)).bucket
 
     @contextmanager
     def _slot(self) -> Iterator[None]:
@@ -163,10 +164,9 @@ def _may_match(
     return all(authorizer.is_allowed(call, bucket, action, version.key, version) for action, asks in needed if asks)
 
 
-def _as_listing(call: RequestContext, prefix: bytes) -> RequestContext:
-    """The call with the condition keys of a recursive listing, and without any that the client added."""
-    parameters = {"prefix": prefix.decode("utf-8", "replace")} if prefix else {}
-    return call._replace(facts=call.facts._replace(parameters=parameters))
+def _listing_keys(prefix: bytes) -> ActionKeys:
+    """The condition keys of a recursive listing."""
+    return listing_keys(prefix.decode("utf-8", "replace") or None)
 
 
 def _key_range(bucket: Bucket, prefix: bytes, cursor: bytes) -> KeyRange:

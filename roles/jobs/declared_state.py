@@ -19,6 +19,7 @@ from app.api.s3.buckets import (
     config_handlers,
     rule_config_handlers,
 )
+from app.api.s3.control import ControlHandlers
 from app.api.s3.local_calls import call_locally, handlers_of
 from app.api.s3.objects import LockHandlers
 from app.api.s3.replicas import ReplicationHandlers
@@ -39,7 +40,7 @@ from app.services.iam.iam import Accounts, DryRunCluster, Iam
 from app.services.limits import BucketSummaries, LimitSettings
 from app.services.lookups import all_buckets
 from app.services.replication.config import ReplicationSettings
-from app.services.s3.buckets import BucketConfigs, Buckets
+from app.services.s3.buckets import BucketConfigs, Buckets, BucketTags
 from app.services.s3.rehearsed_buckets import RehearsedBuckets
 from app.services.s3.tags_and_locks import ObjectLocks
 from app.services.snapshots.gate import require_upgraded
@@ -115,6 +116,7 @@ def _bucket_handlers(settings: Settings, deps: DeclaredDeps) -> dict[str, Handle
         **handlers_of(PublicAccessHandlers(BucketAccess(editor, ownership))),
         **handlers_of(LockHandlers(ObjectLocks(store, guard))),
         **config_handlers(BucketConfigs(store, guard)),
+        **ControlHandlers(BucketTags(store, guard)).by_operation(),
         **ReplicationHandlers(ReplicationSettings(store, guard, cluster.state, deps.remotes)).by_operation(),
         **rule_config_handlers(background.rule_config_deps(settings, store, guard, profiles, cluster)),
     }

@@ -197,11 +197,8 @@ def test_a_condition_on_attributes_matches_only_objects_that_the_user_may_read(s
 
 def test_a_permission_to_list_one_level_does_not_allow_a_search(store, homes):
     caller = user(OWNER, statement("Allow", "s3:ListBucket", Condition={"StringEquals": {"s3:delimiter": "/"}}))
-    asked = call(caller)
     with pytest.raises(S3Error, match="AccessDenied"):
-        search_in(store).folder_sizes(
-            asked._replace(facts=asked.facts._replace(parameters={"delimiter": "/"})), "homes", b""
-        )
+        search_in(store).folder_sizes(call(caller), "homes", b"")
 
 
 def test_the_metadata_of_an_object_with_a_customer_key_matches_nothing(store):

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from app.cli.admin.client import AdminClient, AdminCredentials, RequestRefused
+from tests.support.console_user import Person
 from tests.support.refusals import refusal
 from tests.support.server import ROOT, Server
 from tests.support.waiting import wait_until
@@ -284,3 +285,27 @@ def test_bucket_of_another_account_is_neither_changed_nor_exported(declared: Ser
     with pytest.raises(RequestRefused, match="operator's account"):
         put(declared, {"bucket": [{"name": "of-tenant", "quota": "1 PiB"}]}, tenant)
     assert "of-tenant" not in declared.admin("export")
+
+
+def test_declaration_and_console_need_the_permissions_of_s3_control_under_abac(declared: Server) -> None:
+    def tags() -> dict[str, str]:
+        return {tag["Key"]: tag["Value"] for tag in s3.get_bucket_tagging(Bucket="abac")["TagSet"]}
+
+    def save(keys: Credentials, lines: str) -> None:
+        person = Person(declared, keys)
+        form = person.open_form("buckets/abac/settings/tags")
+        assert form is not None
+        person.submit(form, tags=lines)
+
+    s3 = declared.client()
+    put(declared, {"bucket": [{"name": "abac", "tags": {"env": "prod", "old": "1"}}]})
+    s3.put_bucket_abac(Bucket="abac", AbacStatus={"Status": "Enabled"})
+    labeler = new_user(declared, "labeler", allowing("s3:Get*", "s3:List*", "s3:PutBucketTagging", "admin:*"))
+    with pytest.raises(RequestRefused, match="TagResource"):
+        put(declared, {"bucket": [{"name": "abac", "tags": {"env": "dev"}}]}, labeler)
+    save(labeler, "env = dev")
+    assert tags() == {"env": "prod", "old": "1"}
+    put(declared, {"bucket": [{"name": "abac", "tags": {"env": "test", "a b": "1"}}]})
+    assert tags() == {"env": "test", "a b": "1"}
+    save(declared.credentials, "env = dev")
+    assert tags() == {"env": "dev"}

@@ -298,7 +298,7 @@ def _authorization_requests(
 def _request_facts() -> RequestFacts:
     headers = {name.lower(): value for name, value in request.headers.items()}
     signed_by = ("", "") if bearer_token() is not None else ("REST-HEADER", "AWS4-HMAC-SHA256")
-    return RequestFacts(headers, request.args, request.remote_addr or "", request.is_secure, *signed_by)
+    return RequestFacts(headers, request.remote_addr or "", request.is_secure, *signed_by)
 
 
 def bearer_token() -> str | None:

@@ -99,7 +99,7 @@ class ConsoleContext:
     unreachable: set[str] = field(init=False, default_factory=set)  # nodes whose data the page lacks
 
     def __post_init__(self) -> None:
-        facts = RequestFacts({}, {}, self.viewer.address, self.viewer.secure, "REST-HEADER", "AWS4-HMAC-SHA256")
+        facts = RequestFacts({}, self.viewer.address, self.viewer.secure, "REST-HEADER", "AWS4-HMAC-SHA256")
         self.call = RequestContext(self.caller, "", self.parts.now_ms(), RequestTrace(), facts)
         self.rights = Rights(self.call, self._own_access)
 

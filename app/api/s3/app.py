@@ -328,11 +328,9 @@ class S3Application:
             )
 
     def _request_context(self, state: _RequestState, effective: Request, secure: bool) -> RequestContext:
-        """The request as use cases see it. Headers and parameters are not copied: policies look up what they need."""
+        """The request as use cases see it. The headers are not copied."""
         caller, _, auth_type, signature_version, age_ms = state.identity
-        facts = RequestFacts(
-            effective.headers, state.operation.parameters, state.remote, secure, auth_type, signature_version, age_ms
-        )
+        facts = RequestFacts(effective.headers, state.remote, secure, auth_type, signature_version, age_ms)
         return RequestContext(caller, state.request_id, state.now_ms, state.stages, facts)
 
     def _add_cors_headers(self, state: _RequestState, response: Response) -> None:
@@ -546,7 +544,7 @@ def operation_handlers(use_cases: S3UseCases) -> dict[str, Handler]:
         "UploadPart": multipart.upload_part,
         "UploadPartCopy": multipart.upload_part_copy,
     }
-    replicas = ReplicaHandlers(use_cases.replicas, use_cases.objects, use_cases.multipart, use_cases.guard)
+    replicas = ReplicaHandlers(use_cases.replicas, use_cases.objects, use_cases.multipart)
     return handlers | replicas.beside(handlers)
 
 

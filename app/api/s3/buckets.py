@@ -39,6 +39,7 @@ from app.core.s3.object_lock import parse_lock_enabled
 from app.core.s3.versions import MIGRATED_HEADER, parse_versioning, versioning_document
 from app.core.s3.xml import DECLARATION, Writer, escape
 from app.services.auth.acls import BucketAccess, BucketPolicies, ObjectAcls
+from app.services.auth.authorization import read_before_authorization
 from app.services.background.lifecycle import MINIMUM_SIZE_CONFIG_KIND, MINIMUM_SIZE_VARIES
 from app.services.context import RequestContext
 from app.services.s3.buckets import BucketConfigs, Buckets, ConfigRequest, NewBucket, RuleConfigs
@@ -109,27 +110,36 @@ class BucketHandlers:
         """
         name = request.operation.bucket
         request.rules.check_bucket_name(name)
-        self._buckets.authorize_create(request.call, name)
-        headers = request.headers
-        ownership = headers.get("x-amz-object-ownership", "") and check_ownership(headers["x-amz-object-ownership"])
-        acl = acl_rules.parse_acl_headers(headers)
-        locked = parse_lock_enabled(headers)
-        body = parse_create_bucket(request.document(limits.XML_BYTES_MAX))
-        region = self._location(request, body.location)
+        settings = read_before_authorization(
+            lambda: self._requested_bucket(request), lambda: self._buckets.authorize_create(request.call, name)
+        )
         try:
-            self._buckets.create(request.call, name, NewBucket(region, locked, ownership, acl, body.tags))
+            self._buckets.create(request.call, name, settings)
         except S3Error as error:
-            if error.code != "BucketAlreadyOwnedByYou" or region or body.tags or self._region != DEFAULT_REGION:
+            if (
+                error.code != "BucketAlreadyOwnedByYou"
+                or settings.region
+                or settings.tags
+                or self._region != DEFAULT_REGION
+            ):
                 raise
             existing = self._buckets.own(request.call, name)
             if (
                 existing is None
                 or (request.call.minio and not request.http.of_console)  # scripts rely on MinIO's error
-                or (locked and not existing.object_lock)
-                or ownership not in ("", ownership_of(existing))
+                or (settings.object_lock and not existing.object_lock)
+                or settings.ownership not in ("", ownership_of(existing))
             ):
                 raise  # success would promise a protection that the bucket does not have
         return Response(200, [("Location", f"/{name}"), (_ARN_HEADER, _arn(name))])
+
+    def _requested_bucket(self, request: S3Request) -> NewBucket:
+        headers = request.headers
+        ownership = headers.get("x-amz-object-ownership", "") and check_ownership(headers["x-amz-object-ownership"])
+        acl = acl_rules.parse_acl_headers(headers)
+        locked = parse_lock_enabled(headers)
+        body = parse_create_bucket(request.document(limits.XML_BYTES_MAX))
+        return NewBucket(self._location(request, body.location), locked, ownership, acl, body.tags)
 
     def with_region(self, handler: Handler) -> Handler:
         """The handler with `x-amz-bucket-region`, also in refusals: clients find a bucket's region by it."""

@@ -37,9 +37,10 @@ class _ListingParameters:
     delimiter: bytes
     limit: int
     url: bool
+    stated: Mapping[str, str]
 
     def query(self, after: bytes) -> ListingQuery:
-        return ListingQuery(self.prefix, self.delimiter, after, self.limit)
+        return ListingQuery(self.prefix, self.delimiter, after, self.limit, self.stated)
 
 
 def _parse_listing_parameters(parameters: Mapping[str, str], limit_name: str = "max-keys") -> _ListingParameters:
@@ -52,6 +53,7 @@ def _parse_listing_parameters(parameters: Mapping[str, str], limit_name: str = "
         parameters.get("delimiter", "").encode(),
         parse_number_parameter(parameters, limit_name, limits.LIST_KEYS_MAX, limits.LIST_KEYS_MAX),
         encoding == "url",
+        parameters,
     )
 
 

@@ -22,13 +22,15 @@ class _LocalRequest(S3Request):
 
 
 def call_locally(
-    handlers: Mapping[str, Handler], call: RequestContext, operation: str, bucket: str, body: bytes
+    handlers: Mapping[str, Handler], call: RequestContext, operation: str, bucket: str, body: bytes, query: str = ""
 ) -> tuple[bytes, Mapping[str, str]]:
     """The body and the headers of the response. The request's headers are those of `call.facts`. Raises S3Error and
     StoreError."""
     unused: Any = None
     blank: Any = dict.fromkeys(Request._fields)
-    http = Request(**{**blank, "headers": call.facts.headers, "body": body, "remote": call.facts.remote})
+    http = Request(
+        **{**blank, "headers": call.facts.headers, "body": body, "remote": call.facts.remote, "target": f"?{query}"}
+    )
     response = handlers[operation](_LocalRequest(http, Operation(operation, bucket, b"", {}), call, unused, unused))
     return b"".join(cast(tuple[bytes, ...], response.pieces)), dict(response.headers)
 

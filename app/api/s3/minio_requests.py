@@ -156,8 +156,7 @@ def in_aws_form(request: S3Request) -> S3Request:
     """An authenticated request with the headers and parameters that mean the same on AWS."""
     if request.parameters.get("versionId") == "":
         parameters = {name: value for name, value in request.parameters.items() if name != "versionId"}
-        call = request.call._replace(facts=request.call.facts._replace(parameters=parameters))
-        request = request._replace(operation=request.operation._replace(parameters=parameters), call=call)
+        request = request._replace(operation=request.operation._replace(parameters=parameters))
     headers = request.headers
     if _COPY_SOURCE in headers:
         changed = {_COPY_SOURCE: headers[_COPY_SOURCE].removesuffix("?versionId=").replace("+", "%2B")}

@@ -21,6 +21,7 @@ from app.api.s3.request import (
 from app.api.wsgi import Headers, Response
 from app.core import checksums, limits
 from app.core.model import Checksum, Part, iso_time
+from app.core.policy.action_keys import write_precondition_keys
 from app.core.s3.conditions import INITIATED_TIME_HEADER, check_initiated_time, parse_copy_range
 from app.core.s3.encryption import encryption_headers
 from app.core.s3.headers import parse_write_options
@@ -57,9 +58,9 @@ class MultipartHandlers:
     def upload_part(self, request: S3Request) -> Response:
         """https://docs.aws.amazon.com/AmazonS3/latest/API/API_UploadPart.html"""
         number = parse_part_number(request.parameters["partNumber"])
-        part, encryption = self._multipart.upload_part(
-            request.call, _upload_target(request), number, request.upload_body(self._guard)
-        )
+        target = _upload_target(request)
+        body = request.upload_body(lambda: self._multipart.authorize_write(request.call, target))
+        part, encryption = self._multipart.upload_part(request.call, target, number, body)
         response_headers = [("ETag", f'"{part.etag}"'), *checksum_headers(part.checksum, with_kind=False)]
         return Response(200, response_headers + encryption_headers(encryption))
 
@@ -83,14 +84,12 @@ class MultipartHandlers:
         kind, size = headers.get("x-amz-checksum-type", "").upper(), headers.get("x-amz-mp-object-size", "")
         declared = DeclaredObject(checksums.parse_completion_checksum(headers), kind, size)
         check = request.rules.write_check(headers)
-        target = request.target()
-        self._guard.authorize(request.call, target.bucket, "s3:PutObject", target.key, target.expected_owner)
+        target = _upload_target(request)
+        self._multipart.authorize_write(request.call, target, write_precondition_keys(check))  # before the body is read
         requested = self._multipart.parse_requested_parts(
             request.document(limits.XML_COMPLETE_BYTES_MAX, checksum_is_of_body=False)
         )
-        version, version_id = self._multipart.complete(
-            request.call, _upload_target(request), requested, declared, check
-        )
+        version, version_id = self._multipart.complete(request.call, target, requested, declared, check)
         writer = Writer("CompleteMultipartUploadResult")
         writer.text("Location", _object_url(request))
         _write_bucket_and_key(writer, request)
@@ -171,7 +170,7 @@ def _part_selection(request: S3Request) -> ReadSelection:
         found = parse_copy_range(header, size)
         return found.start, found.length
 
-    return ReadSelection(selection.check, span)
+    return selection._replace(span=span)
 
 
 def _object_url(request: S3Request) -> str:

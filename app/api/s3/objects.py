@@ -27,6 +27,7 @@ from app.api.wsgi import Headers, Response
 from app.core import checksums, limits
 from app.core.errors import S3Error
 from app.core.model import NO_LOCK, Checksum, Part, Version, http_date, iso_time
+from app.core.policy.action_keys import NO_KEYS, entity_tag_keys
 from app.core.s3 import headers as header_rules
 from app.core.s3 import object_lock
 from app.core.s3.attribute_summary import summary_header
@@ -49,7 +50,7 @@ from app.core.s3.tiers import is_size_hidden, restore_headers
 from app.core.s3.versions import response_version_id, version_ref_of, version_ref_text, version_text
 from app.core.s3.xml import DeleteEntry, Writer, parse_delete_document
 from app.services.auth.authorization import Authorizer
-from app.services.context import ObjectRef, UploadBody
+from app.services.context import ObjectRef
 from app.services.s3.copy import CopyRequest, ObjectAppender, ObjectCopier, ObjectRenamer, RenameRequest
 from app.services.s3.objects import (
     WHOLE_OBJECT,
@@ -59,6 +60,7 @@ from app.services.s3.objects import (
     ObjectRead,
     Objects,
     ReadSelection,
+    put_keys,
 )
 from app.services.s3.tags_and_locks import ObjectLocks, ObjectTags, TaggingTarget
 
@@ -79,24 +81,27 @@ class ObjectHandlers:
         """https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutObject.html"""
         headers = request.headers
         options, check = parse_write_options(headers, request.call.date.trusted_ms), request.rules.write_check(headers)
-        upload = request.upload_body(self._guard)
         if "x-amz-write-offset-bytes" in headers:
-            return self._append(request, options, upload, check)
-        version, version_id = self._objects.put(request.call, request.target(), options, upload, check)
+            return self._append(request, options, check)
+        target = request.target()
+        upload = request.upload_body(
+            lambda: self._guard.authorize_write(request.call, target, put_keys(options, check))
+        )
+        version, version_id = self._objects.put(request.call, target, options, upload, check)
         response_headers = [("ETag", f'"{version.etag}"'), *checksum_headers(version.checksum)]
         response_headers += version_expiration_headers(self._guard, request, version)
         response_headers += encryption_headers(version.attributes.encryption, with_context=True)
         return Response(200, response_headers + version_header(version_id))
 
-    def _append(
-        self, request: S3Request, options: WriteOptions, upload: UploadBody, check: VersionCheck | None
-    ) -> Response:
+    def _append(self, request: S3Request, options: WriteOptions, check: VersionCheck | None) -> Response:
         """https://docs.aws.amazon.com/AmazonS3/latest/userguide/directory-buckets-objects-append.html"""
         text = request.headers["x-amz-write-offset-bytes"]
         if not (text.isascii() and text.isdigit() and len(text) <= 15):
             fields = {"ArgumentName": "x-amz-write-offset-bytes", "ArgumentValue": text[:64]}
             raise S3Error("InvalidArgument", fields=fields)
-        version = self._appends.append(request.call, request.target(), options, upload, int(text), check)
+        target, offset = request.target(), int(text)
+        upload = request.upload_body(lambda: self._appends.authorize(request.call, target, options, offset, check))
+        version = self._appends.append(request.call, target, options, upload, offset, check)
         response_headers = [("ETag", f'"{version.etag}"'), ("x-amz-object-size", str(version.size))]
         return Response(200, response_headers + checksum_headers(version.checksum))
 
@@ -147,7 +152,7 @@ class ObjectHandlers:
             wanted=parse_write_options(headers, request.call.date.trusted_ms),
             replaces_metadata=_is_replace_directive(request, "x-amz-metadata-directive"),
             replaces_tags=_is_replace_directive(request, "x-amz-tagging-directive"),
-            names_class="x-amz-storage-class" in headers,
+            names_directive="x-amz-metadata-directive" in headers,
             check=request.rules.write_check(headers),
             algorithm=checksums.parse_copy_algorithm(headers),
         )
@@ -234,13 +239,14 @@ class ObjectHandlers:
 class _ConditionalRange:
     """The conditions and the range of a GET or HEAD. `check` must run before `span`: If-Range may cancel the range."""
 
-    __slots__ = ("_conditions", "_headers", "_overrides", "_ranged")
+    __slots__ = ("_conditions", "_headers", "_overrides", "_ranged", "keys")
 
     def __init__(self, request: S3Request) -> None:
         self._headers = request.headers
         self._conditions = read_conditions(request.headers, request.call.now_ms)
         self._overrides = header_rules.response_overrides(request.parameters) if request.parameters else {}
         self._ranged = "range" in request.headers
+        self.keys = NO_KEYS if self._conditions is None else entity_tag_keys(self._conditions)
 
     def check(self, version: Version) -> None:
         if self._conditions is not None:
@@ -273,7 +279,7 @@ def _read_selection(request: S3Request) -> ReadSelection:
         if "range" in headers:
             raise S3Error("InvalidRequest", "Cannot specify both Range header and partNumber query parameter.")
     selection = _ConditionalRange(request)
-    return ReadSelection(selection.check, selection.span, number)
+    return ReadSelection(selection.check, selection.span, number, selection.keys)
 
 
 def _read_response(request: S3Request, read: ObjectRead) -> Response:

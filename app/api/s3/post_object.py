@@ -55,7 +55,7 @@ class PostHandlers:
         call = _authenticate_form(request, form, fields)
         headers = dict(without_empty_headers(_headers(fields)))
         refuse_unimplemented(headers)
-        call = call._replace(facts=call.facts._replace(headers=_headers_for_policies(request.headers) | headers))
+        call = call._replace(facts=call.facts._replace(headers=_own_headers(request.headers) | headers))
         key = fields["key"].encode()
         if len(key) > limits.KEY_BYTES_MAX:
             raise S3Error("KeyTooLongError", fields={"MaxSizeAllowed": str(limits.KEY_BYTES_MAX)})
@@ -119,10 +119,9 @@ def _headers(fields: Mapping[str, str]) -> dict[str, str]:
     return headers
 
 
-def _headers_for_policies(headers: Mapping[str, str]) -> dict[str, str]:
-    """The request's own headers that bucket policies may look at: those that do not say what to store, and are
-    not preconditions, which a form ignores."""
-    return {name: value for name, value in headers.items() if not name.startswith(("x-amz-", "if-"))}
+def _own_headers(headers: Mapping[str, str]) -> dict[str, str]:
+    """The request's headers that no field replaces, such as Referer."""
+    return {name: value for name, value in headers.items() if not name.startswith("x-amz-")}
 
 
 def _response(request: S3Request, fields: Mapping[str, str], stored: PutResult) -> Response:

@@ -6,13 +6,13 @@ from collections.abc import Callable, Mapping
 from app.api.s3.request import Handler, S3Request, no_content, version_header, xml_response
 from app.api.wsgi import Response
 from app.core import checksums, limits
+from app.core.callbacks import do_nothing
 from app.core.errors import PlaceTaken
 from app.core.s3.headers import parse_object_tags, parse_write_options
 from app.core.s3.multipart import upload_id_text
 from app.core.s3.replication import REPLICA_HEADER, REPLICAS_HEADER, ReplicaFacts, parse_replica_header
 from app.core.s3.versions import version_text
 from app.core.s3.xml import Writer
-from app.services.auth.authorization import Authorizer
 from app.services.context import ObjectRef
 from app.services.replication.config import ReplicationSettings
 from app.services.replication.receiver import Replicas
@@ -23,11 +23,10 @@ ReplicaHandler = Callable[[S3Request, ObjectRef, ReplicaFacts], Response]
 
 
 class ReplicaHandlers:
-    def __init__(self, replicas: Replicas, objects: Objects, multipart: MultipartUploads, guard: Authorizer) -> None:
+    def __init__(self, replicas: Replicas, objects: Objects, multipart: MultipartUploads) -> None:
         self._replicas = replicas
         self._objects = objects
         self._multipart = multipart
-        self._guard = guard
 
     def beside(self, ordinary: Mapping[str, Handler]) -> dict[str, Handler]:
         """Handlers that serve replicas here, and every other request as `ordinary` does."""
@@ -65,7 +64,7 @@ class ReplicaHandlers:
     def _put(self, request: S3Request, target: ObjectRef, facts: ReplicaFacts) -> Response:
         options = parse_write_options(request.headers, request.call.date.trusted_ms)
         call, options = self._replicas.receive(request.call, target, options, facts)
-        version, version_id = self._objects.put(call, target, options, request.upload_body(self._guard))
+        version, version_id = self._objects.put(call, target, options, request.upload_body(do_nothing))
         return Response(200, [("ETag", f'"{version.etag}"'), *version_header(version_id)])
 
     def _create_upload(self, request: S3Request, target: ObjectRef, facts: ReplicaFacts) -> Response:
@@ -80,10 +79,11 @@ class ReplicaHandlers:
 
     def _complete_upload(self, request: S3Request, target: ObjectRef, facts: ReplicaFacts) -> Response:
         options = parse_write_options({}, request.call.date.trusted_ms)
-        call, options = self._replicas.receive(request.call, target, options, facts)
+        upload = UploadTarget(target, request.parameters["uploadId"])
+        keys = self._multipart.keys_of(request.call, upload)
+        call, options = self._replicas.receive(request.call, target, options, facts, keys)
         document = request.document(limits.XML_COMPLETE_BYTES_MAX, checksum_is_of_body=False)
         requested = self._multipart.parse_requested_parts(document)
-        upload = UploadTarget(target, request.parameters["uploadId"])
         version, version_id = self._multipart.complete(call, upload, requested, origin=options.origin)
         writer = Writer("CompleteMultipartUploadResult")
         writer.text("Bucket", target.bucket)

@@ -14,6 +14,7 @@ from app.core.callbacks import do_nothing
 from app.core.errors import S3Error
 from app.core.limits import BUFFERED_BODY_BYTES_MAX
 from app.core.model import Checksum, Upload, Version, VersionRef
+from app.core.policy.action_keys import entity_tag_keys
 from app.core.s3.conditions import COPY_SOURCE_PREFIX, check_copy_source, read_conditions
 from app.core.s3.lifecycle import abort_headers, expiration_headers
 from app.core.s3.operations import Operation
@@ -72,19 +73,19 @@ class S3Request(NamedTuple):
         """The bucket in the URL."""
         return BucketRef(self.operation.bucket, self.expected_owner)
 
-    def upload_body(self, guard: Authorizer) -> UploadBody:
+    def upload_body(self, authorize: Callable[[], object]) -> UploadBody:
         """The body as the content of an object or part. It is not read yet.
 
-        The exception is a body without a length (HTTP's chunked coding): it is read into memory, after the caller's
-        permission to write was checked. Raises MissingContentLength for one above BUFFERED_BODY_BYTES_MAX, and for a
-        request without a body.
+        The exception is a body without a length (HTTP's chunked coding): it is read into memory, after `authorize` has
+        allowed the write. Raises MissingContentLength for one above BUFFERED_BODY_BYTES_MAX, and for a request
+        without a body.
         """
         upload = self.access.upload_body(self.identity, self.headers, self.http.body)
         if upload.body is not self.http.body or "content-length" in self.headers:
             return upload
         if "transfer-encoding" not in self.headers:
             raise S3Error("MissingContentLength")
-        guard.authorize(self.call, self.operation.bucket, "s3:PutObject", self.operation.key, self.expected_owner)
+        authorize()
         body = read_whole(upload.body, BUFFERED_BODY_BYTES_MAX)
         if body is None:
             raise S3Error("MissingContentLength")
@@ -360,7 +361,7 @@ def copy_source_selection(request: S3Request) -> ReadSelection:
     def check(version: Version) -> None:
         check_copy_source(conditions, version)
 
-    return ReadSelection(check)
+    return ReadSelection(check, keys=entity_tag_keys(conditions))
 
 
 # Slow responses.

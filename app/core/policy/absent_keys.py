@@ -15,7 +15,7 @@ from app.core.policy.s3_context import REQUEST_KEYS
 
 _OF_OPERATIONS: Final = (
     "aws:multifactorauthpresent aws:sourceaccount aws:sourcearn aws:sourceidentity aws:tokenissuetime "
-    "iam:permissionsboundary iam:policyarn s3:locationconstraint s3:objectcreationoperation sts:authentication "
+    "iam:permissionsboundary iam:policyarn sts:authentication "
     "sts:externalid sts:roleauthorizedbyidp sts:rolesessionname sts:sourceidentity sts:transitivetagkeys "
     "zapfs:keydays zapfs:minioaction"
 )

@@ -129,14 +129,19 @@ OBJECT_TAG: Final = "s3:existingobjecttag"
 
 S3_KEYS: Final = frozenset(
     {
+        "s3:accessgrantscope",
         "s3:accessgrantsinstancearn",
+        "s3:accessgrantslocationscope",
         "s3:accesspointnetworkorigin",
         "s3:accesspointtag",
+        "s3:annotation-prefix",
         "s3:authtype",
         "s3:buckettag",
         "s3:dataaccesspointaccount",
         "s3:dataaccesspointarn",
         "s3:delimiter",
+        "s3:deliverysourcearn",
+        "s3:destinationregion",
         "s3:existingobjecttag",
         "s3:if-match",
         "s3:if-none-match",
@@ -144,7 +149,11 @@ S3_KEYS: Final = frozenset(
         "s3:isreplicationpauserequest",
         "s3:jobsuspendedcause",
         "s3:locationconstraint",
+        "s3:logtype",
+        "s3:max-annotation-results",
         "s3:max-keys",
+        "s3:object-lock-event-hold",
+        "s3:object-lock-event-hold-duration-days",
         "s3:object-lock-legal-hold",
         "s3:object-lock-mode",
         "s3:object-lock-remaining-retention-days",
@@ -154,6 +163,7 @@ S3_KEYS: Final = frozenset(
         "s3:requestobjecttag",
         "s3:requestobjecttagkeys",
         "s3:resourceaccount",
+        "s3:resourcearnbeingauthorized",
         "s3:signatureage",
         "s3:signatureversion",
         "s3:tlsversion",
@@ -168,6 +178,8 @@ S3_KEYS: Final = frozenset(
         "s3:x-amz-grant-write",
         "s3:x-amz-grant-write-acp",
         "s3:x-amz-metadata-directive",
+        "s3:x-amz-object-annotation-directive",
+        "s3:x-amz-object-if-match",
         "s3:x-amz-object-ownership",
         "s3:x-amz-server-side-encryption",
         "s3:x-amz-server-side-encryption-aws-kms-key-id",
@@ -196,6 +208,13 @@ def is_object_tag_key(key: str) -> bool:
 
 
 # The context of a request: its condition keys.
+
+
+class Spellings(tuple[str, ...]):
+    """One value of a key that can be written in several ways. It matches if any of them does, whatever the set
+    operator; a variable is replaced by the first."""
+
+    __slots__ = ()
 
 
 class Context(Protocol):
@@ -559,6 +578,8 @@ class PolicyCondition:
         if self.key in LDAP_KEYS:
             found = tuple(map(normal_ldap_value, found))
         negated = family.negated
+        if isinstance(found, Spellings):
+            qualifier = ""
         if qualifier == FOR_ALL_VALUES:
             return all(_passes(value, tests) is not negated for value in found)
         if qualifier == FOR_ANY_VALUE:
@@ -639,7 +660,7 @@ def fill_template(parts: Sequence[TemplatePart], context: Context) -> tuple[Toke
             tokens.append(part)
             continue
         values = context.get(part.key) or ()
-        if len(values) == 1 and len(values[0]) <= limits.POLICY_PATTERN_CHARS_MAX:
+        if (len(values) == 1 or isinstance(values, Spellings)) and len(values[0]) <= limits.POLICY_PATTERN_CHARS_MAX:
             tokens.append(values[0])
         elif part.default is not None and not values:
             tokens.append(part.default)

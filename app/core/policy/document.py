@@ -71,7 +71,8 @@ _READ_AND_WRITTEN: Final = (
     "BucketObjectLockConfiguration BucketOwnershipControls BucketPolicy BucketPublicAccessBlock BucketRequestPayment "
     "BucketTagging BucketVersioning BucketWebsite EncryptionConfiguration IntelligentTieringConfiguration "
     "InventoryConfiguration LifecycleConfiguration MetricsConfiguration ObjectAcl ObjectLegalHold ObjectRetention "
-    "ObjectTagging ObjectVersionAcl ObjectVersionTagging ReplicationConfiguration BucketMetadataTableConfiguration"
+    "ObjectTagging ObjectVersionAcl ObjectVersionTagging ReplicationConfiguration BucketMetadataTableConfiguration "
+    "ObjectAnnotation ObjectVersionAnnotation"
 )
 _OTHERS: Final = (
     "AbortMultipartUpload BypassGovernanceRetention CreateBucket CreateSession DeleteBucket DeleteBucketPolicy "
@@ -82,7 +83,10 @@ _OTHERS: Final = (
     "ListTagsForResource ObjectOwnerOverrideToBucketOwner PauseReplication PutObject RenameObject ReplicateDelete "
     "ReplicateObject ReplicateTags RestoreObject TagResource UntagResource UpdateObjectEncryption "
     "CreateBucketMetadataTableConfiguration DeleteBucketMetadataTableConfiguration "
-    "UpdateBucketMetadataInventoryTableConfiguration UpdateBucketMetadataJournalTableConfiguration"
+    "UpdateBucketMetadataInventoryTableConfiguration UpdateBucketMetadataJournalTableConfiguration "
+    "UpdateBucketMetadataAnnotationTableConfiguration DeleteObjectAnnotation DeleteObjectVersionAnnotation "
+    "GetObjectVersionAnnotationForReplication ListObjectAnnotations ListObjectVersionAnnotations "
+    "ReplicateObjectAnnotation AllowVendedLogDeliveryForResource ListenBucketNotification ListenNotification"
 )
 S3_ACTIONS: Final = frozenset(
     f"s3:{name}".lower()
@@ -106,7 +110,7 @@ OBJECT_ACTIONS: Final = frozenset(
         "replicatetags",
     )
 )
-BUCKET_ACTIONS: Final = S3_ACTIONS - OBJECT_ACTIONS - {"s3:listallmybuckets"}
+BUCKET_ACTIONS: Final = S3_ACTIONS - OBJECT_ACTIONS - {"s3:listallmybuckets", "s3:listennotification"}
 LISTING_ACTIONS: Final = frozenset({"s3:listbucket", "s3:listbucketversions", "s3:listbucketmultipartuploads"})
 """Actions whose requests have the condition keys s3:prefix, s3:delimiter and s3:max-keys."""
 TRUST_ACTIONS: Final = frozenset(

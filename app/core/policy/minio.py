@@ -449,7 +449,7 @@ def _s3_statements(source: _Source, losses: list[str], *, anonymous: bool) -> It
     scopes = {action: scope for action in sorted(_DECIDED_BY) if (scope := _scope(source, action)) is not None}
     if anonymous:
         for action in ("ListAllMyBuckets", "ListObjectAnnotations", "ListenBucketNotification", "ListenNotification"):
-            scopes.pop(action, None)  # a bucket policy cannot name it
+            scopes.pop(action, None)  # not for anonymous callers, and 0.5.0 rejects the names
     resources = _resources(source, losses, anonymous=anonymous) if scopes else {}
     groups: dict[str, list[str]] = {}
     for action, scope in scopes.items():

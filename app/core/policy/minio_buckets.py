@@ -14,7 +14,7 @@ from app.core.policy.conditions import PolicyCondition, parse_operator, parse_pa
 from app.core.policy.document import BUCKET_POLICY, S3_ACTIONS, malformed_policy, parse_policy
 from app.core.typed_text import parse_json
 
-_MINIO_ACTIONS: Final = ("s3:headbucket", "s3:listenbucketnotification", "s3:listennotification")
+_MINIO_ACTIONS: Final = ("s3:headbucket",)
 _EVERYONE: Final = ("*", {"AWS": "*"}, {"AWS": ["*"]})
 
 

@@ -1,22 +1,20 @@
 """The condition keys of an S3 request. Each value is computed when a policy needs it.
 
-Nothing is read from stores here: the caller passes the tags of bucket and object.
+Nothing is read from stores here: the caller passes the tags of bucket and object. The keys that describe what an action
+does are never read from the request; see action_keys.py.
 
 https://docs.aws.amazon.com/AmazonS3/latest/userguide/amazon-s3-policy-keys.html and
 https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_policies_condition-keys.html
 """
 
 from collections.abc import Callable, Mapping
-from datetime import UTC, datetime
 from typing import Final, NamedTuple, Protocol
 
-from app.core.errors import S3Error
 from app.core.model import iso_time
+from app.core.policy.action_keys import KEY_FAMILIES, RETAIN_UNTIL_KEY
 from app.core.policy.claims import LDAP_PROVIDER, OMITTED_KEY, PERSON_KEY, PROVIDER_KEY, UnknownClaim, personal_claim
-from app.core.policy.conditions import canonical_key
+from app.core.policy.conditions import canonical_key, parse_date
 from app.core.policy.document import ANONYMOUS_USER_ID, DependsOnObject, Principal
-from app.core.s3.headers import TAGGING_HEADER, parse_tagging_header
-from app.core.s3.object_lock import RETAIN_UNTIL_HEADER
 
 Values = tuple[str, ...] | None
 _DAY_MS: Final = 86_400_000
@@ -29,10 +27,6 @@ class RequestFactsView(Protocol):
     @property
     def headers(self) -> Mapping[str, str]:
         """Headers by lower-case name."""
-
-    @property
-    def parameters(self) -> Mapping[str, str]:
-        """The decoded query parameters."""
 
     @property
     def remote(self) -> str:
@@ -57,8 +51,7 @@ class RequestFactsView(Protocol):
 
 class ResourceFacts(NamedTuple):
     """The resource of a request. `account_id`: of the bucket's owner. `object_tags`: of the stored version, {}
-    without one. `resource_tags`: of the bucket. `more`: keys that only this operation has (s3:locationconstraint,
-    aws:sourcearn)."""
+    without one. `resource_tags`: of the bucket. `more`: the keys of the action (s3:versionid, aws:sourcearn)."""
 
     account_id: str = ""
     object_tags: Mapping[str, str] = _NO_TAGS
@@ -88,9 +81,6 @@ class S3Context:
         header = _HEADERS.get(key)
         if header is not None:
             return _single_value(self._wire.headers.get(header))
-        parameter = _PARAMETERS.get(key)
-        if parameter is not None:
-            return _single_value(self._wire.parameters.get(parameter))
         make = _MAKERS.get(key)
         return self._claim(key) if make is None else make(self)
 
@@ -120,27 +110,11 @@ class S3Context:
                 return found
         if family == "s3:existingobjecttag":
             return _single_value(self._acted.object_tags.get(tag))
-        if family == "s3:requestobjecttag":
-            return _single_value(self._requested_tags().get(tag))
         if family == "aws:principaltag":
             return _single_value(_tag_ignoring_case(self._principal.tags, tag))
         if family in ("aws:resourcetag", "s3:buckettag"):
             return _single_value(_tag_ignoring_case(self._acted.resource_tags, tag))
-        if family == "aws:requesttag":
-            return _single_value(_tag_ignoring_case(self._requested_tags(), tag))
         return None
-
-    def _requested_tags(self) -> Mapping[str, str]:
-        header = self._wire.headers.get(TAGGING_HEADER)
-        if not header:
-            return _NO_TAGS
-        try:
-            return parse_tagging_header(header)
-        except S3Error:
-            return _NO_TAGS  # the operation refuses the header later
-
-    def _tag_keys(self) -> Values:
-        return tuple(self._requested_tags()) or None
 
     def _current_time(self) -> Values:
         return (iso_time(self._now_ms),)
@@ -194,15 +168,14 @@ class S3Context:
 
     def _retention_days(self) -> Values:
         """Days until the requested retention date, rounded up as on AWS."""
-        text = self._wire.headers.get(RETAIN_UNTIL_HEADER)
-        if not text:
+        until = self._acted.more.get(RETAIN_UNTIL_KEY)
+        if not until:
             return None
         try:
-            moment = datetime.fromisoformat(text)
-        except ValueError:
+            until_ms = round(parse_date(until[0]) * 1000)
+        except ValueError:  # a simulation can give the key any value
             return None
-        until_ms = (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp() * 1000
-        return (str(int(-((self._now_ms - until_ms) // _DAY_MS))),)
+        return (str(-((self._now_ms - until_ms) // _DAY_MS)),)
 
 
 _TYPES: Final = {
@@ -220,38 +193,9 @@ _WITHOUT_SESSION: Final[Mapping[str, tuple[str, ...]]] = {"sts:authentication": 
 _HEADERS: Final = {
     "aws:useragent": "user-agent",
     "aws:referer": "referer",
-    "s3:if-match": "if-match",
-    "s3:if-none-match": "if-none-match",
-} | {
-    f"s3:{name}": name if name.startswith("x-amz-") else f"x-amz-{name}"
-    for name in (
-        "x-amz-acl",
-        "x-amz-content-sha256",
-        "x-amz-copy-source",
-        "x-amz-grant-full-control",
-        "x-amz-grant-read",
-        "x-amz-grant-read-acp",
-        "x-amz-grant-write",
-        "x-amz-grant-write-acp",
-        "x-amz-metadata-directive",
-        "x-amz-object-ownership",
-        "x-amz-server-side-encryption",
-        "x-amz-server-side-encryption-aws-kms-key-id",
-        "x-amz-server-side-encryption-customer-algorithm",
-        "x-amz-storage-class",
-        "x-amz-website-redirect-location",
-        "object-lock-mode",
-        "object-lock-retain-until-date",
-        "object-lock-legal-hold",
-    )
+    "s3:x-amz-content-sha256": "x-amz-content-sha256",
 }
-
-_PARAMETERS: Final = {
-    "s3:prefix": "prefix",
-    "s3:delimiter": "delimiter",
-    "s3:max-keys": "max-keys",
-    "s3:versionid": "versionId",
-}
+"""Keys that describe the request itself, whatever its operation."""
 
 _MAKERS: Final[dict[str, Callable[[S3Context], Values]]] = {
     "aws:currenttime": S3Context._current_time,
@@ -263,22 +207,20 @@ _MAKERS: Final[dict[str, Callable[[S3Context], Values]]] = {
     "aws:resourceaccount": S3Context._resource_account,
     "aws:securetransport": S3Context._secure,
     "aws:sourceip": S3Context._remote,
-    "aws:tagkeys": S3Context._tag_keys,
     "aws:userid": S3Context._user_id,
     "aws:username": S3Context._user_name,
     "aws:viaawsservice": S3Context._never,
     "s3:authtype": S3Context._auth_type,
     "s3:object-lock-remaining-retention-days": S3Context._retention_days,
-    "s3:requestobjecttagkeys": S3Context._tag_keys,
     "s3:resourceaccount": S3Context._resource_account,
     "s3:signatureage": S3Context._signature_age,
     "s3:signatureversion": S3Context._signature_version,
 }
-REQUEST_KEYS: Final = frozenset({*_HEADERS, *_PARAMETERS, *_MAKERS})
+REQUEST_KEYS: Final = frozenset({*_HEADERS, *_MAKERS, *KEY_FAMILIES})
 
 
 def _single_value(value: str | None) -> Values:
-    """An empty header or parameter is a value; None is not."""
+    """An empty header is a value; None is not."""
     return None if value is None else (value,)
 
 

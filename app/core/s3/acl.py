@@ -13,7 +13,7 @@ from xml.etree.ElementTree import Element
 
 from app.core import limits
 from app.core.errors import S3Error
-from app.core.model import Bucket, Version
+from app.core.model import Bucket, Upload, Version
 from app.core.s3 import xml
 from app.core.s3.xml import Writer
 
@@ -420,3 +420,16 @@ def effective_grants(bucket: Bucket, version: Version | None = None) -> frozense
         return frozenset()
     ignored = {owner, bucket.owner, *(PUBLIC if public_access_block_of(bucket).ignore_acls else ())}
     return frozenset(grant for grant in decode(text, owner) if grant.grantee not in ignored)
+
+
+def grants_of(stored: Version | Upload, bucket: Bucket) -> tuple[Grant, ...]:
+    """The grants of a version or an upload in its bucket; none for a private one, or where ACLs are disabled."""
+    if not stored.attributes.acl or ownership_of(bucket) == BUCKET_OWNER_ENFORCED:
+        return ()
+    return decode(stored.attributes.acl, stored.owner)
+
+
+def requested_grant(grant: Grant) -> RequestedGrant:
+    """A stored grant as a request would state it."""
+    uri = URI_OF_GROUP.get(grant.grantee)
+    return RequestedGrant("id" if uri is None else "uri", uri or grant.grantee, grant.permission)

@@ -14,6 +14,7 @@ from app.core.model import Bucket, Versioning
 from app.core.s3 import encryption, inventory, website
 from app.core.s3 import headers as tag_rules
 from app.core.s3.compatibility import setting_hint
+from app.core.s3.control import ABAC_REFUSAL
 from app.core.s3.xml import (
     Choice,
     Field,
@@ -370,7 +371,7 @@ class ConfigKind(NamedTuple):
     `reads`, `writes`: the permissions. `absent`: for a bucket without one, the error code, or the document to return
     (then it starts with "<"). `check`: called in the transaction that stores the document, with the bucket; pure,
     raises to refuse. `buckets`: other buckets named in the document, whose versioning must be enabled when it is
-    stored. `is_empty`: whether the document is equivalent to none.
+    stored. `is_empty`: whether the document is equivalent to none. `check_changeable`: as `check`, also for a deletion.
     """
 
     name: str
@@ -381,6 +382,7 @@ class ConfigKind(NamedTuple):
     check: Callable[[Bucket, XmlNode], None] = _accept
     buckets: Callable[[XmlNode], tuple[str, ...]] = _no_buckets
     is_empty: Callable[[XmlNode], bool] = _never_empty
+    check_changeable: Callable[[Bucket], None] = lambda bucket: None
 
 
 class NamedConfigKind(NamedTuple):
@@ -395,6 +397,15 @@ class NamedConfigKind(NamedTuple):
 
 def _check_tagging(bucket: Bucket, node: XmlNode) -> None:
     tag_rules.parse_bucket_tags(node.node("TagSet"))
+
+
+def _refuse_under_abac(bucket: Bucket) -> None:
+    """The tags control access then, so a permission that was given for labels must not change them.
+
+    https://docs.aws.amazon.com/AmazonS3/latest/userguide/buckets-tagging-enable-abac.html
+    """
+    if is_abac_enabled(bucket.configs.get("abac")):
+        raise S3Error("BadRequest", ABAC_REFUSAL)
 
 
 def _is_untagged(node: XmlNode) -> bool:
@@ -419,6 +430,7 @@ TAGGING: Final = ConfigKind(
     "NoSuchTagSet",
     _check_tagging,
     is_empty=_is_untagged,
+    check_changeable=_refuse_under_abac,
 )
 WEBSITE: Final = ConfigKind(
     "website", website.WEBSITE_GRAMMAR, "s3:GetBucketWebsite", "s3:PutBucketWebsite", "NoSuchWebsiteConfiguration"

@@ -8,6 +8,7 @@ RFC 9110 section 13; https://docs.aws.amazon.com/AmazonS3/latest/userguide/condi
 
 import re
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from app.core.errors import S3Error
@@ -19,6 +20,18 @@ VersionCheck = Callable[[Version | None], None]
 _READ_NAMES: Final = ("if-match", "if-none-match", "if-modified-since", "if-unmodified-since")
 COPY_SOURCE_PREFIX: Final = "x-amz-copy-source-"
 RENAME_SOURCE_PREFIX: Final = "x-amz-rename-source-"
+
+
+@dataclass(frozen=True, slots=True)
+class Precondition:
+    """A VersionCheck with the values of If-Match and If-None-Match that it enforces, which policies can require."""
+
+    check: VersionCheck
+    match: str | None = None
+    none_match: str | None = None
+
+    def __call__(self, current: Version | None, /) -> None:
+        self.check(current)
 
 
 class ReadConditions(NamedTuple):
@@ -134,11 +147,11 @@ def write_check(headers: Mapping[str, str]) -> VersionCheck | None:
     if match is not None:
         if match.strip() == "*":
             raise _not_accepted("If-Match", "If-Match of a write must be an ETag.")
-        return _must_match(match)
+        return Precondition(_must_match(match), match=match)
     if none_match is not None:
         if none_match.strip() != "*":
             raise _not_accepted("If-None-Match", "If-None-Match of a write must be *.")
-        return _must_be_absent
+        return Precondition(_must_be_absent, none_match=none_match)
     return None
 
 
@@ -155,7 +168,7 @@ def any_etag_check(headers: Mapping[str, str]) -> VersionCheck | None:
         if none_match is not None and current is not None and etag_listed(none_match, current.etag):
             _must_be_absent(current)
 
-    return check
+    return Precondition(check, match, none_match)
 
 
 def _refuse_conditions(headers: Mapping[str, str], names: Sequence[str]) -> None:
@@ -223,7 +236,7 @@ def rename_check(headers: Mapping[str, str], now_ms: int, prefix: str = "") -> V
         elif conditions.modified_since_s is not None:
             raise _failed(conditions, "If-Modified-Since")
 
-    return check
+    return Precondition(check, conditions.match, conditions.none_match)
 
 
 def delete_check(headers: Mapping[str, str], *, by_version: bool) -> VersionCheck | None:
@@ -270,7 +283,7 @@ def delete_entry_check(
         if size_bytes is not None and current.size != size_bytes:
             raise _precondition_failed("x-amz-if-match-size")
 
-    return check
+    return Precondition(check, match=etag)
 
 
 INITIATED_TIME_HEADER: Final = "x-amz-if-match-initiated-time"

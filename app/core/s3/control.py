@@ -7,9 +7,9 @@ https://docs.aws.amazon.com/AmazonS3/latest/API/API_control_TagResource.html
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
-from urllib.parse import unquote, unquote_plus
+from urllib.parse import quote, unquote, unquote_plus
 
 from app.core.errors import S3Error
 from app.core.s3 import headers as tag_rules
@@ -17,6 +17,11 @@ from app.core.s3.headers import Tags
 from app.core.s3.xml import CONTROL_NAMESPACE, Field, Grammar, Record, Writer
 
 ACCOUNT_HEADER: Final = "x-amz-account-id"
+ABAC_REFUSAL: Final = (
+    "This bucket has attribute-based access control (ABAC) enabled. Change its tags with TagResource and "
+    "UntagResource of S3 Control."
+)
+"""The message with which PutBucketTagging and DeleteBucketTagging are refused."""
 _VERSION: Final = "/v20180820/"
 _TAGS: Final = f"{_VERSION}tags/"
 _BY_METHOD: Final = {"DELETE": "UntagResource", "GET": "ListTagsForResource", "POST": "TagResource"}
@@ -67,3 +72,22 @@ def tags_document(tags: Tags) -> Writer:
     tag_rules.write_tags(writer, tags)
     writer.close("Tags")
     return writer
+
+
+def tags_path(bucket: str) -> str:
+    """The path of a request for a bucket's tags."""
+    return _TAGS + quote(f"arn:aws:s3:::{bucket}", safe="")
+
+
+def tag_request(tags: Tags) -> bytes:
+    """The document of a TagResource."""
+    writer = Writer("TagResourceRequest", CONTROL_NAMESPACE)
+    writer.open("Tags")
+    tag_rules.write_tags(writer, tags)
+    writer.close("Tags")
+    return writer.document()
+
+
+def untag_query(keys: Iterable[str]) -> str:
+    """The query of an UntagResource."""
+    return "&".join(f"tagKeys={quote(key, safe='')}" for key in keys)

@@ -158,6 +158,14 @@ def encryption_headers(encryption: Encryption | None, with_context: bool = False
     return headers
 
 
+def request_headers(encryption: Encryption | None) -> dict[str, str]:
+    """The headers of a write that requests this encryption, except for a customer's key."""
+    headers = {name.lower(): value for name, value in encryption_headers(encryption, with_context=True)}
+    if encryption is not None and encryption.scheme in KMS_SCHEMES:
+        headers.setdefault(BUCKET_KEY_HEADER, "false")
+    return headers
+
+
 def _context(text: str | None) -> str:
     """An encryption context as canonical JSON: keys sorted, no spaces. Raises InvalidArgument."""
     if not text:

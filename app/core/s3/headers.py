@@ -182,7 +182,8 @@ class WriteOptions(NamedTuple):
     """The options that a request sets for a new version.
 
     `attributes`: headers, user metadata, storage class and tags. None: not requested. `origin`: of a version that
-    comes from another store, whose lock is kept as it is; no header sets it.
+    comes from another store, whose lock is kept as it is; no header sets it. `names_class`: the request
+    states the storage class, even if that is STANDARD.
     """
 
     attributes: Attributes = Attributes()
@@ -190,6 +191,7 @@ class WriteOptions(NamedTuple):
     lock: ObjectLock = NO_LOCK
     encryption: EncryptionRequest | None = None
     origin: VersionOrigin | None = None
+    names_class: bool = False
 
 
 NO_WRITE_OPTIONS = WriteOptions()
@@ -202,7 +204,8 @@ def parse_write_options(headers: Mapping[str, str], now_ms: int) -> WriteOptions
     """
     lock = object_lock.parse_lock_headers(headers, now_ms)
     acl = acl_requests.parse_acl_headers(headers)
-    return WriteOptions(parse_attributes(headers), acl, lock, encryption.parse_encryption_headers(headers))
+    requested = encryption.parse_encryption_headers(headers)
+    return WriteOptions(parse_attributes(headers), acl, lock, requested, None, "x-amz-storage-class" in headers)
 
 
 # Tags of buckets and objects, as a header and as documents.
@@ -245,7 +248,7 @@ def parse_tagging_header(header: str) -> dict[str, str]:
 
 
 def write_tagging_header(tags: Tags) -> str:
-    """Tags in the header's form, which the policy conditions on requested tags read."""
+    """Tags in the header's form."""
     return "&".join(f"{quote(key, '')}={quote(value, '')}" for key, value in tags.items())
 
 

@@ -9,8 +9,8 @@ https://docs.aws.amazon.com/AmazonS3/latest/API/API_ListObjectsV2.html
 
 import base64
 import binascii
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Final, Generic, Protocol, TypeVar
 
 from app.core.errors import S3Error
@@ -34,12 +34,14 @@ Scan = Callable[[bytes, bool, bytes | None, int], Sequence[Item]]
 @dataclass(frozen=True, slots=True)
 class ListingQuery:
     """A request for a page. `after`: the marker of ListObjects, the start-after of V2, or `ListingPage.last`. Every
-    key and common prefix of the page is > `after`; an `after` inside a common prefix excludes that prefix."""
+    key and common prefix of the page is > `after`; an `after` inside a common prefix excludes that prefix. `stated`:
+    the request's query, by which policies tell an empty or default value from an absent one."""
 
     prefix: bytes = b""
     delimiter: bytes = b""
     after: bytes = b""
     keys_max: int = 1000
+    stated: Mapping[str, str] = field(default_factory=dict, compare=False)
 
 
 @dataclass(frozen=True, slots=True)

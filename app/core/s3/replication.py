@@ -31,6 +31,7 @@ from app.core.model import (
     Version,
     VersionOrigin,
     VersionRef,
+    iso_time,
 )
 from app.core.s3.buckets import DESTINATION_ARN, REPLICATION, REPLICATION_GRAMMAR
 from app.core.s3.encryption import KMS_SCHEMES, SSE_C
@@ -441,7 +442,8 @@ def parse_replica_header(text: str) -> ReplicaFacts:
             lock=ObjectLock(str(mode), int(until_ms), bool(legal_hold), bool(hold_off)),
             replication=Replication(True, (), (tags_ms, acl_ms, retention_ms, hold_ms)),
         )
-    except (ValueError, TypeError, KeyError, AttributeError) as error:
+        iso_time(attributes.lock.until_ms)  # policies get it as a date
+    except (ValueError, TypeError, KeyError, AttributeError, OverflowError, OSError) as error:
         raise _invalid_header() from error
     if len(origin.version_id) != 16 or not 0 < origin.seq < _SEQ_END or not 0 < origin.modified_ms < _SEQ_END:
         raise _invalid_header()

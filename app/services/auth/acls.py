@@ -1,7 +1,8 @@
 """ACLs, object ownership, public access block and bucket policies: read and changed.
 
-Every request is authorized before its body is read. Whether ACLs have an effect depends on the bucket's object
-ownership: with BucketOwnerEnforced the bucket owner owns every object, and no ACL grants anything.
+A request is authorized before its body is read, unless that is an ACL, to which conditions can refer. Whether ACLs
+have an effect depends on the bucket's object ownership: with BucketOwnerEnforced the bucket owner owns every object,
+and no ACL grants anything.
 https://docs.aws.amazon.com/AmazonS3/latest/userguide/about-object-ownership.html
 """
 
@@ -11,6 +12,7 @@ from typing import Final, NamedTuple
 
 from app.core.errors import Missing, S3Error
 from app.core.model import Attributes, Bucket, Version
+from app.core.policy.action_keys import NO_KEYS, ActionKeys, acl_keys
 from app.core.policy.document import BUCKET_POLICY, Policy, check_bucket_policy, parse_policy
 from app.core.policy.evaluation import is_public_policy
 from app.core.s3 import acl
@@ -36,6 +38,7 @@ from app.services.auth.authorization import (
     missing_version_error,
     new_object_owner,
     policy_is_public,
+    read_before_authorization,
 )
 from app.services.auth.principals import PrincipalTranslator
 from app.services.context import ObjectRef, RequestContext
@@ -178,9 +181,9 @@ class BucketConfigEditor:
         self._store = store
         self._guard = guard
 
-    def authorize(self, call: RequestContext, place: BucketRef, action: str) -> Bucket:
+    def authorize(self, call: RequestContext, place: BucketRef, action: str, keys: ActionKeys = NO_KEYS) -> Bucket:
         """The bucket. Raises NoSuchBucket, AccessDenied."""
-        return self._guard.authorize(call, place.bucket, action, expected_owner=place.expected_owner).bucket
+        return self._guard.authorize(call, place.bucket, action, expected_owner=place.expected_owner, keys=keys).bucket
 
     def put(self, bucket: Bucket, kind: str, document: Callable[[Bucket], bytes | None]) -> None:
         """Replace a configuration; durable on return. `document`: computes it from the bucket as the transaction
@@ -198,8 +201,8 @@ class BucketConfigEditor:
 
 
 class BucketAccess:
-    """One per worker process. Request bodies are passed as functions that read them, called after the caller is
-    authorized. Raises S3Error; StoreError from the store passes through."""
+    """One per worker process. Request bodies are passed as functions that read them.
+    Raises S3Error; StoreError from the store passes through."""
 
     def __init__(self, editor: BucketConfigEditor, ownership: AclResolver) -> None:
         self._editor = editor
@@ -216,8 +219,8 @@ class BucketAccess:
     def put_acl(self, call: RequestContext, target: BucketRef, read: Callable[[], AclRequest]) -> None:
         """Replace the ACL; durable on return. Raises AccessControlListNotSupported, AccessDenied (public, and
         blocked by the bucket), UnresolvableGrantByEmailAddress, InvalidArgument."""
-        bucket = self._editor.authorize(call, target, "s3:PutBucketAcl")
-        request = read()
+        request = read_before_authorization(read, lambda: self._editor.authorize(call, target, "s3:PutBucketAcl"))
+        bucket = self._editor.authorize(call, target, "s3:PutBucketAcl", acl_keys(request))
 
         def document(current: Bucket) -> bytes | None:
             if request.canned == _PRIVATE and acl.ownership_of(current) == BUCKET_OWNER_ENFORCED and not call.minio:
@@ -279,7 +282,7 @@ class BucketAccess:
 
 
 ReadAclRequest = Callable[[], AclRequest]
-"""Reads the requested ACL from the request; called after the caller is authorized."""
+"""Reads the requested ACL from the request."""
 
 
 class ObjectAcl(NamedTuple):
@@ -309,11 +312,15 @@ class ObjectAcls:
 
     def put(self, call: RequestContext, target: ObjectRef, read: ReadAclRequest) -> Version:
         """Replace the version's ACL; durable on return. Raises as `get` and AclResolver.object_acl."""
-        authorization = self._authorize(call, target, "Put")
+
+        def authorize(keys: ActionKeys = NO_KEYS) -> Authorization:
+            authorization = self._authorize(call, target, "Put", keys)
+            self._find(authorization, target, "PUT")
+            return authorization
+
+        request = read_before_authorization(read, authorize)
+        authorization = authorize(acl_keys(request))
         bucket = authorization.bucket
-        # Refuse the request before its body is read.
-        self._find(authorization, target, "PUT")
-        request = read()
         if request.canned == _PRIVATE and ignores_acl(call, bucket):
             request = AclRequest(_BUCKET_OWNER_FULL_CONTROL)
 
@@ -327,9 +334,11 @@ class ObjectAcls:
         except Missing:
             raise missing_version_error(self._store, authorization, target.key, target.version, "PUT") from None
 
-    def _authorize(self, call: RequestContext, target: ObjectRef, verb: str) -> Authorization:
+    def _authorize(
+        self, call: RequestContext, target: ObjectRef, verb: str, keys: ActionKeys = NO_KEYS
+    ) -> Authorization:
         action = f"s3:{verb}ObjectAcl" if target.version is None else f"s3:{verb}ObjectVersionAcl"
-        return self._guard.authorize(call, target.bucket, action, target.key, target.expected_owner)
+        return self._guard.authorize_object(call, target, action, keys)
 
     def _find(self, authorization: Authorization, target: ObjectRef, method: str) -> Version:
         bucket: Bucket = authorization.bucket

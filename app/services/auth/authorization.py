@@ -4,6 +4,9 @@ Every S3 operation begins with Authorizer.authorize, which checks in this order:
 expected one, policies, ACLs and the public access block allow the action. An object's own owner, ACL and tags, and
 whether its absence may be revealed, are checked by Authorization.check_object once the version has been read.
 
+Each action is authorized with its own condition keys, which the caller builds from the values that it will use
+(app/core/policy/action_keys.py).
+
 A snapshot is addressed by an alias in place of the bucket's name. It permits only reading, and only to callers who have
 admin:ReadSnapshot as well as the permission for the same request on the bucket.
 
@@ -14,13 +17,25 @@ import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol, TypeVar
 
 from app.core import limits
 from app.core.cluster import Entity
 from app.core.cluster.sessions import ASSUMED_ROLE, CONSOLE, LDAP, SESSION, WEB_IDENTITY
 from app.core.errors import Missing, S3Error
 from app.core.model import Bucket, BucketId, Version, VersionRef
+from app.core.policy.action_keys import (
+    ACL_KEYS,
+    KMS_KEY,
+    NO_KEYS,
+    VERSION_KEY,
+    ActionKeys,
+    listing_keys,
+    version_keys,
+    with_own_id,
+    without_ignored_acl,
+)
+from app.core.policy.conditions import Spellings
 from app.core.policy.document import BUCKET_POLICY, IDENTITY_POLICY, Policy, PolicyRequest, parse_policy
 from app.core.policy.evaluation import Decision, Effect, decide, is_public_policy
 from app.core.policy.example_keys import example_keys
@@ -35,16 +50,15 @@ from app.core.s3.acl import (
     ownership_of,
     public_access_block_of,
 )
-from app.core.s3.acl import HEADERS as ACL_HEADERS
 from app.core.s3.buckets import is_abac_enabled
 from app.core.s3.headers import stored_tags
-from app.core.s3.versions import version_ref_text
+from app.core.s3.versions import version_ref_of, version_ref_text
 from app.core.snapshot_rules import ALIAS_SUFFIX, snapshot_arn, split_alias
 from app.ports.metadata import MetadataStore
 from app.ports.snapshots import SnapshotStore
 from app.services.auth.authentication import AccountDirectory
 from app.services.auth.snapshot_view import SnapshotView, no_such_snapshot, snapshot_with_id
-from app.services.context import ALLOWED_AS_OWNER, RequestContext, RequestFacts
+from app.services.context import ALLOWED_AS_OWNER, ObjectRef, RequestContext
 
 
 def new_object_owner(call: RequestContext, bucket: Bucket) -> str:
@@ -70,7 +84,7 @@ class RequestedAction(NamedTuple):
     """An action and its resource. `version`: the existing object; `owner`: the owner of an object to be written.
 
     `listed`: `key` is the prefix of a listing of the bucket, not an object. `any_object`: asks whether an object with
-    suitable attributes could be allowed, which authorizes nothing.
+    suitable attributes could be allowed, which authorizes nothing. `keys`: the action's condition keys.
     """
 
     bucket: Bucket
@@ -80,6 +94,7 @@ class RequestedAction(NamedTuple):
     owner: str = ""
     listed: bool = False
     any_object: bool = False
+    keys: ActionKeys = NO_KEYS
 
     @property
     def arn(self) -> str:
@@ -100,11 +115,6 @@ _REQUESTER_PAYS_REASON: Final = (
     "the bucket is Requester Pays: the request must be signed and include x-amz-request-payer"
 )
 _NO_TAGS: Final[Mapping[str, str]] = {}
-_NO_KEYS: Final[Mapping[str, tuple[str, ...]]] = {}
-_CREATION: Final[Mapping[str, tuple[str, ...]]] = {"s3:objectcreationoperation": ("true",)}
-_NO_CREATION: Final[Mapping[str, tuple[str, ...]]] = {"s3:objectcreationoperation": ("false",)}
-_TAG_ACTIONS_OF_UPLOADS: Final = frozenset({"s3:PutObjectTagging", "s3:GetObjectTagging", "s3:GetObjectVersionTagging"})
-_TAGGED_UPLOAD_HEADERS: Final = frozenset({"x-amz-tagging", "x-amz-copy-source"})
 _UNREADABLE_POLICY: Final = Decision(Effect.EXPLICIT_DENY, "resource", "the bucket policy cannot be read")
 _REQUESTER_MUST_PAY: Final = Decision(Effect.EXPLICIT_DENY, "resource", _REQUESTER_PAYS_REASON)
 _ALLOWED_AS_OPERATOR: Final = Decision(Effect.ALLOW, "root")
@@ -137,20 +147,27 @@ class AccessEvaluator:
         return _ALLOWED_AS_OPERATOR if caller.root and decision.effect is Effect.IMPLICIT_DENY else decision
 
     def _context(self, call: RequestContext, requested: RequestedAction) -> S3Context:
-        """The condition keys of the request. For a listed prefix they are those of a listing of that prefix."""
-        facts = call.facts
-        if requested.listed:
-            facts = facts._replace(parameters={"prefix": requested.key.decode("utf-8", "replace")})
         version = requested.version
         tags = _NO_TAGS if version is None else version.attributes.tags
-        action_keys = _creation(facts, requested.action)
-        if facts.condition_overrides:
-            action_keys = {**action_keys, **facts.condition_overrides}
-        resource = ResourceFacts(
-            self._directory.account_id(requested.bucket.owner), tags, _bucket_tags(requested.bucket), action_keys
-        )
+        account_id = self._directory.account_id(requested.bucket.owner)
+        resource = ResourceFacts(account_id, tags, _bucket_tags(requested.bucket), self._action_keys(call, requested))
         context = AnyObjectContext if requested.any_object else S3Context
-        return context(facts, call.caller.identity, call.now_ms, resource)
+        return context(call.facts, call.caller.identity, call.now_ms, resource)
+
+    def _action_keys(self, call: RequestContext, requested: RequestedAction) -> ActionKeys:
+        """The action's keys, with what only the stored version, the bucket and the control state can tell."""
+        keys, version = requested.keys, requested.version
+        if requested.listed:
+            keys = listing_keys(requested.key.decode("utf-8", "replace"))
+        if version is not None and (VERSION_KEY in keys or "ObjectVersion" in requested.action):
+            keys = {**keys, **version_keys(version_ref_of(version))}
+        if call.minio and not ACL_KEYS.isdisjoint(keys) and _is_acl_ignored(call, requested):
+            keys = without_ignored_acl(keys)
+        if KMS_KEY in keys and (found := self._directory.state().kms_key(keys[KMS_KEY][0])) is not None:
+            alias_arns = (f"{found.arn.rpartition(':')[0]}:{alias}" for alias in found.aliases)
+            keys = {**keys, KMS_KEY: Spellings((*keys[KMS_KEY], found.arn, found.key_id, *found.aliases, *alias_arns))}
+        overrides = call.facts.condition_overrides
+        return {**keys, **overrides} if overrides else keys
 
     def check_requester_pays(self, call: RequestContext, bucket: Bucket) -> None:
         """On a requester-pays bucket, callers other than its owner must sign and send x-amz-request-payer. Raises
@@ -167,19 +184,9 @@ class AccessEvaluator:
         call.stages.charged = True
 
 
-def _creation(facts: RequestFacts, action: str) -> Mapping[str, tuple[str, ...]]:
-    """The condition key s3:ObjectCreationOperation: false for requests that create or feed a multipart upload, from
-    which policies cannot require a precondition. The actions on tags have the key when an upload or a copy needs them,
-    so that a policy can allow that without allowing changes to the tags of existing objects.
-
-    https://docs.aws.amazon.com/AmazonS3/latest/userguide/conditional-writes-enforce.html
-    """
-    if action != "s3:PutObject":
-        if action not in _TAG_ACTIONS_OF_UPLOADS or "tagging" in facts.parameters:
-            return _NO_KEYS
-        if facts.auth_type != "POST" and _TAGGED_UPLOAD_HEADERS.isdisjoint(facts.headers):
-            return _NO_KEYS
-    return _NO_CREATION if "uploads" in facts.parameters or "partNumber" in facts.parameters else _CREATION
+def _is_acl_ignored(call: RequestContext, requested: RequestedAction) -> bool:
+    """An operation whose only purpose is the ACL refuses one that has no effect."""
+    return not requested.action.endswith("Acl") and ignores_acl(call, requested.bucket)
 
 
 def _bucket_tags(bucket: Bucket) -> Mapping[str, str]:
@@ -353,42 +360,87 @@ class Authorizer:
         self._evaluator = AccessEvaluator(directory)
 
     def authorize(
-        self, call: RequestContext, name: str, action: str, key: bytes = b"", expected_owner: str = ""
+        self,
+        call: RequestContext,
+        name: str,
+        action: str,
+        key: bytes = b"",
+        expected_owner: str = "",
+        keys: ActionKeys = NO_KEYS,
     ) -> Authorization:
-        """Authorize `action` ("s3:GetObject") on bucket `name`, or on its object `key`.
+        """Authorize `action` ("s3:GetObject") with its condition `keys` on bucket `name`, or on its object `key`.
 
         `expected_owner`: x-amz-expected-bucket-owner, a 12-digit account id. Raises NoSuchBucket, AccessDenied,
         InvalidBucketOwnerAWSAccountID.
         """
         if name.endswith(ALIAS_SUFFIX) and self._snapshots is not None:
             view = self._open_snapshot(call, self._snapshots, name, action)
-            found = self.authorize(call, view.snapshot.bucket, action, key, expected_owner)
+            found = self.authorize(call, view.snapshot.bucket, action, key, expected_owner, keys)
             if found.bucket.bucket_id != view.snapshot.bucket_id:  # deleted and created again meanwhile
                 raise no_such_snapshot(name)
             call.stages.snapshot = view
             return found._replace(snapshot=view)
-        bucket = call.stages.bucket = self._bucket_of_owner(name, expected_owner)
+        return self._authorize(call, self._bucket_of_owner(name, expected_owner), action, key, keys)
+
+    def authorize_on(
+        self, call: RequestContext, bucket: Bucket, target: ObjectRef, action: str, keys: ActionKeys
+    ) -> Authorization:
+        """As `authorize`, for a caller that has just looked up the bucket, because the keys depend on it."""
+        self._check_owner(bucket, target.expected_owner)
+        return self._authorize(call, bucket, action, target.key, keys)
+
+    def _authorize(
+        self, call: RequestContext, bucket: Bucket, action: str, key: bytes, keys: ActionKeys
+    ) -> Authorization:
+        call.stages.bucket = bucket
         if _is_always_allowed(call, bucket):
             if action not in OBJECT_PERMISSION or call.caller.root or ownership_of(bucket) == BUCKET_OWNER_ENFORCED:
                 call.stages.decision = ALLOWED_AS_OWNER
                 return Authorization(bucket)
         else:
             self._evaluator.check_requester_pays(call, bucket)
+        requested = RequestedAction(bucket, action, key, keys=keys)
         if action in _OBJECT_ACTIONS:
             if action not in OBJECT_PERMISSION and not asks_for_object_tags(call, bucket):
                 # Only the object's tags could matter, and no policy has a condition on them.
-                self._require_allowed(call, RequestedAction(bucket, action, key))
-            return Authorization(bucket, partial(self._check_object, call, bucket, action, key))
-        self._require_allowed(call, RequestedAction(bucket, action, key))
-        if (
-            action == "s3:PutObject"
-            and not ACL_HEADERS.isdisjoint(call.facts.headers)
-            and not ignores_acl(call, bucket)
-        ):
-            self._require_allowed(
-                call, RequestedAction(bucket, "s3:PutObjectAcl", key, owner=new_object_owner(call, bucket))
-            )
-        return Authorization(bucket)
+                self._require_allowed(call, requested)
+            return Authorization(bucket, partial(self._check_object, call, requested))
+        self._require_allowed(call, requested)
+        return Authorization(bucket, partial(self._check_own_id, call, requested) if VERSION_KEY in keys else None)
+
+    def authorize_object(
+        self, call: RequestContext, target: ObjectRef, action: str, keys: ActionKeys = NO_KEYS
+    ) -> Authorization:
+        """As `authorize`. The version that `target` names is among the keys."""
+        if target.version is not None:
+            keys = {**keys, **version_keys(target.version)}
+        return self.authorize(call, target.bucket, action, target.key, target.expected_owner, keys)
+
+    def authorize_write(self, call: RequestContext, target: ObjectRef, keys: ActionKeys) -> Authorization:
+        """Authorize s3:PutObject for a new object or upload, and s3:PutObjectAcl if the keys describe an ACL."""
+        authorization = self.authorize(call, target.bucket, "s3:PutObject", target.key, target.expected_owner, keys)
+        if not ACL_KEYS.isdisjoint(keys):
+            self._require_acl(call, authorization.bucket, target.key, keys)
+        return authorization
+
+    def require_write(self, call: RequestContext, bucket: Bucket, key: bytes, keys: ActionKeys) -> None:
+        """As `authorize_write`, for a bucket on which the request was authorized before."""
+        self.require_permission(call, bucket, "s3:PutObject", key, keys=keys)
+        if not ACL_KEYS.isdisjoint(keys):
+            self._require_acl(call, bucket, key, keys)
+
+    def _require_acl(self, call: RequestContext, bucket: Bucket, key: bytes, keys: ActionKeys) -> None:
+        if not _is_always_allowed(call, bucket) and not ignores_acl(call, bucket):
+            owner = new_object_owner(call, bucket)
+            self._require_allowed(call, RequestedAction(bucket, "s3:PutObjectAcl", key, owner=owner, keys=keys))
+
+    def refuse_denied(self, call: RequestContext, requested: RequestedAction) -> None:
+        """For an action that needs no Allow. Raises AccessDenied if a policy denies it explicitly."""
+        if _is_always_allowed(call, requested.bucket):
+            return
+        decision = self._evaluator.evaluate(call, requested)
+        if decision.effect is Effect.EXPLICIT_DENY:
+            raise self._access_denied(call, requested, decision)
 
     def _open_snapshot(self, call: RequestContext, snapshots: SnapshotStore, alias: str, action: str) -> SnapshotView:
         """Callers without the permission do not learn which names exist."""
@@ -417,25 +469,37 @@ class Authorizer:
             self._require_allowed(call._replace(caller=account), RequestedAction(bucket, action))
 
     def require_permission(
-        self, call: RequestContext, bucket: Bucket, action: str, key: bytes = b"", version: Version | None = None
+        self,
+        call: RequestContext,
+        bucket: Bucket,
+        action: str,
+        key: bytes = b"",
+        version: Version | None = None,
+        keys: ActionKeys = NO_KEYS,
     ) -> None:
         """Require a further permission for an authorized request, such as s3:PutObjectTagging beside s3:PutObject.
 
         `version`: the existing object, None for one to be written or for the bucket. Raises AccessDenied.
         """
         if not _is_always_allowed(call, bucket) or (version is not None and version.owner != bucket.owner):
-            self._require_allowed(call, RequestedAction(bucket, action, key, version))
+            self._require_allowed(call, RequestedAction(bucket, action, key, version, keys=keys))
         else:
             call.stages.decision = ALLOWED_AS_OWNER
 
     def is_allowed(
-        self, call: RequestContext, bucket: Bucket, action: str, key: bytes = b"", version: Version | None = None
+        self,
+        call: RequestContext,
+        bucket: Bucket,
+        action: str,
+        key: bytes = b"",
+        version: Version | None = None,
+        keys: ActionKeys = NO_KEYS,
     ) -> bool:
         """Whether the caller has a further permission, such as s3:BypassGovernanceRetention. The recorded decision
         stays."""
         before = call.stages.decision
         try:
-            self.require_permission(call, bucket, action, key, version)
+            self.require_permission(call, bucket, action, key, version, keys)
         except S3Error:
             return False
         finally:
@@ -479,22 +543,32 @@ class Authorizer:
             raise S3Error("NoSuchBucket", fields={"BucketName": name}) from None
 
     def _bucket_of_owner(self, name: str, owner: str) -> Bucket:
-        if owner and not _ACCOUNT_ID.fullmatch(owner):
-            raise S3Error("InvalidBucketOwnerAWSAccountID")
+        if owner:
+            _check_account_id(owner)
         bucket = self.bucket_get(name)
-        if owner and owner != self.directory.account_id(bucket.owner):
-            raise S3Error("AccessDenied", reason="the bucket owner does not match x-amz-expected-bucket-owner")
+        if owner:
+            self._check_owner(bucket, owner)
         return bucket
 
-    def _check_object(
-        self, call: RequestContext, bucket: Bucket, action: str, key: bytes, version: Version | None
-    ) -> None:
+    def _check_owner(self, bucket: Bucket, owner: str) -> None:
+        _check_account_id(owner)
+        if owner and owner != self.directory.account_id(bucket.owner):
+            raise S3Error("AccessDenied", reason="the bucket owner does not match x-amz-expected-bucket-owner")
+
+    def _check_own_id(self, call: RequestContext, requested: RequestedAction, version: Version | None) -> None:
+        """Authorize again if the request has named the version by another id than its own."""
+        keys = with_own_id(requested.keys, version)
+        if keys != requested.keys:
+            self._require_allowed(call, requested._replace(keys=keys))
+
+    def _check_object(self, call: RequestContext, requested: RequestedAction, version: Version | None) -> None:
         """The check that Authorization.check_object makes."""
+        bucket, action, key = requested[:3]
         absent = version is None or version.delete_marker
         if _is_always_allowed(call, bucket) and (absent or version is None or version.owner == bucket.owner):
             call.stages.decision = ALLOWED_AS_OWNER
             return
-        requested = RequestedAction(bucket, action, key, None if absent else version)
+        requested = RequestedAction(bucket, action, key, None if absent else version, keys=requested.keys)
         if not absent:
             self._require_allowed(call, requested)
             return
@@ -532,6 +606,11 @@ class Authorizer:
         return S3Error("AccessDenied", decision.message(arn, requested.action, requested.arn), reason=decision.reason)
 
 
+def _check_account_id(owner: str) -> None:
+    if owner and not _ACCOUNT_ID.fullmatch(owner):
+        raise S3Error("InvalidBucketOwnerAWSAccountID")
+
+
 def require_snapshot_read(call: RequestContext, bucket: Bucket, name: str) -> None:
     """Raises AccessDenied unless the caller's own policies allow admin:ReadSnapshot, and its account owns the bucket.
     Bucket policies and ACLs are not evaluated, because a key with `s3:*` can write them."""
@@ -565,6 +644,19 @@ def _is_always_allowed(call: RequestContext, bucket: Bucket) -> bool:
     if caller.root:
         return POLICY_CONFIG not in bucket.configs or caller.identity.kind == "service"
     return caller.canonical_id == bucket.owner and caller.principal is None and POLICY_CONFIG not in bucket.configs
+
+
+_Read = TypeVar("_Read")
+
+
+def read_before_authorization(read: Callable[[], _Read], authorize: Callable[[], object]) -> _Read:
+    """Read the document from which an action takes its condition keys. Its faults are reported only to a caller whom
+    `authorize` allows without them."""
+    try:
+        return read()
+    except S3Error:
+        authorize()
+        raise
 
 
 # Errors of requests for an object's tags, lock or ACL when the version is absent or a delete marker.

@@ -8,6 +8,7 @@ from typing import Final
 
 from app.core.errors import Missing, S3Error
 from app.core.model import Bucket
+from app.core.policy.action_keys import NO_KEYS, listing_keys
 from app.core.policy.document import OBJECT_ACTIONS
 from app.core.policy.evaluation import Effect
 from app.core.s3.acl import BUCKET_OWNER_ENFORCED, OBJECT_PERMISSION, ownership_of
@@ -51,10 +52,9 @@ class OwnAccess:
             return None
 
     def _allows(self, call: RequestContext, bucket: Bucket, action: str, key: str) -> bool:
-        if action in _LISTINGS:
-            call = call._replace(facts=call.facts._replace(parameters={"prefix": key, "delimiter": "/"}))
         if action.lower() not in OBJECT_ACTIONS:
-            return self._guard.is_allowed(call, bucket, action)
+            stated = listing_keys(key, "/") if action in _LISTINGS else NO_KEYS
+            return self._guard.is_allowed(call, bucket, action, keys=stated)
         keys = [key] if key.rpartition("/")[2] else [key + name for name in _example_names(call, bucket)]
         if any(self._guard.is_allowed(call, bucket, action, each.encode()) for each in keys):
             return True

@@ -5,7 +5,7 @@ ACCESS_LOG_BYTES_MAX are dropped and counted.
 https://docs.aws.amazon.com/AmazonS3/latest/userguide/ServerLogs.html
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Final, NamedTuple
 
@@ -13,6 +13,7 @@ from app.core import limits
 from app.core.checksums import NOTHING_DECLARED
 from app.core.errors import Missing, S3Error, StoreError, describe_error
 from app.core.model import Bucket
+from app.core.policy.action_keys import CREATION, ActionKeys
 from app.core.policy.document import BUCKET_POLICY, PolicyRequest, Principal, parse_policy
 from app.core.policy.evaluation import Effect, decide
 from app.core.policy.s3_context import ResourceFacts, S3Context
@@ -190,7 +191,7 @@ class ServiceWrite(NamedTuple):
     target: Bucket
     key: str
     now_ms: int
-    headers: Mapping[str, str] = {}
+    keys: ActionKeys = CREATION
 
     def effect(self, directory: AccountDirectory, *, by_name: bool = False) -> Effect:
         """What the policy of the target says. `by_name`: only in statements that list their principals."""
@@ -204,8 +205,8 @@ class ServiceWrite(NamedTuple):
             naming = (each for each in policy.statements if each.audience and not each.audience.everybody)
             policy = replace(policy, statements=tuple(each for each in naming if not each.negation.principal))
         account = directory.account_id(self.source.owner)
-        more = {"aws:sourcearn": (f"arn:aws:s3:::{self.source.name}",), "aws:sourceaccount": (account,)}
-        facts = RequestFacts(headers=self.headers, secure=True)
+        more = {**self.keys, "aws:sourcearn": (f"arn:aws:s3:::{self.source.name}",), "aws:sourceaccount": (account,)}
+        facts = RequestFacts(secure=True)
         context = S3Context(facts, self.service, self.now_ms, ResourceFacts(account, more=more))
         arn = f"arn:aws:s3:::{self.target.name}/{self.key}"
         return decide(PolicyRequest(self.service, "s3:PutObject", arn, account, context), policy).effect

@@ -16,6 +16,7 @@ from app.core import limits
 from app.core.checksums import NOTHING_DECLARED
 from app.core.errors import Corrupt, Missing, S3Error, describe_error
 from app.core.model import Bucket, Version
+from app.core.policy.action_keys import CREATION, ActionKeys, encryption_keys
 from app.core.policy.document import S3_SERVICE
 from app.core.policy.evaluation import Effect
 from app.core.s3 import inventory
@@ -56,6 +57,7 @@ class _Destination(NamedTuple):
 
     bucket: Bucket
     principal: RulePrincipal
+    keys: ActionKeys  # of each write
 
 
 class InventoryWriter:
@@ -168,7 +170,7 @@ class InventoryWriter:
             action = "s3:ListBucketVersions" if config.all_versions else "s3:ListBucket"
             principal.require([RequestedAction(bucket, action, config.filter_prefix, listed=True)])
         headers = {} if config.encryption is None else config.encryption.headers
-        destination = _Destination(target, principal.with_headers(headers))
+        destination = _Destination(target, principal, {**CREATION, **encryption_keys(headers)})
         # All of them now: if only the manifest were denied, each attempt would leave another data file.
         where = inventory.manifest_folder(bucket, config, self._sources.now_ms())
         data = f"{inventory.folder(bucket, config)}/data/*.csv.gz"
@@ -179,11 +181,10 @@ class InventoryWriter:
     def _authorize_write(self, bucket: Bucket, target: _Destination, key: str) -> None:
         """As on S3, the destination's policy may grant the write to the service instead of the principal, or deny it
         to the service. A Deny of everybody is judged for the principal, whom its conditions may exempt."""
-        headers = target.principal.call.facts.headers
-        service = ServiceWrite(S3_SERVICE, bucket, target.bucket, key, self._sources.now_ms(), headers)
+        service = ServiceWrite(S3_SERVICE, bucket, target.bucket, key, self._sources.now_ms(), target.keys)
         if service.effect(self._directory, by_name=True) is Effect.EXPLICIT_DENY:
             raise RuleDenied(f"The policy of {target.bucket.name} denies s3:PutObject to {S3_SERVICE.name}.")
-        write = RequestedAction(target.bucket, "s3:PutObject", key.encode())
+        write = RequestedAction(target.bucket, "s3:PutObject", key.encode(), keys=target.keys)
         target.principal.require([write], is_granted=service.effect(self._directory) is Effect.ALLOW)
 
     def _rows(self, bucket: Bucket, config: InventoryConfig, run: _Run) -> tuple[list[bytes], tuple[bytes, int] | None]:

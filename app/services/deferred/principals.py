@@ -7,7 +7,7 @@ A record contains the digest of its rules, because releases up to 0.3.0 replace 
 """
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import asdict, replace
 from functools import lru_cache
 from hashlib import sha256
@@ -97,10 +97,6 @@ class RulePrincipal(NamedTuple):
     call: RequestContext
     evaluator: AccessEvaluator
     is_implied: bool
-
-    def with_headers(self, headers: Mapping[str, str]) -> "RulePrincipal":
-        """With the headers of the equivalent S3 request, for policy conditions."""
-        return self._replace(call=self.call.with_headers(headers))
 
     def controls(self, bucket: Bucket) -> bool:
         """Whether this is a root user who can remove any denial on the bucket."""

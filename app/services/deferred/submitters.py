@@ -72,7 +72,7 @@ def owner_of(caller: Caller, state: ClusterState) -> str:
 
 def request_facts(submitter: Submitter) -> RequestFacts:
     """What policy conditions know of the job's requests: the address and transport of its submission."""
-    return RequestFacts({}, {}, submitter.remote, submitter.secure, submitter.auth_type, submitter.signature_version)
+    return RequestFacts({}, submitter.remote, submitter.secure, submitter.auth_type, submitter.signature_version)
 
 
 def find_caller(submitter: Submitter, state: ClusterState) -> Caller | None:

@@ -10,6 +10,7 @@ from app.core import limits
 from app.core.backup.destination import BackupDestination, destination_arn, parse_destination
 from app.core.errors import CommandRefused, Corrupt, Missing, S3Error, Unavailable
 from app.core.model import Bucket, ListedObject, Version
+from app.core.policy.action_keys import NO_KEYS, ActionKeys, listing_keys
 from app.core.s3.acl import ACL_CONFIG, POLICY_CONFIG
 from app.core.s3.listing import end_of_prefix
 from app.core.s3.versions import version_text
@@ -89,7 +90,14 @@ class BackupAccess:
         )
         raise S3Error("NoSuchBucket", text, fields={"BucketName": name})
 
-    def require(self, call: RequestContext, saved: Bucket, action: str, version: Version | None = None) -> None:
+    def require(
+        self,
+        call: RequestContext,
+        saved: Bucket,
+        action: str,
+        version: Version | None = None,
+        keys: ActionKeys = NO_KEYS,
+    ) -> None:
         """Require an S3 permission on a bucket of a backup, by the bucket's present policy. If the bucket was deleted,
         its last known policy can deny but not grant."""
         if call.caller.root:
@@ -101,12 +109,11 @@ class BackupAccess:
             configs = {kind: text for kind, text in saved.configs.items() if kind not in (POLICY_CONFIG, ACL_CONFIG)}
             deciding = [saved, replace(saved, configs=configs), *([live] if live and live.owner == saved.owner else [])]
         for bucket in deciding:
-            self._guard.require_permission(call, bucket, action, version.key if version else b"", version)
+            self._guard.require_permission(call, bucket, action, version.key if version else b"", version, keys)
 
     def require_listing(self, call: RequestContext, saved: Bucket, prefix: str, *, versions: bool) -> None:
         """As `require`, for a listing."""
-        listing = call._replace(facts=call.facts._replace(parameters={"prefix": prefix}))
-        self.require(listing, saved, "s3:ListBucketVersions" if versions else "s3:ListBucket")
+        self.require(call, saved, "s3:ListBucketVersions" if versions else "s3:ListBucket", keys=listing_keys(prefix))
 
     def live_bucket(self, name: str) -> Bucket | None:
         """The bucket that has this name now."""

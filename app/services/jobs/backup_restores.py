@@ -23,8 +23,10 @@ from app.core.errors import (
 )
 from app.core.harm import Harm
 from app.core.model import NO_LOCK, NULL_VERSION_REF, Attributes, Bucket, ObjectLock, Version, Versioning
+from app.core.policy.action_keys import attribute_keys, resource_tag_keys, write_precondition_keys
 from app.core.s3 import acl
 from app.core.s3.buckets import check_bucket_name
+from app.core.s3.headers import stored_tags
 from app.core.s3.inheritance import SNAPSHOT_RESTORE
 from app.core.s3.object_lock import active_lock, lock_of_copy, settable_lock
 from app.core.s3.versions import version_ref_of
@@ -40,11 +42,11 @@ from app.services.jobs.backup_selection import SelectedObjects, advice_on_other_
 from app.services.jobs.backup_targets import bucket_harm, new_target, public_harm, require_usable_target
 from app.services.jobs.duplicates import Duplicate
 from app.services.jobs.guards import access_harm, encryption_harm, expiry_harm, lifecycle_rules, require_allowed_harm
-from app.services.jobs.operations import KeyOutcome, is_same_object, with_headers
+from app.services.jobs.operations import KeyOutcome, is_same_object
 from app.services.jobs.records import UNCHANGED, AlreadyDone, JobDefinition, JobFailed, JobRequest, KeySkipped
 from app.services.jobs.restores import is_restored, restore_check, restored_attributes
 from app.services.jobs.sources import Item, ItemPage, SelectedRange, require_same_bucket
-from app.services.jobs.transfers import ObjectServices, write_headers
+from app.services.jobs.transfers import ObjectServices
 from app.services.s3.buckets import Buckets
 from app.services.storage.reader import ObjectReader
 
@@ -73,7 +75,7 @@ def prepare_restore(
         harm.require_consent(harm.summarize((each._replace(total=0, complete=False) for each in harms), request.allow))
     if existing is None:
         check_bucket_name(target.name, reserved_on_aws=target.name == saved.name)
-        buckets.authorize_create(call, target.name)
+        buckets.authorize_create(call, target.name, resource_tag_keys(stored_tags(target.configs.get("tagging"))))
         target = _create(call, services, target, dry_run=request.dry_run)
     request = replace(request, backup=backup.manifest.name)
     job = replace(job, request=request, bucket_id=saved.bucket_id.hex(), target_bucket_id=target.bucket_id.hex())
@@ -271,14 +273,13 @@ class BackupRestoration:
         owner, attributes = restored_attributes(self._services, call, target, version, is_private=is_private)
         lock = lock_of(version, call.date) if target.object_lock else NO_LOCK
         grants = acl.decode(attributes.acl, owner) if attributes.acl else ()
-        condition = {"if-match": f'"{expected.etag}"'} if expected else {"if-none-match": "*"}
-        call = with_headers(call, write_headers(replace(attributes, lock=lock), grants) | condition)
+        stored = replace(attributes, lock=settable_lock(target, lock, call.date))
+        check = restore_check(Item(version.key, version, expected), version, stored)
+        keys = {**attribute_keys(replace(attributes, lock=lock), grants), **write_precondition_keys(check)}
         needed = {"": True, "Tagging": attributes.tags, "Retention": lock.mode, "LegalHold": lock.legal_hold}
         for name in filter(needed.get, needed):
-            self._services.guard.require_permission(call, target, f"s3:PutObject{name}", version.key)
-        attributes = replace(attributes, lock=settable_lock(target, lock, call.date))
-        check = restore_check(Item(version.key, version, expected), version, attributes)
-        return Duplicate(target, version.key, owner, attributes, SNAPSHOT_RESTORE, check)
+            self._services.guard.require_permission(call, target, f"s3:PutObject{name}", version.key, keys=keys)
+        return Duplicate(target, version.key, owner, stored, SNAPSHOT_RESTORE, check)
 
     def _harm(
         self, call: RequestContext, saved: Bucket, version: Version, wanted: Duplicate, replaced: Version | None

@@ -51,17 +51,18 @@ class _Deleting:
 
         if self._request.dry_run:
             return self._rehearse(call, item, check_in_bucket)
-        target = ObjectRef(
-            self._request.bucket, item.key, None if item.version is None else version_ref_of(item.version)
-        )
+        target = self._target(item)
         deleter, restorable = self._services.deleter, self._request.restorable
         return KeyOutcome(
             DELETED if delete_if_present(call, deleter, target, check_in_bucket, restorable=restorable) else ABSENT
         )
 
+    def _target(self, item: Item) -> ObjectRef:
+        return ObjectRef(self._request.bucket, item.key, None if item.version is None else version_ref_of(item.version))
+
     def _rehearse(self, call: RequestContext, item: Item, check: VersionCheck) -> KeyOutcome:
         action = "s3:DeleteObject" if item.version is None else "s3:DeleteObjectVersion"
-        authorization = self._services.guard.authorize(call, self._request.bucket, action, item.key)
+        authorization = self._services.guard.authorize_object(call, self._target(item), action)
         found = item.version or next((each for each in self._versions(item.key, 1) if not each.delete_marker), None)
         authorization.check_object(found)
         if found is None:

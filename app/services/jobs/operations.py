@@ -4,7 +4,7 @@ After a crash or a lost lease the last page is processed again, possibly by two 
 therefore idempotent, and none deletes or changes an object that was written after the job was submitted.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Final, NamedTuple, NoReturn, Protocol
 
@@ -12,7 +12,7 @@ from app.core import limits
 from app.core.errors import Missing, Outdated, S3Error
 from app.core.harm import Harm
 from app.core.model import Attributes, Version
-from app.core.s3.headers import TAGGING_HEADER, write_tagging_header
+from app.core.policy.action_keys import object_tag_keys
 from app.ports.metadata import MetadataStore, VersionCheck
 from app.services.auth.authorization import Authorizer
 from app.services.context import ObjectRef, RequestContext
@@ -49,11 +49,6 @@ class Plan(NamedTuple):
     inspect: Callable[[Item], None] = lambda item: None
     nothing: str = "No object matches the given keys, prefixes and filter."
     counted: KeySource | None = None
-
-
-def with_headers(call: RequestContext, headers: Mapping[str, str]) -> RequestContext:
-    """The call with the headers that the equivalent S3 request has, because policy conditions refer to them."""
-    return call.with_headers(headers) if headers else call
 
 
 def refuse_removal(_: Version | None) -> NoReturn:
@@ -97,9 +92,8 @@ class Tagging:
             version = None
         before = {} if version is None else version.attributes.tags
         tags = {name: value for name, value in before.items() if name not in request.remove_tags} | dict(request.tags)
-        call = with_headers(call, {TAGGING_HEADER: write_tagging_header(tags)})
-        call = call._replace(facts=call.facts._replace(parameters={"tagging": ""}))
-        authorization = self._guard.authorize(call, request.bucket, "s3:PutObjectTagging", item.key)
+        keys = object_tag_keys(tags)
+        authorization = self._guard.authorize(call, request.bucket, "s3:PutObjectTagging", item.key, keys=keys)
         require_same_bucket(authorization.bucket, self._job.bucket_id)
         authorization.check_object(version)
         if version is None:

@@ -14,7 +14,9 @@ from app.core import harm
 from app.core.errors import Conflict, Corrupt, Missing, S3Error
 from app.core.harm import Harm
 from app.core.model import NO_LOCK, Attributes, Bucket, Version, Versioning
+from app.core.policy.action_keys import NO_KEYS, attribute_keys, version_keys, write_precondition_keys
 from app.core.s3 import acl
+from app.core.s3.conditions import Precondition
 from app.core.s3.headers import STANDARD
 from app.core.s3.inheritance import SNAPSHOT_RESTORE, inherit
 from app.core.s3.object_lock import settable_lock
@@ -27,7 +29,7 @@ from app.services.context import ObjectRef, RequestContext
 from app.services.jobs.duplicates import Duplicate
 from app.services.jobs.guards import HarmRefused, access_harm, encryption_harm, expiry_harm, require_allowed_harm
 from app.services.jobs.history import KeyHistory, history_at
-from app.services.jobs.operations import DELETED, KeyOutcome, delete_if_present, is_same_object, with_headers
+from app.services.jobs.operations import DELETED, KeyOutcome, delete_if_present, is_same_object
 from app.services.jobs.readability import require_readable, unreadable_reason
 from app.services.jobs.records import (
     CLONE,
@@ -50,7 +52,7 @@ from app.services.jobs.sources import (
     authorize_listing,
     require_same_bucket,
 )
-from app.services.jobs.transfers import ObjectServices, grants_of, write_headers
+from app.services.jobs.transfers import ObjectServices
 
 _OUTDATED: Final = Harm(harm.OUTDATED, "keys whose version of that time may no longer exist")
 _MAY_HAVE_EXISTED: Final = Harm(harm.DELETED, "keys to delete that may have existed at that time")
@@ -239,7 +241,8 @@ class Restoration:
 
     def _authorize_source(self, call: RequestContext, source: Version) -> None:
         guard, kind = self._services.guard, "" if self._request.snapshot else "Version"
-        authorization = guard.authorize(call, self._request.bucket, f"s3:GetObject{kind}", source.key)
+        keys = version_keys(version_ref_of(source)) if kind else NO_KEYS
+        authorization = guard.authorize(call, self._request.bucket, f"s3:GetObject{kind}", source.key, keys=keys)
         authorized = without_grants(source) if self._request.snapshot else source
         authorization.check_object(authorized)
         if source.attributes.tags:
@@ -251,15 +254,12 @@ class Restoration:
             self._services, call, guard.bucket_get(name), source, is_private=self._is_clone
         )
         grants = acl.decode(attributes.acl, owner) if attributes.acl else ()
-        condition = {"if-none-match": "*"} if item.expected is None else {"if-match": f'"{item.expected.etag}"'}
-        requested = replace(attributes, lock=NO_LOCK) if attributes.lock != NO_LOCK else attributes
-        call = with_headers(call, write_headers(requested, grants) | condition)
-        bucket = guard.authorize(call, name, "s3:PutObject", item.key).bucket
+        check = restore_check(item, source, attributes)
+        keys = {**attribute_keys(replace(attributes, lock=NO_LOCK), grants), **write_precondition_keys(check)}
+        bucket = guard.authorize_write(call, ObjectRef(name, item.key), keys).bucket
         require_same_bucket(bucket, self._job.target_bucket_id or self._job.bucket_id)
         if attributes.tags:
-            guard.require_permission(call, bucket, "s3:PutObjectTagging", item.key)
-
-        check = restore_check(item, source, attributes)
+            guard.require_permission(call, bucket, "s3:PutObjectTagging", item.key, keys=keys)
         # The bucket is already charged for this data. Only an object of a tier is stored a second time.
         ignores_quota = not self._is_clone and source.attributes.tier is None
         return Duplicate(bucket, item.key, owner, attributes, SNAPSHOT_RESTORE, check, ignores_quota)
@@ -273,7 +273,9 @@ def restore_check(item: Item, source: Version, attributes: Attributes) -> Versio
             raise AlreadyDone
         _require_expected(found, item)
 
-    return check
+    if item.expected is None:
+        return Precondition(check, none_match="*")
+    return Precondition(check, match=f'"{item.expected.etag}"')
 
 
 def restored_attributes(
@@ -283,7 +285,7 @@ def restored_attributes(
     storage class is STANDARD if its tier no longer exists."""
     old = source.attributes
     is_private = is_private or acl.ownership_of(bucket) == acl.BUCKET_OWNER_ENFORCED
-    grants = () if is_private else grants_of(source, bucket)
+    grants = () if is_private else acl.grants_of(source, bucket)
     is_allowed = not is_private and not (acl.is_public_acl(grants) and acl.public_access_block_of(bucket).acls)
     tier = services.new_objects.profiles.tier(old.storage_class)
     new = Attributes(

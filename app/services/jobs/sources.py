@@ -7,6 +7,7 @@ from typing import NamedTuple, Protocol
 
 from app.core.errors import S3Error
 from app.core.model import Bucket, Version
+from app.core.policy.action_keys import listing_keys
 from app.core.s3.listing import end_of_prefix
 from app.core.search import SearchFilter
 from app.ports.metadata import MetadataStore
@@ -138,7 +139,7 @@ def after_key(key: bytes) -> Position:
 def authorize_listing(call: RequestContext, guard: Authorizer, name: str, action: str, keys: SelectedRange) -> Bucket:
     """Authorize `action` as for a listing of the range's prefix or key. Raises AccessDenied, NoSuchBucket."""
     prefix = (keys.start if keys.prefix is None else keys.prefix).decode()
-    return guard.authorize(call._replace(facts=call.facts._replace(parameters={"prefix": prefix})), name, action).bucket
+    return guard.authorize(call, name, action, keys=listing_keys(prefix)).bucket
 
 
 def require_same_bucket(bucket: Bucket, bucket_id: str) -> None:

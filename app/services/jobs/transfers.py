@@ -16,22 +16,21 @@ from app.core.checksums import DEFAULT_ALGORITHM
 from app.core.errors import Missing, S3Error
 from app.core.harm import Harm
 from app.core.model import NO_LOCK, Attributes, Bucket, Version
+from app.core.policy.action_keys import attribute_keys, copy_source_keys, write_precondition_keys
 from app.core.s3 import acl
-from app.core.s3.encryption import SSE_C, parse_encryption_headers
+from app.core.s3.conditions import Precondition
+from app.core.s3.encryption import SSE_C, parse_encryption_headers, request_headers
 from app.core.s3.headers import RENAME_CLIENT_HEADER, STANDARD, WriteOptions
 from app.core.s3.inheritance import CONSOLE_MOVE
 from app.core.s3.object_lock import lock_of_copy
 from app.core.s3.versions import least_seq
-from app.core.s3.write_headers import grants_of as grants_of
-from app.core.s3.write_headers import requested_grant
-from app.core.s3.write_headers import write_headers as write_headers
 from app.ports.metadata import MetadataStore, VersionCheck
 from app.services.auth.authorization import Authorizer
 from app.services.context import ClockAndIds, ObjectRef, RequestContext
 from app.services.jobs.backup_access import BackupAccess
 from app.services.jobs.duplicates import Duplicate, Duplicator
 from app.services.jobs.guards import expiry_harm, lifecycle_rules, older_check, require_allowed_harm, require_older
-from app.services.jobs.operations import KeyOutcome, delete_if_present, is_same_object, with_headers
+from app.services.jobs.operations import KeyOutcome, delete_if_present, is_same_object
 from app.services.jobs.records import MOVE, AlreadyDone, JobDefinition, JobFailed, JobRequest, KeySkipped
 from app.services.jobs.sources import Item, KeySelection, require_same_bucket
 from app.services.s3.copy import CopyPlan, ObjectCopier, ObjectRenamer, RenameRequest
@@ -155,7 +154,8 @@ class Transfer:
             return None
 
     def _source(self, call: RequestContext, key: bytes) -> tuple[Bucket, Version]:
-        authorization = self._services.guard.authorize(call, self._request.bucket, "s3:GetObject", key)
+        keys = copy_source_keys(self._request.bucket, key)
+        authorization = self._services.guard.authorize(call, self._request.bucket, "s3:GetObject", key, keys=keys)
         require_same_bucket(authorization.bucket, self._job.bucket_id)
         source = self._fetch(authorization.bucket, key)
         authorization.check_object(source)
@@ -177,22 +177,24 @@ class Transfer:
                 raise KeySkipped("The destination already exists.")
             check_older(found)
 
-        return check
+        return Precondition(check, none_match=None if self._request.overwrite else "*")
 
     def _copy(self, call: RequestContext, source_bucket: Bucket, source: Version, key: bytes) -> None:
         services, stamp = self._services, _stamp(call.request_id, source)
         attributes, grants = self._kept(call, source_bucket, source)
-        headers = write_headers(attributes, grants) | ({} if self._request.overwrite else {"if-none-match": "*"})
-        call = with_headers(call, headers)
-        bucket = services.guard.authorize(call, self._request.target_bucket, "s3:PutObject", key).bucket
+        check = self._destination_check(call, key, stamp)
+        copied = copy_source_keys(source_bucket.name, source.key)
+        keys = {**attribute_keys(attributes, grants), **write_precondition_keys(check), **copied}
+        bucket = services.guard.authorize_write(call, ObjectRef(self._request.target_bucket, key), keys).bucket
         require_same_bucket(bucket, self._job.target_bucket_id)
         plain = replace(
             attributes, headers={**attributes.headers, RENAME_CLIENT_HEADER: stamp}, lock=NO_LOCK, encryption=None
         )
-        requested_acl = acl.AclRequest(asked=tuple(map(requested_grant, grants))) if grants else None
-        options = WriteOptions(plain, requested_acl, attributes.lock, parse_encryption_headers(headers))
+        requested_acl = acl.AclRequest(asked=tuple(map(acl.requested_grant, grants))) if grants else None
+        encryption = parse_encryption_headers(request_headers(attributes.encryption))
+        options = WriteOptions(plain, requested_acl, attributes.lock, encryption)
         try:
-            new_object = services.new_objects.build(call, bucket, key, options)
+            new_object = services.new_objects.build(call, bucket, key, options, keys)
         except S3Error as error:
             if self._request.defaults or error.status >= 500:
                 raise
@@ -200,7 +202,7 @@ class Transfer:
                 error.code, f"{error.message.rstrip('.')}. {_describe_kept(attributes, grants)}".strip()
             ) from None
         with suppress(AlreadyDone):
-            self._write(call, source, bucket, key, new_object, self._destination_check(call, key, stamp))
+            self._write(call, source, bucket, key, new_object, check)
 
     def _kept(self, call: RequestContext, bucket: Bucket, source: Version) -> tuple[Attributes, tuple[acl.Grant, ...]]:
         """The attributes and grants that the copy requests. Each needs the permission to read it."""
@@ -211,7 +213,7 @@ class Transfer:
         if not self._request.defaults:
             lock = lock_of_copy(source, call.date)
             attributes = replace(attributes, storage_class=old.storage_class, lock=lock, encryption=old.encryption)
-            grants = grants_of(source, bucket)
+            grants = acl.grants_of(source, bucket)
         lock = attributes.lock
         for name, is_kept in (
             ("Tagging", old.tags),

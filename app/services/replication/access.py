@@ -6,10 +6,11 @@ from dataclasses import replace
 
 from app.core.errors import Missing
 from app.core.model import Bucket, Version
+from app.core.policy.action_keys import ActionKeys, attribute_keys
+from app.core.s3.acl import grants_of
 from app.core.s3.buckets import REPLICATION
 from app.core.s3.encryption import KMS_SCHEMES
 from app.core.s3.replication import Destination, ReplicationRule, active_rules
-from app.core.s3.write_headers import grants_of, write_headers
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import RemoteStore
 from app.services.auth.authentication import AccountDirectory
@@ -47,9 +48,9 @@ class ReplicationAccess:
             _require_source(principal, source, to, version.key, version)
             if not to.remote:
                 target = self._store.bucket_get(to.bucket)
-                writer = principal.with_headers(_headers(version, rule, target))
+                keys = _replica_keys(version, rule, target)
                 for action in _write_actions(version):
-                    writer.require([RequestedAction(target, action, version.key)])
+                    principal.require([RequestedAction(target, action, version.key, keys=keys)])
         except Missing:
             raise RouteBlocked(f"NoSuchBucket: the destination {to.bucket} does not exist.") from None
         except RuleDenied:
@@ -93,7 +94,7 @@ def _write_actions(version: Version) -> tuple[str, ...]:
     return ("s3:ReplicateObject", "s3:ReplicateTags") if sets_tags else ("s3:ReplicateObject",)
 
 
-def _headers(version: Version, rule: ReplicationRule | None, target: Bucket) -> dict[str, str]:
+def _replica_keys(version: Version, rule: ReplicationRule | None, target: Bucket) -> ActionKeys:
     """Describe the replica, whose storage class and KMS key the rule chooses."""
     attributes, encryption = version.attributes, version.attributes.encryption
     if rule is not None:
@@ -101,4 +102,4 @@ def _headers(version: Version, rule: ReplicationRule | None, target: Bucket) -> 
             encryption = encryption._replace(key_id=rule.kms_key)
         storage_class = rule.storage_class or attributes.storage_class
         attributes = replace(attributes, encryption=encryption, storage_class=storage_class)
-    return write_headers(attributes, grants_of(version, target))
+    return attribute_keys(attributes, grants_of(version, target))

@@ -10,9 +10,10 @@ from dataclasses import replace
 from app.core.cluster import ClusterState
 from app.core.cluster.state import REMOTES
 from app.core.errors import Missing, PlaceTaken, S3Error
-from app.core.model import Attributes, Bucket, Version, Versioning
+from app.core.model import NO_LOCK, Attributes, Bucket, Version, Versioning
+from app.core.policy.action_keys import NO_KEYS, ActionKeys, attribute_keys, write_keys
 from app.core.policy.document import S3_SERVICE
-from app.core.s3.acl import BUCKET_OWNER_ENFORCED, ownership_of, public_access_block_of, without_public_grants
+from app.core.s3.acl import BUCKET_OWNER_ENFORCED, decode, ownership_of, public_access_block_of, without_public_grants
 from app.core.s3.headers import WriteOptions
 from app.core.s3.object_lock import settable_lock
 from app.core.s3.replication import ReplicaFacts, merged
@@ -48,13 +49,20 @@ class Replicas:
         return self._state().written_formats >= REMOTES
 
     def receive(
-        self, call: RequestContext, target: ObjectRef, options: WriteOptions, facts: ReplicaFacts
+        self,
+        call: RequestContext,
+        target: ObjectRef,
+        options: WriteOptions,
+        facts: ReplicaFacts,
+        upload_keys: ActionKeys = NO_KEYS,
     ) -> tuple[RequestContext, WriteOptions]:
         """The writer of a version that is about to arrive, and its options. Raises AccessDenied, InvalidRequest without
-        versioning, and ALREADY_HERE."""
-        bucket = self._authorize(call, target, "s3:ReplicateObject")
+        versioning, and ALREADY_HERE. `upload_keys`: the condition keys of the upload that it completes."""
+        requested = write_keys(options._replace(acl=None, lock=NO_LOCK))  # it has those of `facts`
+        keys = {**upload_keys, **requested, **self._keys(target, facts, {})}
+        bucket = self._authorize(call, target, "s3:ReplicateObject", keys)
         if options.attributes.tags:
-            self._authorize(call, target, "s3:ReplicateTags")
+            self._authorize(call, target, "s3:ReplicateTags", keys)
         if self._has(bucket, target, facts):
             raise _already_here()
         own, more = options.attributes, facts.attributes
@@ -111,8 +119,9 @@ class Replicas:
     def change(self, call: RequestContext, target: ObjectRef, tags: Mapping[str, str], facts: ReplicaFacts) -> Version:
         """Bring tags, ACL, retention and legal hold of a version to what they were changed to last, here or there;
         durable on return. Raises NoSuchVersion."""
-        self._authorize(call, target, "s3:ReplicateTags")
-        bucket = self._authorize(call, target, "s3:ReplicateObject")
+        keys = self._keys(target, facts, tags)
+        self._authorize(call, target, "s3:ReplicateTags", keys)
+        bucket = self._authorize(call, target, "s3:ReplicateObject", keys)
         owner, acl = self._owner_and_acl(bucket, facts)
         if facts.attributes.lock.mode or facts.attributes.lock.legal_hold:
             _require_lock(bucket)
@@ -128,11 +137,16 @@ class Replicas:
         except Missing:
             raise S3Error("NoSuchVersion", fields={"VersionId": version_ref_text(facts.place)}) from None
 
-    def _authorize(self, call: RequestContext, target: ObjectRef, action: str) -> Bucket:
+    def _keys(self, target: ObjectRef, facts: ReplicaFacts, tags: Mapping[str, str]) -> ActionKeys:
+        """The condition keys of the tags, the lock and the ACL that a replica gets."""
+        owner, acl = self._owner_and_acl(self._guard.bucket_get(target.bucket), facts)
+        return attribute_keys(replace(facts.attributes, tags=tags), decode(acl, owner) if acl else ())
+
+    def _authorize(self, call: RequestContext, target: ObjectRef, action: str, keys: ActionKeys = NO_KEYS) -> Bucket:
         """The bucket, whose new versions are numbered by time from now on, as those of the other store."""
         if not self.are_kept:
             raise S3Error("NotImplemented", "A node of this cluster runs an older release that cannot store replicas.")
-        bucket = self._guard.authorize(call, target.bucket, action, target.key, target.expected_owner).bucket
+        bucket = self._guard.authorize(call, target.bucket, action, target.key, target.expected_owner, keys).bucket
         if bucket.versioning is Versioning.OFF:
             raise S3Error("InvalidRequest", "Destination bucket must have versioning enabled.")
         if SHARED_CONFIG not in bucket.configs:

@@ -1,7 +1,7 @@
 """Buckets: created, deleted, configured and tagged, and the objects, versions and uploads in them listed.
 
-Every operation is authorized before its request body is read. Bucket configurations are stored with the bucket and
-changed in one transaction.
+A configuration is authorized before its document is read. Configurations are stored with the bucket and changed
+in one transaction.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -25,6 +25,15 @@ from app.core.model import (
     Versioning,
     VersionRef,
 )
+from app.core.policy.action_keys import (
+    NO_KEYS,
+    ActionKeys,
+    acl_keys,
+    listing_keys,
+    resource_tag_keys,
+    without_ignored_acl,
+)
+from app.core.policy.conditions import Spellings
 from app.core.s3 import buckets, encryption
 from app.core.s3 import headers as rules
 from app.core.s3.acl import (
@@ -59,7 +68,7 @@ from app.services.lookups import all_buckets, configured_buckets
 from app.services.s3.bucket_origin import any_migrated
 from app.services.s3.uncopied import UncopiedVersions
 
-_REVEAL_BUCKET: Final = ("s3:ListBucket", "s3:GetBucketLocation")
+_REVEAL_BUCKET: Final = {"s3:ListBucket": listing_keys("", "/"), "s3:GetBucketLocation": NO_KEYS}
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,14 +149,13 @@ class Buckets:
 
     def _usable(self, call: RequestContext, prefix: str, after: str) -> Iterator[Bucket]:
         """The account's buckets whose top level the caller may list, or whose location it may read."""
-        listing = call._replace(facts=call.facts._replace(parameters={"prefix": "", "delimiter": "/"}))
         for bucket in all_buckets(self._store, call.caller.canonical_id, prefix, after):
-            if any(self._guard.is_allowed(listing, bucket, action) for action in _REVEAL_BUCKET):
+            if any(self._guard.is_allowed(call, bucket, action, keys=keys) for action, keys in _REVEAL_BUCKET.items()):
                 yield bucket
 
-    def authorize_create(self, call: RequestContext, name: str) -> None:
-        """Check permission to create a bucket before the request body is read. Raises AccessDenied."""
-        self._require(call, _nonexistent_bucket(call, name), "s3:CreateBucket")
+    def authorize_create(self, call: RequestContext, name: str, keys: ActionKeys = NO_KEYS) -> None:
+        """Check only the permission to create a bucket. Raises AccessDenied."""
+        self._require(call, _nonexistent_bucket(call, name), "s3:CreateBucket", keys)
 
     def create(self, call: RequestContext, name: str, settings: NewBucket, source_id: BucketId = b"") -> Bucket:
         """Create a bucket owned by the caller; durable on return. `source_id`: the bucket that it will be a clone of.
@@ -172,11 +180,12 @@ class Buckets:
     def _new_bucket(self, call: RequestContext, name: str, settings: NewBucket) -> Bucket:
         """The bucket to be stored. Each setting in the request needs its own permission. Raises AccessDenied."""
         bucket = replace(_nonexistent_bucket(call, name), bucket_id=self._sources.new_id(), region=settings.region)
-        self._require(with_requested_tags(call, settings.tags) if settings.tags else call, bucket, "s3:CreateBucket")
+        keys = self._creation_keys(call, settings)
+        self._require(call, bucket, "s3:CreateBucket", keys)
         ownership = settings.ownership or self._defaults.ownership
         configs = dict(settings.configs)
         if settings.ownership:
-            self._require(call, bucket, "s3:PutBucketOwnershipControls")
+            self._require(call, bucket, "s3:PutBucketOwnershipControls", keys)
         if settings.ownership or ownership != OBJECT_WRITER:
             configs[OWNERSHIP_CONFIG] = ownership_document(ownership)
         if self._defaults.blocks_public:
@@ -184,19 +193,28 @@ class Buckets:
         if self._defaults.encrypts:
             configs[encryption.ENCRYPTION_CONFIG] = encryption.default_encryption_document(SSE_S3)
         if settings.tags:
-            self._require(with_requested_tags(call, settings.tags), bucket, "s3:TagResource")
+            self._require(call, bucket, "s3:TagResource", keys)
             configs = with_tags(configs, settings.tags)
         bucket = replace(bucket, configs=configs)
         if settings.object_lock:
-            self._require(call, bucket, "s3:PutBucketObjectLockConfiguration")
-            self._require(call, bucket, "s3:PutBucketVersioning")
+            self._require(call, bucket, "s3:PutBucketObjectLockConfiguration", keys)
+            self._require(call, bucket, "s3:PutBucketVersioning", keys)
             bucket = replace(bucket, versioning=Versioning.ENABLED, object_lock=True)
         if settings.acl is None or ignores_acl(call, bucket):
             return bucket
-        return self._with_acl(call, bucket, settings.acl)
+        self._require(call, bucket, "s3:PutBucketAcl", keys)
+        return self._with_acl(bucket, settings.acl)
 
-    def _with_acl(self, call: RequestContext, bucket: Bucket, request: AclRequest) -> Bucket:
-        self._require(call, bucket, "s3:PutBucketAcl")
+    def _creation_keys(self, call: RequestContext, settings: NewBucket) -> ActionKeys:
+        keys = {**acl_keys(settings.acl), **resource_tag_keys(settings.tags)}
+        if settings.region:
+            keys["s3:locationconstraint"] = Spellings((settings.region, buckets.canonical_region(settings.region)))
+        if settings.ownership:
+            keys["s3:x-amz-object-ownership"] = (settings.ownership,)
+        is_acl_ignored = call.minio and (settings.ownership or self._defaults.ownership) == BUCKET_OWNER_ENFORCED
+        return without_ignored_acl(keys) if is_acl_ignored else keys
+
+    def _with_acl(self, bucket: Bucket, request: AclRequest) -> Bucket:
         try:
             acl = self._ownership.bucket_acl(bucket, request)
         except S3Error as error:
@@ -206,12 +224,12 @@ class Buckets:
             raise S3Error("InvalidBucketAclWithObjectOwnership", f"{message}. {ACL_HINT}") from None
         return replace(bucket, configs={**bucket.configs, ACL_CONFIG: acl.encode()}) if acl else bucket
 
-    def _require(self, call: RequestContext, bucket: Bucket, action: str) -> None:
+    def _require(self, call: RequestContext, bucket: Bucket, action: str, keys: ActionKeys = NO_KEYS) -> None:
         """Require permission for an action on a bucket that does not exist yet: the caller's own policies decide.
         Raises AccessDenied, also for every anonymous caller."""
         if not call.caller.canonical_id:
             raise S3Error("AccessDenied", reason="anonymous callers cannot own buckets")
-        self._guard.require_permission(call, bucket, action)
+        self._guard.require_permission(call, bucket, action, keys=keys)
 
     def own(self, call: RequestContext, name: str) -> Bucket | None:
         """The bucket of this name, if the caller's account owns it."""
@@ -331,18 +349,19 @@ class BucketTags:
     def add(self, call: RequestContext, resource: BucketResource, tags: Tags) -> None:
         """Add tags, replacing the values of existing keys; durable on return. Raises BadRequest for more than 50
         tags."""
-        bucket = self._authorize(with_requested_tags(call, tags), resource, "s3:TagResource")
+        bucket = self._authorize(call, resource, "s3:TagResource", resource_tag_keys(tags))
         self._amend(bucket, lambda old: {**old, **tags})
 
     def remove(self, call: RequestContext, resource: BucketResource, keys: Collection[str]) -> None:
         """Remove the tags with these keys; absent keys are ignored. Durable on return."""
-        call = call._replace(facts=call.facts._replace(condition_overrides={"aws:tagkeys": tuple(keys)}))
-        bucket = self._authorize(call, resource, "s3:UntagResource")
+        bucket = self._authorize(call, resource, "s3:UntagResource", {"aws:tagkeys": tuple(keys)})
         self._amend(bucket, lambda old: {key: value for key, value in old.items() if key not in keys})
 
-    def _authorize(self, call: RequestContext, resource: BucketResource, action: str) -> Bucket:
+    def _authorize(
+        self, call: RequestContext, resource: BucketResource, action: str, keys: ActionKeys = NO_KEYS
+    ) -> Bucket:
         expected = "" if resource.account == call.caller.account_id else resource.account
-        return self._guard.authorize(call, resource.bucket, action, expected_owner=expected).bucket
+        return self._guard.authorize(call, resource.bucket, action, expected_owner=expected, keys=keys).bucket
 
     def _amend(self, bucket: Bucket, change: Callable[[Tags], Tags]) -> None:
         def amend(current: Bucket) -> Bucket:
@@ -357,12 +376,6 @@ def with_tags(configs: Mapping[str, bytes], tags: Tags) -> dict[str, bytes]:
     """The configurations with `tags` in place of the bucket's present tags."""
     others = {kind: document for kind, document in configs.items() if kind != _TAGGING}
     return {**others, _TAGGING: rules.tagging_document(tags)} if tags else others
-
-
-def with_requested_tags(call: RequestContext, tags: Tags) -> RequestContext:
-    """The call with the tags of its request as condition keys of policies: aws:RequestTag and aws:TagKeys."""
-    request_tags = {f"aws:requesttag/{key}": (value,) for key, value in tags.items()}
-    return call._replace(facts=call.facts._replace(condition_overrides={**request_tags, "aws:tagkeys": tuple(tags)}))
 
 
 # Bucket configurations stored as one document each, or several by name, with the permissions of their kind.
@@ -409,6 +422,7 @@ class BucketConfigs:
         document = kind.grammar.write(node)
 
         def amend(current: Bucket) -> Bucket:
+            kind.check_changeable(current)
             kind.check(current, node)
             without = _without_config(kind.name, current)
             if kind.is_empty(node):
@@ -420,7 +434,12 @@ class BucketConfigs:
     def delete(self, call: RequestContext, target: BucketRef, kind: ConfigKind) -> None:
         """Remove the configuration, if there is one; durable on return."""
         bucket = self._guard.authorize(call, target.bucket, kind.writes, expected_owner=target.expected_owner).bucket
-        amend_bucket(self._store, bucket, partial(_without_config, kind.name))
+
+        def amend(current: Bucket) -> Bucket:
+            kind.check_changeable(current)
+            return _without_config(kind.name, current)
+
+        amend_bucket(self._store, bucket, amend)
 
     def _check_other_buckets(self, kind: ConfigKind, node: XmlNode) -> None:
         """Check the rules on other buckets named in the document, such as a replication's destination. They are
@@ -567,7 +586,7 @@ class Listing:
         self, call: RequestContext, bucket: str, expected_owner: str, query: ListingQuery
     ) -> ListingPage[ListedObject]:
         """Current versions in binary order of key."""
-        bucket_id, source = self._authorize(call, bucket, expected_owner, "s3:ListBucket")
+        bucket_id, source = self._authorize(call, bucket, expected_owner, "s3:ListBucket", _listing_keys(query))
 
         def scan(start: bytes, inclusive: bool, stop: bytes | None, limit: int) -> list[ListedObject]:
             return source.currents_scan(bucket_id, start, inclusive, stop, limit)
@@ -617,7 +636,6 @@ class Listing:
         """
         if version is None or version.delete_marker:
             return ListedDetails({}, {})
-        call = call._replace(facts=call.facts._replace(parameters={}))  # as for a request of the object itself
         attributes, allows = version.attributes, partial(self._guard.is_allowed, call, bucket)
         metadata = rules.visible_metadata(attributes) if allows(f"s3:GetObject{by}", version.key, version) else {}
         has_tags = attributes.tags and allows(f"s3:GetObject{by}Tagging", version.key, version)
@@ -629,7 +647,8 @@ class Listing:
         """Versions and delete markers in order of key, the newest of a key first. `after_version`, a version id that
         need not exist any more, continues after that version of the key `query.after`; without it the page begins
         after that key."""
-        authorization = self._guard.authorize(call, bucket, "s3:ListBucketVersions", expected_owner=expected_owner)
+        keys = _listing_keys(query)
+        authorization = self._guard.authorize(call, bucket, "s3:ListBucketVersions", b"", expected_owner, keys)
         bucket_id = authorization.bucket.bucket_id
         source = authorization.snapshot or self._store
         scan = _VersionScan(source, bucket_id)
@@ -662,9 +681,9 @@ class Listing:
         return newest[0].seq if newest else None
 
     def _authorize(
-        self, call: RequestContext, bucket: str, expected_owner: str, action: str
+        self, call: RequestContext, bucket: str, expected_owner: str, action: str, keys: ActionKeys
     ) -> tuple[BucketId, VersionReader]:
-        authorization = self._guard.authorize(call, bucket, action, expected_owner=expected_owner)
+        authorization = self._guard.authorize(call, bucket, action, b"", expected_owner, keys)
         return authorization.bucket.bucket_id, authorization.snapshot or self._store
 
     def uploads(
@@ -677,12 +696,21 @@ class Listing:
     ) -> ListingPage[Upload]:
         """Uploads in progress in order of key and upload id. `after_upload` continues after that upload of the key
         `query.after`; without it the page begins after that key."""
-        bucket_id, _ = self._authorize(call, bucket, expected_owner, "s3:ListBucketMultipartUploads")
+        keys = _listing_keys(query, has_max_keys=False)
+        bucket_id, _ = self._authorize(call, bucket, expected_owner, "s3:ListBucketMultipartUploads", keys)
         scan = _UploadScan(self._store, bucket_id)
         if after_upload is not None:
             scan.resume(query.after, after_upload)
         take_turn(query.keys_max)
         return list_page(scan.rows, query)
+
+
+def _listing_keys(query: ListingQuery, *, has_max_keys: bool = True) -> ActionKeys:
+    stated = query.stated
+    prefix = query.prefix.decode("utf-8", "replace") if query.prefix or "prefix" in stated else None
+    delimiter = query.delimiter.decode("utf-8", "replace") if query.delimiter or "delimiter" in stated else None
+    max_keys = int(stated["max-keys"]) if has_max_keys and stated.get("max-keys") else None
+    return listing_keys(prefix, delimiter, max_keys)
 
 
 def _find(source: VersionReader, bucket: Bucket, key: bytes, place: VersionRef | None) -> Version | None:

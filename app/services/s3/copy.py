@@ -29,18 +29,25 @@ from app.core.model import (
     Version,
     Versioning,
 )
+from app.core.policy.action_keys import (
+    CREATION,
+    ActionKeys,
+    copy_source_keys,
+    kept_keys,
+    precondition_keys,
+    version_keys,
+    write_precondition_keys,
+)
 from app.core.s3.acl import BUCKET_OWNER_ENFORCED, ownership_of
 from app.core.s3.encryption import ENCRYPTION_CONFIG as ENCRYPTION
 from app.core.s3.encryption import SSE_S3
-from app.core.s3.headers import NO_WRITE_OPTIONS, RENAME_CLIENT_HEADER, WriteOptions, write_tagging_header
-from app.core.s3.headers import TAGGING_HEADER as TAGGING
+from app.core.s3.headers import NO_WRITE_OPTIONS, RENAME_CLIENT_HEADER, WriteOptions
 from app.core.s3.inheritance import APPEND, COPY, RENAME, inherit
 from app.core.s3.object_lock import settable_lock
 from app.core.s3.versions import least_seq, written_version_id
-from app.core.s3.write_headers import kept_headers
 from app.core.snapshot_rules import ALIAS_SUFFIX
 from app.ports.metadata import Append, MetadataStore, VersionCheck
-from app.services.auth.authorization import Authorization, Authorizer
+from app.services.auth.authorization import Authorization, Authorizer, RequestedAction
 from app.services.context import ALLOWED_AS_OWNER, ObjectRef, RequestContext, RequestTrace, UploadBody
 from app.services.events import write_tasks
 from app.services.s3.objects import (
@@ -51,6 +58,7 @@ from app.services.s3.objects import (
     PutResult,
     ReadSelection,
     exhausted_attempts_error,
+    put_keys,
     removal_check,
 )
 from app.services.storage.encryption import ObjectEncryption, OpenedEncryption, etag
@@ -94,9 +102,9 @@ class SpanBody:
 @dataclass(frozen=True, slots=True)
 class CopyRequest:
     """A CopyObject request. `wanted`: options of the copy; its headers and metadata apply only with
-    `replaces_metadata`, its tags only with `replaces_tags`, otherwise the source's are kept. `names_class`: the
-    request names a storage class. `check`: the precondition on the destination. `algorithm`: of the copy's checksum,
-    "" for the source's."""
+    `replaces_metadata`, its tags only with `replaces_tags`, otherwise the source's are kept. `names_directive`:
+    the request states its metadata directive. `check`: the precondition on the destination. `algorithm`: of the copy's
+    checksum, "" for the source's."""
 
     source: ObjectRef
     selection: ReadSelection
@@ -104,7 +112,7 @@ class CopyRequest:
     wanted: WriteOptions = NO_WRITE_OPTIONS
     replaces_metadata: bool = False
     replaces_tags: bool = False
-    names_class: bool = False
+    names_directive: bool = False
     check: VersionCheck | None = None
     algorithm: str = ""
 
@@ -155,7 +163,7 @@ class ObjectCopier:
         Raises NoSuchKey, InvalidRequest (a copy onto itself without a change, of a delete marker, or of more than 5
         GiB), AccessDenied, QuotaExceeded, SlowDown and what the preconditions raise.
         """
-        target, call = request.target, _with_source_tags(call, request, {})
+        target = request.target
         authorization = self._authorize_target(call, request)
         bucket = authorization.bucket
         if authorization.judge is not None:
@@ -163,8 +171,7 @@ class ObjectCopier:
         tried: list[Version] = []
         for _ in range(COPY_ATTEMPTS_MAX):
             read = self.read_source(call, request.source, request.selection)
-            tagged = _with_source_tags(call, request, read.version.attributes.tags)
-            copy = self._plan_copy(tagged, bucket, request, read.version)
+            copy = self._plan_copy(call, bucket, request, read.version)
             _refuse_no_change(request, bucket, read.version, copy)
             self._new_objects.quotas.check(call, bucket, read.version.size, 1)
             try:
@@ -181,10 +188,8 @@ class ObjectCopier:
 
     def _authorize_target(self, call: RequestContext, request: CopyRequest) -> Authorization:
         """A policy may require tags that the copy inherits, so a denial is final only if it also applies with them."""
-        target = request.target
-        write = target.bucket, "s3:PutObject", target.key, target.expected_owner
         try:
-            return self._guard.authorize(call, *write)
+            return self._guard.authorize_write(call, request.target, _copy_keys(request, Attributes()))
         except S3Error as denied:
             if denied.code != "AccessDenied" or request.replaces_tags:
                 raise
@@ -194,12 +199,13 @@ class ObjectCopier:
                 self._require_tags(reading, request.source, source)
             except S3Error:
                 raise denied from None
-        return self._guard.authorize(_with_source_tags(call, request, source.attributes.tags), *write)
+        return self._guard.authorize_write(call, request.target, _copy_keys(request, source.attributes))
 
     def read_source(self, call: RequestContext, source: ObjectRef, selection: ReadSelection) -> ObjectRead:
         """The source's version and selected range, if the caller may read it. The version id "null" is in the
         response only when the request named the version. Raises NoSuchKey, NoSuchVersion, InvalidRequest,
         AccessDenied."""
+        selection = selection._replace(keys={**selection.keys, **source_keys(source)})
         try:
             read = self._objects.head(call, source, selection, copy_source=True)
         except S3Error as error:
@@ -223,11 +229,11 @@ class ObjectCopier:
         attributes = _attributes(request, source.attributes)
         if attributes.tags and not request.replaces_tags:
             self._require_tags(call, request.source, source)
+        keys = _copy_keys(request, source.attributes)
         if not request.replaces_tags:
-            self._guard.require_permission(call, bucket, "s3:PutObject", request.target.key)
-        new_object = self._new_objects.build(
-            call, bucket, request.target.key, request.wanted._replace(attributes=attributes)
-        )
+            self._guard.require_write(call, bucket, request.target.key, keys)
+        options = request.wanted._replace(attributes=attributes)
+        new_object = self._new_objects.build(call, bucket, request.target.key, options, keys)
         version_id = self._writer.sources.new_id()
         version = source._replace(
             bucket_id=bucket.bucket_id,
@@ -248,10 +254,11 @@ class ObjectCopier:
         """Copying tags requires permission to read them.
         https://docs.aws.amazon.com/AmazonS3/latest/API/API_CopyObject.html"""
         action = "s3:GetObjectTagging" if source.version is None else "s3:GetObjectVersionTagging"
+        keys = {**CREATION, **source_keys(source), **version_keys(source.version)}
         if source.bucket.endswith(ALIAS_SUFFIX):
-            self._guard.authorize(call, source.bucket, action, source.key).check_object(version)
+            self._guard.authorize(call, source.bucket, action, source.key, keys=keys).check_object(version)
             return
-        self._guard.require_permission(call, self._guard.bucket_get(source.bucket), action, source.key, version)
+        self._guard.require_permission(call, self._guard.bucket_get(source.bucket), action, source.key, version, keys)
 
     def copy_by_reference(self, call: RequestContext, bucket: Bucket, source: Version, copy: CopyPlan) -> PutResult:
         """Commit the source's chunks as the copy's content, or copy by reading if the copy has another redundancy
@@ -311,13 +318,18 @@ class ObjectCopier:
         return SpanBody(self._reader.read_encrypted(version, None, start, length, data_key), length)
 
 
-def _with_source_tags(call: RequestContext, request: CopyRequest, tags: Mapping[str, str]) -> RequestContext:
-    """The call with the source's tags in its tagging header, unless it replaces them: policy conditions must see the
-    tags that the copy gets."""
-    if request.replaces_tags:
-        return call
-    headers = {name: value for name, value in call.facts.headers.items() if name != TAGGING}
-    return call.with_headers(headers | ({TAGGING: write_tagging_header(tags)} if tags else {}))
+def source_keys(source: ObjectRef) -> ActionKeys:
+    """The condition keys that name the source of a copy."""
+    return copy_source_keys(source.bucket, source.key, source.version)
+
+
+def _copy_keys(request: CopyRequest, source: Attributes) -> ActionKeys:
+    """The condition keys of writing the copy of an object with these attributes."""
+    options = request.wanted._replace(attributes=_attributes(request, source))
+    keys = {**put_keys(options, request.check), **source_keys(request.source)}
+    if request.names_directive or request.replaces_metadata:
+        keys["s3:x-amz-metadata-directive"] = ("REPLACE" if request.replaces_metadata else "COPY",)
+    return keys
 
 
 def _attributes(request: CopyRequest, source: Attributes) -> Attributes:
@@ -345,7 +357,7 @@ def _refuse_no_change(request: CopyRequest, bucket: Bucket, source: Version, cop
     change. A default encryption configured on the bucket counts as requested.
     """
     same = (request.source.bucket, request.source.key) == (request.target.bucket, request.target.key)
-    if not same or request.source.version is not None or request.replaces_metadata or request.names_class:
+    if not same or request.source.version is not None or request.replaces_metadata or request.wanted.names_class:
         return
     if REDIRECT in request.wanted.attributes.headers or request.wanted.encryption is not None:
         return
@@ -404,8 +416,8 @@ class ObjectRenamer:
         AccessDenied (also for a locked object), IdempotencyParameterMismatch, SlowDown and what the preconditions
         raise."""
         target, source_key = request.target, request.source_key
-        source_authorization = self._guard.authorize(
-            call, target.bucket, "s3:DeleteObject", source_key, target.expected_owner
+        source_authorization = self._guard.authorize_object(
+            call, target._replace(key=source_key), "s3:DeleteObject", precondition_keys(request.source_check)
         )
         if source_key == target.key:
             raise S3Error("InvalidRequest", "The source and the destination of a rename are the same object.")
@@ -418,7 +430,7 @@ class ObjectRenamer:
         for _ in range(RENAME_ATTEMPTS_MAX):
             source = self._source(call, request)
             source_authorization.check_object(source)
-            authorization = self._authorize_result(call, bucket, target, source)
+            authorization = self._authorize_result(call, bucket, request, source)
             try:
                 return self._rename_once(call, authorization, source, request)
             except (Conflict, Missing):
@@ -427,18 +439,22 @@ class ObjectRenamer:
         raise exhausted_attempts_error(tried, "renamed")
 
     def _authorize_result(
-        self, call: RequestContext, bucket: Bucket, target: ObjectRef, version: Version
+        self, call: RequestContext, bucket: Bucket, request: RenameRequest, version: Version
     ) -> Authorization:
-        """Authorize the PUT that would give the new key the attributes of `version`."""
-        call = call.with_headers(kept_headers(call.facts.headers, version, bucket))
-        authorization = self._guard.authorize(call, target.bucket, "s3:PutObject", target.key, target.expected_owner)
+        """Authorize the PUT that would give the new key the attributes of `version`. s3:RenameObject needs no Allow,
+        but must not be denied on either key."""
+        target = request.target
+        keys = {**kept_keys(version, bucket, call.facts.headers), **write_precondition_keys(request.check)}
+        authorization = self._guard.authorize_write(call, target, keys)
         if version.attributes.tags:
-            self._guard.require_permission(call, authorization.bucket, "s3:PutObjectTagging", target.key)
+            self._guard.require_permission(call, authorization.bucket, "s3:PutObjectTagging", target.key, keys=keys)
+        for key in (request.source_key, target.key):
+            self._guard.refuse_denied(call, RequestedAction(authorization.bucket, "s3:RenameObject", key, keys=keys))
         return authorization
 
     def _source(self, call: RequestContext, request: RenameRequest) -> Version:
         source = request.target._replace(key=request.source_key)
-        version = self._objects.head(call, source, ReadSelection()).version
+        version = self._objects.head(call, source, ReadSelection(keys=precondition_keys(request.source_check))).version
         if request.source_check is not None:
             request.source_check(version)
         return version
@@ -504,7 +520,7 @@ class ObjectRenamer:
         token, _, source = current.attributes.headers.get(RENAME_CLIENT_HEADER, "").partition(" ")
         if token != request.token:
             return None
-        self._authorize_result(call, bucket, request.target, current).check_object(current)
+        self._authorize_result(call, bucket, request, current).check_object(current)
         if source != _source_name(request.source_key):
             raise S3Error("IdempotencyParameterMismatch")
         return PutResult(current, "")
@@ -580,15 +596,22 @@ class ObjectAppender:
         `options` apply only to a new object. Raises InvalidWriteOffset, InvalidRequest (versioning or encryption),
         TooManyParts, EntityTooLarge and what a put raises.
         """
-        authorization = self._guard.authorize(call, target.bucket, "s3:PutObject", target.key, target.expected_owner)
+        authorization = self.authorize(call, target, options, offset, check)
         bucket = authorization.bucket
         if bucket.versioning is not Versioning.OFF:
             raise S3Error("InvalidRequest", _NO_VERSIONING)
-        new_object = self._new_objects.build(call, bucket, target.key, options)
+        if offset:
+            options = options._replace(attributes=replace(options.attributes, tags={}))
+        new_object = self._new_objects.build(call, bucket, target.key, options, put_keys(options, check))
         required_owner = "" if ownership_of(bucket) == BUCKET_OWNER_ENFORCED else new_object.owner
         rules = _AppendRules(call, offset, check, required_owner)
         current = self._objects.precheck(authorization, target.key, rules.check_allowed)
-        rules = rules._replace(tags=self._authorize_kept(call, bucket, current))
+        if current is not None:
+            self._guard.require_permission(
+                call, bucket, "s3:PutObject", target.key, keys=_append_keys(call, bucket, current, check)
+            )
+        if call.stages.decision is not ALLOWED_AS_OWNER:
+            rules = rules._replace(tags=(current or new_object).attributes.tags)
         upload_body.refuse_too_large(offset)
         if new_object.sealed is not None:
             raise S3Error("InvalidRequest", _ENCRYPTED)
@@ -616,15 +639,16 @@ class ObjectAppender:
             )
             return self._commit(call, bucket, pending, part, partial(rules.appended_version, added=first), target.key)
 
-    def _authorize_kept(
-        self, call: RequestContext, bucket: Bucket, current: Version | None
-    ) -> Mapping[str, str] | None:
-        """Authorize the write with the attributes of the existing object. Returns `_AppendRules.tags`."""
-        if current is None:
-            return None
-        kept = call.with_headers(kept_headers(call.facts.headers, current, bucket))
-        self._guard.require_permission(kept, bucket, "s3:PutObject", current.key)
-        return None if call.stages.decision is ALLOWED_AS_OWNER else current.attributes.tags
+    def authorize(
+        self, call: RequestContext, target: ObjectRef, options: WriteOptions, offset: int, check: VersionCheck | None
+    ) -> Authorization:
+        """At offset 0 the append may create the object, with `options`. At any other, the object keeps its
+        attributes."""
+        if not offset:
+            return self._guard.authorize_write(call, target, put_keys(options, check))
+        bucket = self._guard.bucket_get(target.bucket)
+        keys = _append_keys(call, bucket, self._objects.current_or_none(bucket, target.key), check)
+        return self._guard.authorize_on(call, bucket, target, "s3:PutObject", keys)
 
     def _commit(
         self, call: RequestContext, bucket: Bucket, pending: PendingContent, part: Part, grow: GrowVersion, key: bytes
@@ -640,12 +664,19 @@ class ObjectAppender:
             raise S3Error("NoSuchBucket", fields={"BucketName": bucket.name}) from None
 
 
+def _append_keys(
+    call: RequestContext, bucket: Bucket, current: Version | None, check: VersionCheck | None
+) -> ActionKeys:
+    kept = {} if current is None else kept_keys(current, bucket, call.facts.headers)
+    return {**kept, **write_precondition_keys(check)}
+
+
 class _AppendRules(NamedTuple):
     """Whether a body may be appended to an object, and the version that results.
 
     `owner`: canonical id of the only owner whose objects may be appended to, "" where the bucket owner owns every
     object. Otherwise bytes added to another account's object would appear to be that account's. `tags`: those with
-    which the append was authorized, None for a new object or if no policy applies.
+    which the append was authorized, None if no policy applies.
     """
 
     call: RequestContext

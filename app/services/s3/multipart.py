@@ -6,7 +6,7 @@ https://docs.aws.amazon.com/AmazonS3/latest/API/API_CompleteMultipartUpload.html
 """
 
 from collections.abc import Sequence
-from contextlib import closing, suppress
+from contextlib import closing
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
@@ -15,13 +15,21 @@ from app.core.checksums import encode
 from app.core.errors import Conflict, Missing, PlaceTaken, S3Error
 from app.core.model import Bucket, Checksum, Content, Encryption, Part, RefId, Upload, Version, VersionOrigin
 from app.core.partitions import beside
+from app.core.policy.action_keys import (
+    NO_CREATION,
+    NO_KEYS,
+    ActionKeys,
+    upload_keys,
+    write_keys,
+    write_precondition_keys,
+)
 from app.core.s3.conditions import completion_check, refuse_conflict
+from app.core.s3.encryption import KMS_KEY_ID_HEADER
 from app.core.s3.headers import WriteOptions
 from app.core.s3.inheritance import COMPLETE
 from app.core.s3.multipart import AssembledObject, DeclaredObject, RequestedPart, assemble, part_checksum_algorithm
 from app.core.s3.object_lock import lock_at_completion
 from app.core.s3.versions import least_seq, written_version_id
-from app.core.s3.write_headers import part_headers
 from app.core.s3.xml import parse_complete_document
 from app.ports.metadata import Completion, MetadataStore, PartCommit, VersionCheck
 from app.runtime.tasks import take_turn
@@ -29,7 +37,7 @@ from app.services.auth.acls import flush_visible_changes
 from app.services.auth.authorization import Authorizer
 from app.services.context import ClockAndIds, ObjectRef, RequestContext, UploadBody
 from app.services.events import write_tasks
-from app.services.s3.copy import ObjectCopier
+from app.services.s3.copy import ObjectCopier, source_keys
 from app.services.s3.objects import (
     NewObjectBuilder,
     ObjectRead,
@@ -85,8 +93,9 @@ class MultipartUploads:
         self, call: RequestContext, target: ObjectRef, options: WriteOptions, algorithm: str, kind: str
     ) -> Upload:
         """Begin an upload; durable on return. `algorithm` and `kind`: of the object's checksum, "" for none."""
-        bucket = self._guard.authorize(call, target.bucket, "s3:PutObject", target.key, target.expected_owner).bucket
-        new_object = self._new_objects.build(call, bucket, target.key, options)
+        keys = {**write_keys(options), **NO_CREATION}
+        bucket = self._guard.authorize_write(call, target, keys).bucket
+        new_object = self._new_objects.build(call, bucket, target.key, options, keys)
         upload = Upload(
             upload_id=beside(self._sources.new_id(), bucket.bucket_id),
             bucket_id=bucket.bucket_id,
@@ -104,36 +113,57 @@ class MultipartUploads:
             raise S3Error("NoSuchBucket", fields={"BucketName": target.bucket}) from None
         return upload
 
-    def find(self, call: RequestContext, target: UploadTarget, action: str = "s3:PutObject") -> Upload:
+    def find(self, call: RequestContext, target: UploadTarget, action: str) -> Upload:
         """The upload, if the caller may perform `action` on its object. Raises NoSuchUpload, AccessDenied."""
-        _, upload = self._authorize(call, target, action)
+        bucket = self._guard.authorize_object(call, target.object, action).bucket
+        upload = self._stored(bucket, target)
         if upload is None:
             raise _no_such_upload(target)
         return upload
 
-    def _authorize(self, call: RequestContext, target: UploadTarget, action: str) -> tuple[Bucket, Upload | None]:
-        """The bucket, and the upload if it exists there. Conditions on a write see the upload's attributes."""
-        name, key, _, owner = target.object
-        upload = None
-        with suppress(Missing, S3Error):  # a missing upload is reported only to authorized callers
+    def authorize_write(
+        self, call: RequestContext, target: UploadTarget, keys: ActionKeys = NO_CREATION
+    ) -> tuple[Bucket, Upload | None]:
+        """The bucket, and the upload if it exists there. `keys`: those of a part or a completion, besides the
+        attributes of the upload."""
+        bucket = self._guard.bucket_get(target.object.bucket)
+        upload = self._stored(bucket, target)
+        keys = {**self._upload_keys(call, bucket, upload), **keys}
+        return self._guard.authorize_on(call, bucket, target.object, "s3:PutObject", keys).bucket, upload
+
+    def keys_of(self, call: RequestContext, target: UploadTarget) -> ActionKeys:
+        """The condition keys of the upload's attributes, none if it does not exist. Authorizes nothing."""
+        bucket = self._guard.bucket_get(target.object.bucket)
+        return self._upload_keys(call, bucket, self._stored(bucket, target))
+
+    def _upload_keys(self, call: RequestContext, bucket: Bucket, upload: Upload | None) -> ActionKeys:
+        if upload is None:
+            return NO_KEYS
+        sent = call.facts.headers
+        named = self._guard.directory.state().kms_key(sent[KMS_KEY_ID_HEADER]) if KMS_KEY_ID_HEADER in sent else None
+        return upload_keys(upload, bucket, sent, "" if named is None else named.arn)
+
+    def _stored(self, bucket: Bucket, target: UploadTarget) -> Upload | None:
+        try:
             upload = self._store.upload_get(_upload_id(target))
-        if upload is not None and upload.key == key:
-            is_write = action == "s3:PutObject"
-            described = call.with_headers(part_headers(call.facts.headers, upload.attributes)) if is_write else call
-            bucket = self._guard.authorize(described, name, action, key, owner).bucket
-            if bucket.bucket_id == upload.bucket_id:
-                return bucket, upload
-        return self._guard.authorize(call, name, action, key, owner).bucket, None
+        except (Missing, S3Error):  # a missing upload is reported only to authorized callers
+            return None
+        return upload if (upload.bucket_id, upload.key) == (bucket.bucket_id, target.object.key) else None
 
     def upload_part(
-        self, call: RequestContext, target: UploadTarget, number: int, upload_body: UploadBody
+        self,
+        call: RequestContext,
+        target: UploadTarget,
+        number: int,
+        upload_body: UploadBody,
+        keys: ActionKeys = NO_CREATION,
     ) -> StoredPart:
         """Store part `number` (1 to 10,000) and replace an earlier one of that number; durable on return.
 
         Raises EntityTooLarge, NoSuchUpload, QuotaExceeded, and what reading the body and checking its digests raise.
         """
         upload_body.refuse_too_large()
-        bucket, upload = self._authorize(call, target, "s3:PutObject")
+        bucket, upload = self.authorize_write(call, target, keys)
         if upload is None:
             raise _no_such_upload(target)
         self._new_objects.quotas.check(call, bucket, upload_body.body.length or 0, 1)
@@ -172,11 +202,13 @@ class MultipartUploads:
     ) -> tuple[StoredPart, ObjectRead]:
         """Store a range of an object's bytes as part `number`; durable on return. Returns the part and what was read.
         Raises as `upload_part` and ObjectCopier.read_source."""
-        self.find(call, target)
+        keys = {**NO_CREATION, **source_keys(source)}
+        if self.authorize_write(call, target, keys)[1] is None:
+            raise _no_such_upload(target)
         read = self._copier.read_source(call, source, selection)
         try:
             with closing(self._copier.source_body(call, read)) as body:
-                part = self.upload_part(call, target, number, UploadBody(body, checksums.NOTHING_DECLARED))
+                part = self.upload_part(call, target, number, UploadBody(body, checksums.NOTHING_DECLARED), keys)
         except Missing:
             now = self._copier.read_source(call, source, selection).version
             raise exhausted_attempts_error((read.version, now), "copied") from None
@@ -205,7 +237,7 @@ class MultipartUploads:
         InvalidPart, InvalidPartOrder, EntityTooSmall, BadDigest and what `check` raises; with a `check`, also
         ConditionalRequestConflict when the key was written or deleted since the upload began.
         """
-        bucket, upload = self._authorize(call, target, "s3:PutObject")
+        bucket, upload = self.authorize_write(call, target, write_precondition_keys(check))
         if upload is None:
             return self._confirm_completed(bucket, target, requested)
         self._new_objects.sealing.check_completion(call, upload)

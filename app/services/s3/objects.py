@@ -29,7 +29,18 @@ from app.core.model import (
     VersionOrigin,
     http_date,
 )
+from app.core.policy.action_keys import (
+    NO_KEYS,
+    ActionKeys,
+    customer_key_keys,
+    precondition_keys,
+    version_keys,
+    with_own_id,
+    write_keys,
+    write_precondition_keys,
+)
 from app.core.s3 import object_lock
+from app.core.s3.encryption import COPY_SOURCE_KEY_PREFIX, CUSTOMER_KEY_PREFIX
 from app.core.s3.headers import STANDARD, WriteOptions
 from app.core.s3.inheritance import MIGRATE, POST, PUT, REPLICATE, Write
 from app.core.s3.replication import active_rules, divergence_tasks
@@ -105,8 +116,10 @@ class NewObjectBuilder:
         self._ownership = ownership
         self._storage_classes = frozenset(storage_classes)
 
-    def build(self, call: RequestContext, bucket: Bucket, key: bytes, options: WriteOptions) -> NewObject:
-        """Check the request's options, and complete them from the bucket's settings.
+    def build(
+        self, call: RequestContext, bucket: Bucket, key: bytes, options: WriteOptions, keys: ActionKeys = NO_KEYS
+    ) -> NewObject:
+        """Check the request's options, and complete them from the bucket's settings. `keys`: of the write.
 
         Raises InvalidStorageClass, AccessDenied, what object lock, ACL and encryption rules raise, and Unavailable
         while a cluster has no redundancy profile for the class.
@@ -120,11 +133,11 @@ class NewObjectBuilder:
         ):
             raise S3Error("InvalidStorageClass", fields={"StorageClassRequested": storage_class})
         if attributes.tags:
-            self._guard.require_permission(call, bucket, "s3:PutObjectTagging", key)
+            self._guard.require_permission(call, bucket, "s3:PutObjectTagging", key, keys=keys)
         keeps_lock = options.origin is not None and bucket.object_lock
         lock = options.lock if keeps_lock else object_lock.settable_lock(bucket, options.lock, call.date)
         if lock != NO_LOCK:
-            self._require_lock(call, bucket, key, options.lock)
+            self._require_lock(call, bucket, key, options.lock, keys)
             attributes = replace(attributes, lock=lock)
         if options.origin is not None and options.origin.owner:
             owner, acl = options.origin.owner, attributes.acl
@@ -140,12 +153,14 @@ class NewObjectBuilder:
             attributes = replace(attributes, tier=tier)
         return NewObject(owner, attributes, sealed, self.profiles.options_for(bucket, storage_class))
 
-    def _require_lock(self, call: RequestContext, bucket: Bucket, key: bytes, requested: ObjectLock) -> None:
+    def _require_lock(
+        self, call: RequestContext, bucket: Bucket, key: bytes, requested: ObjectLock, keys: ActionKeys
+    ) -> None:
         """Require permission for a lock named in the request. A lock from the bucket's default retention needs none."""
         if requested.mode:
-            self._guard.require_permission(call, bucket, "s3:PutObjectRetention", key)
+            self._guard.require_permission(call, bucket, "s3:PutObjectRetention", key, keys=keys)
         if requested.legal_hold:
-            self._guard.require_permission(call, bucket, "s3:PutObjectLegalHold", key)
+            self._guard.require_permission(call, bucket, "s3:PutObjectLegalHold", key, keys=keys)
 
 
 READ_ATTEMPTS_MAX = 4  # look-ups of a version that is replaced, and its chunks released, while it is read
@@ -154,11 +169,12 @@ READ_ATTEMPTS_MAX = 4  # look-ups of a version that is replaced, and its chunks 
 class ReadSelection(NamedTuple):
     """Which bytes to read, and on which condition. `check` raises for a version that the request's conditions exclude
     (304, 412). `span` maps the object's size to (start, length), or None for the whole object; it raises
-    InvalidRange. `part_number` selects one part."""
+    InvalidRange. `part_number` selects one part. `keys`: the condition keys of `check`, and of a copy."""
 
     check: Callable[[Version], None] = lambda version: None
     span: Callable[[int], tuple[int, int] | None] = lambda size: None
     part_number: int | None = None
+    keys: ActionKeys = NO_KEYS
 
 
 WHOLE_OBJECT: Final = ReadSelection()
@@ -239,13 +255,14 @@ class Objects:
         NewObjectBuilder.build and `check` raise. A version with an origin goes to its place; raises PlaceTaken.
         `replaced_check` gets the null version that such a version replaces.
         """
-        authorization = self._guard.authorize(call, target.bucket, "s3:PutObject", target.key, target.expected_owner)
+        keys = put_keys(options, check)
+        authorization = self._guard.authorize_write(call, target, keys)
         bucket = authorization.bucket
         upload_body.refuse_too_large()
         if check is not None or authorization.judge is not None:
             self.precheck(authorization, target.key, check)
         self._new_objects.quotas.check(call, bucket, upload_body.body.length or 0, 1)
-        new_object = self._new_objects.build(call, bucket, target.key, options)
+        new_object = self._new_objects.build(call, bucket, target.key, options, keys)
         needed = checksums.needed_algorithms_of_object(upload_body.integrity)
         storage_options = new_object.storage_options
         if not storage_options.profile:
@@ -347,11 +364,13 @@ class Objects:
         Raises NoSuchKey, NoSuchVersion, MethodNotAllowed (delete marker named by version id), InvalidRequest (SSE-C
         key missing or not applicable) and what the selection raises.
         """
-        return self._head(call, self._authorize_read(call, target), target, selection, copy_source)
+        return self._head(
+            call, self._authorize_read(call, target, selection, copy_source), target, selection, copy_source
+        )
 
     def head_for_client(self, call: RequestContext, target: ObjectRef, selection: ReadSelection) -> ObjectRead:
         """As `head`, but the version's content and parts may not be in the store, so a takeover need not copy it."""
-        authorization = self._authorize_read(call, target)
+        authorization = self._authorize_read(call, target, selection)
         if uncopied := self._find_uncopied(call, authorization, target):
             read = self._select(uncopied.version, selection, uncopied)
             return self._with_visible_details(call, authorization.bucket, target, read)
@@ -367,11 +386,18 @@ class Objects:
     ) -> ObjectRead:
         version = self._found(authorization, target)
         self._new_objects.sealing.check_customer_key(call, version, copy_source)
-        return self._with_visible_details(call, authorization.bucket, target, self._select(version, selection))
+        read = self._select(version, selection)
+        if copy_source:
+            return read._replace(response_version_id=response_version_id(version, authorization.bucket.versioning))
+        return self._with_visible_details(call, authorization.bucket, target, read)
 
-    def _authorize_read(self, call: RequestContext, target: ObjectRef) -> Authorization:
+    def _authorize_read(
+        self, call: RequestContext, target: ObjectRef, selection: ReadSelection, copy_source: bool = False
+    ) -> Authorization:
         action = "s3:GetObject" if target.version is None else "s3:GetObjectVersion"
-        return self._guard.authorize(call, target.bucket, action, target.key, target.expected_owner)
+        customer = customer_key_keys(call.facts.headers, COPY_SOURCE_KEY_PREFIX if copy_source else CUSTOMER_KEY_PREFIX)
+        keys = {**selection.keys, **customer} if customer else selection.keys
+        return self._guard.authorize_object(call, target, action, keys)
 
     def _find_uncopied(
         self, call: RequestContext, authorization: Authorization, target: ObjectRef
@@ -396,7 +422,7 @@ class Objects:
     def get(self, call: RequestContext, target: ObjectRef, selection: ReadSelection) -> ObjectRead:
         """As `head`, with the bytes in `pieces`, which the caller closes. The first piece is read and verified on
         return."""
-        authorization = self._authorize_read(call, target)
+        authorization = self._authorize_read(call, target, selection)
         if uncopied := self._find_uncopied(call, authorization, target):
             read = self._select(uncopied.version, selection, uncopied)
             read = self._with_visible_details(call, authorization.bucket, target, read)
@@ -433,7 +459,7 @@ class Objects:
     def find(self, call: RequestContext, target: ObjectRef, action: str) -> tuple[Bucket, Version]:
         """The bucket and the version, if the caller may perform `action` on it. Raises NoSuchKey, NoSuchVersion,
         MethodNotAllowed (delete marker named by version id), AccessDenied."""
-        authorization = self._guard.authorize(call, target.bucket, action, target.key, target.expected_owner)
+        authorization = self._guard.authorize_object(call, target, action)
         return authorization.bucket, self._found(authorization, target)
 
     def _found(self, authorization: Authorization, target: ObjectRef) -> Version:
@@ -501,7 +527,7 @@ class Objects:
             return ObjectRead(version, start, length, partial, part, pieces, version_id)
 
         def allows(action: str) -> bool:
-            return self._guard.is_allowed(call, bucket, action, target.key, version)
+            return self._guard.is_allowed(call, bucket, action, target.key, version, version_keys(target.version))
 
         tagging_action = "s3:GetObjectTagging" if target.version is None else "s3:GetObjectVersionTagging"
         if lock.mode and not allows("s3:GetObjectRetention"):
@@ -542,7 +568,8 @@ class Objects:
         """The version, for GetObjectAttributes, which requires permission to read the object and its attributes."""
         suffix = "" if target.version is None else "Version"
         action = f"s3:GetObject{suffix}Attributes"
-        authorization = self._guard.authorize(call, target.bucket, action, target.key, target.expected_owner)
+        keys = customer_key_keys(call.facts.headers, CUSTOMER_KEY_PREFIX)
+        authorization = self._guard.authorize_object(call, target, action, keys)
         read = self.head(call, target, ReadSelection())
         authorization.check_object(read.version)
         return read
@@ -556,6 +583,11 @@ class Objects:
             own = {part.number for part in self._store.parts_scan(version.ref_id, 0, version.part_count)}
             return [part for part in found if part.number in own]
         return found
+
+
+def put_keys(options: WriteOptions, check: VersionCheck | None) -> ActionKeys:
+    """The condition keys of a write that creates an object with these options, on this precondition."""
+    return {**write_keys(options), **write_precondition_keys(check)}
 
 
 def exhausted_attempts_error(tried: Sequence[Version], doing: str) -> Exception:
@@ -598,16 +630,15 @@ def read_delete_marker_error(marker: Version) -> S3Error:
 # Locks that forbid the permanent removal of a version.
 
 
-def removal_check(call: RequestContext, bypass: bool = False, further: VersionCheck | None = None) -> VersionCheck:
-    """A check that raises AccessDenied for a locked version. `bypass`: governance mode does not count; see
-    `may_bypass`. `further`: a check to make first."""
+def removal_check(call: RequestContext, further: VersionCheck | None = None) -> VersionCheck:
+    """A check that raises AccessDenied for a locked version. `further`: a check to make first."""
     date = call.date
 
     def check(version: Version | None) -> None:
         if further is not None:
             further(version)
         if version is not None:
-            object_lock.check_removal(version, date, bypass)
+            object_lock.check_removal(version, date, bypass=False)
 
     return check
 
@@ -618,10 +649,9 @@ def replacing_check(call: RequestContext, bucket: Bucket) -> VersionCheck | None
     return None if bucket.versioning is Versioning.OFF else removal_check(call)
 
 
-def may_bypass(guard: Authorizer, call: RequestContext, bucket: Bucket, key: bytes, requested: bool) -> bool:
-    """Whether governance mode is bypassed: by request (x-amz-bypass-governance-retention), with the permission to do
-    so."""
-    return requested and guard.is_allowed(call, bucket, "s3:BypassGovernanceRetention", key)
+def may_bypass(guard: Authorizer, call: RequestContext, bucket: Bucket, version: Version, keys: ActionKeys) -> bool:
+    """Whether the caller may bypass the governance mode of a version. `keys`: of the action that needs it."""
+    return guard.is_allowed(call, bucket, "s3:BypassGovernanceRetention", version.key, keys=with_own_id(keys, version))
 
 
 # Deletions: one object or version, or many of one bucket.
@@ -667,7 +697,7 @@ class ObjectDeleter:
         (also for a locked version), NoSuchBucket and what the precondition raises."""
         target = request.target
         action = "s3:DeleteObject" if target.version is None else "s3:DeleteObjectVersion"
-        authorization = self._guard.authorize(call, target.bucket, action, target.key, target.expected_owner)
+        authorization = self._guard.authorize_object(call, target, action, precondition_keys(request.check))
         try:
             if target.version is None:
                 return self._delete_current(call, authorization, request)
@@ -711,14 +741,15 @@ class ObjectDeleter:
         bucket, target = authorization.bucket, request.target
         if target.version is None:
             raise TypeError("_delete_version needs a version id")
-        bypass = may_bypass(self._guard, call, bucket, target.key, request.bypass)
-        unlocked = removal_check(call, bypass)
+        keys = {**precondition_keys(request.check), **version_keys(target.version)}
         allowed = _combined_check(authorization, request.check)
 
         def check(version: Version | None) -> None:
             if allowed is not None:
                 allowed(version)
-            unlocked(version)
+            if version is not None:
+                bypass = request.bypass and may_bypass(self._guard, call, bucket, version, keys)
+                object_lock.check_removal(version, call.date, bypass)
 
         announce = self._removal_tasks(call, bucket, target.key)
         removed = self._store.delete_version(bucket.bucket_id, target.key, target.version, check, announce)

@@ -5,17 +5,25 @@ A lock is checked and changed in one transaction. The rules of object lock are i
 
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import NamedTuple
 
 from app.core.errors import Missing, S3Error
-from app.core.model import Attributes, Bucket, ObjectLock, Version, Versioning, VersionRef, iso_time
+from app.core.model import Attributes, Bucket, ObjectLock, Version, Versioning, VersionRef
+from app.core.policy.action_keys import NO_KEYS, ActionKeys, lock_keys, object_tag_keys, version_keys
 from app.core.s3 import object_lock as rules
-from app.core.s3.headers import TAGGING_HEADER, Tags, write_tagging_header
+from app.core.s3.headers import Tags
 from app.core.s3.versions import parse_version_id
 from app.core.s3.xml import XmlNode
 from app.ports.metadata import MetadataStore
 from app.services.auth.acls import BucketRef, amend_bucket
-from app.services.auth.authorization import Authorization, Authorizer, delete_marker_error, missing_version_error
+from app.services.auth.authorization import (
+    Authorization,
+    Authorizer,
+    delete_marker_error,
+    missing_version_error,
+    read_before_authorization,
+)
 from app.services.context import ObjectRef, RequestContext
 from app.services.events import event_tasks
 from app.services.s3.objects import may_bypass
@@ -42,24 +50,26 @@ class ObjectTags:
     def get(self, call: RequestContext, target: TaggingTarget) -> Version:
         """The version, with its tags. Raises NoSuchKey, NoSuchVersion, MethodNotAllowed (delete marker),
         AccessDenied."""
-        authorization = self._authorize(call, target, "Get")
+        authorization = self._authorize(call, target, "Get", {})
         return _find_readable(self._store, authorization, target.key, _version_ref(target))
 
     def put(self, call: RequestContext, target: TaggingTarget, tags: Tags) -> Version:
         """Replace the version's tags; durable on return. Raises as `get`."""
-        call = _with_requested_headers(call, {TAGGING_HEADER: write_tagging_header(tags)})
         return self._amend(call, target, tags, "Put")
 
     def delete(self, call: RequestContext, target: TaggingTarget) -> Version:
         """Remove all tags of the version; durable on return. Raises as `get`."""
         return self._amend(call, target, {}, "Delete")
 
-    def _authorize(self, call: RequestContext, target: TaggingTarget, verb: str) -> Authorization:
+    def _authorize(self, call: RequestContext, target: TaggingTarget, verb: str, tags: Tags) -> Authorization:
         action = f"s3:{verb}ObjectTagging" if target.version is None else f"s3:{verb}ObjectVersionTagging"
-        return self._guard.authorize(call, target.bucket, action, target.key, target.expected_owner)
+        named = ObjectRef(target.bucket, target.key, None, target.expected_owner)
+        authorize = partial(self._guard.authorize_object, call, action=action, keys=object_tag_keys(tags))
+        version_ref = read_before_authorization(lambda: _version_ref(target), lambda: authorize(named))
+        return authorize(named._replace(version=version_ref))
 
     def _amend(self, call: RequestContext, target: TaggingTarget, tags: Tags, verb: str) -> Version:
-        authorization = self._authorize(call, target, verb)
+        authorization = self._authorize(call, target, verb, tags)
         version_ref = _version_ref(target)
 
         def amend(version: Version) -> Attributes:
@@ -140,13 +150,11 @@ class ObjectLocks:
 
         Raises AccessDenied when the present retention forbids the change; otherwise as `get_retention`.
         """
-        if new.mode:
-            headers = {rules.MODE_HEADER: new.mode, rules.RETAIN_UNTIL_HEADER: iso_time(new.until_ms)}
-            call = _with_requested_headers(call, headers)
-        authorization = self._authorize(call, target, "s3:PutObjectRetention")
-        bypass = may_bypass(self._guard, call, authorization.bucket, target.key, bypass_requested)
+        keys = {**lock_keys(ObjectLock(new.mode, new.until_ms)), **version_keys(target.version)}
+        authorization = self._authorize(call, target, "s3:PutObjectRetention", keys)
 
         def change(version: Version) -> ObjectLock:
+            bypass = bypass_requested and may_bypass(self._guard, call, authorization.bucket, version, keys)
             rules.check_retention_change(version, new, call.date, bypass)
             return version.attributes.lock._replace(mode=new.mode, until_ms=new.until_ms)
 
@@ -154,16 +162,18 @@ class ObjectLocks:
 
     def put_legal_hold(self, call: RequestContext, target: ObjectRef, on: bool) -> None:
         """Set or remove the legal hold, and keep the retention; durable on return. Raises as `get_retention`."""
-        call = _with_requested_headers(call, {rules.LEGAL_HOLD_HEADER: "ON" if on else "OFF"})
-        authorization = self._authorize(call, target, "s3:PutObjectLegalHold")
+        keys = lock_keys(ObjectLock(legal_hold=on, hold_off=not on))
+        authorization = self._authorize(call, target, "s3:PutObjectLegalHold", keys)
 
         def change(version: Version) -> ObjectLock:
             return version.attributes.lock._replace(legal_hold=on, hold_off=not on)
 
         self._amend(call, authorization, target, change)
 
-    def _authorize(self, call: RequestContext, target: ObjectRef, action: str) -> Authorization:
-        authorization = self._guard.authorize(call, target.bucket, action, target.key, target.expected_owner)
+    def _authorize(
+        self, call: RequestContext, target: ObjectRef, action: str, keys: ActionKeys = NO_KEYS
+    ) -> Authorization:
+        authorization = self._guard.authorize_object(call, target, action, keys)
         rules.check_lockable(authorization.bucket)
         return authorization
 
@@ -182,11 +192,6 @@ class ObjectLocks:
             self._store.version_amend(bucket.bucket_id, target.key, target.version, amend, announce)
         except Missing:
             raise missing_version_error(self._store, authorization, target.key, target.version, "PUT") from None
-
-
-def _with_requested_headers(call: RequestContext, headers: dict[str, str]) -> RequestContext:
-    """The call with `headers` that say the same as its document: policy conditions are evaluated on headers."""
-    return call._replace(facts=call.facts._replace(headers={**call.facts.headers, **headers}))
 
 
 def _find_readable(

@@ -14,6 +14,7 @@ from typing import Final
 from app.core import limits
 from app.core.errors import Missing, S3Error, StoreError
 from app.core.model import Bucket
+from app.core.policy.action_keys import listing_keys
 from app.core.s3 import minio_events
 from app.core.s3.minio_events import Watch, WatchedEvent, watch_queue, watches_of, with_watches
 from app.ports.metadata import EVERY_ROW, MetadataStore
@@ -97,13 +98,14 @@ class Watcher:
             _empty_queue(self._store, self._queue)
 
     def _authorize(self, call: RequestContext, expected_owner: str = "") -> Bucket:
+        keys = listing_keys(self._watch.prefix or None)
         if self._name:
             action = "s3:ListenBucketNotification"
-            return self._guard.authorize(call, self._name, action, expected_owner=expected_owner).bucket
+            return self._guard.authorize(call, self._name, action, expected_owner=expected_owner, keys=keys).bucket
         if not call.caller.canonical_id:
             raise S3Error("AccessDenied", reason="anonymous callers have no buckets to watch")
         account = Bucket(b"", "", call.caller.canonical_id, call.now_ms)
-        self._guard.require_permission(call, account, "s3:ListenNotification")
+        self._guard.require_permission(call, account, "s3:ListenNotification", keys=keys)
         return account
 
     def _watched_buckets(self) -> list[Bucket]:

@@ -23,7 +23,7 @@ from app.api.admin.declared.values import (
 from app.core.cluster.state import SCOPE_BUCKET, Scope
 from app.core.durations import duration_text, parse_duration
 from app.core.errors import S3Error
-from app.core.s3 import acl, headers
+from app.core.s3 import acl, control, headers
 from app.core.s3.access_log import LOGGING_GRAMMAR
 from app.core.s3.encryption import ENCRYPTION_GRAMMAR, SSE_KMS, SSE_S3
 from app.core.s3.lifecycle import LIFECYCLE_GRAMMAR
@@ -252,8 +252,23 @@ def _read_tags(session: ApplySession, name: str) -> Table:
     return dict(headers.stored_tags(session.read_s3("GetBucketTagging", name)[0] or None))
 
 
-def _write_tags(session: ApplySession, name: str, _: Any, declared: Any) -> None:
-    session.write_s3("PutBucketTagging", name, headers.tagging_document(string_table(declared)))
+def _write_tags(session: ApplySession, name: str, present: Table, declared: Any) -> None:
+    tags = string_table(declared)
+    try:
+        session.write_s3("PutBucketTagging", name, headers.tagging_document(tags))
+    except S3Error as error:
+        if error.message != control.ABAC_REFUSAL:
+            raise
+        _write_access_tags(session, name, present, tags)
+
+
+def _write_access_tags(session: ApplySession, name: str, present: Table, tags: headers.Tags) -> None:
+    """Tags that control access are changed one by one, with the permissions of S3 Control."""
+    account = {control.ACCOUNT_HEADER: session.account.account_id}
+    if changed := {key: value for key, value in tags.items() if present.get(key) != value}:
+        session.write_s3("TagResource", name, control.tag_request(changed), account)
+    if removed := present.keys() - tags.keys():
+        session.write_s3("UntagResource", name, headers=account, query=control.untag_query(sorted(removed)))
 
 
 # --- rules

@@ -17,14 +17,15 @@ from app.api.admin.declared.values import InvalidDeclaration, table_of
 from app.api.admin.endpoints import SYSTEM_SCOPE, AdminRequest, Endpoint
 from app.core.cluster import Account, ClusterState
 from app.core.errors import CommandRefused, S3Error
+from app.core.s3.operations import parse_query
 from app.core.s3.xml import Grammar
 from app.services.context import RequestContext, RequestTrace
 
-_KEPT_HEADERS: Final = ("user-agent", "referer")  # others would satisfy policy conditions on S3 headers
+_KEPT_HEADERS: Final = ("user-agent", "referer")  # the S3 handlers would act on others
 
 S3Answer = tuple[bytes, Mapping[str, str]]
-CallS3 = Callable[[RequestContext, str, str, bytes], S3Answer]
-"""(call with the request's headers in its facts, operation, bucket, body) -> body and headers of the response."""
+CallS3 = Callable[[RequestContext, str, str, bytes, str], S3Answer]
+"""(call with the headers in its facts, operation, bucket, body, query) -> body and headers of the response."""
 RecordCall = Callable[[RequestContext, str, str, int, str], object]
 """(call, action, resource, status, error code): writes a line of the audit log."""
 
@@ -143,19 +144,19 @@ class ApplySession:
         return table_of(grammar, document) if document else {}
 
     def write_s3(
-        self, operation: str, bucket: str, body: bytes = b"", headers: Mapping[str, str] | None = None
+        self, operation: str, bucket: str, body: bytes = b"", headers: Mapping[str, str] | None = None, query: str = ""
     ) -> None:
         """Run an S3 operation that changes a bucket. Raises S3Error."""
         with self._recorded(operation, f"arn:aws:s3:::{bucket}", is_change=True) as trace:
-            trace.parameters = {**(headers or {}), "document": body}
-            self._s3(operation, bucket, body, headers or {})
-        self._calls.append(lambda session: session.write_s3(operation, bucket, body, headers))
+            trace.parameters = {**(headers or {}), "document": body, **parse_query(query)}
+            self._s3(operation, bucket, body, headers or {}, query)
+        self._calls.append(lambda session: session.write_s3(operation, bucket, body, headers, query))
 
-    def _s3(self, operation: str, bucket: str, body: bytes, headers: Mapping[str, str]) -> S3Answer:
+    def _s3(self, operation: str, bucket: str, body: bytes, headers: Mapping[str, str], query: str = "") -> S3Answer:
         facts = self.call.facts
         kept = {name: facts.headers[name] for name in _KEPT_HEADERS if name in facts.headers}
-        facts = facts._replace(headers={**kept, **headers}, parameters={})
-        return self.target.s3(self.call._replace(stages=RequestTrace(), facts=facts), operation, bucket, body)
+        facts = facts._replace(headers={**kept, **headers})
+        return self.target.s3(self.call._replace(stages=RequestTrace(), facts=facts), operation, bucket, body, query)
 
     def _account_id(self, endpoint: Endpoint) -> str:
         return "" if endpoint.scope == SYSTEM_SCOPE else self.call.caller.account_id

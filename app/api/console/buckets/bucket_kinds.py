@@ -29,6 +29,7 @@ from app.api.console.buckets.bucket_fields import (
 )
 from app.api.console.context import ApiError, ConsoleContext
 from app.api.console.texts import say
+from app.core.s3 import control
 
 _ABSENT: Final = frozenset(
     {
@@ -469,11 +470,27 @@ def _tags_sentence(found: Any) -> str:
 
 
 def _save_tags(console: ConsoleContext, bucket: str, values: Values) -> None:
-    tags = [{"Key": key, "Value": value} for key, value in parse_pairs("tags", values["tags"]).items()]
-    if tags:
-        console.s3.put_bucket_tagging(Bucket=bucket, Tagging={"TagSet": tags})
-    else:
-        console.s3.delete_bucket_tagging(Bucket=bucket)
+    tags = parse_pairs("tags", values["tags"])
+    try:
+        if tags:
+            tag_set = [{"Key": key, "Value": value} for key, value in tags.items()]
+            console.s3.put_bucket_tagging(Bucket=bucket, Tagging={"TagSet": tag_set})
+        else:
+            console.s3.delete_bucket_tagging(Bucket=bucket)
+    except ClientError as error:
+        if error.response["Error"].get("Message") != control.ABAC_REFUSAL:
+            raise
+        _save_access_tags(console, bucket, tags)
+
+
+def _save_access_tags(console: ConsoleContext, bucket: str, tags: dict[str, str]) -> None:
+    """Tags that control access are changed one by one, with the permissions of S3 Control."""
+    present = _tags(read_s3("get_bucket_tagging")(console, bucket))
+    path, headers = control.tags_path(bucket), {control.ACCOUNT_HEADER: console.caller.account_id}
+    if changed := {key: value for key, value in tags.items() if present.get(key) != value}:
+        console.send_to_s3("POST", path, headers, control.tag_request(changed)).close()
+    if removed := present.keys() - tags.keys():
+        console.send_to_s3("DELETE", f"{path}?{control.untag_query(removed)}", headers).close()
 
 
 def _read_profile(console: ConsoleContext, bucket: str) -> Any:

@@ -1,6 +1,8 @@
 """Worked examples of AWS's documentation, decided as it says."""
 
+from app.core.policy.action_keys import acl_keys, listing_keys
 from app.core.policy.document import account_root
+from app.core.s3.acl import AclRequest
 from app.services.context import RequestFacts
 from tests.support.identity.policies import ALICE_ARN, ALLOW, BUCKET_ARN, OTHER, OWN, decision, documented, text, user
 
@@ -53,8 +55,7 @@ def test_the_documented_policy_for_home_folders_opens_only_ones_own():
     )
 
     def lists(prefix):
-        facts = RequestFacts(parameters={"prefix": prefix})
-        return decision(user([policy]), action="s3:ListBucket", arn=BUCKET_ARN, facts=facts).allowed
+        return decision(user([policy]), action="s3:ListBucket", arn=BUCKET_ARN, more=listing_keys(prefix)).allowed
 
     assert [lists(one) for one in ("", "home/", "home/alice/a", "home/bob/")] == [True, True, True, False]
     assert decision(user([policy])).allowed
@@ -91,6 +92,6 @@ def test_the_documented_policy_for_full_control_wants_the_header():
             }
         ]
     )
-    asked = RequestFacts(headers={"x-amz-acl": "bucket-owner-full-control"})
-    assert decision(STRANGER, policy, action="s3:PutObject", facts=asked).allowed
+    asked = acl_keys(AclRequest("bucket-owner-full-control"))
+    assert decision(STRANGER, policy, action="s3:PutObject", more=asked).allowed
     assert not decision(STRANGER, policy, action="s3:PutObject").allowed

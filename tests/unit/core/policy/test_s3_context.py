@@ -2,6 +2,8 @@
 
 import pytest
 
+from app.core.model import ObjectLock
+from app.core.policy.action_keys import lock_keys, object_tag_keys
 from app.core.policy.conditions import canonical_key, is_known_key
 from app.core.policy.document import ANONYMOUS, SERVICE, Principal, account_root
 from app.core.policy.s3_context import ResourceFacts, S3Context
@@ -18,20 +20,7 @@ ROLE = Principal(
     role_arn="arn:aws:iam::111122223333:role/r",
 )
 FACTS = RequestFacts(
-    headers={
-        "user-agent": "boto3",
-        "referer": "https://example.com/",
-        "x-amz-acl": "private",
-        "x-amz-copy-source": "/b/k",
-        "x-amz-tagging": "Class=open&Owner=me",
-        "x-amz-server-side-encryption": "aws:kms",
-        "x-amz-storage-class": "STANDARD_IA",
-        "x-amz-object-lock-mode": "GOVERNANCE",
-        "x-amz-object-lock-retain-until-date": "2027-01-25T08:00:00Z",
-        "x-amz-object-lock-legal-hold": "ON",
-        "if-none-match": "*",
-    },
-    parameters={"prefix": "a/", "delimiter": "", "max-keys": "10", "versionId": "null"},
+    headers={"user-agent": "boto3", "referer": "https://example.com/"},
     remote="192.0.2.7",
     secure=True,
     auth_type="REST-HEADER",
@@ -39,7 +28,11 @@ FACTS = RequestFacts(
     signature_age_ms=1500,
 )
 NOW_MS = 1_800_000_000_000  # 2027-01-15T08:00:00Z
-ACTED = ResourceFacts("444455556666", {"Class": "shut"}, {"Cost": "7"}, {"s3:locationconstraint": ("eu-west-1",)})
+KEYS = {
+    **object_tag_keys({"Class": "open", "Owner": "me"}),
+    **lock_keys(ObjectLock("GOVERNANCE", NOW_MS + 864_000_000)),
+}
+ACTED = ResourceFacts("444455556666", {"Class": "shut"}, {"Cost": "7"}, KEYS)
 
 
 def value(key, principal=ALICE, facts=FACTS, acted=ACTED):
@@ -66,25 +59,12 @@ def value(key, principal=ALICE, facts=FACTS, acted=ACTED):
         ("aws:ResourceTag/cost", "7"),
         ("aws:ResourceAccount", "444455556666"),
         ("s3:ResourceAccount", "444455556666"),
-        ("s3:prefix", "a/"),
-        ("s3:delimiter", ""),
-        ("s3:max-keys", "10"),
-        ("s3:VersionId", "null"),
-        ("s3:x-amz-acl", "private"),
-        ("s3:x-amz-copy-source", "/b/k"),
-        ("s3:x-amz-server-side-encryption", "aws:kms"),
-        ("s3:x-amz-storage-class", "STANDARD_IA"),
-        ("s3:object-lock-mode", "GOVERNANCE"),
-        ("s3:object-lock-legal-hold", "ON"),
-        ("s3:object-lock-retain-until-date", "2027-01-25T08:00:00Z"),
         ("s3:object-lock-remaining-retention-days", "10"),
         ("s3:ExistingObjectTag/Class", "shut"),
         ("s3:RequestObjectTag/Class", "open"),
         ("s3:signatureversion", "AWS4-HMAC-SHA256"),
         ("s3:authType", "REST-HEADER"),
         ("s3:signatureAge", "1500"),
-        ("s3:if-none-match", "*"),
-        ("s3:LocationConstraint", "eu-west-1"),
     ],
 )
 def test_a_key_reads_the_request(key, expected):
@@ -128,8 +108,3 @@ def test_context_identifies_caller_by_principal_type():
     assert value("aws:userid", ANONYMOUS) == ("anonymous",)
     assert value("aws:PrincipalArn", ROLE) == ("arn:aws:iam::111122223333:role/r",)
     assert value("aws:username", ROLE) is None
-
-
-def test_tags_that_cannot_be_read_are_none():
-    facts = RequestFacts(headers={"x-amz-tagging": "a=1&a=2"})
-    assert value("s3:RequestObjectTagKeys", facts=facts) is None

@@ -6,10 +6,17 @@ import pytest
 
 from app.core.errors import Missing, S3Error
 from app.core.model import Attributes, Version
-from app.core.s3.acl import BUCKET_OWNER_ENFORCED, BUCKET_OWNER_PREFERRED, OBJECT_WRITER, PublicAccessBlock
+from app.core.policy.action_keys import acl_keys
+from app.core.s3.acl import (
+    BUCKET_OWNER_ENFORCED,
+    BUCKET_OWNER_PREFERRED,
+    OBJECT_WRITER,
+    PublicAccessBlock,
+    parse_acl_headers,
+)
 from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import Authorizer
-from app.services.context import ANONYMOUS_CALLER, SYSTEM
+from app.services.context import ANONYMOUS_CALLER, SYSTEM, ObjectRef
 from tests.support.identity.authorization import OPERATOR, OTHER, OWNER, Accounts, bucket, call, statement, user
 
 
@@ -34,7 +41,12 @@ def may(caller, where, action, found="no object", **headers):
     """Whether the gate lets it pass; `found`: what is there when the object is looked at."""
     guard, key = Authorizer(OneBucket(where), AccountDirectory(Accounts())), b"key" if "Object" in action else b""
     try:
-        admission = guard.authorize(call(caller, **headers), "bucket", action, key)
+        asked = call(caller, **headers)
+        if action == "s3:PutObject":
+            keys = acl_keys(parse_acl_headers(asked.facts.headers))
+            admission = guard.authorize_write(asked, ObjectRef("bucket", key), keys)
+        else:
+            admission = guard.authorize(asked, "bucket", action, key)
         if found != "no object":
             admission.check_object(found)
     except S3Error as error:

@@ -104,7 +104,7 @@ def test_a_source_over_five_gibibytes_is_copied_in_parts(
 
 ENOUGH = {
     "metadata": {"replaces_metadata": True},
-    "the class it has": {"names_class": True},
+    "the class it has": {"wanted": WriteOptions(names_class=True)},
     "redirect": {"wanted": WriteOptions(Attributes({"x-amz-website-redirect-location": "/there"}))},
     "encryption": {"wanted": WriteOptions(encryption=EncryptionRequest({"x-amz-server-side-encryption": "AES256"}))},
 }

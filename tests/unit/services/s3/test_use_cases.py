@@ -249,7 +249,7 @@ def test_an_upload_belongs_to_its_key(zapfs: InProcessServer) -> None:
     elsewhere = UploadTarget(ObjectRef("bucket", b"other"), target.upload_id)
     for wrong in (elsewhere, UploadTarget(ObjectRef("bucket", b"key"), "x" * 32), UploadTarget(target.object, "")):
         with pytest.raises(S3Error, match="NoSuchUpload"):
-            zapfs.multipart.find(zapfs.call(), wrong)
+            zapfs.multipart.find(zapfs.call(), wrong, "s3:AbortMultipartUpload")
 
 
 def test_only_the_owner_and_root_may_use_a_bucket(zapfs: InProcessServer) -> None:
