@@ -24,7 +24,7 @@ from app.core.cluster.machines import FILE_OPS_PORT, GATEWAY_OPS_PORT
 from app.core.database_members import Report
 from app.operations.node.node_directory import NodeDirectory
 from app.runtime.local_http import connect_locally
-from app.services.cluster.machines.outage import NodeProbe, ProbedMachines
+from app.services.cluster.outage import NodeProbe, ProbedMachines
 from roles.control.observed_nodes import ObservedNodes
 
 T = TypeVar("T")

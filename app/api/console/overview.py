@@ -14,7 +14,7 @@ from app.api.console.charts import usage_charts
 from app.api.console.context import ApiError, ConsoleContext
 from app.api.console.operations.replication import routes_of
 from app.api.console.texts import say
-from app.core.errors import StoreError
+from app.core.errors import StoreError, Unavailable
 
 _SECONDS_MAX: Final = 8
 
@@ -40,7 +40,15 @@ def show_overview(console: ConsoleContext) -> Any:
     late = OverviewPanel(error=say("overview.late", seconds=_SECONDS_MAX))
     panels = {name: one.get() if one.ready() else late for name, one in loading.items()}
     shown = {name: panel for name, panel in panels.items() if panel is not None}
-    return console.page("overview.html", panels=shown, endpoint=console.parts.s3_url(console.host))
+    return console.page("overview.html", panels=shown, endpoint=_endpoint(console))
+
+
+def _endpoint(console: ConsoleContext) -> str:
+    """Empty without a gateway, when the page is needed most."""
+    try:
+        return console.parts.s3_url(console.host)
+    except Unavailable:
+        return ""
 
 
 def _load(read: Callable[[ConsoleContext], Any], console: ConsoleContext) -> OverviewPanel | None:

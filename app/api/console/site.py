@@ -247,7 +247,8 @@ class _Site:
         if isinstance(error, S3Error | CommandRefused):
             return ApiError(error.status, error.code, error.message)
         if isinstance(error, StoreError):
-            return ApiError(503, type(error).__name__, str(error))
+            is_signed_in = "console" in g  # the text can name the addresses of nodes
+            return ApiError(503, type(error).__name__, str(error) if is_signed_in else say("site.unavailable"))
         details = getattr(error, "response", None)  # botocore's ClientError
         if isinstance(details, Mapping) and "Error" in details:
             about, more = details["Error"], details.get("ResponseMetadata", {})

@@ -54,7 +54,6 @@ from app.services.cluster.conditions import (
 )
 from app.services.cluster.database_gauges import database_gauges
 from app.services.cluster.last_copies import classes_on_silent_devices
-from app.services.cluster.machines.outage import ProbedMachines
 from app.services.cluster.metadata_status import (
     MetadataStatus,
     cluster_metadata_conditions,
@@ -64,6 +63,7 @@ from app.services.cluster.metadata_status import (
 )
 from app.services.cluster.moves import DiskPaths, blocked_moves, conversion_conditions
 from app.services.cluster.node_encryption import node_tls_conditions, node_tls_status
+from app.services.cluster.outage import ProbedMachines
 from app.services.cluster.redundancy_history import FULL, LEVELS, LOST, UNKNOWN, RedundancyHistory
 from app.services.cluster.redundancy_levels import (
     DeviceFacts,

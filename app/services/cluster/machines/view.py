@@ -11,7 +11,7 @@ from app.core.cluster.machines import VOTING, Machine, MachineReport, Roster
 from app.core.placement.cluster_map import DRAINING, IN, STANDARD, Device, NodeHealth
 from app.core.placement.database_report import DONOR, SYNCED, UNKNOWN
 from app.services.cluster.last_copies import working_devices
-from app.services.cluster.machines.outage import ProbedMachines
+from app.services.cluster.outage import ProbedMachines
 from app.services.cluster.rollout import Releases
 from app.services.cluster.stop_check import StopCheck
 from app.services.context import CommandSubmitter

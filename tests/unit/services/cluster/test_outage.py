@@ -5,7 +5,7 @@ import pytest
 from app.cli.admin.node_commands import format_machines
 from app.core.cluster.commands import BindDatabase
 from app.core.database_members import Data, Phase, Report
-from app.services.cluster.machines.outage import NodeProbe, ProbedMachines
+from app.services.cluster.outage import NodeProbe, ProbedMachines
 from tests.support.cluster.simulated_machines import SimulatedCluster
 
 READY = NodeProbe(True)
