@@ -17,7 +17,7 @@ from app.core.errors import StoreError, Unavailable
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.health.verdict import DEVICES, judge
-from app.core.placement.cluster_map import Device, NodeReport, Placement
+from app.core.placement.cluster_map import DRAINING, IN, Device, NodeReport, Placement
 from app.operations.clock import new_id, now_ms
 from app.operations.storage import local_devices
 from app.services.cluster.catch_up import CatchUp
@@ -63,6 +63,7 @@ class FileHost:
         self._opened: dict[str, IsolatedDevice] = {}
         self._registered: Mapping[str, int] = {}
         self._has_joined = False
+        self._serves_as_before = False  # without managers, the registration of an earlier run is enough
         self._healing = False
         self._refused = "this host is not registered yet"
         self._replaced = ReplacedStates(running, cluster)
@@ -92,15 +93,16 @@ class FileHost:
             try:
                 self._register({**self._registered, **{one: self._capacity(one) for one in up - foreign}})
             except StoreError as error:
-                is_absent = isinstance(error, Unavailable)  # its text names addresses, and /ready is public
-                self._refused = "no manager with a leader has registered this host yet" if is_absent else str(error)
+                has_leader = self._cluster.is_current()  # otherwise the error lists the managers, and /ready is public
+                self._refused = str(error) if has_leader else "no manager with a leader has registered this host yet"
+                self._serves_as_before = not has_leader and known is not None and not elsewhere
                 self._has_joined &= not elsewhere
 
     def readiness(self) -> Iterator[Condition]:
         """Report why this host is not ready."""
         if not self._cluster.state().cluster_id:
             yield codes.NOT_JOINED("no manager has responded yet")
-        elif not self._has_joined:
+        elif not (self._has_joined or self._serves_as_before):
             yield codes.NOT_JOINED(
                 next((why for one in self._opened.values() if (why := one.health().why)), self._refused)
             )
@@ -116,6 +118,10 @@ class FileHost:
         for device in list(self._opened.values()):
             if not is_up(device):
                 yield disk_down(str(device.root), device.health().status, device.health().why)
+        for one in self._placement().devices.values():
+            is_own = one.node_id == self._settings.node_id and one.state in (IN, DRAINING)
+            if is_own and self._healing and one.device_id not in self._opened:
+                yield disk_down(f"{one.node_id}/device-{one.number}", "missing")
 
     # --- within
 

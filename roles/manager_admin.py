@@ -41,6 +41,7 @@ from app.services.cluster.manager_succession import ManagerCatchUp
 from app.services.cluster.rehearsal import Rehearsal
 from app.services.cluster.rollout import Rollout
 from app.services.cluster.silences import Silences
+from app.services.health import HealthRegistry
 from app.services.iam.iam import Accounts, Iam
 from app.services.kms import KmsKeys
 from roles.admin import admin_api, console, key_scans, live, node_health, routing
@@ -102,11 +103,7 @@ def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer, j
     raft = _RaftMetrics(settings)
     running.at_end(raft.core.close)
     catch_up = ManagerCatchUp(raft.core.managers, partial(_acknowledged_version, cluster))
-    probes = MachineProbes(cluster, nodes, settings.node_dir)
-    running.run_every("machine probes", limits.HEARTBEAT_SECONDS, probes.refresh).run_now()
-    status.probed = probes.recent
-    health = node_health.registry(running, cluster, partial(_readiness, cluster, probes))
-    status.verdict = health.verdict
+    health = _start_health(running, cluster, nodes, status)
     components = [
         ManagedMachines(running, cluster, nodes, rollout.managers).start(status, sealer, was_leader, joins),
         Component("control state", gauges=partial(cluster_client.control_state_gauges, cluster)),
@@ -134,6 +131,17 @@ def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer, j
             *live.common_endpoints(running),
         ],
     )
+
+
+def _start_health(
+    running: WorkerProcess, cluster: RemoteCluster, nodes: ObservedNodes, status: ClusterStatus
+) -> HealthRegistry:
+    probes = MachineProbes(cluster, nodes, running.config.settings.node_dir)
+    running.run_every("machine probes", limits.HEARTBEAT_SECONDS, probes.refresh).run_now()
+    health = node_health.registry(running, cluster, partial(_readiness, cluster, probes))
+    status.probed = probes.recent
+    status.verdict = health.verdict
+    return health
 
 
 def _start_backups(

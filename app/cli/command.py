@@ -418,7 +418,7 @@ def _add_member_verbs(verbs: "argparse._SubParsersAction[_Parser]") -> None:
         "--new-database", action="store_true", help="create an empty database if no remaining member has a copy"
     )
     for verb in (members, without):
-        _add_settings(verb, ["database_members", "advertise"])
+        _add_settings(verb, ["data_dir", "database_members", "advertise"])
 
 
 def _add_role(commands: "argparse._SubParsersAction[_Parser]", role: str) -> None:

@@ -51,7 +51,7 @@ class ConditionKind:
     - `blocks`: what fails, or is not known to work.
     - `is_routine`: it occurs after every start or layout change, and ends without an operator.
     - `is_public`: /ready, which needs no credentials, shows its message instead of the summary. No message or remedy
-      of the kind may contain an address, a bucket, a key, or a text of a user, an operator or a remote.
+      of the kind may contain a bucket, a key, a backup's destination, or a text of a user, an operator or a remote.
     - `has_field`: the status reports it in a field of its own, and not in `warnings`.
     """
 
