@@ -200,7 +200,7 @@ class _Stage:
 
 
 class RequestContext(NamedTuple):
-    """One request. `now_ms`: the time of the request, with which everything it writes is dated. `minio`: the
+    """One request. `now_ms`: the time of the request; a version is dated again at its commit. `minio`: the
     setting `minio_compatibility` applies to it."""
 
     caller: Caller

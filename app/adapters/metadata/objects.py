@@ -49,6 +49,7 @@ from app.core.model import (
     VersionRef,
 )
 from app.core.s3.replication import with_tasks
+from app.core.s3.versions import not_before
 from app.ports.metadata import (
     AbortUpload,
     Amend,
@@ -247,7 +248,9 @@ def append(db: SqlSession, appending: Append) -> Version:
         first = grown._replace(ref_id=content.ref_id, part_count=0)
         version = insert_version(db, plan_insert(db, stack, first, None))
     else:
-        version = _append_part(db, stack, stack.head, grown, appending.part, content)
+        version = _append_part(
+            db, stack, stack.head, not_before(grown, stack.head.modified_ms), appending.part, content
+        )
     queue_tasks(db, appending.announce, version)
     return version
 

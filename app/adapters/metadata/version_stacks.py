@@ -28,6 +28,7 @@ from app.core.model import (
     Versioning,
 )
 from app.core.s3.replication import with_tasks
+from app.core.s3.versions import not_before
 from app.core.snapshot_model import is_same_in_snapshots
 from app.ports.metadata import (
     Announce,
@@ -48,7 +49,7 @@ _PUT_VERSION = (
     f"INSERT INTO obj_version (bucket_id, key, seq_down, {VALUE_COLUMNS}, delete_marker) VALUES (?, ?, ?{_MARKS}, ?)"
 )
 _IS_TAKEN = "SELECT 1 FROM obj_version WHERE bucket_id = ? AND key = ? AND seq_down = ?"
-_NEWEST_SEQ = "SELECT seq_down FROM obj_version WHERE bucket_id = ? AND key = ? ORDER BY seq_down LIMIT 1"
+_NEWEST = "SELECT seq_down, modified_ms FROM obj_version WHERE bucket_id = ? AND key = ? ORDER BY seq_down LIMIT 1"
 
 
 class VersionStack(NamedTuple):
@@ -80,7 +81,7 @@ NO_MARKS = StackMarks()
 
 
 class VersionInsert(NamedTuple):
-    """A planned insert of a version or delete marker, with its final id and sequence number.
+    """A planned insert of a version or delete marker, with its final id, sequence number and time.
 
     `replaced`: the null version that it replaces. `before` and `after`: the key's marks, NO_MARKS without versioning.
     `newest`: no other version of the key is above it.
@@ -134,7 +135,8 @@ def plan_insert(
         insert = _plan_placed_insert(db, stack, version)
     elif stack.versioning == _OFF:
         numbered = version._replace(version_id=NULL_VERSION, seq=1 if head is None else head.seq + 1)
-        insert = VersionInsert(numbered, stack, head, NO_MARKS, NO_MARKS)
+        dated = numbered if head is None else not_before(numbered, head.modified_ms)
+        insert = VersionInsert(dated, stack, head, NO_MARKS, NO_MARKS)
     else:
         insert = _plan_versioned_insert(db, stack, version)
     if replaced_check is not None and insert.replaced is not None:
@@ -266,7 +268,8 @@ def _plan_versioned_insert(db: SqlSession, stack: VersionStack, version: Version
     """Implement `plan_insert` for a bucket whose versioning is enabled or suspended."""
     head = stack.head
     before = _marks_read(db, (stack.bucket_id, stack.key))
-    newest_seq = _newest_seq(db, stack) if head is None else head.seq
+    newest_seq, newest_ms = _newest(db, stack)
+    version = not_before(version, newest_ms)
     seq = max(newest_seq + 1, before.top_seq + 1, version.seq)
     head_is_null = head is not None and head.version_id == NULL_VERSION
     if stack.versioning == _ENABLED:
@@ -287,7 +290,7 @@ def _plan_placed_insert(db: SqlSession, stack: VersionStack, version: Version) -
     if db.execute(_IS_TAKEN, (*key, SEQ_MAX - version.seq)).fetchone() is not None:
         raise PlaceTaken("the key already has a version with this sequence number")
     before, replaced = _marks_read(db, key), None
-    newest_seq = _newest_seq(db, stack) if head is None else head.seq
+    newest_seq, _ = _newest(db, stack)
     null_seq = newest_seq if head is not None and head.version_id == NULL_VERSION else before.null_seq
     if version.version_id == NULL_VERSION:
         if null_seq > version.seq:
@@ -302,10 +305,12 @@ def _plan_placed_insert(db: SqlSession, stack: VersionStack, version: Version) -
     return VersionInsert(version, stack, replaced, before, after, is_newest)
 
 
-def _newest_seq(db: SqlSession, stack: VersionStack) -> int:
-    """The sequence number of the newest version or delete marker, 0 without any."""
-    row = db.execute(_NEWEST_SEQ, (stack.bucket_id, stack.key)).fetchone()
-    return 0 if row is None else SEQ_MAX - row[0]
+def _newest(db: SqlSession, stack: VersionStack) -> tuple[int, int]:
+    """The sequence number and the time of the newest version or delete marker; both 0 without any."""
+    if stack.head is not None:
+        return stack.head.seq, stack.head.modified_ms
+    row = db.execute(_NEWEST, (stack.bucket_id, stack.key)).fetchone()
+    return (0, 0) if row is None else (SEQ_MAX - row[0], row[1])
 
 
 def _delete_head(db: SqlSession, bucket_id: BucketId, key: bytes) -> None:

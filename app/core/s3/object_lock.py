@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from app.core import limits
 from app.core.errors import S3Error
-from app.core.model import NO_LOCK, Bucket, ObjectLock, Upload, Version, iso_time
+from app.core.model import NO_LOCK, Bucket, ObjectLock, Version, iso_time
 from app.core.s3.xml import Choice, Field, Grammar, Record, Writer, XmlNode, unimplemented_element, word_leaf
 from app.core.trusted_date import UNKNOWN_STAMP_MS, UNREPORTED_DELAY_MS, TrustedDate
 
@@ -86,15 +86,14 @@ def settable_lock(bucket: Bucket, requested: ObjectLock, date: TrustedDate) -> O
     return lock
 
 
-def lock_at_completion(upload: Upload, date: TrustedDate) -> ObjectLock:
-    """The lock of a multipart upload's version. Gaps before its stamp do not delay it, so its date is moved by those
-    during the upload. Raises ServiceUnavailable."""
-    lock = upload.attributes.lock
+def lock_at_commit(lock: ObjectLock, begun_ms: int, date: TrustedDate) -> ObjectLock:
+    """The lock of a version whose upload began at `begun_ms`. Gaps before its stamp do not delay it, so its date is
+    moved by those during the upload. Raises ServiceUnavailable."""
     if not lock.mode:
         return lock
     check_settable(lock, date)
-    delay_ms = date.reached_since(date.now_ms) - date.reached_since(upload.initiated_ms)
-    return _moved(lock, max(0, min(delay_ms, date.now_ms - upload.initiated_ms)))
+    delay_ms = date.reached_since(date.now_ms) - date.reached_since(begun_ms)
+    return _moved(lock, max(0, min(delay_ms, date.now_ms - begun_ms)))
 
 
 def _moved(lock: ObjectLock, delay_ms: int) -> ObjectLock:

@@ -22,6 +22,7 @@ _TEXT_CHARS: Final = 32
 _SEQ_END: Final = 2**56
 """Greater than every number. The leading zeros of the number distinguish our ids from those of other stores."""
 _CHANCE_BITS: Final = 12
+CLOCK_SKEW_MS: Final = 900_000  # as for signatures; a version that is further ahead was dated by a wrong clock
 SHARED_CONFIG: Final = "shared"
 """Kind of the configuration that a bucket has once another store has versions of it too. It is never removed, and it is
 set only when every node of a cluster reads dated numbers (`ClusterState.written_formats`)."""
@@ -78,6 +79,16 @@ def least_seq(bucket: Bucket, made_ms: int, version_id: VersionId) -> int:
 def dated_seq(made_ms: int, version_id: VersionId) -> int:
     """A number by time, then by chance. So two stores that exchange versions order them alike."""
     return (made_ms << _CHANCE_BITS) + int.from_bytes(version_id[-2:], "big") % (1 << _CHANCE_BITS)
+
+
+def not_before(version: Version, previous_ms: int) -> Version:
+    """A version that becomes the newest of its key, dated no earlier than the one before it.
+
+    A time that is further ahead than clocks may differ is wrong, and is not passed on: lifecycle rules would not reach
+    the key's later versions until then. No cache is misled, because If-Modified-Since with a future date is ignored.
+    """
+    is_behind = 0 < previous_ms - version.modified_ms <= CLOCK_SKEW_MS
+    return version._replace(modified_ms=previous_ms) if is_behind else version
 
 
 def response_version_id(version: Version, versioning: Versioning) -> str:

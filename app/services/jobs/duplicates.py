@@ -24,6 +24,7 @@ from app.core.s3.versions import least_seq
 from app.ports.metadata import Commit, Completion, MetadataStore, PartCommit, VersionCheck
 from app.services.context import RequestContext
 from app.services.events import write_tasks
+from app.services.s3.commit_times import dated_at_commit
 from app.services.s3.objects import NewObjectBuilder, replacing_check
 from app.services.storage.reader import ObjectReader, StoredContent
 from app.services.storage.writer import ObjectWriter, PendingContent
@@ -92,6 +93,7 @@ class Duplicator:
         (content,) = self._reader.stored_contents(source)
         with self._content(call, source, content, wanted) as pending:
             version = self._version(call, source, wanted, pending.ref_id, xor_ids(pending.ref_id, source.ref_id))
+            call, version = self._dated(call, version, wanted)
             self._reserve_quota(call, source, wanted)
             unlocked, announce = _replaced_check(call, wanted), write_tasks(call, wanted.bucket, wanted.write)
             pending.commit(
@@ -99,6 +101,9 @@ class Duplicator:
                     Commit(version, written, wanted.check, uploaded, pinned, unlocked, announce, placed=wanted.placed)
                 )
             )
+
+    def _dated(self, call: RequestContext, version: Version, wanted: Duplicate) -> tuple[RequestContext, Version]:
+        return (call, version) if wanted.placed else dated_at_commit(self._writer, call, wanted.bucket, version)
 
     def _can_share(self, source: Version, wanted: Duplicate) -> bool:
         is_beside = partition_of(source.bucket_id) == partition_of(wanted.bucket.bucket_id)
@@ -168,6 +173,7 @@ class Duplicator:
                 parts.append(replace(part, upload_id=upload.upload_id, ref_id=xor_ids(part.ref_id, mask)))
                 with self._content(call, source, content, wanted) as pending:
                     pending.commit(partial(self._commit_part, parts[-1]))
+            call, version = self._dated(call, version, wanted)
             unlocked, announce = _replaced_check(call, wanted), write_tasks(call, bucket, wanted.write)
             self._store.complete_upload(
                 Completion(version, parts, wanted.check, unlocked, announce, placed=wanted.placed)

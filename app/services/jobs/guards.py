@@ -2,7 +2,6 @@
 key, so no request has to scan a bucket. Manual: docs/recovery.md#previews"""
 
 from collections.abc import Iterable, Iterator
-from typing import Final
 
 from app.core.errors import S3Error
 from app.core.harm import EXPIRED, PUBLIC, UNENCRYPTED, UNRESTRICTED, Harm, consent_flag, summarize
@@ -10,11 +9,10 @@ from app.core.model import Bucket, Version
 from app.core.s3 import acl
 from app.core.s3.encryption import default_encryption_of
 from app.core.s3.lifecycle import DAY_MS, LifecycleClock, LifecycleRule, enabled_rules
+from app.core.s3.versions import CLOCK_SKEW_MS
 from app.ports.metadata import MetadataStore, VersionCheck
 from app.services.background.lifecycle import CONFIG_KIND
 from app.services.jobs.records import JobDefinition, KeySkipped
-
-_CLOCK_SKEW_MS: Final = 900_000  # as for signatures; a later date was written by a wrong clock
 
 
 class HarmRefused(S3Error):
@@ -80,8 +78,8 @@ def encryption_harm(bucket: Bucket, version: Version, replaced: Version | None) 
 
 
 def require_older(version: Version, job: JobDefinition, now_ms: int, subject: str = "The object") -> None:
-    """Raises KeySkipped for a version whose request began after the job was submitted."""
-    if job.created_ms < version.modified_ms <= now_ms + _CLOCK_SKEW_MS:
+    """Raises KeySkipped for a version that is dated after the job was submitted."""
+    if job.created_ms < version.modified_ms <= now_ms + CLOCK_SKEW_MS:
         raise _written_later(subject)
 
 
@@ -89,7 +87,7 @@ def older_check(
     store: MetadataStore, job: JobDefinition, key: bytes, now_ms: int, subject: str = "The object"
 ) -> VersionCheck:
     """A check of the key's current object that raises KeySkipped unless it was committed before the job was submitted.
-    The modification time cannot show that, because it is the start of the upload."""
+    The modification time cannot show that, because it is taken before the commit, by another clock."""
     bucket_id = bytes.fromhex(job.target_bucket_id or job.bucket_id)
     older = store.current_before(bucket_id, key, job.epoch) if job.epoch else None
 

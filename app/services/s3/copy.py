@@ -50,6 +50,7 @@ from app.ports.metadata import Append, MetadataStore, VersionCheck
 from app.services.auth.authorization import Authorization, Authorizer, RequestedAction
 from app.services.context import ALLOWED_AS_OWNER, ObjectRef, RequestContext, RequestTrace, UploadBody
 from app.services.events import write_tasks
+from app.services.s3.commit_times import dated_at_commit
 from app.services.s3.objects import (
     NewObjectBuilder,
     ObjectRead,
@@ -637,6 +638,7 @@ class ObjectAppender:
                 attributes=new_object.attributes,
                 checksum=checksum,
             )
+            call, first = dated_at_commit(self._writer, call, bucket, first)
             return self._commit(call, bucket, pending, part, partial(rules.appended_version, added=first), target.key)
 
     def authorize(
@@ -717,7 +719,7 @@ class _AppendRules(NamedTuple):
             etag=f"{digest.hex()}-{max(1, current.part_count) + 1}",
             attributes=inherit(APPEND, current.attributes, added.attributes),
             checksum=_combined_checksum(current, added),
-            modified_ms=self.call.now_ms,
+            modified_ms=added.modified_ms,
         )
 
 

@@ -28,7 +28,7 @@ from app.core.s3.encryption import KMS_KEY_ID_HEADER
 from app.core.s3.headers import WriteOptions
 from app.core.s3.inheritance import COMPLETE
 from app.core.s3.multipart import AssembledObject, DeclaredObject, RequestedPart, assemble, part_checksum_algorithm
-from app.core.s3.object_lock import lock_at_completion
+from app.core.s3.object_lock import lock_at_commit
 from app.core.s3.versions import least_seq, written_version_id
 from app.core.s3.xml import parse_complete_document
 from app.ports.metadata import Completion, MetadataStore, PartCommit, VersionCheck
@@ -37,6 +37,7 @@ from app.services.auth.acls import flush_visible_changes
 from app.services.auth.authorization import Authorizer
 from app.services.context import ClockAndIds, ObjectRef, RequestContext, UploadBody
 from app.services.events import write_tasks
+from app.services.s3.commit_times import dated_at_commit
 from app.services.s3.copy import ObjectCopier, source_keys
 from app.services.s3.objects import (
     NewObjectBuilder,
@@ -266,7 +267,9 @@ class MultipartUploads:
         check: VersionCheck | None,
         origin: VersionOrigin | None,
     ) -> PutResult:
-        lock = lock_at_completion(upload, call.date) if origin is None else upload.attributes.lock
+        lock = upload.attributes.lock
+        if origin is None:
+            lock = lock_at_commit(lock, upload.initiated_ms, call.date)
         version_id = self._sources.new_id()
         version = Version(
             bucket_id=upload.bucket_id,
@@ -282,6 +285,8 @@ class MultipartUploads:
             checksum=assembly.checksum,
             part_count=len(assembly.parts),
         )
+        if origin is None:
+            call, version = dated_at_commit(self._writer, call, bucket, version)
         self._new_objects.quotas.reserve(call, bucket, 0, 1)  # its bytes were counted with its parts
         announce = write_tasks(call, bucket, COMPLETE if origin is None else placing_write(version))
         conflict = None

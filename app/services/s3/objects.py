@@ -65,6 +65,7 @@ from app.services.events import (
     write_tasks,
 )
 from app.services.limits import NO_QUOTAS, NoQuotas, Quotas
+from app.services.s3.commit_times import dated_at_commit
 from app.services.s3.uncopied import UncopiedVersion, UncopiedVersions
 from app.services.storage.encryption import ObjectEncryption, OpenedEncryption, etag
 from app.services.storage.reader import ByteStream, ObjectReader
@@ -306,6 +307,8 @@ class Objects:
         Raises NoSuchBucket when the bucket was deleted meanwhile, and QuotaExceeded, except for a rename.
         """
         write, check, moved_from, placed, further = how
+        if not placed:
+            call, version = dated_at_commit(self._writer, call, bucket, version)
         if moved_from is None:
             self._new_objects.quotas.reserve(call, bucket, version.size, 1)
             announce = write_tasks(*self.for_events(call, bucket), write)
