@@ -71,6 +71,7 @@ class InputBody:
     def __init__(self, source: _Readable, length: int | None) -> None:
         self.length = length
         self.received = 0
+        self.is_authenticated = False
         self._source = source
 
     def receive(self, view: memoryview) -> int:

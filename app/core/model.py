@@ -468,6 +468,9 @@ class Body(Protocol):
 class RawBody(Body, Protocol):
     """A body with only HTTP's own framing decoded."""
 
+    is_authenticated: bool
+    """Set by the application. If it responds early, the server then lets the client finish sending."""
+
     @property
     def received(self) -> int:
         """Bytes received from the client so far."""

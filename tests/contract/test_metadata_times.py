@@ -4,7 +4,7 @@ import pytest
 
 from app.core.model import Content, Part, Version, Versioning
 from app.ports.metadata import Append, Commit, Completion, MetadataStore
-from tests.support.metadata_values import BUCKET, bucket, marker, new_id, part, upload, version
+from tests.support.metadata_values import BUCKET, marker, new_id, part, upload, version
 from tests.support.version_stacks import K, announcer, fresh, put, stack, switch
 
 AHEAD_MS = 60_000  # the writes of these helpers are dated 5 or 6
@@ -35,7 +35,6 @@ def rename_onto(store: MetadataStore) -> Version:
 @pytest.mark.parametrize("versioning", Versioning)
 @pytest.mark.parametrize("write", [put, put_announced, complete, rename_onto])
 def test_write_is_not_older_than_what_it_replaces(store, versioning, write):
-    store.bucket_create(bucket())
     switch(store, versioning)
     store.commit(dated(AHEAD_MS))
     assert write(store).modified_ms == store.current(BUCKET, K).modified_ms == AHEAD_MS
@@ -52,7 +51,6 @@ def test_delete_markers_pass_the_time_on(enabled):
 
 
 def test_append_does_not_make_an_object_older(store):
-    store.bucket_create(bucket())
     store.commit(dated(AHEAD_MS))
     content = Content(new_id(), 1, b"x")
     added = Part(b"", 0, content.ref_id, 1, "p" * 32, 9, None)

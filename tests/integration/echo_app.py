@@ -34,6 +34,8 @@ class ImpatientWorker(LeanWorker):
         stall_bytes_min=64,
         drain_bytes_max=65536,
         drain_seconds_max=0.5,
+        discard_bytes_max=64 * 2**20,
+        discard_seconds_max=3.0,
         chunk_head_bytes_max=64,
         trailer_bytes_max=256,
     )
@@ -185,6 +187,11 @@ def fail_close(environ, start_response):
     return Owned([b"fine"], close)
 
 
+def refuse(environ, start_response):
+    environ["zapfs.body"].is_authenticated = True
+    return whole(start_response, b"refused", "412 Precondition Failed")
+
+
 def slow(environ, start_response):
     time.sleep(float(environ["QUERY_STRING"]))
     return whole(start_response, b"slept")
@@ -216,6 +223,7 @@ ROUTES = {
     "/fail-stream": fail_stream,
     "/fail-close": fail_close,
     "/slow": slow,
+    "/refuse": refuse,
     "/spoiled": spoiled,
     "/no-start": no_start,
     "/ignore": lambda environ, start_response: whole(start_response, b"ignored"),

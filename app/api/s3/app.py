@@ -258,6 +258,8 @@ class S3Application:
             state.identity = self._access.authenticate(
                 rules.signed(self._signed_request(request), request), state.now_ms
             )
+            if request.body.length != 0:
+                request.body.is_authenticated = state.identity is not VERIFIED_ANONYMOUS
         if operation.bucket.endswith(ALIAS_SUFFIX):
             self._admit_to_snapshot(state)
         else:

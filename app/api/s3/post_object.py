@@ -84,6 +84,7 @@ def _authenticate_form(request: S3Request, form: PostedForm, fields: Mapping[str
     if signature is None:
         return request.call
     identity = request.access.authenticate_form(signature)
+    request.http.body.is_authenticated = True
     policy = post_object.parse_form_policy(request.rules.form_policy(signature.policy))
     covered = {**fields, "bucket": request.operation.bucket}
     post_object.check_form_policy(policy, covered, request.call.now_ms / 1000)

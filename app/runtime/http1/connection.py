@@ -8,6 +8,7 @@ import os
 import socket
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -32,6 +33,8 @@ class WireLimits:
     stall_bytes_min: int = limits.STALL_BYTES_MIN
     drain_bytes_max: int = limits.DRAIN_BYTES_MAX
     drain_seconds_max: float = limits.DRAIN_SECONDS_MAX
+    discard_bytes_max: int = limits.DISCARD_BYTES_MAX
+    discard_seconds_max: float = limits.DISCARD_SECONDS_MAX
     chunk_head_bytes_max: int = limits.CHUNK_HEAD_BYTES_MAX
     trailer_bytes_max: int = limits.TRAILER_BYTES_MAX
 
@@ -209,6 +212,30 @@ class ClientConnection:
             if not data:
                 return
             left -= len(data)
+
+    def discard_input(self, is_wanted: Callable[[], bool]) -> None:
+        """As `linger`, for a client that may send a large body before it reads the response.
+
+        Ends when the client closes or stalls, beyond `discard_bytes_max` or `discard_seconds_max`, or once `is_wanted`
+        is false. The bytes are neither decrypted nor parsed.
+        """
+        deadline = _monotonic() + self._limits.discard_seconds_max
+        left, since_yield = self._limits.discard_bytes_max, 0
+        with suppress(OSError, ClientStalled):  # the connection is closed next in any case
+            self._raw.shutdown(socket.SHUT_WR)
+            self._set_low_water(1)
+            self._inward.restart()
+            while left > 0 and _monotonic() < deadline and is_wanted():
+                try:
+                    count = len(self._raw.recv(LOW_WATER_BYTES))
+                except BlockingIOError:
+                    self._inward.wait(self._limits.stall_bytes_min)
+                    continue
+                if not count:
+                    return
+                left -= count
+                self._inward.moved += count
+                since_yield = self._maybe_yield(since_yield + count)
 
     def receive(self) -> bytes | None:
         """The bytes that have arrived, b"" at the end of the stream, None when there are none yet. Raises

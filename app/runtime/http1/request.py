@@ -218,12 +218,14 @@ INPUT_BUFFER_BYTES: Final = 16 * KIB
 class RequestBody(Protocol):
     """A request body: app.core.model.Body, and what HttpSession needs besides.
 
-    `expects`: the client still waits for 100 Continue. `failure`: why the rest of the body cannot be read."""
+    `expects`: the client still waits for 100 Continue. `failure`: why the rest of the body cannot be read.
+    `is_authenticated`: see app.core.model.RawBody."""
 
     length: int | None
     received: int
     expects: bool
     failure: S3Error | None
+    is_authenticated: bool
 
     @property
     def ended(self) -> bool:
@@ -240,6 +242,7 @@ class EmptyBody:
     received = 0
     expects = False
     failure: S3Error | None = None
+    is_authenticated = False
     ended = True
 
     def receive(self, view: memoryview) -> int:
@@ -253,13 +256,14 @@ EMPTY_BODY: Final = EmptyBody()
 class _FramedBody:
     """The common part of both kinds of bodies: 100 Continue, and errors of the connection as S3 errors."""
 
-    __slots__ = ("_wire", "expects", "failure", "received")
+    __slots__ = ("_wire", "expects", "failure", "is_authenticated", "received")
 
     def __init__(self, wire: ClientConnection, *, expects: bool) -> None:
         self._wire = wire
         self.received = 0
         self.expects = expects
         self.failure: S3Error | None = None
+        self.is_authenticated = False
 
     def _begin(self) -> None:
         """Called before every read: sends 100 Continue once, when the client waits for it; raises an earlier

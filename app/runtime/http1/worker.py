@@ -167,7 +167,8 @@ class WorkerState:
     """The state that all connections of a worker share.
 
     `served`: called when a request begins. `slots`: the most connections of the worker. `alive`: False once the worker
-    stops. `taken`: open connections. `idle`: sessions that wait for a request, the longest idle first.
+    stops. `taken`: open connections. `idle`: sessions that wait for a request or discard a body, the longest idle
+    first.
     """
 
     application: WsgiApplication
@@ -215,7 +216,7 @@ class HttpSession:
         try:
             while (head := self._next_head()) is not None:
                 if not self._serve_request(head):
-                    connection.linger()
+                    self._linger()
                     return
         except BadRequest as refusal:
             self._worker.log.debug("refused %s: %d %s", self._prepared["REMOTE_ADDR"], refusal.status, refusal.message)
@@ -230,6 +231,21 @@ class HttpSession:
         finally:
             self._worker.taken -= 1
             connection.close(reset=reset)
+
+    def _linger(self) -> None:
+        """Let the last response arrive. Many clients read it only after they have sent their whole body, and would get
+        a connection error instead of, say, 412. An authenticated one may therefore finish. Its connection counts as
+        idle meanwhile, so it holds up neither a stop nor new clients."""
+        worker, body = self._worker, self._body
+        may_finish = body.is_authenticated and not body.ended and (body.length or 0) <= worker.limits.discard_bytes_max
+        if not (may_finish and worker.alive):
+            self._connection.linger()
+            return
+        worker.idle[self] = None
+        try:
+            self._connection.discard_input(lambda: worker.alive and not self._ending)
+        finally:
+            worker.idle.pop(self, None)
 
     def end_if_idle(self) -> None:
         """End the connection instead of waiting for another request; one that has begun to arrive is still served.
@@ -315,9 +331,12 @@ class HttpSession:
             raise
         except Exception as error:  # noqa: BLE001 - a bug of the application: logged, and reported as 500
             return self._fail(error, response)
-        persists = response.persists and (body.ended or self._drain(body))
+        if body.failure is not None:  # the client has stalled, is gone or sends no valid body
+            self._body = EMPTY_BODY
+        if not (response.persists and (body.ended or self._drain(body))):
+            return False
         self._head, self._body = None, EMPTY_BODY  # idle connections keep no memory of their last request
-        return persists
+        return True
 
     def _make_body(self, head: RequestHead) -> RequestBody:
         if head.chunked:
