@@ -26,6 +26,7 @@ from app.core.errors import Missing, S3Error
 from app.core.model import Bucket, BucketId, Version, VersionRef
 from app.core.policy.action_keys import (
     ACL_KEYS,
+    CREATION,
     KMS_KEY,
     NO_KEYS,
     VERSION_KEY,
@@ -159,6 +160,8 @@ class AccessEvaluator:
         keys, version = requested.keys, requested.version
         if requested.listed:
             keys = listing_keys(requested.key.decode("utf-8", "replace"))
+        if requested.action == "s3:PutObject" and not keys:  # a simulation, which stands for a plain PUT
+            keys = CREATION
         if version is not None and (VERSION_KEY in keys or "ObjectVersion" in requested.action):
             keys = {**keys, **version_keys(version_ref_of(version))}
         if call.minio and not ACL_KEYS.isdisjoint(keys) and _is_acl_ignored(call, requested):

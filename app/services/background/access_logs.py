@@ -13,7 +13,7 @@ from app.core import limits
 from app.core.checksums import NOTHING_DECLARED
 from app.core.errors import Missing, S3Error, StoreError, describe_error
 from app.core.model import Bucket
-from app.core.policy.action_keys import CREATION, ActionKeys
+from app.core.policy.action_keys import NO_KEYS, ActionKeys
 from app.core.policy.document import BUCKET_POLICY, PolicyRequest, Principal, parse_policy
 from app.core.policy.evaluation import Effect, decide
 from app.core.policy.s3_context import ResourceFacts, S3Context
@@ -191,7 +191,7 @@ class ServiceWrite(NamedTuple):
     target: Bucket
     key: str
     now_ms: int
-    keys: ActionKeys = CREATION
+    keys: ActionKeys = NO_KEYS
 
     def effect(self, directory: AccountDirectory, *, by_name: bool = False) -> Effect:
         """What the policy of the target says. `by_name`: only in statements that list their principals."""

@@ -333,3 +333,9 @@ def test_bucket_tags_are_evaluated_when_owner_enables_them():
     assert not may(joe, bucket(tagging=tagging, abac=off), "s3:ListBucket")
     assert not may(joe, bucket(tagging=tagging), "s3:ListBucket")
     assert not may(joe, bucket(abac=on), "s3:ListBucket")
+
+
+def test_simulated_write_is_a_creation():
+    joe = user(OWNER, statement("Allow", "s3:PutObject", Condition={"Bool": {"s3:ObjectCreationOperation": "true"}}))
+    where = bucket()
+    assert Authorizer(OneBucket(where), AccountDirectory(Accounts())).is_allowed(call(joe), where, "s3:PutObject", b"k")
