@@ -3,6 +3,7 @@
 import json
 import os
 import pickle  # noqa: TID251 -- to make what must never be opened
+from contextlib import ExitStack, closing
 from hashlib import sha256
 
 import pytest
@@ -23,12 +24,20 @@ def die(reason):
     raise Died(reason)
 
 
-def log_of(directory):
-    return open_log(DirectoryDisk(directory), die, StartMode.BOOTSTRAP, MEMBERS)[0]
+@pytest.fixture
+def log_of():
+    """Opens the log of a directory as a restarted node does, whose earlier files are closed."""
+    with ExitStack() as files:
+
+        def restart(directory, start=StartMode.BOOTSTRAP):
+            files.close()
+            return open_log(files.enter_context(closing(DirectoryDisk(directory))), die, start, MEMBERS)[0]
+
+        yield restart
 
 
 @pytest.fixture
-def written(tmp_path):
+def written(tmp_path, log_of):
     """A directory whose journal has three batches: entry 1; 2 and 3; 4."""
     log = log_of(tmp_path)
     log.setCurrentTerm(1, "a")
@@ -40,13 +49,13 @@ def written(tmp_path):
     return tmp_path
 
 
-def test_synced_entries_term_and_vote_survive_restart(written):
+def test_synced_entries_term_and_vote_survive_restart(written, log_of):
     log = log_of(written)
     assert [entry[1:] for entry in log[:]] == [(1, 0), (2, 1), (3, 1), (4, 1)]
     assert (log.getCurrentTerm(), log.getVotedForNodeId()) == (1, "a")
 
 
-def test_log_truncation_survives_restart(written):
+def test_log_truncation_survives_restart(written, log_of):
     log = log_of(written)
     log.truncate_from(3)
     log.add(b"\x00other", 3, 2)
@@ -54,7 +63,7 @@ def test_log_truncation_survives_restart(written):
     assert log_of(written)[:][1:] == [(b"\x00two", 2, 1), (b"\x00other", 3, 2)]
 
 
-def test_a_batch_cut_short_anywhere_is_forgotten_and_the_ones_before_it_stay(written):
+def test_a_batch_cut_short_anywhere_is_forgotten_and_the_ones_before_it_stay(written, log_of):
     whole = (written / LOG_NAME).read_bytes()
     log = log_of(written)
     log.add(b"\x00five", 5, 1)
@@ -66,7 +75,7 @@ def test_a_batch_cut_short_anywhere_is_forgotten_and_the_ones_before_it_stay(wri
         assert (written / LOG_NAME).read_bytes() == whole
 
 
-def test_a_changed_bit_anywhere_in_the_journal_is_refused(written):
+def test_a_changed_bit_anywhere_in_the_journal_is_refused(written, log_of):
     whole = (written / LOG_NAME).read_bytes()
     for at in range(len(whole)):
         (written / LOG_NAME).write_bytes(whole[:at] + bytes([whole[at] ^ 4]) + whole[at + 1 :])
@@ -74,7 +83,7 @@ def test_a_changed_bit_anywhere_in_the_journal_is_refused(written):
             log_of(written)
 
 
-def test_a_missing_or_changed_vote_is_refused(written):
+def test_a_missing_or_changed_vote_is_refused(written, log_of):
     vote = (written / VOTE_NAME).read_bytes()
     (written / VOTE_NAME).write_bytes(vote.replace(b"1", b"2", 1))
     with pytest.raises(RaftCorrupt):
@@ -84,13 +93,13 @@ def test_a_missing_or_changed_vote_is_refused(written):
         log_of(written)
 
 
-def test_a_journal_that_is_missing_beside_a_vote_is_refused(written):
+def test_a_journal_that_is_missing_beside_a_vote_is_refused(written, log_of):
     (written / LOG_NAME).unlink()
     with pytest.raises(RaftCorrupt):
         log_of(written)
 
 
-def test_altered_snapshot_is_rejected_instead_of_treated_as_absent(written):
+def test_altered_snapshot_is_rejected_instead_of_treated_as_absent(written, log_of):
     data = raft_log.encode_snapshot(RaftSnapshot(3, 1, MEMBERS, b"state"))
     for at in range(len(data)):
         (written / raft_log.SNAPSHOT_NAME).write_bytes(data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :])
@@ -98,17 +107,17 @@ def test_altered_snapshot_is_rejected_instead_of_treated_as_absent(written):
             log_of(written)
 
 
-def test_log_older_than_leader_snapshot_restarts_after_snapshot(written):
+def test_log_older_than_leader_snapshot_restarts_after_snapshot(written, log_of):
     (written / raft_log.SNAPSHOT_NAME).write_bytes(raft_log.encode_snapshot(RaftSnapshot(9, 2, MEMBERS, b"state")))
     assert [entry[1:] for entry in log_of(written)[:]] == [(9, 2)]
 
 
-def test_empty_directory_requires_bootstrap_or_join(tmp_path):
+def test_empty_directory_requires_bootstrap_or_join(tmp_path, log_of):
     with pytest.raises(NotBootstrapped, match="--join"):
-        open_log(DirectoryDisk(tmp_path), die, StartMode.RESUME, MEMBERS)
+        log_of(tmp_path, StartMode.RESUME)
 
 
-def test_an_error_of_the_disk_ends_the_node_and_is_not_tried_again(written, monkeypatch):
+def test_an_error_of_the_disk_ends_the_node_and_is_not_tried_again(written, log_of, monkeypatch):
     log = log_of(written)
     log.add(b"\x00five", 5, 1)
 
@@ -131,9 +140,10 @@ def test_everything_is_on_the_disk_before_a_call_returns(tmp_path, monkeypatch):
     calls.clear()
     disk.append("file", b"two")
     assert calls == ["write", "fdatasync"]
+    disk.close()
 
 
-def test_entries_in_memory_are_one_write_however_many_they_are(written, monkeypatch):
+def test_entries_in_memory_are_one_write_however_many_they_are(written, log_of, monkeypatch):
     log = log_of(written)
     calls = []
     real = os.fdatasync
@@ -145,7 +155,7 @@ def test_entries_in_memory_are_one_write_however_many_they_are(written, monkeypa
     assert len(calls) == 1
 
 
-def test_a_compacted_journal_is_replaced_as_a_whole(written):
+def test_a_compacted_journal_is_replaced_as_a_whole(written, log_of):
     log = log_of(written)
     before = os.stat(written / LOG_NAME).st_ino
     log.forget_before(3)
@@ -237,7 +247,7 @@ class Bomb:
 
 
 @pytest.mark.parametrize("name", [LOG_NAME, VOTE_NAME, raft_log.SNAPSHOT_NAME, "snapshot that verifies", "entry"])
-def test_a_pickle_in_the_files_is_never_opened(written, tmp_path_factory, name):
+def test_a_pickle_in_the_files_is_never_opened(written, log_of, tmp_path_factory, name):
     opened_it = tmp_path_factory.mktemp("bomb") / "opened"
     bomb = pickle.dumps(Bomb(opened_it))
     if name == "entry":

@@ -12,6 +12,7 @@ import threading
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from concurrent.futures import TimeoutError as FutureTimeout
+from contextlib import ExitStack, closing
 from typing import Any, NoReturn
 
 from app.adapters.node_tls import create_identity, socket_context
@@ -55,12 +56,15 @@ class RaftNode:
         erasures: Callable[[], int] = always_zero,
     ) -> None:
         election_s = config.election_ms / 1000
-        self._lock_fd = _lock_directory(config)
-        disk = DirectoryDisk(config.directory)
         members = dict(config.peers) | {config.node_id: config.address}
-        incarnations = Incarnations(disk, entropy)
-        stored = open_log(disk, _die, config.start, members)
-        self._transport = Transport(_transport_settings(config, incarnations), election_s / 3, _LOG.error, _die)
+        with ExitStack() as refused:
+            self._lock_fd = _lock_directory(config)
+            refused.callback(os.close, self._lock_fd)
+            disk = refused.enter_context(closing(DirectoryDisk(config.directory)))
+            incarnations = Incarnations(disk, entropy)
+            stored = open_log(disk, _die, config.start, members)
+            self._transport = Transport(_transport_settings(config, incarnations), election_s / 3, _LOG.error, _die)
+            refused.pop_all()
         self._notifier: Any = None
         self._woken = False
         self._machine_thread = ThreadPoolExecutor(1, "raft-machine")
@@ -200,6 +204,7 @@ class RaftNode:
         self._core.fail_waiting("this node was closed")
         self._core.reads.fail()
         self._core.destroy()
+        self._notifier.close()
 
 
 def _die(reason: str) -> NoReturn:

@@ -4,6 +4,8 @@ Each replaced method of the library calls a method of raft.py. These parts are s
 and votes, the commit rule, stepping down.
 """
 
+import os
+import threading
 from collections.abc import Mapping
 from typing import Any
 
@@ -22,6 +24,26 @@ __all__ = ["CANDIDATE", "FOLLOWER", "LEADER", "LibraryTransport", "Peer", "PySyn
 FOLLOWER, CANDIDATE, LEADER = 0, 1, 2
 Peer = Node
 """A member. Peers with the same id are equal."""
+
+
+class _Notifier(PipeNotifier):  # type: ignore[misc]
+    """The library's pipe, which the library itself never closes. Any thread may notify, also after `close`."""
+
+    def __init__(self, poller: Any) -> None:
+        super().__init__(poller)
+        self._lock = threading.Lock()  # the number of a closed descriptor may already belong to another file
+        self._is_closed = False
+
+    def notify(self) -> None:
+        with self._lock:
+            if not self._is_closed:
+                super().notify()
+
+    def close(self) -> None:
+        with self._lock:
+            self._is_closed = True
+            os.close(self._PipeNotifier__pipeR)
+            os.close(self._PipeNotifier__pipeW)
 
 
 def now() -> float:
@@ -112,8 +134,8 @@ class PySyncObjAdapter(library.SyncObj):  # type: ignore[misc]
         self._SyncObj__otherNodes = peers
 
     def notifier(self) -> Any:
-        """A pipe whose `notify` ends the wait of the current tick."""
-        return PipeNotifier(self._poller)
+        """A pipe whose `notify` ends the wait of the current tick. The caller closes it after the last tick."""
+        return _Notifier(self._poller)
 
     def library_vote(self, peer: Any, message: Mapping[str, Any]) -> None:
         """Handle a vote request, a vote or a `timeout_now` as the library does."""
