@@ -18,8 +18,9 @@ from gevent import monkey
 
 from app.adapters.backup.snapshot import DatabaseRows, read_only_uri
 from app.adapters.standby.link import commits_stopped, read_link
+from app.adapters.standby.locked_files import LockedFile, close_deleted
 from app.adapters.standby.wal_frames import PAGE_BYTES, page_offset, read_frames
-from app.adapters.standby.wal_index import Committed, WalIndex, permanent_descriptor
+from app.adapters.standby.wal_index import Committed, WalIndex
 from app.core.errors import Corrupt, Full, Unavailable
 from app.core.limits import SQL_BUSY_SECONDS_MAX, WAL_BYTES_MAX
 from app.core.model import ChunkEntry
@@ -43,14 +44,17 @@ class LiveSnapshot(DatabaseRows):
         self._hashing = blake3()
         self._offset = 0
         with ExitStack() as files:
+            files.callback(close_deleted)  # after the connection is closed
             uri = read_only_uri(database)
             db = sqlite3.connect(
                 uri, timeout=SQL_BUSY_SECONDS_MAX, isolation_level=None, check_same_thread=False, uri=True
             )
             super().__init__(files.enter_context(closing(db)))
+            db.execute("PRAGMA schema_version").fetchall()  # creates the index of the log
+            self._index = files.enter_context(closing(WalIndex(str(database))))
             committed = self._begin(database)
             self._size = int(db.execute("PRAGMA page_count").fetchone()[0]) * PAGE_BYTES
-            self._file = permanent_descriptor(database)
+            self._file = files.enter_context(closing(LockedFile(database))).fd
             self._log = files.enter_context(open(f"{database}-wal", "rb", buffering=0)).fileno()
             self._log_bytes = max(WAL_BYTES_MAX, os.fstat(self._log).st_size)
             span = 0, committed.frames if committed.backfilled < committed.frames else 0  # a copied log may restart
@@ -59,14 +63,12 @@ class LiveSnapshot(DatabaseRows):
 
     def _begin(self, database: Path) -> Committed:
         """Begin the read transaction; returns the state of the log that it sees."""
-        self._db.execute("PRAGMA schema_version").fetchall()  # creates the index of the log
-        index = WalIndex(str(database))
         with commits_stopped(database):
             for _ in range(_BEGIN_ATTEMPTS):
-                before = index.committed()
+                before = self._index.committed()
                 self._db.execute("BEGIN")
                 self._db.execute("SELECT count(*) FROM sqlite_master").fetchall()
-                after = index.committed()
+                after = self._index.committed()
                 if (before.salts, before.frames) == (after.salts, after.frames):
                     return after
                 self._db.execute("ROLLBACK")
@@ -88,7 +90,8 @@ class LiveSnapshot(DatabaseRows):
 
     def _find_full_disk(self) -> Path | None:
         """The log is freed only after its new pages were added to the database file, so they need space too."""
-        growth = WalIndex(str(self._database)).database_pages() * PAGE_BYTES - os.fstat(self._file).st_size
+        with closing(WalIndex(str(self._database))) as index:  # another thread may close those of the snapshot
+            growth = index.database_pages() * PAGE_BYTES - self._database.stat().st_size
         needed = self._free_bytes_min + max(0, growth)
         if shutil.disk_usage(self._database.parent).free < needed:
             return self._database.parent

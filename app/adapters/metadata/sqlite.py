@@ -31,6 +31,7 @@ from gevent.hub import Waiter
 from app.adapters.standby.inspection import read_only, read_only_uri
 from app.adapters.standby.lineage_notes import advance_position
 from app.adapters.standby.link import DAMAGED, DISK_FAILED, CopyLink, commits_stopped, link_path, read_fault
+from app.adapters.standby.locked_files import close_deleted
 from app.adapters.standby.log_copy import LogCopy
 from app.adapters.standby.page_sums import SUFFIX
 from app.adapters.standby.wal_frames import log_bytes
@@ -258,10 +259,13 @@ class SqliteDatabase:
         if self._reader is not None:
             reader, self._reader = self._reader, None
             self._checkpointer.close()
-            with nullcontext() if self._copy is None else commits_stopped(self._path):
-                self._close_last(reader)
-            if self._copy is not None:
-                self._copy.close()
+            try:
+                with nullcontext() if self._copy is None else commits_stopped(self._path):
+                    self._close_last(reader)
+            finally:
+                if self._copy is not None:
+                    self._copy.close()
+                close_deleted()
 
     def _close_last(self, connection: SqliteSession) -> None:
         may_checkpoint = False
@@ -453,6 +457,7 @@ class GroupCommit:
         self._leader.join()
         self._native.close()
         self._db.close()
+        self._index.close()
         os.close(self._lock_fd)
         self.failure.close()
 
@@ -696,6 +701,7 @@ class Checkpointer:
             job.wait()
         self._native.close()
         self._db.close()
+        self._index.close()
         os.close(self._turn_fd)
         os.close(self._commit_fd)
 

@@ -104,6 +104,7 @@ class LogCopy:
     def close(self) -> None:
         """Close the files. Called after the connections of this process are closed."""
         self._drop_copiers(LinkState())
+        self._index.close()
         self._sums.close()
         os.close(self._log)
         os.close(self._witness)

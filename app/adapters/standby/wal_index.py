@@ -7,23 +7,13 @@ import os
 import struct
 from typing import Final, NamedTuple
 
+from app.adapters.standby.locked_files import LockedFile
 from app.runtime.cached_io import CachedReader
 
 _HEAD: Final = struct.Struct("=12xB3xI12x8s56xI28xI")  # isInit, mxFrame, aSalt, nBackfill, nBackfillAttempted
 _PAGES: Final = struct.Struct("=20xI")  # nPage
 _FIRST_COPY: Final = slice(0, 48)  # of the header, which SQLite writes twice
 _SECOND_COPY: Final = slice(48, 96)
-_descriptors: dict[tuple[int, int], int] = {}
-"""By device and inode. They are never closed: that would drop the locks that SQLite holds on the file."""
-
-
-def permanent_descriptor(path: str | os.PathLike[str]) -> int:
-    """A read-only descriptor of a file that SQLite locks. The caller must not close it. Raises OSError."""
-    found = os.stat(path)
-    key = found.st_dev, found.st_ino
-    if key not in _descriptors:
-        _descriptors[key] = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    return _descriptors[key]
 
 
 class Committed(NamedTuple):
@@ -44,16 +34,16 @@ class WalIndex:
 
     def __init__(self, database: str) -> None:
         """Open the WAL index of the database at the path `database`. Raises OSError."""
-        self._fd = permanent_descriptor(f"{database}-shm")
+        self._file = LockedFile(f"{database}-shm")
         self._reader = CachedReader(_HEAD.size)
 
     def committed(self) -> Committed:
         """What the log has now. Exact only under the commit lock. Raises OSError."""
-        return _decode(self._reader.read(self._fd, _HEAD.size, 0))
+        return _decode(self._reader.read(self._file.fd, _HEAD.size, 0))
 
     def database_pages(self) -> int:
         """The size of the database after the last commit in the log. Raises OSError."""
-        return int(_PAGES.unpack(os.pread(self._fd, _PAGES.size, 0).ljust(_PAGES.size, b"\0"))[0])
+        return int(_PAGES.unpack(os.pread(self._file.fd, _PAGES.size, 0).ljust(_PAGES.size, b"\0"))[0])
 
     def is_copied(self) -> bool:
         """Whether the whole log may be in the database already, so that the next commit would restart it.
@@ -63,6 +53,10 @@ class WalIndex:
         """
         backfilled = self.committed().backfilled
         return self.committed().frames <= backfilled
+
+    def close(self) -> None:
+        """Release the index. The locks of this process's connections stay. Idempotent."""
+        self._file.close()
 
 
 def read_index(database: str | os.PathLike[str]) -> Committed:

@@ -92,6 +92,7 @@ def test_wal_index_reports_log_size_and_copy_progress(database: Database) -> Non
         assert index.committed().frames == frames == copied
         seen.append(index.committed().salts)
     assert len({*seen}) == len(seen)  # each time the log has started over
+    index.close()
     checkpoint.close()
 
 
