@@ -17,6 +17,7 @@ from typing import Final
 from app.core.errors import StoreError
 from app.core.limits import (
     COPY_BYTES_PER_SECOND,
+    COPY_RETRY_SECONDS,
     COPY_STUCK_SECONDS_MAX,
 )
 from app.operations.clock import now_ms
@@ -33,35 +34,65 @@ _STEP_SECONDS: Final = 1.0
 
 
 class _Job:
-    """Repeats a step in a side thread, which is left behind when a disk hangs."""
+    """Repeats a step in a side thread. A step that stalls or has a bug is abandoned together with its thread and its
+    task, and a new task continues."""
 
-    def __init__(self, step: Callable[[Throttle], None], log: Log) -> None:
-        self._step = step
+    def __init__(
+        self, task: StandbyUpkeep | StandbyPlacement, log: Log, clock: Callable[[], float] = time.monotonic
+    ) -> None:
+        self._task = task
         self._log = log
+        self._clock = clock
         self._thread = SideThread()
         self._call: SideCall[None] | None = None
-        self._throttle = Throttle(lambda: COPY_BYTES_PER_SECOND, time.monotonic, time.sleep)
-        self._progress = (0.0, 0)
+        self._throttle = _new_throttle()
+        self._spent = 0  # by the throttle, when it was last seen to change
+        self._progressed_s = 0.0
+        self._resume_s = 0.0
 
     def poll(self) -> None:
         """Called every second: begins the next step when the last one has ended, or hangs."""
-        now = time.monotonic()
         if self._call is not None:
-            try:
-                self._call.wait(0.001)
-            except TimeoutError:
-                if self._throttle.spent != self._progress[1]:
-                    self._progress = now, self._throttle.spent
-                if now - self._progress[0] < COPY_STUCK_SECONDS_MAX:
-                    return
+            if self._call.is_ready:
+                self._finish(self._call)
+            elif self._has_stalled():
                 self._log.write("warning", "copy deferred", reason="a disk does not respond")
-                self._thread.close()
-                self._thread = SideThread()
-            except (OSError, StoreError) as error:
-                self._log.write("warning", "copy deferred", reason=str(error))
-        self._throttle = Throttle(lambda: COPY_BYTES_PER_SECOND, time.monotonic, time.sleep)
-        self._progress = now, 0
-        self._call = self._thread.begin(self._step, self._throttle)
+                self._abandon(self._call)
+            else:
+                return
+            self._call = None
+        if self._clock() >= self._resume_s:
+            self._throttle = _new_throttle()
+            self._spent = 0
+            self._progressed_s = self._clock()
+            self._call = self._thread.begin(self._task.step, self._throttle)
+
+    def _has_stalled(self) -> bool:
+        if self._throttle.spent != self._spent:
+            self._spent = self._throttle.spent
+            self._progressed_s = self._clock()
+        return self._clock() - self._progressed_s >= COPY_STUCK_SECONDS_MAX
+
+    def _finish(self, call: SideCall[None]) -> None:
+        try:
+            call.wait(0)
+        except (OSError, StoreError) as error:
+            self._log.write("warning", "copy deferred", reason=str(error))
+        except Exception as error:  # noqa: BLE001 -- commits copy themselves, so the server can continue
+            self._log.failure("standby maintenance failed", error)
+            self._abandon(call)  # its state may be inconsistent, and its other threads may still run
+            self._resume_s = self._clock() + COPY_RETRY_SECONDS
+
+    def _abandon(self, call: SideCall[None]) -> None:
+        call.abandon()
+        self._thread.begin(self._task.close)
+        self._thread.close()
+        self._thread = SideThread()
+        self._task = self._task.successor()
+
+
+def _new_throttle() -> Throttle:
+    return Throttle(lambda: COPY_BYTES_PER_SECOND, time.monotonic, time.sleep)
 
 
 def main(config: InheritedConfig) -> int:
@@ -74,7 +105,7 @@ def main(config: InheritedConfig) -> int:
         signal.signal(number, lambda *_: ending.set())
     log = Log(config.settings.log_level, now_ms)
     send_warnings_to(log)
-    jobs = [_Job(kind(config.settings, log).step, log) for kind in (StandbyUpkeep, StandbyPlacement)]
+    jobs = [_Job(kind(config.settings, log), log) for kind in (StandbyUpkeep, StandbyPlacement)]
     log.write("info", "copy keeper started", role=config.role, pid=os.getpid())
     while not ending.wait(_STEP_SECONDS):
         for job in jobs:

@@ -11,6 +11,7 @@ from typing import Any, Generic, ParamSpec, TypeVar, cast
 
 from gevent import monkey
 
+from app.runtime.abandonment import Abandonable, current_call
 from app.runtime.telemetry.tolerated import warn_on_error
 
 P = ParamSpec("P")
@@ -21,22 +22,31 @@ _NativeQueue: Any = monkey.get_original("queue", "SimpleQueue")
 _Empty: Any = monkey.get_original("queue", "Empty")
 
 
-class SideCall(Generic[T]):
-    """A call under way."""
+class SideCall(Abandonable, Generic[T]):
+    """A call under way. A caller that stops waiting for it and goes on must `abandon` it."""
 
     __slots__ = ("_answers", "_args", "_function")
 
     def __init__(self, function: Callable[..., T], args: tuple[Any, ...]) -> None:
+        super().__init__()
         self._function = function
         self._args = args
         self._answers = _NativeQueue()
 
     def run(self) -> None:
         """Called by the side thread."""
+        outer = current_call.set(self)
         try:
             self._answers.put((self._function(*self._args), None))
         except BaseException as error:  # noqa: BLE001 - raised in the thread that waits
             self._answers.put((None, error))
+        finally:
+            current_call.reset(outer)
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether `wait` would return or raise the outcome at once. The function may raise TimeoutError too."""
+        return not self._answers.empty()
 
     def wait(self, seconds: float | None) -> T:
         """The result; raises the function's exception, and TimeoutError after `seconds`, which allows a retry."""
@@ -75,10 +85,14 @@ class SideThread:
 
 
 def call_within(seconds: float, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-    """Call `function(*args)` in a new thread. After `seconds`, raise TimeoutError and leave the call running."""
+    """Call `function(*args)` in a new thread. After `seconds`, abandon the call and raise TimeoutError."""
     thread = SideThread()
     try:
-        return thread.begin(function, *args, **kwargs).wait(seconds)
+        call = thread.begin(function, *args, **kwargs)
+        try:
+            return call.wait(seconds)
+        finally:
+            call.abandon()
     finally:
         thread.close()
 
@@ -94,6 +108,7 @@ def call_all(seconds: float, functions: Iterable[Callable[[], object]], *ignored
     for call in calls:
         with warn_on_error("a disk was not updated", OSError, *ignored):
             call.wait(max(0.0, deadline - time.monotonic()))
+        call.abandon()
 
 
 def map_concurrently(function: Callable[[Any], T], items: Iterable[Any]) -> list[T]:
@@ -120,6 +135,8 @@ def require_writable(seconds: float, directory: Path) -> None:
         thread.close()
     try:
         (earlier or call).wait(0 if earlier else seconds)
-    except TimeoutError:
+    except TimeoutError as error:
+        if error.errno is not None:  # the disk's own response
+            raise
         _probes[directory] = earlier or call
         raise TimeoutError(f"{directory} does not respond to writes") from None

@@ -17,8 +17,9 @@ from blake3 import blake3
 from app.adapters.backup import checkpoints, layers
 from app.adapters.backup.checkpoints import FOLDER, KEPT_MIN, MANIFEST, PARTIAL
 from app.core.backup.manifests import CheckpointManifest, Layer, encode_manifest
-from app.core.errors import Corrupt, Full, Unavailable
+from app.core.errors import Corrupt, Full
 from app.core.limits import MIB
+from app.runtime.abandonment import stop_if_abandoned
 from app.runtime.durable_files import sync_directory, write_synced
 
 _DAY_MS: Final = 86_400_000
@@ -48,13 +49,12 @@ class CheckpointWriter:
     and StoreError.
 
     `damage`: what is wrong with the previous copy; this one then shares nothing with it. For other threads: `steps`
-    increases while a call makes progress, and `is_abandoned` ends the call.
+    increases while a call makes progress.
     """
 
     def __init__(self, root: Path, plan: CheckpointPlan) -> None:
         self.damage = ""
         self.steps = 0
-        self.is_abandoned = False
         self._root = root
         self._plan = plan
         self._partial = root / FOLDER / (plan.name + PARTIAL)
@@ -69,11 +69,13 @@ class CheckpointWriter:
         sync_directory(self._root)
         for leftover in folder.glob(f"*{PARTIAL}"):
             self._step()
+            self._step()
             shutil.rmtree(leftover)
         found = checkpoints.group_copies([checkpoints.read_folder(self._root)])
         own = [each for each in found if self._is_own(each.manifest)]
         if len(own) <= KEPT_MIN:
             self._require_space(0)
+        self._step()
         self._partial.mkdir(mode=0o700)
         if own and self._can_extend(own[0].manifest.layers):
             self._share(own[0].copies[0], own[0].manifest)
@@ -110,6 +112,7 @@ class CheckpointWriter:
             write_synced(self._partial / name, data)
             self._verify_file(self._partial / name, blake3(data).hexdigest())
         sync_directory(self._partial)
+        self._step()
         self._partial.rename(self._partial.with_name(plan.name))
         sync_directory(self._partial.parent)
         self._thin(0)
@@ -171,8 +174,7 @@ class CheckpointWriter:
 
     def _step(self) -> None:
         self.steps += 1
-        if self.is_abandoned:
-            raise Unavailable("the checkpoint was stopped")
+        stop_if_abandoned()
 
     def _is_own(self, manifest: CheckpointManifest) -> bool:
         return manifest.database.database_id == self._plan.database_id

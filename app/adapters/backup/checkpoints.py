@@ -19,6 +19,7 @@ from app.core.backup.manifests import CheckpointManifest
 from app.core.backup.retention import Retention, most_redundant, retained
 from app.core.errors import Corrupt
 from app.core.limits import MIB
+from app.runtime.abandonment import stop_if_abandoned
 
 FOLDER: Final = "checkpoints"
 MANIFEST: Final = "checkpoint.json"
@@ -160,6 +161,7 @@ def thin_folder(root: Path, is_own: Callable[[CheckpointManifest], bool], percen
         if used * 100 <= space.total * percent and space.free >= free_bytes_min:
             return
         surplus = own.pop(most_redundant([checkpoint.manifest.created_ms for checkpoint in own]))
+        stop_if_abandoned()
         remove_copy(surplus.copies[0])
         checkpoints.remove(surplus)
 

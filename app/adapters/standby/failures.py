@@ -7,6 +7,7 @@ starts.
 from pathlib import Path
 from typing import Final
 
+from app.runtime.abandonment import stop_if_abandoned
 from app.runtime.durable_files import write_volatile
 from app.runtime.telemetry.tolerated import warn, warn_on_error
 
@@ -24,6 +25,7 @@ def record_failure(directory: Path, text: str) -> None:
     """Replace the cause; "" removes it. A repeated cause is not written again, so that the disk can rest."""
     with warn_on_error("cause of a standby's failure not recorded", OSError, path=str(directory)):
         if text[:_CHARS_MAX] != last_failure(directory):
+            stop_if_abandoned()
             write_volatile(directory / _FILE, text[:_CHARS_MAX])
 
 

@@ -22,6 +22,7 @@ from app.adapters.standby.page_sums import SUFFIX, PageSums, SumsHead
 from app.adapters.standby.wal_frames import PAGE_BYTES
 from app.adapters.standby.writeback import read_from_disk
 from app.core.errors import Corrupt
+from app.runtime.abandonment import stop_if_abandoned
 from app.runtime.durable_files import sync_directory, write_whole
 
 _BLOCK_BYTES: Final = 64 << 10
@@ -33,8 +34,11 @@ def create_folder(directory: Path) -> None:
     """Create the folder of a new standby, with the progress of an incomplete one at that path. It is always a new
     directory, so that a late write of an earlier attempt's log cannot reach it. Raises OSError."""
     earlier = directory.with_name(f"{directory.name}.{INCOMPLETE}")
+    stop_if_abandoned()
     shutil.rmtree(earlier, ignore_errors=True)
-    if (directory / INCOMPLETE).exists():
+    is_resumed = (directory / INCOMPLETE).exists()
+    stop_if_abandoned()
+    if is_resumed:
         directory.rename(earlier)
     directory.mkdir(mode=0o700)  # without parents, so that a disk that has vanished is not created again
     (directory / INCOMPLETE).touch()
@@ -42,8 +46,10 @@ def create_folder(directory: Path) -> None:
     with suppress(FileNotFoundError, BlockingIOError), (earlier / INCOMPLETE).open("rb") as hashes:
         fcntl.flock(hashes, fcntl.LOCK_EX | fcntl.LOCK_NB)  # an attempt that hangs may still write to the files
         for name in (DATABASE, DATABASE + SUFFIX, INCOMPLETE):
+            stop_if_abandoned()
             (earlier / name).replace(directory / name)
             sync_directory(directory)
+    stop_if_abandoned()
     shutil.rmtree(earlier, ignore_errors=True)
     sync_directory(directory.parent)
 
@@ -55,6 +61,7 @@ class FileCopy:
         self._path = directory / DATABASE
         self._spend = spend
         self.pages = 0
+        stop_if_abandoned()
         with ExitStack() as files:
             self._hashes = files.enter_context((directory / INCOMPLETE).open("r+b", buffering=0)).fileno()
             fcntl.flock(self._hashes, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -71,14 +78,17 @@ class FileCopy:
         new = [blake3(piece[begin : begin + _BLOCK_BYTES]).digest() for begin in begins]
         old = os.pread(self._hashes, len(new) * _HASH_BYTES, place)
         changed = [begin for at, begin in enumerate(begins) if not old.startswith(new[at], at * _HASH_BYTES)]
+        stop_if_abandoned()
         if changed:
             if any(old):
                 write_whole(self._hashes, bytes(len(old)), place)
                 os.fdatasync(self._hashes)
             for begin in changed:
+                stop_if_abandoned()
                 write_whole(self._file, piece[begin : begin + _BLOCK_BYTES], offset + begin)
             os.fdatasync(self._file)
             self._read_back(bytes(piece[changed[0] : changed[-1] + _BLOCK_BYTES]), offset + changed[0])
+            stop_if_abandoned()
             write_whole(self._hashes, b"".join(new), place)
         self._sums.put(checksums)  # of unchanged blocks too, because only `finish` syncs them
         self.pages += len(piece) // PAGE_BYTES
@@ -86,6 +96,7 @@ class FileCopy:
 
     def finish(self) -> None:
         """Remove what an earlier attempt wrote beyond the end, and make everything durable."""
+        stop_if_abandoned()
         self._keep_hashes(self.pages * PAGE_BYTES)
         self._sums.forget(range(self.pages + 1, 1 << 32))
         os.ftruncate(self._file, self.pages * PAGE_BYTES)

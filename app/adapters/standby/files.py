@@ -19,6 +19,7 @@ from app.core.cluster import ClusterState
 from app.core.errors import Unavailable
 from app.core.limits import COPY_SECONDS_MAX
 from app.core.lineage import Witness
+from app.runtime.abandonment import stop_if_abandoned
 from app.runtime.durable_files import write_durably, write_whole
 from app.runtime.side_thread import SideThread
 
@@ -173,19 +174,21 @@ class ServerFiles:
 
 
 def _write(target: Path, changes: list[_Change]) -> None:
-    """The folders are opened first: a call that hung and comes too late cannot touch a newer standby."""
+    """A call that hung and was abandoned stops, so that it cannot replace newer files with older ones."""
     flags = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
     folders: dict[str, int] = {}
     try:
         for folder in {change.folder for change in changes}:
             folders[folder] = os.open(target / folder, flags)
         for folder, name, _, data, end in changes:
+            stop_if_abandoned()
             if data is None:
                 os.unlink(name, dir_fd=folders[folder])
                 os.fsync(folders[folder])
             elif end:
                 _append(folders[folder], name, data, end)
             elif _read(folders[folder], name) != data:  # needs no free space when nothing has changed
+                stop_if_abandoned()
                 write_durably(Path(name), data, dir_fd=folders[folder])
     finally:
         for fd in folders.values():

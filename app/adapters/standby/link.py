@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from app.runtime import physical_disks
+from app.runtime.abandonment import stop_if_abandoned
 from app.runtime.cached_io import CachedReader, write_cached
 
 SEEDING: Final = 1
@@ -103,11 +104,14 @@ def boot_id() -> str:
 
 
 @contextmanager
-def commits_stopped(database: str | os.PathLike[str]) -> Iterator[None]:
-    """Hold the commit lock of a database."""
+def commits_stopped(database: str | os.PathLike[str], *, even_if_abandoned: bool = False) -> Iterator[None]:
+    """Hold the commit lock of a database. An abandoned call raises Abandoned instead, so it can change neither the link
+    nor the records."""
     fd = os.open(f"{os.fspath(database)}.commit", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(fd, fcntl.LOCK_EX)
+        if not even_if_abandoned:
+            stop_if_abandoned()
         yield
     finally:
         os.close(fd)

@@ -21,6 +21,7 @@ from app.adapters.standby.wal_frames import LOG_HEAD_BYTES, PAGE_BYTES, log_byte
 from app.core.callbacks import do_nothing
 from app.core.errors import Corrupt
 from app.core.limits import WAL_BYTES_MAX
+from app.runtime.abandonment import stop_if_abandoned
 from app.runtime.durable_files import write_whole
 
 DATABASE_FOLDER: Final = "metadata"
@@ -139,6 +140,7 @@ class LogFiles:
                 spend(1)  # shows progress
             pages = sorted(page for page in newest if page <= size)
             for count, page in enumerate(pages, 1):
+                stop_if_abandoned()
                 source, frame, _ = newest[page]
                 write_whole(
                     database.fileno(), os.pread(source, PAGE_BYTES, page_offset(frame)), (page - 1) * PAGE_BYTES
@@ -149,6 +151,7 @@ class LogFiles:
             before = os.fstat(database.fileno()).st_size // PAGE_BYTES
             database.truncate(size * PAGE_BYTES)
             os.fdatasync(database.fileno())
+        stop_if_abandoned()
         with suppress(FileNotFoundError), closing(PageSums(DATABASE, dir_fd=self._fd)) as sums:  # none in 0.2.0
             sums.put({page: newest.pop(page)[2] for page in pages})
             sums.forget(range(size + 1, max(before, (sums.head() or SumsHead()).pages) + 1))
@@ -156,6 +159,7 @@ class LogFiles:
 
     def _remove(self, log: FinishedLog) -> None:
         """Durably and oldest first: a log that outlived a newer one would bring back old pages."""
+        stop_if_abandoned()
         if SPARE in os.listdir(self._fd) or os.stat(log.name, dir_fd=self._fd).st_size > _SPARE_BYTES_MAX:
             os.unlink(log.name, dir_fd=self._fd)
         else:

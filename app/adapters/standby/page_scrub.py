@@ -16,6 +16,7 @@ from app.adapters.standby.wal_frames import PAGE_BYTES, frame_heads, log_salts, 
 from app.adapters.standby.wal_index import Committed, read_index, read_valid_index
 from app.adapters.standby.writeback import read_from_disk
 from app.core.errors import Corrupt
+from app.runtime.abandonment import stop_if_abandoned
 
 STEP_PAGES: Final = 1_024  # read at once
 POSITION_FILE: Final = "scrub.json"  # beside the database
@@ -80,12 +81,14 @@ class PageScrub:
         in_log = None
         for step in steps(pages):
             unknown = set(step) - self._sums.entries(step).keys()
+            stop_if_abandoned()
             if unknown and in_log is None:  # before the file is read: a checkpoint may copy these pages at any time
                 with self._lock():
                     self._sums.reserve(pages.stop - 1)
                 in_log = {page for page, _ in self._read_log()[1]}
             checksums = dict(self._checksums(unknown - (in_log or set())))
             if checksums:
+                stop_if_abandoned()
                 with self._lock():
                     head = self._head()
                     if head.recorded(committed := self._committed()) >= committed.frames:

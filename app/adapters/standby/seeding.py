@@ -59,7 +59,7 @@ def seed_standby(
                 link.write(link.read().with_standby(standby._replace(phase=COMPLETE)))
                 complete()
         except BaseException:
-            with commits_stopped(database):
+            with commits_stopped(database, even_if_abandoned=True):  # no successor has this attempt
                 link.write(link.read().without(attempt))
             raise
 

@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
+from app.runtime.abandonment import stop_if_abandoned
 from app.runtime.durable_files import sync_directory
 
 FOLDER: Final = "set-aside"
@@ -21,6 +22,7 @@ def set_aside(directory: Path, names: Iterable[str], now_ms: int) -> Path | None
     target = new_folder(directory, now_ms)
     for name in found:
         (target / name).parent.mkdir(mode=0o700, exist_ok=True)
+        stop_if_abandoned()
         (directory / name).rename(target / name)
         sync_directory((target / name).parent)
         sync_directory((directory / name).parent)

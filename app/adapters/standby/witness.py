@@ -76,10 +76,20 @@ def note_commit(fd: int, witness: Witness) -> None:
 def await_standby(call: SideCall[T], directory: Path, seconds: float, elapsed: float = 0.0) -> T:
     """Wait for a call to a standby for `seconds`, of which `elapsed` have passed. The wait is longer if the witness
     of the data directory shows that the server was idle, so that the disk may have spun down. It begins again
-    if the disk of the data directory has stalled too. Raises as the call."""
+    if the disk of the data directory has stalled too. Raises as the call, or abandons it and raises TimeoutError."""
+    try:
+        return _wait_allowing_for_stalls(call, directory, seconds, elapsed)
+    except OSError:
+        call.abandon()
+        raise
+
+
+def _wait_allowing_for_stalls(call: SideCall[T], directory: Path, seconds: float, elapsed: float) -> T:
     try:
         return call.wait(max(0.0, seconds - elapsed))
-    except TimeoutError:
+    except TimeoutError as error:
+        if error.errno is not None:  # the disk's own response
+            raise
         has_stalled = is_slow(directory, seconds / 10)  # also sets its time by the clock of that file system
         with suppress(TimeoutError):  # a stall may also have ended just before that test
             return call.wait(seconds if has_stalled else seconds / 10)

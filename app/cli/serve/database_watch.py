@@ -132,12 +132,12 @@ class DatabaseWatch:
                 self._call, self._began = self._thread.begin(self._probe), now
                 self._standby_responses, self._polled = 0, now + DATABASE_DISK_CHECK_SECONDS
             return "", False
-        try:
-            reason = self._call.wait(0.001)
-        except TimeoutError:
+        if not self._call.is_ready:
             if not self._hangs_alone(now):
                 return "", False
             return f"the disk of {self._directory.root} does not respond", False
+        try:
+            reason = self._call.wait(0)
         except OSError as error:
             self._call = None
             return (

@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from app.adapters.backup import layers
 from app.adapters.backup.checkpoint_writer import CheckpointPlan, CheckpointWriter
@@ -31,6 +31,7 @@ class CheckpointCopies:
         self._plan = plan
         self._should_stop = should_stop
         self._writers: dict[Path, tuple[CheckpointWriter, SideThread]] = {}
+        self._calls: dict[Path, SideCall[Any]] = {}  # the latest of each writer
         self._closing: list[SideCall[None]] = []
 
     def prepare(self, roots: Sequence[Path], wanted: int) -> None:
@@ -62,6 +63,7 @@ class CheckpointCopies:
 
     def _on_each(self, roots: Iterable[Path], function: Callable[[CheckpointWriter], T]) -> dict[Path, T]:
         calls = {root: self._writers[root][1].begin(_call, function, self._writers[root][0], root) for root in roots}
+        self._calls |= calls
         results = {}
         for root, call in calls.items():
             try:
@@ -87,7 +89,8 @@ class CheckpointCopies:
 
     def _end(self, root: Path) -> None:
         writer, thread = self._writers.pop(root)
-        writer.is_abandoned = True
+        if call := self._calls.pop(root, None):
+            call.abandon()
         self._closing.append(thread.begin(writer.close))
         thread.close()
 

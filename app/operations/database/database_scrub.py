@@ -180,7 +180,8 @@ class DatabaseScrub:
     def close(self) -> None:
         """Release the files and threads."""
         self._held.close()
-        for thread, _ in self._spreading.values():
+        for thread, call in self._spreading.values():
+            call.abandon()
             thread.close()
 
     def _run(self) -> None:
@@ -273,11 +274,11 @@ class DatabaseScrub:
         tasks[root] = partial(_sync, root / WITNESS_FILE)
         for path, task in tasks.items():
             thread, call = self._spreading.get(path) or (SideThread(), None)
+            if call is not None and not call.is_ready:
+                continue
             try:
                 if call is not None:
                     call.wait(0)
-            except TimeoutError:
-                continue
             except (OSError, StoreError) as error:  # a witness may be behind
                 warn("position of the database not recorded", error, path=str(path))
             self._spreading[path] = thread, thread.begin(self._run_task, path, task, state)

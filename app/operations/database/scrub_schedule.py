@@ -15,6 +15,7 @@ from app.core.daily_window import parse_window
 from app.core.limits import SCRUB_PAGES_PER_SECOND
 from app.operations.clock import now_ms
 from app.operations.node.data_dir import tolerating_full_disk
+from app.runtime.abandonment import stop_if_abandoned
 from app.runtime.durable_files import write_volatile
 from app.runtime.telemetry.tolerated import warn_on_error
 
@@ -113,6 +114,7 @@ class ScrubSchedule:
     def save(self) -> None:
         """Write the position if it has changed. Raises OSError."""
         if self._unsaved_steps:
+            stop_if_abandoned()
             self._unsaved_steps = 0
             with tolerating_full_disk():
                 write_volatile(self._file, json.dumps(self._position))

@@ -11,12 +11,13 @@ from app.adapters.cluster.local import StateFileFollower
 from app.adapters.standby import records
 from app.adapters.standby.copy_check import describe_damage, verify_logs
 from app.adapters.standby.failures import record_failure
-from app.adapters.standby.files import FOLDERS, ROOT, SECRETS, small_files
+from app.adapters.standby.files import FOLDERS, ROOT, SECRETS, ServerFiles, small_files
 from app.adapters.standby.link import COMPLETE, StandbyLink, commits_stopped, read_link
 from app.adapters.standby.log_files import CURRENT, DATABASE_FOLDER, LogFiles
 from app.adapters.standby.page_scrub import PageScrub
 from app.adapters.standby.page_sums import SUFFIX
 from app.core.callbacks import do_nothing
+from app.core.cluster import ClusterState
 from app.core.errors import StoreError
 from app.core.limits import COPY_AT_START_BYTES_MAX, COPY_RETRY_SECONDS, COPY_STUCK_SECONDS_MAX, SCRUB_PAGES_PER_SECOND
 from app.operations.database import standbys
@@ -84,10 +85,19 @@ class StandbyUpkeep:
         self._settings = settings
         self._directory = DataDir(settings.data_dir)
         self._log = log
-        self._files = standbys.server_files(settings, SECRETS, ROOT)
+        self._files: ServerFiles | None = None  # opened by a step, because the disk may hang
         self._own_files = Activity()
         self._watched: dict[int, tuple[Activity, ScrubSchedule]] = {}
         self._next_files: dict[int, float] = {}
+
+    def successor(self) -> "StandbyUpkeep":
+        """An object that shares no state with this one, whose step may still be running. Accesses no disk."""
+        return StandbyUpkeep(self._settings, self._log)
+
+    def close(self) -> None:
+        """Close the files, after the last step."""
+        if self._files is not None:
+            self._files.close()
 
     def step(self, throttle: Throttle) -> None:
         """One second's work, on all standbys at once. Raises OSError and StoreError when the disk of the database
@@ -109,7 +119,12 @@ class StandbyUpkeep:
                 reason = f"the standby in {standby.target} {problem}; a new one will be created"
                 self._log.write("error", "standby failed", reason=reason)
         if self._own_files.step([*small_files(self._directory.root), *sorted(self._directory.secrets.glob("*"))]):
-            self._files.copy_changes()
+            self._server_files().copy_changes()
+
+    def _server_files(self) -> ServerFiles:
+        if self._files is None:
+            self._files = standbys.server_files(self._settings, SECRETS, ROOT)
+        return self._files
 
     def _maintain(self, standby: StandbyLink, throttle: Throttle) -> _Outcome:
         target = Path(standby.target)
@@ -136,8 +151,9 @@ class StandbyUpkeep:
         if now < self._next_files.get(standby.attempt, 0):
             return ""
         self._next_files[standby.attempt] = now + max(_FILES_SECONDS, standby.frames / SCRUB_PAGES_PER_SECOND)
-        self._files.forget()
-        self._files.copy_changes()
+        files = self._server_files()
+        files.forget()
+        files.copy_changes()
         if standbys.files_problem(self._settings, self._directory.root, target):
             with commits_stopped(self._directory.database):  # the files may have been changing
                 if problem := standbys.files_problem(self._settings, self._directory.root, target):
@@ -169,10 +185,20 @@ class StandbyPlacement:
         self._settings = settings
         self._directory = DataDir(settings.data_dir)
         self._log = log
-        self._cluster = StateFileFollower(self._directory.cluster)
+        self._cluster: StateFileFollower | None = None  # read by a step, because the disk may hang
         self._next = 0.0
         self._tried: dict[Path, float] = {}
         self._is_alone = False
+
+    def successor(self) -> "StandbyPlacement":
+        """An object that shares no state with this one, whose step may still be running. It knows which disks were
+        tried, so that it prefers others. Accesses no disk."""
+        successor = StandbyPlacement(self._settings, self._log)
+        successor._tried = self._tried.copy()
+        return successor
+
+    def close(self) -> None:
+        """No file stays open between steps."""
 
     def step(self, throttle: Throttle) -> None:
         """Create at most one standby. Raises OSError, StoreError."""
@@ -180,11 +206,14 @@ class StandbyPlacement:
         if now < self._next:
             return
         self._next = now + _PLACEMENT_SECONDS
+        if self._cluster is None:
+            self._cluster = StateFileFollower(self._directory.cluster)
         self._cluster.refresh()
+        state = self._cluster.state()
         present = {standby.place: standby for standby in read_link(self._directory.database).standbys}
         in_use = {Path(standby.target) for standby in present.values() if standby.phase == COMPLETE}
         failed = {path for path, when in self._tried.items() if now - when < COPY_RETRY_SECONDS} - in_use
-        targets = standbys.choose_targets(self._directory, self._cluster.state(), failed)
+        targets = standbys.choose_targets(self._directory, state, failed)
         self._report_alone(is_alone=not targets and not present)
         missing = [target for target in targets if target.path not in in_use]
         if target := next((each for each in missing if each.path not in failed), None):
@@ -192,9 +221,8 @@ class StandbyPlacement:
                 standbys.end_standby(self._directory, present[target.place].attempt)
             self._create(target, throttle)
         elif not missing and targets:
-            self._retire(
-                [each for each in present.values() if each.place not in {one.place for one in targets}], targets
-            )
+            wanted = {target.place for target in targets}
+            self._retire([each for each in present.values() if each.place not in wanted], targets, state)
 
     def _report_alone(self, *, is_alone: bool) -> None:
         if is_alone and not self._is_alone:
@@ -213,9 +241,8 @@ class StandbyPlacement:
         self._log.write("info", "copy complete", reason=f"the standby in {target.path} is current")
         self._next = 0.0
 
-    def _retire(self, surplus: list[StandbyLink], targets: list[StandbyTarget]) -> None:
+    def _retire(self, surplus: list[StandbyLink], targets: list[StandbyTarget], state: ClusterState) -> None:
         """A standby stays while there are too few others, unless its disk is being removed."""
-        state = self._cluster.state()
         for standby in surplus:
             is_needed = len(targets) < standbys.standbys_wanted(state)
             if not is_needed or not standbys.is_usable(self._directory, state, standby):

@@ -41,6 +41,7 @@ from app.operations.options import NodeOptions
 from app.operations.storage import known_devices
 from app.operations.storage.known_devices import KnownDevices
 from app.runtime import disk_space, physical_disks
+from app.runtime.abandonment import Abandoned, stop_if_abandoned
 from app.runtime.side_thread import call_within, require_writable
 from app.runtime.telemetry.tolerated import warn, warn_on_error
 
@@ -146,6 +147,7 @@ def create_standby(settings: NodeOptions, target: StandbyTarget, spend: Callable
     try:
         _require_space(settings, target.path, database)
         kept = _make_room(target.path, database)
+        stop_if_abandoned()
         for folder in (CONTROL_STATE, SECRETS):
             (target.path / folder).mkdir(mode=0o700, exist_ok=True)
         seed_standby(database, target.place, target.path, partial(_complete, settings, target), spend)
@@ -173,6 +175,7 @@ def _make_room(place: Path, database: Path) -> Path | None:
     if not folder.exists() or (folder / INCOMPLETE).exists():  # the copy is resumed
         return None
     if not any(folder.iterdir()):
+        stop_if_abandoned()
         folder.rmdir()
         return None
     found = inspect_database(folder / DATABASE)
@@ -180,8 +183,10 @@ def _make_room(place: Path, database: Path) -> Path | None:
         raise Unavailable(f"the standby in {place} {found.problem}")
     if found.lineage is not None and not found.problem and _lineage_of(database).includes(found.lineage.witness):
         _remove(place / _PREVIOUS)  # older still
+        stop_if_abandoned()
         folder.rename(place / _PREVIOUS)
         return None
+    stop_if_abandoned()
     return set_aside(place, [DATABASE_FOLDER, CONTROL_STATE, SECRETS], now_ms())
 
 
@@ -243,7 +248,9 @@ def retire_standby(directory: DataDir, attempt: int, path: Path) -> None:
 
 def _remove(folder: Path) -> None:
     """Remove as much as possible. The rest takes space and may contain secrets, so it is logged."""
-    shutil.rmtree(folder, ignore_errors=True)
-    with warn_on_error("files of a standby not removed", OSError, path=str(folder)):
+    with warn_on_error("files of a standby not removed", OSError, Abandoned, path=str(folder)):
+        stop_if_abandoned()
+        shutil.rmtree(folder, ignore_errors=True)
         if folder.exists():
+            stop_if_abandoned()
             shutil.rmtree(folder)

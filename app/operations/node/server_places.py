@@ -24,6 +24,7 @@ from app.core.lineage import Witness, expected_id
 from app.operations.node.data_dir import CannotStart, DataDir, InvalidSetting
 from app.operations.options import SameOptions, StorageOptions
 from app.runtime import mounts
+from app.runtime.abandonment import stop_if_abandoned
 from app.runtime.side_thread import SideThread, call_all, call_within
 
 FOLDER: Final = "server"
@@ -278,6 +279,7 @@ def _own_record(path: Path) -> FoundRecord | None:
 
 def _write_if_different(path: Path, found: FoundRecord) -> None:
     if _own_record(path) != found:
+        stop_if_abandoned()
         records.write_record(path, found.place, found.record)
 
 
@@ -309,6 +311,7 @@ def claim_place(place: str, record: ServerRecord, database_id: str) -> bool:
     has_marker = record.places[place].is_device and not record.places[place].is_preferred
     if has_marker and not (path.parent / _DEVICE_MARKER).exists():  # an empty mount point
         return False
+    stop_if_abandoned()
     path.mkdir(exist_ok=True, mode=0o700)
     records.write_record(path, place, record)
     return True

@@ -1,0 +1,149 @@
+"""Steps of the copy keeper that stall or fail, on the files of a real server."""
+
+import errno
+import json
+import threading
+from contextlib import contextmanager
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from app.adapters.standby import files, seeding
+from app.adapters.standby.link import read_link
+from app.core.limits import COPY_RETRY_SECONDS, COPY_STUCK_SECONDS_MAX
+from app.operations.database import standby_upkeep, standbys
+from app.operations.database.standby_upkeep import StandbyPlacement, StandbyUpkeep
+from roles import copy_keeper
+from tests.support.stopped_server import Machine, contents
+from tests.support.waiting import wait_until
+
+
+@pytest.fixture
+def machine(tmp_path, monkeypatch) -> Machine:
+    made = Machine(tmp_path, monkeypatch, "abcd")
+    made.run("one")
+    made.start()
+    assert made.standbys() == ["a", "b"]
+    return made
+
+
+class Keeper:
+    """One job of the copy keeper, with a clock that the test advances."""
+
+    def __init__(self, machine: Machine, kind) -> None:
+        self.now = 0.0
+        self.log = Mock()
+        self.job = copy_keeper._Job(kind(machine.in_use, self.log), self.log, lambda: self.now)
+
+    def step(self, after_s: float = 0.0) -> None:
+        self.now += after_s
+        self.job.poll()
+        wait_until(lambda: self.job._call is None or self.job._call.is_ready)
+
+    def close(self) -> None:
+        self.job._task.close()
+        self.job._thread.close()
+
+
+@contextmanager
+def stalled(keeper: Keeper, monkeypatch, owner, name: str):
+    """Begin a step, and stall it after its first call of a function. After the block, it continues to its end."""
+    function = getattr(owner, name)
+    first = threading.Lock()
+    reached = threading.Event()
+    released = threading.Event()
+
+    def stalling(*arguments, **options):
+        result = function(*arguments, **options)
+        if first.acquire(blocking=False):
+            reached.set()
+            released.wait()
+        return result
+
+    monkeypatch.setattr(owner, name, stalling)
+    keeper.job.poll()
+    call = keeper.job._call
+    try:
+        wait_until(reached.is_set)
+        keeper.job.poll()  # notes the progress so far
+        yield
+    finally:
+        released.set()
+        wait_until(lambda: call.is_ready)
+
+
+def test_abandoned_upkeep_neither_disturbs_its_successor_nor_ends_a_standby(machine, monkeypatch):
+    keeper = Keeper(machine, StandbyUpkeep)
+    problems = iter(["is damaged"])  # what the stalled step has found is out of date when it continues
+    monkeypatch.setattr(standby_upkeep, "_apply_and_verify", lambda *_: next(problems, ""))
+    forget = files.ServerFiles.forget
+    users = {}
+    monkeypatch.setattr(
+        files.ServerFiles,
+        "forget",
+        lambda self: users.setdefault(self, set()).add(threading.get_ident()) or forget(self),
+    )
+    with stalled(keeper, monkeypatch, standby_upkeep, "_apply_and_verify"):
+        keeper.step(COPY_STUCK_SECONDS_MAX)
+        before = contents(machine.root)
+    keeper.close()
+    assert contents(machine.root) == before
+    assert machine.standbys() == ["a", "b"]
+    assert {len(threads) for threads in users.values()} == {1}
+
+
+@pytest.mark.parametrize(
+    ("owner", "name"),
+    [
+        (standbys, "choose_targets"),
+        (standbys, "_require_space"),
+        (standbys, "inspect_database"),
+        (standbys, "_make_room"),
+        (seeding, "create_folder"),
+        (seeding, "page_checksum"),
+        (seeding, "_copy_file"),
+        (seeding, "_verify_logs"),
+    ],
+)
+def test_abandoned_creation_of_a_standby_changes_no_file_when_it_continues(machine, monkeypatch, owner, name):
+    standbys.end_standby(machine.directory, read_link(machine.directory.database).standbys[0].attempt)
+    keeper = Keeper(machine, StandbyPlacement)
+    with stalled(keeper, monkeypatch, owner, name):
+        keeper.step(COPY_STUCK_SECONDS_MAX)
+        keeper.step()
+        assert len(machine.standbys()) == 2
+        before = contents(machine.root)
+        link = read_link(machine.directory.database)
+    keeper.close()
+    changed = {path.name for path, _ in contents(machine.root).items() ^ before.items()}
+    assert changed <= {"zapfs.db.link"}  # it withdraws its own attempt
+    after = read_link(machine.directory.database).standbys
+    assert set(after) <= set(link.standbys)
+    assert len(after) == len(machine.standbys()) == 2
+
+
+def test_unexpected_exception_is_logged_and_the_step_is_repeated(machine, monkeypatch):
+    keeper = Keeper(machine, StandbyUpkeep)
+    with monkeypatch.context() as faulty:
+        faulty.setattr(files.ServerFiles, "_try_copy", Mock(side_effect=KeyError(2)))
+        keeper.step()
+        keeper.step()
+    ((event, error),) = [call.args for call in keeper.log.failure.call_args_list]
+    assert (event, repr(error)) == ("standby maintenance failed", "KeyError(2)")
+    marker = Path(machine.place("a").root, "zapfs.json")
+    marker.write_text("damaged")
+    keeper.step(COPY_RETRY_SECONDS)
+    keeper.close()
+    assert json.loads(marker.read_text())
+
+
+def test_step_that_fails_with_a_timeout_is_not_taken_for_a_stalled_one(machine, monkeypatch):
+    keeper = Keeper(machine, StandbyUpkeep)
+    failing = Mock(side_effect=OSError(errno.ETIMEDOUT, "Connection timed out"))
+    monkeypatch.setattr(standby_upkeep, "read_link", failing)
+    keeper.step()
+    keeper.step()
+    keeper.close()
+    assert failing.call_count == 2
+    assert "timed out" in keeper.log.write.call_args.kwargs["reason"]
