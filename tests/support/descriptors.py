@@ -1,4 +1,4 @@
-"""A pytest plugin that fails the run if tests leave file descriptors open. A login shell allows only 1,024.
+"""A pytest plugin that fails `make test` if tests leave file descriptors open. A login shell allows only 1,024.
 
 Each descriptor is attributed to the test during which it appeared. The verdict comes after the last test of a process,
 when all shared fixtures have been closed, so it does not depend on when a fixture, thread or pool closes its files.
@@ -63,11 +63,13 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
 
 
 @pytest.fixture(scope="session", autouse=True)
-def _no_leaked_descriptors() -> Iterator[None]:
+def _no_leaked_descriptors(pytestconfig: pytest.Config) -> Iterator[None]:
     """The first fixture to be set up, and therefore the last to be closed."""
     gevent.get_hub()
     _attribute("")
     yield
+    if pytestconfig.getoption("suite") != "quick":  # the other tests need root, and keep namespaces open
+        return
     gc.collect()
     eventually(lambda: not _leaks(), _CLOSING_SECONDS)
     if leaks := _leaks():

@@ -182,6 +182,11 @@ class _MappedLog:
         """As os.pread."""
         return self.view[offset : offset + length]
 
+    def close(self) -> None:
+        """Drop the mapping, which has a descriptor of its own and keeps a deleted log on the disk."""
+        self.view = memoryview(b"")
+        self._map = None
+
 
 class SumsRecorder:
     """Records the pages of each commit, and verifies the versions that they replace. Used under the commit lock.
@@ -256,6 +261,7 @@ class SumsRecorder:
         """Close the files."""
         self._table.close()
         self._sums.close()
+        self._mapped_log.close()
         os.close(self._database)
         os.close(self._log)
 

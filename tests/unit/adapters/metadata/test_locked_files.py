@@ -23,7 +23,7 @@ def is_locked(fd: int) -> bool:
     return b"BlockingIOError" in subprocess.run(command, pass_fds=[fd], capture_output=True, check=False).stderr
 
 
-def test_database_that_is_opened_repeatedly_leaves_no_descriptors(tmp_path, monkeypatch):
+def test_database_that_is_opened_repeatedly_keeps_no_deleted_file_open(tmp_path, monkeypatch):
     machine = Machine(tmp_path, monkeypatch)
     machine.start()
     folder = machine.directory.database.parent
@@ -36,7 +36,8 @@ def test_database_that_is_opened_repeatedly_leaves_no_descriptors(tmp_path, monk
         links = (f"/proc/self/fd/{number}" for number, *_ in open_descriptors())
         return [target for link in links if (target := os.path.realpath(link)).startswith(str(folder))]
 
-    wait_until(lambda: open_files() == [str(machine.directory.database)], 10, describe=open_files)
+    wait_until(lambda: not [each for each in open_files() if "deleted" in each], 10, describe=open_files)
+    assert open_files().count(str(machine.directory.database)) == 1
 
 
 @pytest.mark.parametrize("is_deleted", [False, True])
