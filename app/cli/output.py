@@ -15,6 +15,7 @@ from app.core.harm import Harm, consent_flag
 from app.core.health.verdict import Verdict
 from app.core.limits import TIB
 from app.core.sizes import rounded_size
+from app.runtime.processors import machine_budget
 from app.services.cluster.redundancy_history import has_stalled
 
 ProgressOf = Callable[[Any], tuple[float, str] | None]
@@ -140,6 +141,12 @@ def parse_size(text: str) -> int:
         return values.size(0, SIZE_TIB_MAX * TIB)(text)
     except ValueError as error:
         raise ValueError(f'"{text}" {error}') from None
+
+
+def describe_resources() -> str:
+    """The cores and the memory from which this process derives its defaults."""
+    cores, memory = machine_budget()
+    return f"{format_size(memory)} of memory, {cores} {'core' if cores == 1 else 'cores'}"
 
 
 def format_size(count: int | None) -> str:

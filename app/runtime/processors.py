@@ -7,11 +7,13 @@ https://docs.kernel.org/scheduler/sched-bwc.html (cpu.cfs_quota_us).
 
 import math
 import os
+import re
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
+from app.core.limits import KIB
 from app.core.machine_budget import MachineBudget
 
 
@@ -27,13 +29,21 @@ def usable(root: Path = Path("/")) -> int:
 
 
 def usable_memory(root: Path = Path("/")) -> int:
-    """The bytes of physical memory, or the lowest limit of a control group."""
-    found = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
+    """The bytes of physical memory, or the lowest limit of a control group or container."""
+    found = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *_memory_total(root)]
     for group, is_v1 in _groups(root, "memory"):
         for name in ("memory.limit_in_bytes",) if is_v1 else ("memory.max", "memory.high"):
             with suppress(OSError, ValueError):  # the group has no such limit, or it is "max"
                 found.append(int((group / name).read_text()))
     return min(found)
+
+
+def _memory_total(root: Path) -> Iterator[int]:
+    """In an LXC container, such as Proxmox's, the limit is on a control group that the container cannot see, and
+    sysconf reports the host. Only /proc/meminfo, which LXCFS provides, shows the limit."""
+    with suppress(OSError):  # /proc is not mounted, or LXCFS has stopped; the other sources remain
+        if found := re.search(r"^MemTotal:\s*([1-9]\d*) kB$", (root / "proc/meminfo").read_text(), re.MULTILINE):
+            yield int(found[1]) * KIB
 
 
 def _quotas(root: Path) -> Iterator[float]:

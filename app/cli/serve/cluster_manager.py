@@ -11,7 +11,7 @@ from importlib.metadata import version
 
 from app.adapters.kms.local import Sealer
 from app.cli.health import write_health_url
-from app.cli.output import print_line, print_lines
+from app.cli.output import describe_resources, print_line, print_lines
 from app.cli.serve import disk_checks, prefork
 from app.cli.serve import supervisor as cli_supervisor
 from app.cli.serve.listeners import listen, local_address, open_listeners
@@ -128,3 +128,4 @@ def _announce(prepared: ManagerStart) -> None:
     print_line(f"  admin    {admin}  (web console; /health /ready /metrics)")
     print_line(f"  control  {settings.grpc_bind}")
     print_line(f"  Raft     {settings.raft_bind}, log in {settings.raft_dir}")
+    print_line(f"  limits   {describe_resources()}")

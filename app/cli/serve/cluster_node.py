@@ -14,7 +14,7 @@ from importlib.metadata import version
 
 from app.adapters.cluster.state_journal import STATE_FILE
 from app.cli.health import write_health_url
-from app.cli.output import print_line
+from app.cli.output import describe_resources, print_line
 from app.cli.serve import disk_checks, prefork
 from app.cli.serve import supervisor as cli_supervisor
 from app.cli.serve.listeners import local_address, open_listeners
@@ -161,3 +161,4 @@ def _announce(prepared: PreparedNode, kind: NodeKind) -> None:
     operations = f"{tls.scheme(settings, tls.OPERATIONS)}://{Bind(settings.ops_bind.host, agent)}"
     print_line(f"  {kind.serves:<11} {served}  ({settings.workers} workers)")
     print_line(f"  {'operations':<11} {operations}  (/health /ready /metrics)")
+    print_line(f"  {'limits':<11} {describe_resources()}")

@@ -20,7 +20,7 @@ from app.adapters.cluster.state_journal import STATE_FILE
 from app.adapters.kms.local import Sealer
 from app.adapters.standby.link import read_link
 from app.cli.health import write_health_url
-from app.cli.output import print_error, print_line, print_lines
+from app.cli.output import describe_resources, print_error, print_line, print_lines
 from app.cli.serve import disk_checks, prefork
 from app.cli.serve import supervisor as cli_supervisor
 from app.cli.serve.committer_process import CommitterProcess
@@ -303,6 +303,7 @@ def _announce(prepared: PreparedServer) -> None:
     print_line(f"  S3     {s3}  ({workers}, region {settings.region})")
     print_line(f"  admin  {admin}  (web console; /health /ready /metrics)")
     print_line(f"  data   {prepared.directory.root}")
+    print_line(f"  limits {describe_resources()}")
     if not (root.generated_now or settings.dev or sys.stdout.isatty()):
         return  # a restart in a journal
     shown = settings.dev and root.secret_key == DEV_SECRET_KEY

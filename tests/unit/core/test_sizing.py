@@ -24,6 +24,20 @@ def test_the_limit_of_an_enclosing_control_group_counts(tmp_path, group, file):
     assert usable_memory(tmp_path) == MIB
 
 
+@pytest.mark.parametrize(("total", "expected"), [("1024 kB", MIB), ("4096 kB", 2 * MIB), ("0 kB", 2 * MIB)])
+def test_the_memory_that_a_container_shows_in_meminfo_counts(tmp_path, total, expected):
+    files = {
+        "proc/meminfo": f"MemTotal:        {total}\nMemFree:  512 kB",
+        "proc/self/cgroup": "0::/",
+        "sys/fs/cgroup/memory.max": "max",
+        "sys/fs/cgroup/memory.high": 2 * MIB,
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(f"{text}\n")
+    assert usable_memory(tmp_path) == expected
+
+
 def test_budgets_grow_with_the_memory_and_fit_the_disk():
     assert [database_buffer_pool(size) for size in (256 * MIB, 64 * GIB)] == [128 * MIB, 16 * GIB]
     assert [galera_cache(16 * GIB, room * GIB) // GIB for room in (0, 10, 200)] == [2, 10, 32]
