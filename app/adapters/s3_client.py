@@ -1,7 +1,9 @@
 """boto3 clients for S3 servers, over pooled connections (node_http.py)."""
 
+import hashlib
 import os
 import re
+from base64 import b64encode
 from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from typing import Any, Final
@@ -47,6 +49,17 @@ def _model_loader() -> Any:
 
     loader.load_service_model = load_service_model
     return loader
+
+
+def _use_content_md5(model: Any, params: dict[str, Any], context: dict[str, Any], **_: Any) -> None:
+    """Send Content-MD5 with a request that requires a checksum. boto3 sends a CRC32 instead, which MinIO before
+    2025-01-20 and other servers reject with MissingContentMD5. Every server accepts the MD5."""
+    if model.http_checksum_required or model.http_checksum.get("requestChecksumRequired"):
+        digest = hashlib.md5(params["body"], usedforsecurity=False).digest()
+        params["headers"].setdefault("Content-MD5", b64encode(digest).decode())
+        checksum = context.get("checksum", {})
+        if "request_algorithm_header" in checksum:  # boto3 has chosen the algorithm, not the caller
+            del checksum["request_algorithm"]
 
 
 class S3Clients:
@@ -117,6 +130,7 @@ class S3Clients:
                 response_checksum_validation="when_required",
             ),
         )
+        client.meta.events.register("before-call.s3", _use_content_md5)
         client.meta.events.register("before-send.s3", send)
         if "_" in address.url:  # botocore rejects such host names, which are common among containers
             client.meta.events.register("before-sign.s3", set_host)

@@ -29,6 +29,11 @@ class RemoteRefusal(Exception):
         return self.is_missing and self.code not in ("", "404", "NotFound")
 
     @property
+    def is_denied(self) -> bool:
+        """Whether a permission is missing, as opposed to a wrong key, clock or request. HEAD responses have no code."""
+        return self.code in ("AccessDenied", "403")
+
+    @property
     def is_unsupported(self) -> bool:
         """Whether the remote does not implement the operation or one of its parameters."""
         return self.status == 501 or self.code == "NotImplemented"

@@ -300,5 +300,4 @@ class BucketFiles:
                 raise Corrupt(f"{self.name}/{path} is truncated") from refusal
             if refusal.status == 507 or "Quota" in refusal.code:
                 raise Full(f"{self.name} is full: {refusal}") from refusal
-            is_denied = refusal.code in ("AccessDenied", "403")  # the response to HEAD has no code
-            raise DestinationRefusal(f"{self.name}: {refusal}", is_denied=is_denied) from refusal
+            raise DestinationRefusal(f"{self.name}: {refusal}", is_denied=refusal.is_denied) from refusal

@@ -1,6 +1,7 @@
 """Renews Object Lock at a backup destination. New backups depend on old files, whose first locks end."""
 
 from collections.abc import Callable
+from typing import Final
 
 from app.adapters.backup.object_locks import DestinationObjectLocks, Lock
 from app.adapters.backup.past_files import FileVersion
@@ -9,6 +10,14 @@ from app.core.errors import DestinationRefusal
 from app.operations.backup.history import BackupHistory
 from app.operations.clock import now_ms
 from app.services.backup.jobs import BackupJob
+
+_GRANT_ADVICE: Final = (
+    "If the bucket has it, allow s3:GetObjectRetention, s3:PutObjectRetention and s3:ListBucketVersions"
+)
+_SERVER_ADVICE: Final = (
+    "The locks of older files end as they were set. Check that the destination supports PutObjectRetention and "
+    "ListObjectVersions"
+)
 
 
 def renew_object_locks(
@@ -27,10 +36,8 @@ def renew_object_locks(
         else:
             _renew(job, locks, history, fresh, interval_s * 1000, on_file)
     except DestinationRefusal as refusal:
-        job.warn(
-            f"Object Lock was not checked or renewed ({refusal}). If the bucket has it, allow s3:GetObjectRetention, "
-            "s3:PutObjectRetention and s3:ListBucketVersions"
-        )
+        advice = _GRANT_ADVICE if refusal.is_denied else _SERVER_ADVICE
+        job.warn(f"Object Lock was not checked or renewed ({refusal}). {advice}")
 
 
 def _renew(

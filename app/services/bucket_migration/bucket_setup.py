@@ -338,7 +338,7 @@ def _read(remote: RemoteStore, bucket: str, kind: str) -> Mapping[str, Any]:
         is_absent = is_named or (refusal.is_missing and kind not in _PROTECTIVE)  # Garage has no code for absent rules
         if is_absent or refusal.is_unsupported or refusal.code in ("MethodNotAllowed", *_ABSENT_CODES):
             return {}
-        advice = f"; grant the remote's access key s3:{permission}" if refusal.status in (401, 403) else ""
+        advice = f"; grant the remote's access key s3:{permission}" if refusal.is_denied else ""
         advice += "; check that every proxy forwards the request to the source" if refusal.is_missing else ""
         raise SettingUnreadable(f"{name}: cannot be read: {refusal}{advice}") from refusal
     start = response["Document"].lstrip()[:512]

@@ -411,7 +411,7 @@ def _fault_of(operation: str, refusal: RemoteRefusal) -> SourceFault:
         return SourceFault(f"MinIO's file cannot be read: {str(refusal).partition(': ')[2]}")
     if refusal.code == "InvalidObjectState":
         return SourceArchived("it is archived at the source; restore it there with RestoreObject")
-    needed = _PERMISSIONS.get(operation) if refusal.status == 403 else None
+    needed = _PERMISSIONS.get(operation) if refusal.is_denied else None
     advice = f"; grant the remote's access key {needed}" if needed else ""
     return SourceFault(f"the source refuses {operation}: {refusal}{advice}")
 

@@ -28,8 +28,8 @@ def try_bucket(remotes: Remotes, tier: Tier, bucket: str) -> None:
     try:
         made = remote.call("put_object", Bucket=bucket, Key=key, Body=_DATA, ContentLength=len(_DATA), ContentMD5=md5)
     except RemoteRefusal as refusal:
-        advice = "Create it at the remote first" if refusal.is_missing else "The access key needs s3:PutObject"
-        raise TrialFailed(f"{where} cannot be written: {refusal}. {advice}.") from refusal
+        advice = " Create it at the remote first." if refusal.is_missing else _advice(refusal, "s3:PutObject")
+        raise TrialFailed(f"{where} cannot be written: {refusal}.{advice}") from refusal
     place = RemoteObject(b"", tier.remote, bucket, key, made.get("VersionId") or "", made["ETag"])
     try:
         _check_object(remotes, tier, place, where)
@@ -40,11 +40,13 @@ def try_bucket(remotes: Remotes, tier: Tier, bucket: str) -> None:
     try:
         call_at(remote, "delete_object", place)
     except RemoteRefusal as refusal:
-        needs = (
-            "The access key needs s3:DeleteObject and s3:DeleteObjectVersion, and the bucket must have no default "
-            "retention"
-        )
-        raise TrialFailed(f"{where} does not allow deleting {key}: {refusal}. {needs}.") from refusal
+        advice = _advice(refusal, "s3:DeleteObject and s3:DeleteObjectVersion")
+        advice += " The bucket must have no default retention."
+        raise TrialFailed(f"{where} does not allow deleting {key}: {refusal}.{advice}") from refusal
+
+
+def _advice(refusal: RemoteRefusal, permissions: str) -> str:
+    return f" The access key needs {permissions}." if refusal.is_denied else ""
 
 
 def _check_object(remotes: Remotes, tier: Tier, place: RemoteObject, where: str) -> None:
@@ -54,8 +56,8 @@ def _check_object(remotes: Remotes, tier: Tier, place: RemoteObject, where: str)
     except RemoteUnavailable as error:
         if not isinstance(error.__cause__, RemoteRefusal):
             raise
-        needs = "The access key needs s3:GetObject and s3:GetObjectVersion"
-        raise TrialFailed(f"{where} cannot be read: {error.__cause__}. {needs}.") from error.__cause__
+        advice = _advice(error.__cause__, "s3:GetObject and s3:GetObjectVersion")
+        raise TrialFailed(f"{where} cannot be read: {error.__cause__}.{advice}") from error.__cause__
     if found != _DATA[1:-1]:
         raise TrialFailed(f"{where} returned different data than was written. Use another store.")
     if tier.keeps_names and not has_versioning(remote, place):

@@ -4,10 +4,13 @@ import json
 import os
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from botocore.exceptions import ClientError
+from botocore.utils import conditionally_calculate_md5
 
 from tests.support.backup.backups import BUCKET, put, read_everything, store_every_kind, zapfs, zapfs_json
 from tests.support.minio.minio_server import ALIAS, ROOT_KEYS, MinioServer
@@ -67,6 +70,22 @@ def set_default_lock(minio, mode, days=30):
     rule = {"Rule": {"DefaultRetention": {"Mode": mode, "Days": days}}} if mode else {}
     configuration = {"ObjectLockEnabled": "Enabled", **rule}
     minio.client().put_object_lock_configuration(Bucket=VAULT, ObjectLockConfiguration=configuration)
+
+
+def test_locks_are_renewed_at_a_destination_that_requires_content_md5(tmp_path):
+    with MinioServer(tmp_path / "minio", "2024.12.18.13.15.44") as minio:
+        client = minio.client()
+        client.create_bucket(Bucket=VAULT, ObjectLockEnabledForBucket=True)
+        client.meta.events.register("before-call.s3.PutObjectLockConfiguration", conditionally_calculate_md5)
+        lock = partial(set_default_lock, SimpleNamespace(client=lambda: client), "GOVERNANCE")
+        lock(days=2)
+        with backed_up_server(tmp_path, minio, **variables_of(ROOT_KEYS)) as server:
+            await_first_backup(server)
+            lock(days=30)
+            assert zapfs_json(server, "backup", "create")["result"]["renewed_locks"]
+        files = client.list_objects_v2(Bucket=VAULT)["Contents"]
+        ends = [client.head_object(Bucket=VAULT, Key=file["Key"])["ObjectLockRetainUntilDate"] for file in files]
+        assert min(ends) > datetime.now(UTC) + timedelta(days=29)
 
 
 def versions(client, bucket=VAULT):
