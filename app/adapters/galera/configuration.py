@@ -191,6 +191,8 @@ def _replication(options: MemberOptions, local: LocalAccess, cluster_name: str) 
     return {
         "wsrep_on": "ON",
         "wsrep_provider": local.provider,
+        # With this plugin of MariaDB 11, wsrep_provider_options is read-only, and no member can be evicted.
+        "loose_plugin_wsrep_provider": "OFF",
         "wsrep_cluster_name": cluster_name,
         "wsrep_cluster_address": "gcomm://" + ",".join(MemberAddress.of(name).at(1) for name in options.members),
         "wsrep_node_name": _node_name(options, options.name),

@@ -24,7 +24,7 @@ from app.adapters.galera.link_probe import LinkProbe
 from app.adapters.galera.peers import Peers, report_as_json, serve_reports
 from app.adapters.galera.server import MemberServer
 from app.adapters.node_tls import TlsIdentity, create_identity, socket_context
-from app.cli.output import format_json, print_error, print_line
+from app.cli.output import describe_resources, format_json, format_size, print_error, print_line
 from app.cli.serve.database_probe import serve_probes
 from app.cli.serve.listeners import listen
 from app.config.settings import Settings
@@ -109,12 +109,12 @@ def _serve(settings: Settings, identity: TlsIdentity) -> int:
     listener = _listen(options)
     process.adopt_orphans()
     process.raise_open_file_limit()
-    log = Log(settings.log_level, lambda: time.time_ns() // 1_000_000)
+    log = unbuffered_log(settings.log_level)
     send_warnings_to(log)
+    log.write("info", "database member starting", reason=_describe_memory(options))
 
     def write_log(level: str, event: str, reason: str) -> None:
         log.write(level, event, reason=reason)
-        log.flush()
         service_manager.show_status(f"{event}: {reason}" if reason else event)
 
     with _socket_path(directory.root) as path:
@@ -136,6 +136,23 @@ def _serve(settings: Settings, identity: TlsIdentity) -> int:
         service_manager.notify("READY=1")
         supervisor.run()
     return 0
+
+
+def unbuffered_log(level: str) -> Log:
+    """Writes each record at once, from any thread: the supervisor has no loop that could flush regularly."""
+    log = Log(level, lambda: time.time_ns() // 1_000_000)
+    flushing = threading.RLock()  # a flush may log that lines were dropped
+
+    def flush() -> None:
+        with flushing:
+            log.flush()
+
+    log.on_queued = flush
+    return log
+
+
+def _describe_memory(options: MemberOptions) -> str:
+    return f"{describe_resources()}; database_memory is {format_size(options.memory_bytes)}"
 
 
 class _WatchedMembers:

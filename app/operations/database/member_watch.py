@@ -132,6 +132,7 @@ class MemberWatch:
                 continue
             with warn_on_error("sick members cannot be excluded", Unavailable):
                 self._follow_cluster(own)
+            with warn_on_error("state of the members not published", Unavailable):
                 self._publish()
 
     def _follow_cluster(self, own: Callable[[], Report]) -> None:

@@ -5,7 +5,7 @@ import json
 import os
 import signal
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -27,9 +27,10 @@ SECONDS_MAX = 240.0
 
 
 class Galera:
-    """Members are numbered from 0, and named HOST:PORT."""
+    """Members are numbered from 0, and named HOST:PORT. `prefix`: of the supervisors' command lines."""
 
-    def __init__(self, root: Path, count: int = 3, host: str = "127.0.0.1") -> None:
+    def __init__(self, root: Path, count: int = 3, host: str = "127.0.0.1", prefix: Sequence[str] = ()) -> None:
+        self._prefix = prefix
         self.root = root
         self.secret = os.urandom(32)
         first = free_ports(own_ports(), set(), count * MEMBER_PORTS)
@@ -60,7 +61,7 @@ class Galera:
         for number in numbers:
             with (self.root / f"member-{number}.log").open("ab") as log:
                 self.processes[number] = subprocess.Popen(
-                    [*ZAPFS, "database", "serve", "--config", str(self.config(number))],
+                    [*self._prefix, *ZAPFS, "database", "serve", "--config", str(self.config(number))],
                     cwd=ROOT,
                     env=clean_environment(),
                     stdin=subprocess.DEVNULL,
@@ -130,9 +131,9 @@ def signal_session(session: int, which: signal.Signals) -> None:
 
 
 @contextmanager
-def running_galera(root: Path, host: str = "127.0.0.1") -> Iterator[Galera]:
+def running_galera(root: Path, host: str = "127.0.0.1", prefix: Sequence[str] = ()) -> Iterator[Galera]:
     """Three synced members with a migrated database."""
-    cluster = Galera(root, host=host)
+    cluster = Galera(root, host=host, prefix=prefix)
     try:
         cluster.start(0, 1, 2)
         cluster.wait_synced()
