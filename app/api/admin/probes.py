@@ -17,6 +17,10 @@ CAUGHT_UP: Final = "caught-up"
 """A query parameter of /ready. Earlier releases ignore it, so one probe suits all releases."""
 CONDITIONS_HEADER: Final = "X-Zapfs-Conditions"
 _TEXT: Final = "text/plain"
+_NO_ADMIN_API: Final = (
+    "This is a file host, which serves only /health, /ready and /metrics. Send admin commands to the admin port of any "
+    "manager or gateway."
+)
 _UNAUTHORIZED: Final = "A file host cannot verify signatures. Send the setting metrics_token as a bearer token."
 
 
@@ -87,7 +91,7 @@ class ProbeApplication:
     def _respond(self, method: str, environ: dict[str, Any]) -> _Response:
         path = environ["PATH_INFO"]
         if path not in ("/health", "/ready", "/metrics"):
-            return _error(404, "NoSuchPath", "The admin API has no such path.")
+            return _error(404, "NoSuchPath", _NO_ADMIN_API)
         if method not in ("GET", "HEAD"):
             return _error(405, "MethodNotAllowed", "This path does not support this method.")
         if path == "/metrics":

@@ -192,7 +192,7 @@ class AdminClient:
             self._raise_not_admin_api(f"{error.code}")
         if code == "NoSuchPath":
             reason = f"{code}: {self._endpoint} does not provide {request}"
-            if "single server" in document["message"]:
+            if any(role in document["message"] for role in ("single server", "file host")):  # the node knows better
                 reason = f"{code}: {document['message']}"
             elif "/v1/cluster/machines" in request:
                 reason += "; only a cluster that was created by `zapfs node init` has machines"

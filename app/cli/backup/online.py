@@ -47,7 +47,8 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
             return 0
         return _run_job(client, path, given)
     except RequestRefused as error:
-        print_error(CLUSTER_REFUSALS[given.command] if str(error).startswith("NoSuchPath") else str(error))
+        is_unsupported = str(error).startswith("NoSuchPath") and "file host" not in str(error)
+        print_error(CLUSTER_REFUSALS[given.command] if is_unsupported else str(error))
         return 3 if isinstance(error, ServerUnavailable) else 1
 
 

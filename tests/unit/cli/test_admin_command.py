@@ -12,6 +12,7 @@ from threading import Thread
 
 import pytest
 
+from app.api.admin.probes import ProbeApplication
 from app.cli import main, output
 from app.cli.admin.client import with_scheme
 from app.cli.admin.commands import ADMIN_COMMANDS, SINGLE_COMMANDS
@@ -255,6 +256,16 @@ def test_response_from_other_service_is_reported_in_one_line(listener, monkeypat
     text = capsys.readouterr().err
     assert words in text
     assert len(text.splitlines()) == (code != 0)
+
+
+@pytest.mark.parametrize("command", ["admin cluster nodes", "admin user list", "backup create"])
+def test_file_host_names_the_nodes_that_serve_a_command(listener, monkeypatch, capsys, command):
+    monkeypatch.setenv("ZAPFS_TOKEN", "any")
+    (body,) = ProbeApplication(None, None, print)({"REQUEST_METHOD": "GET", "PATH_INFO": "/v1/any"}, lambda *_: None)
+    answering(listener, http("404 Not Found", body.decode()))
+    assert main([*command.split(), "--endpoint", address(listener)]) == 1
+    text = capsys.readouterr().err
+    assert ("This is a file host" in text, "any manager or gateway" in text, "devices" in text) == (True, True, False)
 
 
 def started(listener, *words, **kept):
