@@ -163,9 +163,9 @@ class KmsKeys:
         """
         key = self.check_deletion(name, days)
         due_ms = self._commands.now_ms() + days * _DAY_MS
-        formats = self._commands.cluster.state().written_formats
-        if formats >= (KEY_DESTRUCTION if is_checked else CHECKED_KEY_DELETION):
-            guarded = only_if_unused and formats >= CHECKED_KEY_DELETION
+        state = self._commands.cluster.state()
+        if state.all_nodes_read(KEY_DESTRUCTION if is_checked else CHECKED_KEY_DELETION):
+            guarded = only_if_unused and state.all_nodes_read(CHECKED_KEY_DELETION)
             self._commands.submit(lambda command_id: ScheduleKmsKeyDestruction(command_id, key.key_id, due_ms, guarded))
         else:
             self._commands.submit(lambda command_id: SetKmsKeyState(command_id, key.key_id, PENDING_DELETION, due_ms))
@@ -202,7 +202,7 @@ class KmsKeys:
             raise CommandRefused("InvalidInput", "service and service_key must be specified together")
         if not holder.service:
             return self._seal(key_id, version, self._commands.identities.random(KMS_MATERIAL_BYTES))
-        if self._commands.cluster.state().written_formats < KEY_SERVICES:
+        if not self._commands.cluster.state().all_nodes_read(KEY_SERVICES):
             text = (
                 "A node runs an older release that does not support key services. Upgrade all nodes first; see zapfs "
                 "admin cluster status"

@@ -156,7 +156,7 @@ class RemoteSettings:
 
 def require_formats(commands: CommandSubmitter) -> None:
     """Raises CommandRefused while a node cannot read remotes and tiers."""
-    if commands.cluster.state().written_formats < REMOTES:
+    if not commands.cluster.state().all_nodes_read(REMOTES):
         text = (
             "A node runs an older release that does not support remotes. Upgrade all nodes first; see zapfs admin "
             "cluster status"

@@ -23,7 +23,7 @@ class MachineLink:
     def step(self) -> None:
         """A refused command is repeated by the next step. Raises StoreError, OSError."""
         state = self._cluster.state()
-        is_founded = state.cluster_id and state.kms_keys and state.written_formats >= MACHINES
+        is_founded = state.cluster_id and state.kms_keys and state.all_nodes_read(MACHINES)
         if self._settings.bootstrap and is_founded and not state.roster.revision:
             self._cluster.submit(PutRoster(new_id().hex(), self._directory.read_roster()))
             state = self._cluster.state()

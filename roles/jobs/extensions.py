@@ -11,5 +11,5 @@ from app.ports.cluster import Cluster
 def minio_extensions(settings: Settings, cluster: Cluster) -> Callable[[], Extensions]:
     """A function, because the response changes when the last node of a cluster is upgraded."""
     return lambda: Extensions.of(
-        is_enabled=settings.minio_compatibility, are_readable=cluster.state().written_formats >= MINIO_EXTENSIONS
+        is_enabled=settings.minio_compatibility, are_readable=cluster.state().all_nodes_read(MINIO_EXTENSIONS)
     )

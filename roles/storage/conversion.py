@@ -55,7 +55,7 @@ def start(
         )
 
     def retire() -> bool:
-        is_scanning = state().written_formats >= LAYOUT_CHANGES and (first_retirer.step() or retirer.step())
+        is_scanning = state().all_nodes_read(LAYOUT_CHANGES) and (first_retirer.step() or retirer.step())
         if is_scanning:
             gevent.sleep(limits.SWEEP_ROWS / limits.SWEEP_ROWS_PER_SECOND)
         return is_scanning

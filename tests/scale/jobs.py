@@ -73,7 +73,7 @@ def _jobs(zapfs: InProcessServer, root: Path) -> dict[str, tuple[int, Callable[[
     store, sources, now_ms = zapfs.store, zapfs.sources, zapfs.sources.now_ms
     jump_ms, clock, fail = zapfs.new_clock_guard().jump_ms, LifecycleClock(0), sys.exit
     lifecycle = LifecycleSweeper(store, sources, Mock(), LifecycleSettings("a", clock, 0, do_nothing, jump_ms, fail))
-    snapshots = Snapshots(store, lambda: Mock(written_formats=FORMATS), sources, jump_ms)
+    snapshots = Snapshots(store, lambda: Mock(all_nodes_read=lambda level: level <= FORMATS), sources, jump_ms)
     worker = SnapshotWorker(store, snapshots, WorkerSettings("a", now_ms, jump_ms, always_false, do_nothing, fail))
     replicator = Replicator(ReplicationDeps(store, Mock(), Mock(), sources, "a", fail, Mock()))
     lease = Lease(store, "any", "a", now_ms, 60_000)

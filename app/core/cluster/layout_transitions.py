@@ -270,6 +270,8 @@ def _move_devices(state: ClusterState, command: MoveDevices) -> ClusterState:
 
 
 def _spread_over_zones(state: ClusterState, command: SpreadOverZones) -> ClusterState:
+    if state.is_single_server:  # it has one zone
+        return state
     if state.formats < ZONES:
         raise _invalid(
             "spreading data over zones needs release 0.5.0 on all nodes: finish the upgrade first, and wait a minute "

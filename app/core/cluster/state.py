@@ -25,6 +25,7 @@ from app.core.health.silences import Silence
 from app.core.limits import ROLE_SESSION_SECONDS
 from app.core.model import iso_time
 from app.core.placement.cluster_map import EMPTY_PLACEMENT, OMITTED_IF_DEFAULT, Placement
+from app.core.placement.local_disks import NODE_ID
 from app.core.policy.claims import LDAP_PROVIDER, Claims, known_claims
 from app.core.policy.conditions import canonical_key
 from app.core.policy.document import SERVICE_ACCOUNT_POLICY, AttachedPolicy, Principal, account_root
@@ -521,10 +522,11 @@ SIGN_IN_RULES: Final = 8
 MINIO_VERSION_IDS: Final = 8
 """Level of formats: a migration from MinIO numbers versions so that they are shown with MinIO's ids."""
 SERVER_FORMATS: Final = 7
-"""The level that a single server records. Later ones concern only clusters, and would prevent a rollback."""
+"""The level that a server with devices records; a higher one would prevent a rollback at the first start. It selects
+the rules of the layout, but limits no feature: see `ClusterState.all_nodes_read`."""
 FORMATS: Final = ZONES
 """The newest level of formats that this release reads. A form that the release before cannot read gets the next level,
-and is written only where `ClusterState.written_formats` has it. 0: what commit 4eb2e79 reads."""
+and is written only if `ClusterState.all_nodes_read` it. 0: what commit 4eb2e79 reads."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -535,14 +537,15 @@ class ClusterState:
     from lower-case addresses. `kms_keys`: by id; `kms_aliases`: alias -> id. `limits`: by `Scope.key`. `outcomes`: of
     the newest commands, by command id.
 
-    `cluster_id`: 32 hex digits, "" on a single machine. `database_id`: of the database that the gateways share, ""
-    until the first gateway sets it. `placement`: which devices hold which data. `managers`: node id -> gRPC address.
+    `cluster_id`: 32 hex digits, "" on a server without devices. `database_id`: of the database that the gateways
+    share, "" until the first gateway sets it. `placement`: which devices hold which data. `managers`: node id -> gRPC
+    address.
 
     `restored`: id of the restore that this state began with, "" without one. `staged`: the contents received by a
     restore under way, not in force. `imported`: id of the last restore that replaced only identities and keys.
     `restored` also names the incarnation, and `origin` says whether it has replaced its original.
 
-    `formats`: the newest level that every node of a cluster reads; see `written_formats`.
+    `formats`: the newest level that every node of a cluster reads; see `all_nodes_read`.
 
     `remotes`: other S3 servers by name. `tiers`: by storage class. `database_position`: one that the database has
     reached, and `partition_positions` those of its other partitions; see database.py.
@@ -576,9 +579,19 @@ class ClusterState:
     machine_reports: Mapping[str, MachineReport] = field(default_factory=dict)  # by machine name
 
     @property
+    def is_single_server(self) -> bool:
+        """Whether this is the state of `zapfs server`. With devices it has a cluster id and a layout, but no managers.
+        A cluster that was converted from a server has that layout too, and managers."""
+        return not self.cluster_id or (not self.managers and self.placement.nodes.keys() == {NODE_ID})
+
+    def all_nodes_read(self, level: int) -> bool:
+        """Whether the formats of a level may be written, because no node of an older release can still meet them."""
+        return self.written_formats >= level
+
+    @property
     def written_formats(self) -> int:
-        """The level of the formats to write now. A single machine has no nodes of an older release."""
-        return min(self.formats, FORMATS) if self.cluster_id else FORMATS
+        """The highest level that may be written, for display. All processes of a server run the same release."""
+        return FORMATS if self.is_single_server else min(self.formats, FORMATS)
 
     @property
     def operator(self) -> Account | None:

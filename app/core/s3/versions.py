@@ -25,7 +25,7 @@ _CHANCE_BITS: Final = 12
 CLOCK_SKEW_MS: Final = 900_000  # as for signatures; a version that is further ahead was dated by a wrong clock
 SHARED_CONFIG: Final = "shared"
 """Kind of the configuration that a bucket has once another store has versions of it too. It is never removed, and it is
-set only when every node of a cluster reads dated numbers (`ClusterState.written_formats`)."""
+set only when every node of a cluster reads dated numbers (`ClusterState.all_nodes_read`)."""
 SHARED_BY_MIGRATION: Final = b"{}"
 """Its document in a bucket that a migration or takeover has created."""
 MIGRATED_HEADER: Final = "x-zapfs-migrated"

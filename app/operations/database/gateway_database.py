@@ -78,7 +78,7 @@ def open_verified(settings: StorageOptions, state: Callable[[], ClusterState]) -
 
 
 def _spreads(setting: str, is_sharded: bool, state: ClusterState) -> bool:
-    return (setting == "always" or (setting == "auto" and is_sharded)) and state.written_formats >= SPREAD_BUCKETS
+    return (setting == "always" or (setting == "auto" and is_sharded)) and state.all_nodes_read(SPREAD_BUCKETS)
 
 
 def refusal_reason(settings: StorageOptions) -> str:

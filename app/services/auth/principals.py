@@ -37,7 +37,7 @@ class PrincipalTranslator:
         except S3Error:
             self._catch_up()  # the principal may just have been created at another node
             found = replace_principals(text, self._require_id)
-        return found if self._cluster.state().written_formats >= POLICIES_WITH_IDS else self.ids_to_names(found)
+        return found if self._cluster.state().all_nodes_read(POLICIES_WITH_IDS) else self.ids_to_names(found)
 
     def _require_id(self, kind: str, principal: str) -> str:
         if kind == "AWS" and UNIQUE_ID.fullmatch(principal):

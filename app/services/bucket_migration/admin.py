@@ -147,7 +147,7 @@ class Migrations:
         if not _NAME.fullmatch(name):
             raise CommandRefused("InvalidInput", "name must be 1..64 lower-case letters, digits or inner hyphens")
         state = self._parts.state()
-        if state.written_formats < REMOTES:
+        if not state.all_nodes_read(REMOTES):
             text = "A node runs an older release that does not support bucket migrations. Upgrade all nodes first."
             raise CommandRefused("InvalidInput", text)
         if account not in state.accounts:
@@ -253,9 +253,7 @@ class Migrations:
         unversioned = adopted.versioning.value == "Off"
         now_ms = self._parts.sources.now_ms()
         moving = MovingBucket(migration.name, migration.remote, adopted.name, now_ms, unversioned, adopted.disordered)
-        moving = replace(
-            moving, keeps_ids=adopted.is_minio and self._parts.state().written_formats >= MINIO_VERSION_IDS
-        )
+        moving = replace(moving, keeps_ids=adopted.is_minio and self._parts.state().all_nodes_read(MINIO_VERSION_IDS))
         bucket = self._store.bucket_place(adopted.bucket(self._parts.sources.new_id(), migration.owner, moving))
         try:
             if empty is not None:  # with a new id, an upload in progress fails instead of being taken for a copy

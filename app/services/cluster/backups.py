@@ -122,10 +122,10 @@ class Backups:
             return self._restore_result(contents, survivors, harm)
         require_consent(harm)
         submit_restore(self._commands, contents, self._codec.size_of, self._commands.identities.random(16).hex())
-        if contents.database_position and state.written_formats >= DATABASE_POSITIONS:
+        if contents.database_position and state.all_nodes_read(DATABASE_POSITIONS):
             mark = contents.database_id, contents.database_position
             self._commands.submit(lambda command_id: RecordDatabase(command_id, *mark))
-        if contents.partition_positions and state.written_formats >= SPREAD_BUCKETS:
+        if contents.partition_positions and state.all_nodes_read(SPREAD_BUCKETS):
             positions = contents.database_id, contents.partition_positions
             self._commands.submit(lambda command_id: RecordPartitions(command_id, *positions))
         return self._restore_result(contents, survivors, harm)
@@ -160,7 +160,7 @@ class Backups:
 def _as_restored_into(state: ClusterState, contents: ClusterState, has_data: bool) -> ClusterState:
     """A cluster that never had devices has nothing to protect, and no file host could confirm its recovery."""
     contents = with_unconfirmed_deletions(contents)
-    if state.written_formats < INCARNATIONS:
+    if not state.all_nodes_read(INCARNATIONS):
         return replace(contents, origin=NO_ORIGIN, placement=replace(contents.placement, reserved=0))
     awaited = awaited_devices(contents.placement) if state.managers else ()
     is_copy = bool(awaited) if state.managers else not has_data
@@ -184,7 +184,7 @@ def submit_restore(
     # A single machine writes its whole state with each command, so there one piece is fastest; it has no size limit.
     piece_bytes = RESTORE_PIECE_BYTES if state.cluster_id else BACKUP_BYTES_MAX
     pieces: list[RestoreCommand] = [*split_into_pieces(contents, size_of, piece_bytes), *remote_pieces(contents)]
-    silences = contents.silences if state.written_formats >= INCARNATIONS else ()
+    silences = contents.silences if state.all_nodes_read(INCARNATIONS) else ()
     begin = begin_restore_command(contents, restore_id)
     submit(replace(begin, is_import=is_import, silences=silences, origin=contents.origin))
     for piece in pieces:

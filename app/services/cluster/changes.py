@@ -205,7 +205,7 @@ class ClusterChanges:
         added, draining, out = (tuple(one.number for one in each) for each in (coming, working, broken))
         if working and not chosen.force:
             self._require_space(ReplaceDevices("", added, draining, out))
-        if coming and self._commands.cluster.state().written_formats >= DEVICE_REPLACEMENT:
+        if coming and self._commands.cluster.state().all_nodes_read(DEVICE_REPLACEMENT):
             self._commands.submit(lambda command_id: ReplaceDevices(command_id, added, draining, out))
             return self._with_effects(before, {"added": list(added), "draining": list(draining), "out": list(out)})
         numbers = {
@@ -285,7 +285,7 @@ class ClusterChanges:
         require_space(self._commands.cluster.state(), self._heartbeats.health(), change, {}, converted)
 
     def _require_upgraded(self, action: str) -> None:
-        if self._commands.cluster.state().written_formats < LAYOUT_CHANGES:
+        if not self._commands.cluster.state().all_nodes_read(LAYOUT_CHANGES):
             raise CommandRefused("InvalidInput", f"{action} needs release 0.4.0 on all nodes: finish the upgrade first")
 
     def _set_device_state(self, devices: list[Device], state: str) -> list[int]:

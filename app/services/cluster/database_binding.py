@@ -115,9 +115,9 @@ class DatabaseBinding:
         if now_s - self._recorded_s < limits.POSITION_RECORD_SECONDS:
             return
         database_id, position, partitions = recorded.at_least(self._current)
-        if state.written_formats >= DATABASE_POSITIONS and position > recorded.position:
+        if state.all_nodes_read(DATABASE_POSITIONS) and position > recorded.position:
             self._cluster.submit(RecordDatabase(self._sources.new_id().hex(), database_id, position))
-        if state.written_formats >= SPREAD_BUCKETS and partitions != recorded.partitions:
+        if state.all_nodes_read(SPREAD_BUCKETS) and partitions != recorded.partitions:
             self._cluster.submit(RecordPartitions(self._sources.new_id().hex(), database_id, partitions))
 
     def accept(self) -> Acceptance:
@@ -198,7 +198,7 @@ class DatabaseBinding:
     def _accept(self, reason: str) -> DatabaseMark:
         state = self._cluster.state()
         foreign = self._database.find().database_id not in ("", state.database_id)
-        if foreign and state.written_formats < DATABASE_POSITIONS:
+        if foreign and not state.all_nodes_read(DATABASE_POSITIONS):
             raise CommandRefused("InvalidInput", "Upgrade every node before accepting a database with another id.")
         try:
             mark = self._database.accept(Pause(reason, self._sources.now_ms(), lifecycle=True))
@@ -212,7 +212,7 @@ class DatabaseBinding:
                 raise CommandRefused(outcome.error, outcome.message)
         self._current, self._recorded_s = mark, float("-inf")
         self._hooks.remember(mark)
-        if not foreign and state.written_formats >= DATABASE_POSITIONS:
+        if not foreign and state.all_nodes_read(DATABASE_POSITIONS):
             # This invalidates the census of the former database at once. Without managers, `record` does it later.
             with suppress(Unavailable):
                 self._cluster.submit(RecordDatabase(self._sources.new_id().hex(), *mark[:2]))

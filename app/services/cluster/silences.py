@@ -44,5 +44,5 @@ class Silences:
         self._commands.submit(lambda command_id: RemoveSilence(command_id, code, subject))
 
     def _require_upgraded(self) -> None:
-        if self._commands.cluster.state().written_formats < SILENCES:
+        if not self._commands.cluster.state().all_nodes_read(SILENCES):
             raise CommandRefused("InvalidInput", "Conditions can be silenced once every node runs 0.4.0 or later.")

@@ -20,7 +20,7 @@ def import_refusal(state: ClusterState, restore_id: str) -> str:
         return ""
     if not state.cluster_id or not state.accounts:
         return "the cluster is not bootstrapped yet"
-    if state.written_formats < INCARNATIONS:
+    if not state.all_nodes_read(INCARNATIONS):
         return "a node of the cluster runs a release before 0.4.0: finish the upgrade first"
     reason = why_has_identities(state)
     return reason and f"the cluster is in use ({reason}): restore into a newly installed cluster"

@@ -26,7 +26,7 @@ def succession_steps(state: ClusterState, health: Health, node_id: str, present:
     placement = state.placement
     own = [device for device in placement.devices.values() if device.node_id == node_id]
     absent = [device for device in own if device.device_id not in present]
-    if not absent or state.written_formats < LAYOUT_CHANGES:
+    if not absent or not state.all_nodes_read(LAYOUT_CHANGES):
         return []
     health = without_settled_losses(state, health)
     working = working_devices(health)

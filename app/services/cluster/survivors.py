@@ -74,7 +74,7 @@ def _is_predecessor(state: ClusterState, replaced: ClusterState) -> bool:
     """The state of a drill is never merged, nor is one from before an import."""
     roots = [[one.canonical_id for one in each.accounts.values() if one.root] for each in (state, replaced)]
     return (
-        state.written_formats >= INCARNATIONS
+        state.all_nodes_read(INCARNATIONS)
         and bool(state.origin.restored_ms)
         and (state.cluster_id, roots[0]) == (replaced.cluster_id, roots[1])
         and state.restored != replaced.restored

@@ -80,7 +80,7 @@ class ExternalUsers:
         user = find_user(account, key)
         if user is not None:
             self.update(account, user, identity)
-        elif why_not_admitted(account, identity) or self.cluster.state().written_formats < EXTERNAL_USERS:
+        elif why_not_admitted(account, identity) or not self.cluster.state().all_nodes_read(EXTERNAL_USERS):
             return None
         else:
             self._create(account, identity)

@@ -326,7 +326,7 @@ class Iam:
         self._commands.submit(lambda command_id: ChangeExternalMembers(command_id, who, added, removed))
 
     def _require_formats(self, level: int) -> None:
-        if self._commands.cluster.state().written_formats < level:
+        if not self._commands.cluster.state().all_nodes_read(level):
             raise CommandRefused("UpgradeInProgress", "Some nodes of the cluster run an earlier release. Upgrade them.")
 
     def set_member(self, account: str, group: str, user: str, member: bool) -> None:

@@ -217,7 +217,7 @@ class _Plan:
         if source.kind != "user" or source.name not in self._export.services or not source.keys:
             return False
         _, user = find_access_key_holder(self._trial.state(), source.name) or (None, None)
-        if self._trial.state().written_formats >= MINIO_IDENTITIES and (user is None or user.service.parent):
+        if self._trial.state().all_nodes_read(MINIO_IDENTITIES) and (user is None or user.service.parent):
             return True
         self._export.remarks.append(
             f"service account {source.name} is an independent user here; to bind it to its parent, delete it and "

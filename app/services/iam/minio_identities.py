@@ -130,7 +130,7 @@ class MinioIdentities:
         return self._iam.account(self._name)
 
     def _submit(self, make: Callable[[str], Command]) -> None:
-        if self._submitter.cluster.state().written_formats < MINIO_IDENTITIES:
+        if not self._submitter.cluster.state().all_nodes_read(MINIO_IDENTITIES):
             text = "Some nodes of the cluster run an earlier release. Upgrade them, or use `zapfs admin`."
             raise CommandRefused("UpgradeInProgress", text)
         self._submitter.submit(make)

@@ -121,7 +121,7 @@ class ReplicationSettings:
         self, bucket: Bucket, node: XmlNode, call: RequestContext, owners: Mapping[str, str] | None = None
     ) -> None:
         """Store a configuration that was checked, and act on it as the caller. `owners`: of the local destinations."""
-        if self._state().written_formats < REMOTES:
+        if not self._state().all_nodes_read(REMOTES):
             text = (
                 "A node runs an older release that does not support replication. Upgrade all nodes first; see zapfs "
                 "admin cluster status"

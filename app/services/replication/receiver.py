@@ -46,7 +46,7 @@ class Replicas:
     @property
     def are_kept(self) -> bool:
         """Whether every node of this cluster reads versions in their place."""
-        return self._state().written_formats >= REMOTES
+        return self._state().all_nodes_read(REMOTES)
 
     def receive(
         self,

@@ -18,7 +18,7 @@ _NAMES_SHOWN: Final = 10
 
 def require_upgraded(store: MetadataStore, state: ClusterState) -> None:
     """Raises CommandRefused unless every node is known to support snapshots, and StoreError."""
-    if state.written_formats < SNAPSHOTS:
+    if not state.all_nodes_read(SNAPSHOTS):
         raise CommandRefused(
             "UpgradeInProgress",
             "A node is unreachable or runs an older release that does not support snapshots. Upgrade all nodes first; "

@@ -66,7 +66,9 @@ class Machine(InProcessServer):
     def start(self) -> None:
         self.clock = self.new_clock_guard()
         self.gc = self.new_collector(self.sources)
-        self.snapshots = Snapshots(self.store, lambda: Mock(written_formats=FORMATS), self.sources, self.clock.jump_ms)
+        self.snapshots = Snapshots(
+            self.store, lambda: Mock(all_nodes_read=lambda level: level <= FORMATS), self.sources, self.clock.jump_ms
+        )
         self.clock.jump_ms()
 
     def set_clock(self, days: float) -> None:
