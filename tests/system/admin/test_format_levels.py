@@ -20,6 +20,7 @@ from tests.support.minio.minio_server import ROOT_KEYS, MinioServer
 from tests.support.ports import own_ports
 from tests.support.remotes.migrating import Operator
 from tests.support.server import ROOT, Server
+from tests.support.waiting import wait_until
 from tests.support.wire.signer import Credentials
 
 LEVELS = re.findall(r'^(\w+): Final = \d+\n"""Level of formats', Path(state.__file__).read_text(), re.MULTILINE)
@@ -128,6 +129,7 @@ def policy_follows_a_renamed_user(store: Store) -> None:
 def migration_keeps_minios_version_ids(store: Store) -> None:
     store.add_remote("old", store.minio.endpoint, ROOT_KEYS)
     store.start("spring")
+    wait_until(lambda: store.status("spring")["passes"])
     store.finish("spring")
     ours, theirs = (
         [version["VersionId"] for version in s3.list_object_versions(Bucket="spring")["Versions"]]

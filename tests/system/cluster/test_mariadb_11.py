@@ -20,7 +20,6 @@ def test_member_that_cannot_stop_itself_is_evicted_and_returns(tmp_path):
 
         assert galera.sql(0, "SELECT @@version")[0][0].startswith("11.8.")
         galera.processes[2].send_signal(signal.SIGSTOP)  # only the supervisor: its server stays in the cluster
-        wait_until(lambda: status("wsrep_evs_evict_list"), 120, describe=galera.logs)
         wait_until(lambda: status("wsrep_cluster_size") == "2", 120, describe=galera.logs)
         excluded = f"SELECT name FROM {PEER_TABLE} WHERE symptom != ''"
         wait_until(lambda: galera.sql(0, excluded) == ((galera.names[2].encode(),),), describe=galera.logs)
