@@ -16,7 +16,7 @@ def dated(modified_ms: int) -> Commit:
 
 
 def put_announced(store: MetadataStore) -> Version:
-    return store.commit(fresh()._replace(announce=announcer))
+    return store.commit(fresh()._replace(announce=announcer(b"written ")))
 
 
 def complete(store: MetadataStore) -> Version:
