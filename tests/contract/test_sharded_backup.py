@@ -310,6 +310,17 @@ def test_snapshot_fails_if_a_transaction_ends_or_the_shards_change(site):
         list(snapshot.lines(mysql_tables()))
 
 
+def test_a_transaction_that_a_cut_over_ends_is_reported_as_a_change_of_the_shards(site, monkeypatch):
+    def read_across_cut_over():
+        with open_snapshot(mysql.parse_mysql_url(site.url)) as snapshot:
+            monkeypatch.setattr(mysql, "list_shards", lambda _: parse_shards(THREE))
+            snapshot.readers[1].snapshot.rows("ROLLBACK")
+            list(snapshot.lines(mysql_tables()))
+
+    with pytest.raises(Unavailable, match="shards of the database changed"):
+        read_across_cut_over()
+
+
 def test_task_that_is_queued_on_two_shards_is_restored_once(site, zapfs):
     for number in (0, 1):
         run_sql(site.url, number, f"INSERT INTO task VALUES ('events/a', 'id', 1, '', {number << 63})")

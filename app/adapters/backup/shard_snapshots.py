@@ -23,7 +23,7 @@ from app.adapters.metadata.mysql_errors import store_error
 from app.adapters.metadata.mysql_shard_errors import naming_shard
 from app.adapters.metadata.totals import is_total_row
 from app.adapters.metadata.verified import RESTORING_NOTE
-from app.core.errors import StoreError, Unavailable, WrongDatabase
+from app.core.errors import StoreError, Unavailable, WrongDatabase, result_or_error
 from app.core.limits import DATABASE_BACKUP_KEEPALIVE_SECONDS, DATABASE_BACKUP_ROWS_AT_ONCE
 from app.core.model import BlobId
 from app.core.partitions import FIRST_SPREAD, PARTITIONS, Shard
@@ -37,6 +37,7 @@ _QUEUES: Final = frozenset({"task", "blob_gc", "blob_quarantine"})
 _CHUNK_BLOBS: Final = TableLayout("chunk", ("chunk_id", "blob_id"), 1)
 _ROWS_OF_ALL_PAGES: Final = 4 * DATABASE_BACKUP_ROWS_AT_ONCE
 _PAGE_ROWS_MIN: Final = 16
+_CHANGED: Final = "the shards of the database changed while it was being read; repeat the command"
 
 
 class ShardReader:
@@ -197,7 +198,7 @@ class DatabaseSnapshot:
     def require_same_shards(self) -> None:
         """Raises Unavailable if the database was resharded. A former shard is outdated, a new one incomplete."""
         if mysql.list_shards(self._address) != tuple(reader.shard for reader in self.readers):
-            raise Unavailable("the shards of the database changed while it was being read; repeat the command")
+            raise Unavailable(_CHANGED)
 
     def finish(self) -> None:
         """End the transactions. Raises Unavailable if the rows may be incomplete."""
@@ -235,7 +236,18 @@ def open_snapshot(address: MysqlAddress) -> Iterator[DatabaseSnapshot]:
                     f"shard {reader.shard.name} is at schema migration {reader.snapshot.schema}, and shard "
                     f"{shards[0].name} at {snapshot.schema}; run `zapfs migrate`"
                 )
-        yield snapshot
+        try:
+            yield snapshot
+        except Unavailable as error:
+            if not _have_changed(address, shards):
+                raise
+            raise Unavailable(_CHANGED) from error
+
+
+def _have_changed(address: MysqlAddress, shards: tuple[Shard, ...]) -> bool:
+    """A cut-over ends the transactions of the former shards, with an error that does not name it."""
+    listed = result_or_error(lambda: mysql.list_shards(address)) if shards[0].name else shards
+    return not isinstance(listed, StoreError) and listed != shards
 
 
 def _key_range(shard: Shard) -> KeySpan:
