@@ -49,6 +49,12 @@ def parse_shards(names: Iterable[str]) -> tuple[Shard, ...]:
     return tuple(shards)
 
 
+def shard_of_range(first: int, end: int) -> Shard:
+    """The shard with the partitions from `first` up to `end`, under the name that Vitess gives it by default."""
+    name = "-".join(f"{bound:02x}" if bound % PARTITIONS else "" for bound in (first, end))
+    return Shard("0" if name == "-" else name, first, end)
+
+
 def _parse_shard(name: str) -> Shard:
     if "-" not in name:  # Vitess names the only shard of a keyspace 0, unless it is told otherwise
         return Shard(name, 0, PARTITIONS)

@@ -17,7 +17,7 @@ from app.ports.metadata import MetadataStore
 from app.services.cluster.database_binding import BindingHooks, DatabaseBinding
 from app.services.cluster.serving_gateways import ServingGateways
 from app.services.cluster.shard_status import shard_conditions, shard_gauges
-from app.services.cluster.shard_watch import ShardWatch
+from app.services.cluster.shard_watch import ShardWatch, TopologyWatch
 from roles.node.components import Component
 from roles.node.process import WorkerProcess
 
@@ -55,7 +55,8 @@ def start_binding(
 def watch_shards(
     running: WorkerProcess, shards: ShardWatch, store: MetadataStore, is_responsible: Callable[[], bool]
 ) -> list[Component]:
-    """Measure the shards while this node is responsible for that. No component unless the database can have shards."""
+    """Measure the shards while this node is responsible for that, and watch the service that lists them. No component
+    unless the database can have shards."""
     if not next(iter(store.by_shard())).name:
         return []
 
@@ -64,4 +65,7 @@ def watch_shards(
             shards.measure(store, CLOCK_AND_IDS.now_ms)
 
     running.run_every("shard sizes", limits.HEARTBEAT_SECONDS, measure)
+    topology = TopologyWatch(lambda: stores.topology_problem(running.config.settings))
+    running.run_every("topology service", limits.DATABASE_OBSERVE_SECONDS, topology.check)
+    running.conditions.append(topology.conditions)
     return [Component(SHARDS, (), lambda: shard_gauges(shards.reports()), lambda: shard_conditions(shards.reports()))]

@@ -58,7 +58,7 @@ def sharded_store(_: Path) -> MetadataStore:
 
 def pytest_ignore_collect(collection_path: Path) -> bool | None:
     """What only MySQL or Vitess does is tested only there. None leaves the decision to others."""
-    if collection_path.name == "test_vitess.py":
+    if collection_path.name.startswith("test_vitess"):
         return None if sql_server.ON_VITESS else True
     is_of_mysql = collection_path.name in ("test_mysql_8.py", "test_mysql_group.py")
     return True if is_of_mysql and not sql_server.ON_MYSQL else None

@@ -40,6 +40,7 @@ from app.adapters.metadata.mysql_errors import (
     ReadOnlyServer,
     ShardedKeyspace,
     ShardUnreachable,
+    TopologyUnreachable,
     error_text,
     is_connection_lost,
     is_read_only,
@@ -56,9 +57,12 @@ from app.adapters.metadata.sharded import ShardedStore
 from app.adapters.metadata.shards import ShardRouter
 from app.adapters.metadata.vitess import (
     SHOW_SHARDS,
+    STORED_PARTITIONS,
+    asking_topology,
     keyspace_shards,
     lift_time_limits,
     shard_names,
+    stored_shards,
     without_consolidation,
 )
 from app.core.cluster.database import shard_title
@@ -174,14 +178,15 @@ class Pipeline:
         execute_merged(self, _LOCK_SLOT, sorted({(crc32(key, crc32(bucket_id)) % SQL_KEY_SLOTS,) for key in keys}))
 
     def require_shard(self) -> None:
-        """See SqlSession. vtgate responds by itself, with the list by which it routes."""
+        """See SqlSession. The topology service is needed only if the shard has other partitions than expected."""
         keyspace = self.connection.keyspace
-        if not keyspace:
+        if not keyspace or tuple(self.execute(STORED_PARTITIONS).fetchone()) == (self.shard.first, self.shard.end):
             return
         self._add(f"USE `{keyspace}`")
         listed = self._add(SHOW_SHARDS, SHOW_SHARDS)
         self._add(self._use_target())
-        self.send()  # a full pipeline has sent only the list, and the connection would then address no partition
+        with asking_topology():
+            self.send()
         if self.shard.name not in shard_names(listed, keyspace):
             raise ShardUnreachable(f"Vitess has replaced shard {self.shard.name} of the metadata database")
 
@@ -404,18 +409,40 @@ def list_shards(address: MysqlAddress) -> tuple[Shard, ...]:
 
 
 def list_vitess_shards(address: MysqlAddress) -> tuple[Shard, ...]:
-    """As `list_shards`, for a database that is known to be in Vitess. It needs none of the shards."""
-    *others, last = address.servers
-    for server in others:
-        with suppress(Unavailable):  # any vtgate will do, and the error of the last one is raised
-            return _ask_for_shards(server)
-    return _ask_for_shards(last)
+    """As `list_shards`, for a database that is known to be in Vitess. It needs the topology service or all shards."""
+    try:
+        return _ask_any_vtgate(address, keyspace_shards, address.database)
+    except TopologyUnreachable:
+        with suppress(Unavailable):  # the first error is raised, since the topology service would list any shard
+            if shards := _ask_any_vtgate(address, stored_shards, address.keyspace):
+                return shards
+        raise
 
 
-def _ask_for_shards(server: MysqlAddress) -> tuple[Shard, ...]:
+def topology_problem(address: MysqlAddress) -> str:
+    """Why Vitess's topology service cannot be used; "" if it can. Raises Unavailable if no vtgate responds."""
+    try:
+        _ask_any_vtgate(address, keyspace_shards, address.database)
+    except TopologyUnreachable as error:
+        return str(error)
+    return ""
+
+
+def _ask_any_vtgate(address: MysqlAddress, ask: Callable[[Connection, str], T], name: str) -> T:
+    """If all fail, raises the error of one that lacks only its topology service, or else that of the last."""
+    errors = []
+    for server in address.servers:
+        try:
+            return _ask_vtgate(server, ask, name)
+        except Unavailable as error:
+            errors.append(error)
+    raise next((error for error in errors if isinstance(error, TopologyUnreachable)), errors[-1])
+
+
+def _ask_vtgate(server: MysqlAddress, ask: Callable[[Connection, str], T], name: str) -> T:
     connection = open_connection(server, SQL_PROBE_SECONDS_MAX)
     try:
-        return keyspace_shards(connection, server.database)
+        return ask(connection, name)
     except (pymysql.MySQLError, OSError) as error:
         raise connect_error(server, error) from error
     finally:

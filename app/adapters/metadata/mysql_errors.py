@@ -48,11 +48,15 @@ class ReadOnlyServer(UnsupportedServer):
 
 
 class ShardedKeyspace(UnsupportedServer):
-    """The keyspace has several shards, and the connection addresses none of them."""
+    """The keyspace has or may have several shards, and the connection addresses none of them."""
 
 
 class ShardUnreachable(Unavailable):
     """Vitess did not run a statement, because a primary or the whole shard is being replaced. Nothing was committed."""
+
+
+class TopologyUnreachable(ShardUnreachable):
+    """vtgate cannot list the shards, because its topology service does not respond. It still routes statements."""
 
 
 class MachineExcluded(UnsupportedServer):

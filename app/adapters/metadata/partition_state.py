@@ -78,13 +78,13 @@ def record_missed(db: SqlSession, partition: int) -> None:
 
 def identify(db: SqlSession, identity: PartitionIdentity) -> None:
     """Give all partitions of the session's shard this identity."""
+    db.require_shard()  # first, because it trusts these rows; the transaction then stays on that shard
     values = identity.database_id.encode(), identity.claim.encode(), identity.era
     rows = [(number, *values, shard_column(number)) for number in db.shard.partitions]
     marks = ", ".join(["(?, ?, ?, ?, ?)"] * len(rows))
     # The quotes keep the session's partition out of the column.
     statement = f"REPLACE INTO partition_identity (number, database_id, claim, era, `shard`) VALUES {marks}"
     db.execute(statement, list(chain.from_iterable(rows)))
-    db.require_shard()
 
 
 def begin_era(db: SqlSession, identity: PartitionIdentity) -> None:

@@ -13,7 +13,7 @@ from typing import Concatenate, Final, ParamSpec, Protocol, TypeVar
 import gevent
 
 from app.adapters.metadata.database import Database, ShardResults, SqlSession
-from app.adapters.metadata.mysql_errors import ShardUnreachable
+from app.adapters.metadata.mysql_errors import ShardUnreachable, TopologyUnreachable
 from app.core import limits
 from app.core.errors import OutcomeUnknown, Overloaded, StoreError, Unavailable, WrongDatabase, result_or_error
 from app.core.partitions import Shard
@@ -138,7 +138,7 @@ class ShardRouter:
         began = monotonic()
         try:
             result = (link.database.change if is_change else link.database.read)(partition, work)
-        except (Overloaded, WrongDatabase):
+        except (Overloaded, WrongDatabase, TopologyUnreachable):
             raise
         except Unavailable as error:
             if not shard.is_whole:
@@ -162,11 +162,11 @@ class ShardRouter:
         return True
 
     def _refresh(self) -> None:
-        """Operations that fail together share one query."""
+        """Operations that fail together share one query. They wait briefly, since the topology service may hang."""
         if not self._listing and monotonic() - self._listed_at >= limits.SHARD_RETRY_SECONDS:
             self._listing = gevent.spawn(self._list)
         if self._listing:
-            self._listing.join()
+            self._listing.join(limits.SHARD_PROBE_WAIT_SECONDS)
 
     def _list(self) -> None:
         with warn_on_error("shards not listed", StoreError):

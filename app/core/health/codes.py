@@ -51,6 +51,12 @@ DATABASE_STOPPED: Final = ConditionKind(
     "wait for its members to start; `zapfs database members` shows what each one waits for",
     blocks=READS | WRITES,
 )
+TOPOLOGY_UNREACHABLE: Final = ConditionKind(
+    "topology_unreachable",
+    WARNING,
+    "the topology service of Vitess does not respond, so a shard cannot fail over",
+    "start or repair the topology service, which is usually etcd; see docs/sharding.md",
+)
 NO_GATEWAY: Final = ConditionKind(
     "no_gateway",
     CRITICAL,

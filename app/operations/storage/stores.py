@@ -85,6 +85,14 @@ def shard_addresses(settings: StorageOptions) -> list[MysqlAddress]:
     return [address.of_shard(shard) for shard in mysql.list_shards(address)]
 
 
+def topology_problem(settings: StorageOptions) -> str:
+    """For a database with shards: why Vitess's topology service cannot be used; "" if it can. Raises StoreError."""
+    from app.adapters.metadata import mysql  # see shard_addresses
+
+    address = database_address(settings)
+    return "" if address.shards else mysql.topology_problem(address)
+
+
 def shard_cursor(address: MysqlAddress) -> AbstractContextManager[Any]:
     """A cursor of one of `shard_addresses`."""
     from app.adapters.metadata import mysql  # see shard_addresses

@@ -12,6 +12,8 @@ import gevent
 
 from app.core import limits
 from app.core.errors import Overloaded, StoreError, WrongDatabase
+from app.core.health import codes
+from app.core.health.conditions import Condition
 from app.core.partitions import Shard
 from app.core.placement.database_report import REFUSED, UNKNOWN, UNREACHABLE, UP, BucketObjects, ShardReport, ShardSize
 from app.ports.cluster_database import ClusterDatabase
@@ -105,6 +107,30 @@ class ShardWatch:
             detail = f"no response within {limits.SHARD_SILENT_SECONDS_MAX:g} s"
             return ShardReport(shard.name, UNREACHABLE, detail, watched.size)
         return ShardReport(shard.name, watched.state, watched.detail, watched.size)
+
+
+class TopologyWatch:
+    """Watches Vitess's topology service, without which requests are served, but no shard can fail over.
+
+    `find_problem()`: "" while the service responds. It raises StoreError if that is unknown.
+    """
+
+    def __init__(self, find_problem: Callable[[], str]) -> None:
+        self._find_problem = find_problem
+        self._problem = ""
+        self._is_confirmed = False
+
+    def check(self) -> None:
+        """Ask once. A single slow response is not reported."""
+        problem = ""
+        with warn_on_error("topology service not checked", StoreError):  # the shards' own checks report a lost vtgate
+            problem = self._find_problem()
+        self._is_confirmed = bool(problem and self._problem)
+        self._problem = problem
+
+    def conditions(self) -> list[Condition]:
+        """As of the last checks. Never waits."""
+        return [codes.TOPOLOGY_UNREACHABLE(self._problem)] if self._is_confirmed else []
 
 
 def _measure(store: MetadataStore, now_ms: int) -> ShardSize:

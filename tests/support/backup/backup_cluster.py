@@ -31,11 +31,11 @@ class BackupCluster(LocalCluster):
         endpoint = ["--endpoint", self.url(node, "ops_bind")] if is_admin else []
         return [*ZAPFS, *map(str, words), "--config", str(self.members[node].config), *endpoint]
 
-    def run(self, *words: object, node: str = "gateway-1", code: int = 0) -> "subprocess.CompletedProcess[str]":
-        """Run a command with the settings of a node, and check its exit code."""
+    def run(self, *words: object, node: str = "gateway-1", code: int | None = 0) -> "subprocess.CompletedProcess[str]":
+        """Run a command with the settings of a node, and check its exit code unless `code` is None."""
         command = self.command(*words, node=node)
         done = subprocess.run(command, cwd=ROOT, env=clean_environment(), capture_output=True, text=True, check=False)
-        assert done.returncode == code, f"{words}\n{done.stdout}\n{done.stderr}"
+        assert code in (None, done.returncode), f"{words}\n{done.stdout}\n{done.stderr}"
         assert "Traceback" not in done.stderr, done.stderr
         return done
 

@@ -60,7 +60,7 @@ class VitessCluster:
         self._etcd_port = free_port()
         self._vtctld_port = free_port()
         self._vtgate_port = free_port()
-        self._etcd = Daemon(self._etcd_command(), self.root / "etcd.log")
+        self.etcd = Daemon(self._etcd_command(), self.root / "etcd.log")
         vtctld = [*self._command("vtctld"), "--service-map=grpc-vtctld", *listen_flags(self._vtctld_port)]
         self._vtctld = Daemon(vtctld, self.root / "vtctld.log", UNPRIVILEGED_USER)
         self.vtgate = Daemon(self._vtgate_command(), self.root / "vtgate.log", UNPRIVILEGED_USER)
@@ -69,8 +69,8 @@ class VitessCluster:
         """Returns when every shard responds through vtgate. Ends the cluster if that fails."""
         try:
             self._install()
-            self._etcd.start()
-            self._etcd.wait_until(lambda: is_listening(self._etcd_port))
+            self.etcd.start()
+            self.etcd.wait_until(lambda: is_listening(self._etcd_port))
             self._vtctld.start()
             self._vtctld.wait_until(lambda: is_listening(self._vtctld_port))
             self.vtctl("AddCellInfo", f"--root=/vitess/{CELL}", f"--server-address=127.0.0.1:{self._etcd_port}", CELL)
@@ -85,7 +85,7 @@ class VitessCluster:
         while self._tablets:
             self._tablets.pop().end()
         self._vtctld.kill()
-        self._etcd.kill()
+        self.etcd.kill()
         self._directory.cleanup()
 
     def url(self, keyspace: str = KEYSPACE) -> str:

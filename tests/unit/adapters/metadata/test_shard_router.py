@@ -7,7 +7,7 @@ import gevent
 import pytest
 from gevent.event import Event
 
-from app.adapters.metadata.mysql_errors import ShardUnreachable
+from app.adapters.metadata.mysql_errors import ShardUnreachable, TopologyUnreachable
 from app.adapters.metadata.shards import ShardRouter
 from app.core import limits
 from app.core.errors import OutcomeUnknown, Unavailable
@@ -96,3 +96,30 @@ def test_only_one_probe_waits_for_a_shard_that_stays_down(keyspace: Keyspace, mo
     responds.set()
     gevent.idle()
     assert keyspace.name_of(200) == "80-"
+
+
+def test_waiting_for_the_topology_service_is_no_failure_of_the_shard(keyspace: Keyspace, monkeypatch) -> None:
+    monkeypatch.setattr(limits, "SQL_RETRY_SECONDS_MAX", 0.02)
+    keyspace.faults["80-"] = failing(TopologyUnreachable("the topology service does not respond"))
+    for _ in range(2):
+        with pytest.raises(TopologyUnreachable):
+            keyspace.name_of(200)
+    keyspace.faults.clear()
+    keyspace.attempts.clear()
+    assert keyspace.name_of(200) == "80-"
+    assert keyspace.attempts == ["80-"]  # no probe
+
+
+def test_a_change_is_repeated_after_a_failover_while_the_list_of_shards_hangs(keyspace: Keyspace, monkeypatch) -> None:
+    monkeypatch.setattr(limits, "SHARD_PROBE_WAIT_SECONDS", 0.01)
+    responds = Event()
+    keyspace.router = ShardRouter(TWO, lambda: responds.wait() and TWO, keyspace.open)
+
+    def fail_once() -> None:
+        keyspace.faults.clear()
+        raise ShardUnreachable("no healthy tablet")
+
+    keyspace.faults["80-"] = fail_once
+    with gevent.Timeout(30):
+        assert keyspace.name_of(200) == "80-"
+    responds.set()
