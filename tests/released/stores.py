@@ -16,6 +16,7 @@ from app.cli.serve.role_processes import ClusterProcess
 from tests.support.backup.backup_cluster import cluster_at
 from tests.support.backup.backups import zapfs
 from tests.support.cluster.local_cluster import running
+from tests.support.cluster.node_machines import node_machines
 from tests.support.server import Server
 from tests.support.waiting import wait_until
 from tests.support.wire.signer import Credentials
@@ -36,7 +37,7 @@ class Stored(NamedTuple):
 
     @property
     def is_cluster(self) -> bool:
-        return self.archive.startswith("cluster") and self.variant != "server"
+        return self.archive.startswith(("cluster", "nodes")) and self.variant != "server"
 
     def expected(self) -> dict[str, Any]:
         if (self.release / f"{self.archive}-expected.json").exists():
@@ -66,10 +67,9 @@ def all_stored() -> Iterator[Stored]:
             yield Stored(release, "disks", "standby")
         if "backup" in archives:  # checkpoints and backups came in the same release
             yield from (Stored(release, archive, "checkpoint") for archive in ("data", "disks"))
-        if "killed" in archives:
+        if release.name == "da679f99":  # later releases record no boot ID in an open device
             yield Stored(release, "killed", "same-boot")
-        if "cluster-backup" in archives:
-            yield Stored(release, "cluster-backup", "server")
+        yield from (Stored(release, archive, "server") for archive in archives if archive.endswith("-backup"))
 
 
 def unpack(archive: Path, root: Path) -> None:
@@ -85,9 +85,9 @@ def backup_keys(directory: Path) -> tuple[str, Path]:
     return "--master-key-file", directory / "master.key"
 
 
-def root_credentials(directory: Path) -> Credentials:
-    """Those in the recovery file of an unpacked backup."""
-    file = tomllib.loads((directory / "recovery.toml").read_text())
+def root_credentials(directory: Path, name: str = "recovery.toml") -> Credentials:
+    """Those in the recovery file of an unpacked backup, or in another file of settings."""
+    file = tomllib.loads((directory / name).read_text())
     return Credentials(file["root_access_key"], file["root_secret_key"])
 
 
@@ -96,20 +96,21 @@ def serving(stored: Stored, root: Path) -> Iterator[Endpoints]:
     """Unpack the archive into `root`, restore it if necessary, and serve it."""
     unpack(stored.release / f"{stored.archive}.tar.xz", root)
     if stored.is_cluster:
-        with (_cluster if stored.archive == "cluster" else _restored_cluster)(root) as endpoints:
+        with {"cluster": _cluster, "nodes": _nodes}.get(stored.archive, _restored_cluster)(stored, root) as endpoints:
             yield endpoints
     else:
-        with _prepare_server(stored, root) as server:
+        with prepare_server(stored, root) as server:
             yield Endpoints(server, server)
             server.stop()
 
 
-def _prepare_server(stored: Stored, root: Path) -> Server:
-    disks = sorted(root.glob("disks/disk?"))
+def prepare_server(stored: Stored, root: Path) -> Server:
+    """The server of an unpacked archive. It is not started yet."""
+    disks = sorted(root.glob("*/disk?"))
     environment = {"ZAPFS_METRICS_TOKEN": METRICS_TOKEN}
     if disks:
         environment["ZAPFS_DEVICES"] = ",".join(map(str, disks))
-    server = Server(root / ("disks/data" if disks else "data"), workers=1, dev=True, environment=environment)
+    server = Server((disks[0].parent if disks else root) / "data", workers=1, dev=True, environment=environment)
     if stored.variant in ("standby", "checkpoint"):
         shutil.rmtree(server.data_dir if disks else server.data_dir / "metadata")
     if stored.variant == "checkpoint":
@@ -119,7 +120,7 @@ def _prepare_server(stored: Stored, root: Path) -> Server:
     if stored.variant == "same-boot":
         for disk in disks:
             _set_current_boot(disk / "state", stored.expected()["boot_id"])
-    if stored.archive == "cluster-backup":
+    if stored.variant == "server":
         server = replace(server, dev=False, credentials=root_credentials(root / stored.archive))
     if stored.archive.endswith("backup"):
         zapfs(server, "backup", "restore", root / stored.archive / "destination", *backup_keys(root / stored.archive))
@@ -133,9 +134,9 @@ def _set_current_boot(state: Path, recorded_boot: str) -> None:
 
 
 @contextmanager
-def _restored_cluster(root: Path) -> Iterator[Endpoints]:
+def _restored_cluster(stored: Stored, root: Path) -> Iterator[Endpoints]:
     """A new cluster with other secrets, after the restore of a cluster's backup."""
-    backup = root / "cluster-backup"
+    backup = root / stored.archive
     with cluster_at(root / "cluster") as cluster:
         cluster.run("backup", "restore", backup / "destination", *backup_keys(backup))
         cluster.await_gateways()
@@ -148,12 +149,33 @@ def _endpoints(root: Path, ports: dict[str, int], keys: Credentials) -> Endpoint
 
 
 @contextmanager
-def _cluster(root: Path) -> Iterator[Endpoints]:
+def _cluster(_: Stored, root: Path) -> Iterator[Endpoints]:
     """The ports are those of the archive, because the managers' log contains them."""
     plan = recorded(root / "cluster", "cluster.json")
     _restore_database(root, plan)
     with running(root / "cluster", shape=_CLUSTER_SHAPE):
         yield _endpoints(root, plan["ports"], Credentials(plan["access_key"], plan["secret_key"]))
+
+
+@contextmanager
+def _nodes(stored: Stored, root: Path) -> Iterator[Endpoints]:
+    """The machines of `zapfs node` keep their addresses and the standard ports, but have moved to other directories."""
+    with node_machines(root) as create:
+        machines = []
+        for each in stored.expected()["machines"]:
+            machine = create(each["name"], int(each["address"].rpartition(".")[2]))
+            shutil.rmtree(machine.root)
+            (root / "nodes" / machine.name).rename(machine.root)
+            machine.config.write_text(f'{machine.config.read_text()}\ndevices = ["{machine.device}"]\n')
+            machine.boot()
+            machines.append(machine)
+        for machine in machines:
+            machine.wait_ready()
+        first = machines[0]
+        first.wait_highly_available(*(machine.name for machine in machines))
+        keys = root_credentials(first.root, first.config.name)
+        gateway = Server(root, credentials=keys, host=first.address, s3_port=8082, admin_port=8085)
+        yield Endpoints(gateway, replace(gateway, admin_port=8060))
 
 
 def _restore_database(root: Path, plan: dict[str, Any]) -> None:

@@ -11,7 +11,7 @@ from tests.support.server import Server
 BACKUPS = [
     Stored(release, archive)
     for release in RELEASES
-    for archive in ("backup", "cluster-backup")
+    for archive in ("backup", "cluster-backup", "nodes-backup")
     if (release / f"{archive}.tar.xz").exists()
 ]
 

@@ -21,16 +21,19 @@ from tests.support.server import Server
 from tests.support.waiting import eventually, wait_until
 from tests.support.wire.signer import Credentials
 
-STARTS_CLUSTER = True
 JOB_RETENTION = timedelta(days=7)
-STORED = [
-    pytest.param(each, marks=() if each == Stored(each.release, "data") else pytest.mark.system)
-    for each in all_stored()
-]
 WITH_BACKUPS = [release for release in RELEASES if (release / "backup.tar.xz").exists()]
 
 
-@pytest.fixture(scope="module", params=STORED, ids=Stored.name)
+def marks_of(stored):
+    if stored.is_cluster:
+        return pytest.mark.system, pytest.mark.cluster, pytest.mark.timeout(900)
+    return () if stored == Stored(stored.release, "data") else pytest.mark.system
+
+
+@pytest.fixture(
+    scope="module", params=[pytest.param(each, marks=marks_of(each), id=each.name()) for each in all_stored()]
+)
 def stored(request):
     return request.param
 
@@ -79,7 +82,7 @@ def missing_routes(server, expected):
 
 
 def missing_metrics(server, interface):
-    request = urllib.request.Request(f"http://127.0.0.1:{server.admin_port}/metrics")
+    request = urllib.request.Request(f"{server.console}/metrics")
     request.add_header("Authorization", f"Bearer {METRICS_TOKEN}")
     with urllib.request.urlopen(request, timeout=30) as response:
         types = re.findall(r"^# TYPE (\S+ \S+)$", response.read().decode(), re.MULTILINE)
@@ -92,7 +95,7 @@ def test_every_object_reads_back(server, stored):
     buckets = {"versioned", *(name.partition("/")[0] for name in objects)}
     read = {f"{bucket}/{key}": value for bucket in buckets for key, value in digests(client, bucket).items()}
     assert {name: read.get(name) for name in objects} == objects
-    if part := expected.get("range"):
+    for part in filter(None, map(expected.get, ("range", "inner_range"))):
         assert digest(client, *part["object"].split("/"), Range=f"bytes={part['bytes']}") == part["sha256"]
 
 
@@ -193,10 +196,32 @@ def test_mapped_group_is_kept_and_grants_its_access(endpoints, stored):
         reader.put_object(Bucket="plain", Key="small")
 
 
+def test_oidc_provider_and_its_options_are_kept(endpoints, stored):
+    expected = stored.expected().get("oidc_provider")
+    if expected is None:  # before 0.5.0
+        assert admin_get(endpoints.manager, "/v1/iam/oidc-providers")["providers"] == []
+        return
+    assert_same_fields([admin_get(endpoints.manager, f"/v1/iam/oidc-providers/{expected['name']}")], [expected])
+
+
 def test_silences_are_kept_until_they_expire(endpoints, stored):
     now_ms = datetime.now(UTC).timestamp() * 1000
     active = [silence for silence in stored.expected().get("silences", []) if not 0 < silence["until_ms"] <= now_ms]
     assert_same_fields(admin_get(endpoints.manager, "/v1/health")["silences"], active)
+
+
+def test_machines_and_their_zones_are_kept(endpoints, stored):
+    expected = stored.expected()
+    if stored.archive != "nodes":
+        status, listing = ask(endpoints.manager, "GET", "/v1/cluster/machines")
+        assert status == 404 or listing["machines"] == []
+        return
+    assert_same_fields(admin_get(endpoints.manager, "/v1/cluster/machines")["machines"], expected["machines"])
+
+    def zones():
+        return recorded_fields(admin_get(endpoints.manager, "/v1/cluster")["zones"], expected["zones"])
+
+    wait_until(lambda: zones() == expected["zones"], describe=zones)
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
@@ -226,7 +251,7 @@ def test_nodes_and_managers_resume_from_released_control_state(release, tmp_path
 
 def test_every_route_and_metric_of_the_release_is_there(server, endpoints, stored):
     if stored.is_cluster:  # its metrics were not recorded
-        routes = recorded(stored.release, "cluster-expected.json")
+        routes = recorded(stored.release, "cluster-expected.json") | stored.expected()
         assert not missing_routes(endpoints.gateway, routes["gateway_routes"])
         assert not missing_routes(endpoints.manager, routes["manager_routes"])
         return

@@ -11,7 +11,7 @@ from tests.support.wire.signer import Signer
 
 def ask(server: Server, method: str, path: str, content: bytes = b"", token: str = "") -> tuple[int, Any]:
     """Status and JSON content of one call, signed as root or with a bearer token."""
-    host = f"127.0.0.1:{server.admin_port}"
+    host = f"{server.host}:{server.admin_port}"
     head = {"host": host}
     signed = Signer(server.credentials, service="zapfs").sign(method, path, head, sha256(content).hexdigest())
     connection = http.client.HTTPConnection(host, timeout=30)

@@ -93,6 +93,7 @@ class Server:
     environment: Mapping[str, str] = field(default_factory=dict)
     zapfs: Sequence[str] = ZAPFS
     cwd: Path = ROOT
+    host: str = "127.0.0.1"  # of the clients, for a server that was started in another way
     s3_port: int = 0
     admin_port: int = 0
     process: subprocess.Popen[bytes] | None = None
@@ -190,7 +191,7 @@ class Server:
     def admin_get(self, path: str) -> tuple[int, str]:
         """GET on the admin bind: status and text."""
         # The socket accepts connections while its worker is still starting.
-        connection = http.client.HTTPConnection("127.0.0.1", self.admin_port, timeout=START_SECONDS_MAX)
+        connection = http.client.HTTPConnection(self.host, self.admin_port, timeout=START_SECONDS_MAX)
         try:
             connection.request("GET", path)
             response = connection.getresponse()
@@ -203,12 +204,12 @@ class Server:
     @property
     def endpoint(self) -> str:
         """The S3 endpoint's URL."""
-        return f"http://127.0.0.1:{self.s3_port}"
+        return f"http://{self.host}:{self.s3_port}"
 
     @property
     def console(self) -> str:
         """The URL of the web console and of the admin API."""
-        return f"http://127.0.0.1:{self.admin_port}"
+        return f"http://{self.host}:{self.admin_port}"
 
     def client(self, credentials: Credentials | None = None, **options: Any) -> Any:
         """A boto3 client with default settings, but for what the caller asks."""
@@ -224,11 +225,11 @@ class Server:
 
     def raw(self, credentials: Credentials | None = None) -> RawClient:
         """A client of hand-made requests."""
-        return RawClient("127.0.0.1", self.s3_port, credentials or self.credentials)
+        return RawClient(self.host, self.s3_port, credentials or self.credentials)
 
     def admin(self, *arguments: str) -> str:
         """Run `zapfs admin ...` against this server; its output. Fails the test on another exit status than 0."""
-        whom = ["--endpoint", f"http://127.0.0.1:{self.admin_port}", "--data-dir", str(self.data_dir)]
+        whom = ["--endpoint", self.console, "--data-dir", str(self.data_dir)]
         done = self.launch_raw(["admin", *arguments, *whom, *(["--dev"] if self.dev else [])])
         if done.returncode != 0:
             raise ServerFailed(f"zapfs admin {' '.join(arguments)}: {done.returncode}\n{done.stdout}{done.stderr}")
