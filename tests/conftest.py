@@ -7,6 +7,7 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Generator, Iterator
+from contextlib import nullcontext
 from importlib.metadata import packages_distributions
 from pathlib import Path
 from typing import Any
@@ -17,8 +18,10 @@ from hypothesis import HealthCheck, settings
 from packaging.utils import canonicalize_name
 
 from app.runtime.telemetry import tolerated
-from tests.support import environment, failures, namespaces, precompiling
-from tests.support.scheduling import BySharing
+from tests.support import durations, environment, failures, namespaces, precompiling
+from tests.support.cluster.guard import no_cluster
+from tests.support.scheduling import BySharing, write_units
+from tests.support.work_units import Part, part_of, units_of
 
 pytest.register_assert_rewrite("tests.system.http.http1_cases", "tests.support.minio.takeover")
 
@@ -32,6 +35,7 @@ _SYSTEM_FOLDERS = [Path(__file__).parent / name for name in ("chaos", "console",
 """Every test in these belongs to `make test-system`, as do the tests that are marked `system`."""
 
 _OWN_FILE_SYSTEM = pytest.StashKey[Path]()
+_UNITS_FILE = pytest.StashKey[Path]()
 _ON_DISK = pytest.StashKey[Path]()
 _STARTED = pytest.StashKey[float]()
 _EARLIER_LOG_SECONDS = 60  # a shared server may have failed before the test began
@@ -40,6 +44,7 @@ _EARLIER_LOG_SECONDS = 60  # a shared server may have failed before the test beg
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--suite", choices=["quick", "system"], help="run only the tests of `make test` or `test-system`")
     parser.addoption("--clusters", type=int, default=1, help="the number of test processes that may run a cluster")
+    parser.addoption("--part", type=Part.parse, metavar="N/COUNT", help="run one of several parts of equal duration")
 
 
 @pytest.hookimpl(tryfirst=True)  # before pytest reads `basetemp`
@@ -52,6 +57,19 @@ def pytest_configure(config: pytest.Config) -> None:
         namespaces.isolate_network()
         config.stash[_OWN_FILE_SYSTEM] = namespaces.isolate_temporary_files()
         config.option.basetemp = config.stash[_OWN_FILE_SYSTEM] / "pytest"
+    if hasattr(config, "workerinput"):
+        return
+    if suite := config.getoption("suite"):
+        config.pluginmanager.register(durations.Recorder(config.rootpath / f"build/durations/{suite}.tsv"))
+    directory = tempfile.TemporaryDirectory(prefix="zapfs-units-")
+    config.add_cleanup(directory.cleanup)
+    config.stash[_UNITS_FILE] = Path(directory.name, "units.json")
+
+
+def pytest_configure_node(node: Any) -> None:
+    """All processes collect the same tests, so the first writes the units."""
+    if node.gateway.id == "gw0":
+        node.workerinput["units_file"] = str(node.config.stash[_UNITS_FILE])
 
 
 @pytest.fixture
@@ -81,11 +99,18 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     return True if config.getoption("suite") == "quick" and collection_path in _SYSTEM_FOLDERS else None
 
 
+@pytest.hookimpl(trylast=True)  # after the selection by -k
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Every test belongs to exactly one suite."""
-    if suite := config.getoption("suite"):
-        config.hook.pytest_deselected(items=[item for item in items if _suite_of(item) != suite])
-        items[:] = [item for item in items if _suite_of(item) == suite]
+    """Every test belongs to exactly one suite, and to one part of it."""
+    suite = config.getoption("suite")
+    units = units_of([item for item in items if suite in (None, _suite_of(item))], durations.read(durations.RECORDED))
+    if part := config.getoption("part"):
+        units = part_of(units, part)
+    selected = {test for unit in units for test in unit.tests}
+    config.hook.pytest_deselected(items=[item for item in items if item.nodeid not in selected])
+    items[:] = [item for item in items if item.nodeid in selected]
+    if units_file := getattr(config, "workerinput", {}).get("units_file"):
+        write_units(Path(units_file), units)
 
 
 def _suite_of(item: pytest.Item) -> str:
@@ -95,8 +120,14 @@ def _suite_of(item: pytest.Item) -> str:
 
 @pytest.hookimpl
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> BySharing:
-    """xdist's own groups do not work with this version of pytest."""
-    return BySharing(config, log)
+    return BySharing(config, log, config.stash[_UNITS_FILE])
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    is_forbidden = item.config.getoption("suite") == "system" and not item.get_closest_marker("cluster")
+    with no_cluster() if is_forbidden else nullcontext():
+        return (yield)
 
 
 def pytest_runtest_call() -> None:
@@ -132,9 +163,10 @@ def pytest_collection(session: pytest.Session) -> None:
         return
     gc.disable()  # collection creates millions of objects and little garbage
     if suite := session.config.getoption("suite"):
-        modules = sorted(Path(__file__).parent.rglob("test_*.py"))
+        named = {Path(argument.partition("::")[0]).resolve() for argument in session.config.args}
+        modules = sorted(module for path in named for module in (path.rglob("test_*.py") if path.is_dir() else [path]))
         ignored = _SYSTEM_FOLDERS if suite == "quick" else []
-        modules = [module for module in modules if not any(map(module.is_relative_to, ignored))]
+        modules = [module for module in modules if module.exists() and not any(map(module.is_relative_to, ignored))]
         precompiling.compile_share(session.config, modules)
 
 

@@ -40,6 +40,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterUnderTe
         cluster.stop()
 
 
+@pytest.mark.cluster
 @pytest.mark.parametrize("seed", SEEDS)
 def test_cluster_keeps_its_guarantees_under_random_faults(cluster: ClusterUnderTest, seed: int) -> None:
     report = Run(seed, SECONDS, QUICK_FAULTS, clients=3, patient=seed == SEEDS[-1]).on(cluster)

@@ -8,6 +8,7 @@ import pytest
 from tests.support.server import ROOT, clean_environment
 
 
+@pytest.mark.cluster
 @pytest.mark.timeout(900)
 def test_no_acknowledged_write_is_lost_with_the_writer_or_with_the_power_of_all_members():
     faults = ["--only", "isolate", "--only", "power-cut-of-all", "--rounds", "2"]

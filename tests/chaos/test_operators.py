@@ -6,10 +6,10 @@ from tests.chaos.operators.plans import MISTAKES, plan_of
 from tests.chaos.operators.scenario import run_plan
 from tests.support.server import ROOT
 
-STARTS_CLUSTER = True
 pytestmark = pytest.mark.timeout(900)
 
 
+@pytest.mark.cluster
 @pytest.mark.parametrize(
     "plan", [plan_of(6), plan_of(9), plan_of(132)._replace(steps=MISTAKES)], ids=lambda plan: str(plan.seed)
 )

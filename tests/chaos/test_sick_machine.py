@@ -8,6 +8,7 @@ import pytest
 from tests.support.server import ROOT, clean_environment
 
 
+@pytest.mark.cluster
 @pytest.mark.timeout(900)
 def test_the_majority_excludes_a_writer_and_raft_leader_with_an_mtu_mismatch_until_it_is_repaired():
     command = [sys.executable, "-m", "tests.chaos.sick", "--seed", "6", "--untimed"]

@@ -20,6 +20,7 @@ def test_a_single_machine_of_the_latest_release_is_upgraded_under_load(latest_re
     assert single.upgrade(tmp_path / "single", 0, latest_release, print).faults() == []
 
 
+@pytest.mark.cluster
 def test_a_cluster_of_the_latest_release_is_upgraded_under_load(latest_release, tmp_path):
     plan = Plan(ClusterSize(managers=1, gateways=2, hosts=1, devices=1), True, ("manager-1", "gateway-1"), clients=2)
     assert upgrade(tmp_path / "cluster", plan, latest_release, print).faults() == []

@@ -62,6 +62,7 @@ def root(cluster: LocalCluster, browser: Browser) -> Iterator[Page]:
     context.close()
 
 
+@pytest.mark.cluster
 def test_a_manager_shows_objects_and_drains_a_host(
     cluster: LocalCluster, browser: Browser, root: Page, accessible: Callable[[Page], None]
 ) -> None:

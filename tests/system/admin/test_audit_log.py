@@ -17,7 +17,6 @@ from tests.support.shell import Shell
 from tests.support.waiting import wait_until
 from tests.support.wire.signer import Credentials
 
-STARTS_CLUSTER = True
 POLICY = "arn:aws:iam::aws:policy/AdministratorAccess"
 
 
@@ -69,7 +68,7 @@ class Site:
         return self.lines(action, text)[0]
 
 
-@pytest.fixture(scope="module", params=["server", "cluster"])
+@pytest.fixture(scope="module", params=["server", pytest.param("cluster", marks=pytest.mark.cluster)])
 def site(request, tmp_path_factory):
     with started(request.param, tmp_path_factory.mktemp("audit")) as nodes:
         yield Site(*nodes)

@@ -82,7 +82,9 @@ class Store(Operator):
         return json.loads(self.server.admin(*command.split(), "--json") or "null")
 
 
-@pytest.fixture(scope="module", params=["one disk", "several disks", "cluster"])
+@pytest.fixture(
+    scope="module", params=["one disk", "several disks", pytest.param("cluster", marks=pytest.mark.cluster)]
+)
 def store(request, tmp_path_factory, settings, minio) -> Iterator[Store]:
     root = tmp_path_factory.mktemp("layout")
     if request.param != "cluster":

@@ -58,6 +58,7 @@ def of_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
             yield scrape(server.admin_port)
 
 
+@pytest.mark.cluster
 def test_every_queried_metric_and_label_exists(of_server: str, tmp_path_factory: pytest.TempPathFactory) -> None:
     found = exposed(of_server)
     root = tmp_path_factory.mktemp("nodes") / "cluster"

@@ -3,14 +3,14 @@
 import re
 import shutil
 
+import pytest
+
 from tests.support.admin_api import ask
 from tests.support.backup.backup_cluster import cluster_at
 from tests.support.console_user import Person
 from tests.support.disk_server import remove_in_use, server_with
 from tests.support.payloads import MIB, noise
 from tests.support.waiting import wait_until
-
-STARTS_CLUSTER = True
 
 
 def store_and_delete(s3):
@@ -56,6 +56,7 @@ def test_server_explains_disks_that_share_a_file_system(tmp_path):
         assert "unknown on 1 unreachable" in server.admin("status")
 
 
+@pytest.mark.cluster
 def test_cluster_reports_its_space_at_gateways_and_managers(tmp_path):
     with cluster_at(tmp_path / "cluster", hosts=2) as cluster:
         store_and_delete(cluster.client())

@@ -47,6 +47,7 @@ def test_server_restores_a_deleted_bucket_and_passes_a_drill(tmp_path):
         assert status["restored_ms"] > status["protected_ms"]
 
 
+@pytest.mark.cluster
 @pytest.mark.timeout(600)
 def test_gateway_restores_and_repairs_a_locked_version_in_mariadb(tmp_path):
     destination = tmp_path / "backups"

@@ -70,6 +70,7 @@ def test_metadata_only_backup_is_complete_only_while_its_data_is_held(tmp_path):
         assert "intact" not in zapfs(server, "backup", "verify", code=1).stdout
 
 
+@pytest.mark.cluster
 def test_restored_cluster_database_reads_an_object_that_was_overwritten_and_collected(tmp_path):
     settings = {"database_backup_to": str(tmp_path / "database"), "gc_grace_s": 0, "gc_interval_s": 1}
     with cluster_at(tmp_path / "cluster", **settings) as cluster:

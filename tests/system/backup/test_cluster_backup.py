@@ -9,6 +9,7 @@ from tests.support.backup.backups import MIB, put, read_everything, server_at, s
 from tests.support.waiting import wait_until
 
 
+@pytest.mark.cluster
 @pytest.mark.timeout(900)
 def test_gateways_share_one_incremental_backup_that_restores_as_a_server(tmp_path):
     destination = tmp_path / "backups"

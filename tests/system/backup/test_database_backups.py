@@ -20,6 +20,7 @@ DATABASES = int(os.environ.get("ZAPFS_TESTS_DATABASES", "1"))
 """3 runs the same test on Galera."""
 
 
+@pytest.mark.cluster
 @pytest.mark.timeout(900)
 def test_running_gateways_resume_with_a_database_restored_from_their_own_backup(tmp_path: Path) -> None:
     settings = {"database_backup_to": str(tmp_path / "backups"), "database_backup_interval_s": 5}

@@ -138,6 +138,7 @@ def backdate_heartbeat(client):
     client.put_object(Bucket="backups", Key=HEARTBEAT_FILE, Body=encode_document(heartbeat))
 
 
+@pytest.mark.cluster
 @pytest.mark.timeout(1_200)
 def test_destroyed_cluster_is_restored_as_a_cluster_and_as_a_server(tmp_path):
     with MinioServer(tmp_path / "minio") as minio:

@@ -21,7 +21,7 @@ from tests.support.ports import own_ports
 from tests.support.server import DEVELOPMENT, ROOT, ZAPFS, Server, clean_environment
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 pause = partial(time.sleep, 0.1)
 ENCRYPTED = {"x-amz-server-side-encryption": "AES256"}
 

@@ -36,6 +36,7 @@ def await_first_backup(run):
     wait_until(lambda: (jobs := run("backup", "status")["jobs"]) and jobs[0]["state"] == "done", 120)
 
 
+@pytest.mark.cluster
 def test_server_moves_to_mariadb_and_is_restored_on_both_engines(tmp_path, empty_database):
     server, destination, file = server_at(tmp_path, "server", 2), tmp_path / "backups", tmp_path / "recovery.toml"
     on_sqlite = server_at(tmp_path, "server", 2)
@@ -90,6 +91,7 @@ def test_server_moves_to_mariadb_and_is_restored_on_both_engines(tmp_path, empty
         assert "another database is in use by gateway-1" in refusal
 
 
+@pytest.mark.cluster
 def test_lost_managers_and_database_are_restored_from_metadata_and_from_a_full_backup(tmp_path):
     settings = {"server_backup_to": str(tmp_path / "metadata"), "server_backup_metadata_only": True, "gc_grace_s": 1}
     with cluster_at(tmp_path / "cluster", **settings) as cluster:

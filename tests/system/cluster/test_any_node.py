@@ -35,6 +35,8 @@ from tests.support.waiting import wait_until
 from tests.support.wire.connection import RawClient
 from tests.support.wire.signer import Credentials, Signer
 
+pytestmark = pytest.mark.cluster
+
 MANAGER, GATEWAY = "manager-1", "gateway-2"  # the manager forwards to gateway-1
 NODES = ["gateway-1", GATEWAY, MANAGER]
 COMMANDS = {

@@ -6,11 +6,15 @@ import signal
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from tests.support.cluster.local_cluster import SMALL, client, members, running
 from tests.support.preloaded import preloaded
 from tests.support.server import ROOT, ZAPFS, clean_environment, pids_of_group
 from tests.support.waiting import eventually
 from tests.support.wire.signer import Credentials
+
+pytestmark = pytest.mark.cluster
 
 
 def rotated(root: Path) -> Credentials:

@@ -23,6 +23,8 @@ from tests.support.shards import BreakableShards
 from tests.support.waiting import eventually, wait_until
 from tests.system.recovery_page import SCENARIOS, run_line
 
+pytestmark = pytest.mark.cluster
+
 SHAPE = ("--managers", "1", "--gateways", "1", "--hosts", "1", "--devices", "1", "--any-ports")
 
 

@@ -20,6 +20,8 @@ from tests.support.server import ROOT, Server, clean_environment, sdk_client
 from tests.support.waiting import eventually
 from tests.support.wire.signer import Credentials
 
+pytestmark = pytest.mark.cluster
+
 KEYS = Credentials("AKIAHANDOVERHANDOVER", "secret-of-hand-over-0123456789012345")
 READY_SECONDS_MAX = 60
 

@@ -12,6 +12,7 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.timeout(900)
 
 
+@pytest.mark.cluster
 def test_member_that_cannot_stop_itself_is_evicted_and_returns(tmp_path):
     with running_galera(tmp_path, prefix=with_mariadb_11_8()) as galera:
 

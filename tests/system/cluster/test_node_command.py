@@ -16,7 +16,6 @@ from tests.support.server import ROOT, Server, clean_environment
 from tests.support.waiting import wait_until
 from tests.support.wire.signer import Credentials
 
-STARTS_CLUSTER = True
 BODY = os.urandom(300_000)
 pytestmark = pytest.mark.timeout(3 * SECONDS_MAX)
 
@@ -55,6 +54,7 @@ def test_readme_has_the_commands_of_the_manual():
     assert [line for line in lines if line.startswith("zapfs node ")] == expected
 
 
+@pytest.mark.cluster
 def test_three_commands_give_a_highly_available_cluster(tmp_path):
     with node_machines(tmp_path) as create:
         a, b, c = create("a", 11), create("b", 12), create("c", 13)
@@ -101,6 +101,7 @@ def test_three_commands_give_a_highly_available_cluster(tmp_path):
         assert read(a.s3(*keys), "first", "without-a") == BODY
 
 
+@pytest.mark.cluster
 def test_server_becomes_the_first_machine_without_copying_object_data(tmp_path):
     keys = Credentials("AKIAFIRSTNODEFIRSTNO", "secret-of-the-server-012345678901234")
     with node_machines(tmp_path) as create:

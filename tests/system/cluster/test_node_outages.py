@@ -16,7 +16,6 @@ from tests.support.console_user import Person
 from tests.support.waiting import wait_until
 from tests.support.wire.signer import Credentials
 
-STARTS_CLUSTER = True
 OBJECTS = {"small": b"in the database", "large": os.urandom(300_000)}
 pytestmark = pytest.mark.timeout(3 * SECONDS_MAX)
 
@@ -64,6 +63,7 @@ def assert_only_reads_work(survivor, keys):
         survivor.s3(*keys).put_object(Bucket="kept", Key="new", Body=OBJECTS["large"][::-1])
 
 
+@pytest.mark.cluster
 def test_next_step_restores_reads_after_a_power_failure_and_after_the_loss_of_two_machines(tmp_path):
     with node_machines(tmp_path) as create:
         a, b, c = create("a", 11), create("b", 12), create("c", 13)

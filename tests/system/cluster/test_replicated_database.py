@@ -48,6 +48,7 @@ def session_on(galera, number):
     return Pipeline(connect_server(parse_mysql_url(galera.url).servers[number]))
 
 
+@pytest.mark.cluster
 def test_members_are_synced_and_use_tls(galera):
     done = galera.command(0, "members")
     assert (done.returncode, done.stdout.count("synced")) == (0, 3), done.stdout
@@ -56,6 +57,7 @@ def test_members_are_synced_and_use_tls(galera):
     assert "openssl-listen" in (galera.root / "member-2.log").read_text() + (galera.root / "member-1.log").read_text()
 
 
+@pytest.mark.cluster
 def test_gateways_accept_only_members_that_have_the_cluster_secret(galera, tmp_path):
     settings = Settings(data_dir=tmp_path, metadata_url=galera.url, metadata_verify_members=True)
     stranger = replace(settings, cluster_secret=bytes(32))
@@ -65,16 +67,19 @@ def test_gateways_accept_only_members_that_have_the_cluster_secret(galera, tmp_p
         connect_server(stores.database_address(stranger))
 
 
+@pytest.mark.cluster
 def test_gateways_see_the_free_space_of_each_member(galera):
     disks = observe_database(parse_mysql_url(galera.url)).disks
     assert [0 < disks[name].free < disks[name].total for name in galera.names] == [True] * 3
 
 
+@pytest.mark.cluster
 def test_the_writer_is_not_a_preferred_donor(galera):
     others = set(galera.names) - {galera.names[galera.writer()]}
     wait_until(lambda: set(preferred_donors(galera.reports())) == others, describe=galera.reports)
 
 
+@pytest.mark.cluster
 def test_status_shows_the_members_the_writer_and_a_donor(galera):
     def observed():
         found = observe_database(parse_mysql_url(galera.url))
@@ -93,6 +98,7 @@ def test_status_shows_the_members_the_writer_and_a_donor(galera):
     galera.wait_synced()
 
 
+@pytest.mark.cluster
 def test_status_names_a_member_that_rejects_the_gateways_password(galera):
     other = (galera.writer() + 1) % 3
     change = "ALTER USER zapfs IDENTIFIED BY '{}'"
@@ -109,6 +115,7 @@ def gateway_connections(galera, number):
     return {row[0] for row in galera.sql(number, "SELECT id FROM information_schema.processlist WHERE user = 'zapfs'")}
 
 
+@pytest.mark.cluster
 def test_observer_keeps_its_connections_and_still_notices_changes(galera):
     address = parse_mysql_url(galera.url)
     other = (galera.writer() + 1) % 3
@@ -131,6 +138,7 @@ def test_observer_keeps_its_connections_and_still_notices_changes(galera):
             galera.sql(other, "SET GLOBAL innodb_flush_log_at_trx_commit = 1")
 
 
+@pytest.mark.cluster
 def test_pool_confirms_the_writer_on_its_connection_and_follows_a_new_one(galera, store, monkeypatch):
     monkeypatch.setattr(mysql_pool, "SQL_PRIMARY_SECONDS", 0)
     monkeypatch.setattr(mysql_pool, "SQL_IDLE_SECONDS_MAX", 600)
@@ -146,6 +154,7 @@ def test_pool_confirms_the_writer_on_its_connection_and_follows_a_new_one(galera
     assert connection()[0] == galera.names[following]
 
 
+@pytest.mark.cluster
 def test_a_transaction_on_another_member_than_the_writer_is_refused(galera):
     session = session_on(galera, (galera.writer() + 1) % 3)
     session.begin()
@@ -157,12 +166,14 @@ def test_a_transaction_on_another_member_than_the_writer_is_refused(galera):
     assert not galera.sql(0, "SELECT 1 FROM note WHERE name = 'fenced'")
 
 
+@pytest.mark.cluster
 def test_no_member_takes_over_from_a_healthy_writer(galera):
     for number, name in enumerate(galera.names):
         galera.sql(number, f"UPDATE writer_fence SET writer = '{name}'")
         assert [galera.writer() for _ in range(5)] == [number] * 5
 
 
+@pytest.mark.cluster
 def test_a_takeover_aborts_the_open_transactions_of_the_former_writer(galera, store):
     former = galera.writer()
     session = session_on(galera, former)
@@ -177,6 +188,7 @@ def test_a_takeover_aborts_the_open_transactions_of_the_former_writer(galera, st
     assert galera.writer() == following
 
 
+@pytest.mark.cluster
 def test_a_writer_that_stays_in_the_cluster_but_is_read_only_is_replaced(galera, store):
     former = galera.writer()
     galera.sql(former, "SET GLOBAL read_only = ON")
@@ -187,6 +199,7 @@ def test_a_writer_that_stays_in_the_cluster_but_is_read_only_is_replaced(galera,
         galera.sql(former, "SET GLOBAL read_only = OFF")
 
 
+@pytest.mark.cluster
 def test_a_gateway_that_cannot_reach_the_writer_does_not_move_it_while_others_commit(galera, store, monkeypatch):
     def connect(server):
         if f"{server.host}:{server.port}" == galera.names[writer]:
@@ -209,6 +222,7 @@ def test_an_operators_options_for_galera_are_read_as_the_server_reads_them(tmp_p
     assert provider_options(tmp_path / "own.cnf") == {"gcache.size": "2G", "gcs.fc_limit": "99"}
 
 
+@pytest.mark.cluster
 def test_an_unsafe_setting_is_rejected_by_name(galera):
     galera.sql(0, "SET GLOBAL wsrep_provider_options = 'pc.ignore_sb=true'")
     try:
@@ -218,6 +232,7 @@ def test_an_unsafe_setting_is_rejected_by_name(galera):
         galera.sql(0, "SET GLOBAL wsrep_provider_options = 'pc.ignore_sb=false'")
 
 
+@pytest.mark.cluster
 def test_the_locks_of_a_gateway_that_has_lost_power_are_released(galera, store):
     def hang(db):
         db.execute("SELECT 1 FROM bucket WHERE name = 'bucket' FOR UPDATE").fetchall()
@@ -233,6 +248,7 @@ def test_the_locks_of_a_gateway_that_has_lost_power_are_released(galera, store):
         dead.kill()
 
 
+@pytest.mark.cluster
 def test_the_majority_regroups_without_a_silent_member_that_has_split_the_cluster(galera, store):
     def wait_for(number, name, value):
         wait_until(lambda: galera.sql(number, f"SHOW STATUS LIKE '{name}'")[0][1] == value, 120, describe=galera.logs)
@@ -253,6 +269,7 @@ def test_the_majority_regroups_without_a_silent_member_that_has_split_the_cluste
     galera.wait_synced()
 
 
+@pytest.mark.cluster
 def test_a_lost_member_blocks_the_restart_until_an_operator_continues_without_it(galera, store):
     """One scenario, because every restart of a member takes long."""
     lost = galera.writer()

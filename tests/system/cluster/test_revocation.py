@@ -4,6 +4,8 @@ import json
 import subprocess
 from collections.abc import Callable
 
+import pytest
+
 from app.cli.serve.local_cluster import ClusterSize
 from tests.chaos.cluster.links import BREAK
 from tests.chaos.cluster.under_test import ClusterUnderTest
@@ -56,6 +58,7 @@ def assert_refuses_every_api(cluster: ClusterUnderTest, keys: Credentials) -> No
     assert (done.returncode, "Use another gateway" in done.stderr) == (3, True), done.stderr
 
 
+@pytest.mark.cluster
 def test_cut_off_gateway_is_named_stops_serving_and_resumes_with_the_state(tmp_path):
     with ClusterUnderTest(tmp_path / "cluster", ClusterSize(managers=1, gateways=2, hosts=1, devices=1)) as cluster:
         assert admin(cluster, "user", "create", "alice")[1] == ""

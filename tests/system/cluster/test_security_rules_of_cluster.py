@@ -31,6 +31,8 @@ from tests.support.waiting import wait_until
 from tests.support.wire.connection import Answer, RawClient
 from tests.support.wire.signer import Credentials, Signer
 
+pytestmark = pytest.mark.cluster
+
 NEW_MANAGER = {"node_id": "manager-9", "grpc_address": "127.0.0.1:1", "raft_address": "127.0.0.1:2"}
 
 WORTHLESS = frozenset({"zapfs.json"})

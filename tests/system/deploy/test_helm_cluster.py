@@ -26,8 +26,7 @@ from tests.support.server import ROOT, clean_environment, pids_of_group
 from tests.support.sql_server import Mariadb
 from tests.support.waiting import eventually
 
-STARTS_CLUSTER = True
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
 VALUES = {
     "fileHosts": {"replicas": 1, "devices": 3, "zones": True, "redundancy": "2+1"},
     "gateways": {"replicas": 1},

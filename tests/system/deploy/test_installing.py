@@ -91,6 +91,7 @@ def test_installed_server_persists_objects(installed: Path, tmp_path: Path) -> N
         server.stop()
 
 
+@pytest.mark.cluster
 def test_every_installed_role_starts(installed: Path, tmp_path: Path) -> None:
     root = tmp_path / "a cluster"
     with running(root, zapfs=(str(installed / "bin/zapfs"),), cwd=tmp_path) as process:

@@ -212,6 +212,7 @@ def test_every_line_on_administration_does_the_same_by_the_command_and_by_curl(s
         assert alike(responses[0]) == alike(responses[1]), f"{line}\n{twin}"
 
 
+@pytest.mark.cluster
 def test_every_line_for_a_cluster_does_the_same_by_the_command_and_by_curl(root, monkeypatch):
     with running(root / "cluster", "--devices", "3"):
         kept = json.loads((root / "cluster" / "cluster.json").read_text())

@@ -21,6 +21,8 @@ from tests.support.waiting import eventually
 from tests.support.wire.connection import RawClient
 from tests.support.wire.signer import Credentials
 
+pytestmark = pytest.mark.cluster
+
 SHAPE = ("--managers", "3", "--gateways", "2", "--hosts", "1", "--devices", "1", "--any-ports")
 GATEWAYS = ("gateway-1", "gateway-2")
 WITHIN_SECONDS = 1.0  # of propagation, as promised in docs/admin-api.md

@@ -10,7 +10,6 @@ from tests.support.identity.teams import BLOCKS, settings_of, site
 from tests.support.server import sdk_client
 from tests.support.waiting import wait_until
 
-STARTS_CLUSTER = True
 pytestmark = pytest.mark.timeout(400)
 
 
@@ -21,7 +20,7 @@ def slapd(tmp_path):
         yield running
 
 
-@pytest.fixture(params=["server", "cluster"])
+@pytest.fixture(params=["server", pytest.param("cluster", marks=pytest.mark.cluster)])
 def store(request, slapd, tmp_path):
     names = {"ldaps://ldap.example.com:636": slapd.url, "/etc/zapfs/company-ca.pem": slapd.authority.path}
     more = {"ZAPFS_LDAP_BIND_PASSWORD": SERVICE_PASSWORD, "ZAPFS_LDAP_CHECK_INTERVAL_S": "1"}

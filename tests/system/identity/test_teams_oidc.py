@@ -17,7 +17,6 @@ from tests.support.identity.teams import BLOCKS, Site
 from tests.support.ports import own_ports
 from tests.support.waiting import wait_until
 
-STARTS_CLUSTER = True
 pytestmark = pytest.mark.timeout(400)
 
 
@@ -63,6 +62,7 @@ def share_in_console(store):
     return unescape(re.search(r'data-copy="(http[^"]*Signature[^"]*)"', page.text)[1])
 
 
+@pytest.mark.cluster
 def test_member_of_two_groups_works_until_disabled(store, issuer, cluster):
     store.on_gateway.run(BLOCKS["teams"])
     *mapping, test = BLOCKS["oidc-map"].splitlines()

@@ -26,6 +26,8 @@ from tests.support.remotes.replication_rules import rules
 from tests.support.server import Server
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.cluster
+
 KEY = "Ümläute & <K>/1 +%\n😀.txt"
 HOOK = "arn:aws:sqs:us-east-1:000000000000:hook"
 UNTIL = datetime.now(UTC).replace(microsecond=0) + timedelta(hours=1)

@@ -92,6 +92,7 @@ def test_a_key_in_use_is_deleted_only_with_consent(own_server):
     assert ("PendingDeletion" in report, "\n  undo-" in report) == (True, True)
 
 
+@pytest.mark.cluster
 def test_a_manager_counts_through_a_gateway_and_deletes_unused_keys_without_one(tmp_path):
     def kms(*words: str, code: int = 0) -> str:
         kept = json.loads((root / "cluster.json").read_text())

@@ -5,6 +5,8 @@ import os
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from tests.support.cluster.local_cluster import client, running
 from tests.support.disk_server import server_with
 from tests.support.server import ROOT, ZAPFS, Server, clean_environment
@@ -105,6 +107,7 @@ def test_a_server_repairs_the_fragments_that_fsck_found_damaged(tmp_path):
         assert "repair is paused" in server.admin("status")
 
 
+@pytest.mark.cluster
 def test_a_cluster_repairs_the_fragments_that_fsck_found_damaged(tmp_path):
     root = tmp_path / "cluster"
 

@@ -4,6 +4,8 @@ import json
 import os
 from datetime import UTC, datetime, timedelta
 
+import pytest
+
 from app.adapters.standby.inspection import read_only
 from app.cli.serve.local_cluster import ClusterSize
 from app.core.limits import PART_BYTES_MIN
@@ -73,6 +75,7 @@ def test_conversion_covers_every_kind_of_data_and_changes_no_metadata(tmp_path):
         assert {one: s3.get_object(**name, VersionId=one)["Body"].read() for one in versions} == versions
 
 
+@pytest.mark.cluster
 def test_disk_of_a_dead_host_works_in_another_host(tmp_path):
     with ClusterUnderTest(tmp_path / "cluster", ClusterSize(managers=1, gateways=1, hosts=2, devices=1)) as cluster:
         s3 = client_of(cluster.gateways()[0][1], cluster.credentials)

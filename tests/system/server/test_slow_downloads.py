@@ -44,6 +44,7 @@ def test_slow_download_from_a_server_holds_only_its_object(tmp_path):
     assert nodes == {"this server"}
 
 
+@pytest.mark.cluster
 @pytest.mark.timeout(300)
 def test_slow_downloads_from_two_gateways_hold_only_their_objects(tmp_path):
     with cluster_at(tmp_path / "cluster", gateways=2, **COLLECTION) as cluster:
