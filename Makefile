@@ -11,9 +11,11 @@ SUITE ?= ../s3-tests
 # Test processes. Tests spend part of their time waiting, so there are more than cores.
 WORKERS ?= $(shell cores=$$(nproc); echo $$((cores * $(WORKERS_PER_CORE) > 16 ? 16 : cores * $(WORKERS_PER_CORE))))
 WORKERS_PER_CORE := 3 / 2
-test-system: WORKERS_PER_CORE := 2
+test-gate test-system: WORKERS_PER_CORE := 2
 # System-test processes that may run a cluster. A starting cluster keeps two cores busy.
 CLUSTERS ?= $(shell echo $$((($$(nproc) + 1) / 2)))
+# The number of parts in which `make qualify` and the GitHub workflow run the system tests.
+PARTS := 6
 TIMES ?= 10
 DIR ?= cluster
 SEED ?= 1
@@ -31,7 +33,7 @@ SHELL := /bin/bash
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL: # system packages are installed before Python packages
-.PHONY: help install run cluster wheelhouse needs test test-system repeat lint bench scale chaos operators rollout setups brokers sources providers sdks kubernetes mysql vitess s3-tests clean
+.PHONY: help install run cluster wheelhouse needs test test-gate test-system repeat lint bench scale chaos operators rollout setups brokers sources providers sdks kubernetes mysql vitess s3-tests clean
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -56,9 +58,18 @@ wheelhouse: $(RUN) ## build wheels of ZapFS and its dependencies in build/wheelh
 test: $(QUICK) ## run the quick tests, with a real server and a small cluster; needs no root
 	$(BIN)/python -m pytest -n $(WORKERS) --suite quick
 
-test-system: needs $(TEST) ## run all other tests: MariaDB, browser, applications, faults; needs root, installs Debian packages
-	@echo "make: the tests download MinIO, mc, Helm, actionlint and AWS CLI v2 from conda-forge into $$($(BIN)/python deploy/needs.py cache)"
-	$(BIN)/python -m pytest -n $(WORKERS) --clusters $(CLUSTERS) --suite system --no-loadscope-reorder --durations=30
+define system_tests
+@echo "make: the tests download MinIO, mc, Helm, actionlint and AWS CLI v2 from conda-forge into $$($(BIN)/python deploy/needs.py cache)"
+set -f; $(BIN)/python -m pytest -n $(WORKERS) --clusters $(CLUSTERS) --suite system --durations=20 $(1)
+endef
+
+test-gate: needs $(TEST) ## run the system tests that must pass after every change; needs root, installs Debian packages
+	$(call system_tests,$$(sed 's/#.*//' tests/gate.txt))
+
+# A subject is a folder of tests/system or of tests.
+SUBJECT_FOLDER = $(firstword $(wildcard tests/system/$(SUBJECT)/ tests/$(SUBJECT)/) tests/system/$(SUBJECT))
+test-system: needs $(TEST) ## run all system tests, or some: make test-system SUBJECT=backup, or PART=2/6; needs root
+	$(call system_tests,$(if $(SUBJECT),$(SUBJECT_FOLDER)) $(if $(PART),--part $(PART)))
 
 repeat: $(QUICK) ## run tests ten times while every core is busy: make repeat TESTS='tests/system/http/test_tls.py'
 	$(if $(TESTS),,$(error name the tests: make repeat TESTS=path))
@@ -133,7 +144,7 @@ mysql: $(TEST) ## test the metadata store on MySQL (downloads it): make mysql MY
 
 vitess: $(TEST) ## test on two Vitess shards, and across a Reshard; needs Go (builds Vitess, downloads etcd and MySQL)
 	ZAPFS_TESTS_ON=vitess $(BIN)/python -m pytest -n 0 -k 'test_vitess or test_mysql_locks or shards' \
-		tests/contract/test_vitess.py tests/contract/test_mysql_locks.py tests/contract/test_metadata_*.py
+		tests/contract/test_vitess*.py tests/contract/test_mysql_locks.py tests/contract/test_metadata_*.py
 	ZAPFS_TESTS_ON=vitess ZAPFS_TESTS_SHARDED=1 $(BIN)/python -m pytest -n 0 tests/integration
 	$(BIN)/python -m tests.chaos.resharding
 
@@ -142,7 +153,7 @@ s3-tests: $(TEST) ## run ceph/s3-tests against a temporary server: make s3-tests
 
 .PHONY: qualify dist
 # Packages are installed first, because two suites cannot run apt at the same time.
-qualify: needs $(TEST) ## run the suites that CI does not, resumably, and print one table: make qualify FULL=1 ONLY=mysql
+qualify: needs $(TEST) ## run the system tests and all longer suites, resumably, and print one table: make qualify FULL=1 ONLY=mysql
 	@[ $$(id -u) != 0 ] || $(BIN)/python deploy/needs.py rollout kubernetes brokers providers
 	$(BIN)/python -m tests.qualify --s3-tests $(SUITE) $(if $(FULL),--full) $(ONLY)
 

@@ -1,4 +1,5 @@
-# Runs .ci/run for every change. For a tag vVERSION, it then attaches the files of `make dist` to a release.
+# Runs .ci/run and all parts of the system tests in parallel, for every change. For a tag vVERSION, it then attaches the
+# files of `make dist` to a release.
 name: CI
 
 on:
@@ -13,7 +14,20 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        command:
+          - .ci/run
+          - make test-system PART=1/6
+          - make test-system PART=2/6
+          - make test-system PART=3/6
+          - make test-system PART=4/6
+          - make test-system PART=5/6
+          - make test-system PART=6/6
+    env:
+      SKIPS_FAIL: "1"
     container: # the system tests need root on Debian 12, namespaces and loop devices
       image: debian:12
       options: --privileged --init --volume /dev:/dev
@@ -23,13 +37,14 @@ jobs:
         with:
           fetch-depth: 0 # the upgrade tests check out earlier releases
           persist-credentials: false
-      - run: git config --system --add safe.directory "$PWD" && .ci/run
-      - if: failure()
+      - run: git config --system --add safe.directory "$PWD" && ${{ matrix.command }}
+      - if: always()
         uses: actions/upload-artifact@v5
         with:
-          name: logs
+          name: logs-${{ strategy.job-index }}
           path: |
             build/ci
+            build/durations
             build/failures
 
   release:

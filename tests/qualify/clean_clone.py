@@ -1,4 +1,5 @@
-"""Runs `make run` and `make test` in a clean clone, with conda-forge's build of a Python version, and without root.
+"""Runs `make run` and `make test` in a clean clone, with conda-forge's build of a Python version, without root, and
+with a login shell's limit of open files.
 
 python -m tests.qualify.clean_clone 3.14
 """
@@ -59,7 +60,8 @@ def main(version: str) -> int:
         environment = clean_environment(HOME=home, PATH=os.defpath, PYTHONPATH="", PYTHON=f"{python}/bin/python")
 
         def make(target: str, **settings: str) -> subprocess.Popen:
-            return subprocess.Popen(["make", target], cwd=clone, env=environment | settings, **identity)
+            command = ["sh", "-c", f"ulimit -Sn 1024 && exec make {target}"]
+            return subprocess.Popen(command, cwd=clone, env=environment | settings, **identity)
 
         address = f"127.0.0.1:{free_port()}"
         on_free_ports = partial(make, ZAPFS_S3_BIND=address, ZAPFS_ADMIN_BIND=f"127.0.0.1:{free_port()}")

@@ -1,4 +1,4 @@
-"""The suites that CI does not run, and what each of them requires."""
+"""The suites that `.ci/run` does not run, and what each of them requires."""
 
 import os
 import re
@@ -39,7 +39,7 @@ class Suite(NamedTuple):
     @property
     def runs_alone(self) -> bool:
         """Whether its result depends on times that it measures, or it keeps two cores busy by itself."""
-        return self.has_goals or self.family in ("soak", "kubernetes")
+        return self.has_goals or self.family in ("soak", "kubernetes", "test-system")
 
     @property
     def has_containers(self) -> bool:
@@ -62,6 +62,12 @@ class Suite(NamedTuple):
 def _make_variable(name: str) -> list[str]:
     (value,) = re.findall(rf"^{name} [?:]= (.*)", (ROOT / "Makefile").read_text(), re.MULTILINE)
     return value.split()
+
+
+def _system_parts() -> Iterator[Suite]:
+    (count,) = _make_variable("PARTS")
+    for number in range(1, int(count) + 1):
+        yield Suite(f"test-system/{number}", f"SKIPS_FAIL=1 make test-system PART={number}/{count}", needs_root=True)
 
 
 def _rollouts() -> Iterator[Suite]:
@@ -110,6 +116,7 @@ def all_suites(s3_tests: str) -> list[Suite]:
     # The default output is a page of the manual, and a changed checkout would end the qualification.
     conformance = f"{PYTHON} -m tests.integration.s3_tests {shlex.quote(s3_tests)} --output build/s3-tests.md"
     return [
+        *_system_parts(),
         *(Suite(f"python/{each}", f"{PYTHON} -m tests.qualify.clean_clone {each}") for each in PYTHONS),
         Suite("lowest-versions", f"{PYTHON} -m tests.qualify.lowest"),
         *(Suite(f"mysql/{version}", f"make mysql MYSQL={version}") for version in _make_variable("MYSQL")),
@@ -142,7 +149,7 @@ def default_suites(s3_tests: str) -> list[Suite]:
         "secrets/nodes",
         "churn/disks-xfs",
     }
-    vitess = f"ZAPFS_TESTS_ON=vitess {PYTHON} -m pytest -n 0 tests/contract/test_vitess.py"
+    vitess = f"ZAPFS_TESTS_ON=vitess {PYTHON} -m pytest -n 0 tests/contract/test_vitess*.py"
     nodes = "make rollout TESTS=tests/rollout/test_nodes.py"
     shortened = [
         Suite("kubernetes/upgrade", "PYTEST_ADDOPTS=\"-k 'test_chart or from_the_previous_release'\" make kubernetes"),

@@ -126,5 +126,5 @@ def test_package_version_is_in_changelog():
 
 def test_make_without_target_lists_targets():
     shown = subprocess.run(["make"], cwd=ROOT, capture_output=True, text=True, check=True).stdout
-    for word in ("install", "run", "test", "test-system", "lint", "bench", "s3-tests", "clean"):
+    for word in ("install", "run", "test", "test-gate", "test-system", "lint", "bench", "s3-tests", "clean"):
         assert f"make {word}" in shown

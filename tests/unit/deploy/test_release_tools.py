@@ -64,7 +64,7 @@ def test_default_qualification_has_every_family_and_no_shortened_part_counts_for
 
 def test_qualification_includes_every_test_target_outside_ci():
     targets = set(re.findall(r"^([a-z0-9-]+):.*\$\(TEST\) ##", (ROOT / "Makefile").read_text(), re.MULTILINE))
-    assert targets - {suite.family for suite in all_suites("")} == {"test-system", "bench", "dist", "qualify"}
+    assert targets - {suite.family for suite in all_suites("")} == {"test-gate", "bench", "dist", "qualify"}
 
 
 def test_the_soak_test_distinguishes_a_slow_leak_from_a_warm_up():
@@ -111,3 +111,12 @@ def test_the_workflow_passes_actionlint():
     program = fetch_from_conda_forge("actionlint ==1.7.12") / "bin/actionlint"
     done = subprocess.run([program, ".github/workflows/ci.yml"], cwd=ROOT, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout + done.stderr) == (0, "")
+
+
+def test_the_workflow_and_the_default_qualification_run_every_part_of_the_system_tests():
+    in_workflow = re.findall(r"make test-system PART=\S+", (ROOT / ".github/workflows/ci.yml").read_text())
+    assert in_workflow == [
+        f"make test-system PART={number + 1}/{len(in_workflow)}" for number in range(len(in_workflow))
+    ]
+    commands = [suite.command for suite in default_suites("") if suite.family == "test-system"]
+    assert [command.removeprefix("SKIPS_FAIL=1 ") for command in commands] == in_workflow != []
