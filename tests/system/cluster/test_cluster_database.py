@@ -185,6 +185,7 @@ def unusable_shards(operator: Operator) -> dict[str, str]:
     found = [condition for condition in health["conditions"] if condition["code"] == "shard_unavailable"]
     if found:
         assert (health["state"], health["conditions"][0]) == ("critical", found[0])
+        assert (health["readable"], health["writable"]) == (False, False)
     return {condition["subject"]: f"{condition['message']}: {condition['remedy']}" for condition in found}
 
 
