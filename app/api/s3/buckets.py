@@ -22,6 +22,7 @@ from app.api.wsgi import Headers, Response
 from app.core import limits
 from app.core.errors import S3Error
 from app.core.model import Bucket, iso_time
+from app.core.policy.action_keys import UNREAD
 from app.core.s3 import access_log, buckets, lifecycle, notifications
 from app.core.s3 import acl as acl_rules
 from app.core.s3.acl import BUCKET_OWNER_ENFORCED, AclRequest, Grant, check_ownership, ownership_of
@@ -39,7 +40,6 @@ from app.core.s3.object_lock import parse_lock_enabled
 from app.core.s3.versions import MIGRATED_HEADER, parse_versioning, versioning_document
 from app.core.s3.xml import DECLARATION, Writer, escape
 from app.services.auth.acls import BucketAccess, BucketPolicies, ObjectAcls
-from app.services.auth.authorization import read_before_authorization
 from app.services.background.lifecycle import MINIMUM_SIZE_CONFIG_KIND, MINIMUM_SIZE_VARIES
 from app.services.context import RequestContext
 from app.services.s3.buckets import BucketConfigs, Buckets, ConfigRequest, NewBucket, RuleConfigs
@@ -110,9 +110,8 @@ class BucketHandlers:
         """
         name = request.operation.bucket
         request.rules.check_bucket_name(name)
-        settings = read_before_authorization(
-            lambda: self._requested_bucket(request), lambda: self._buckets.authorize_create(request.call, name)
-        )
+        self._buckets.authorize_create(request.call, name, UNREAD)
+        settings = self._requested_bucket(request)
         try:
             self._buckets.create(request.call, name, settings)
         except S3Error as error:

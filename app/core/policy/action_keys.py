@@ -39,6 +39,11 @@ NO_CREATION: Final[ActionKeys] = {"s3:objectcreationoperation": ("false",)}
 """Of a request that begins or feeds a multipart upload, from which a policy cannot require a precondition.
 https://docs.aws.amazon.com/AmazonS3/latest/userguide/conditional-writes-enforce.html"""
 
+UNREAD_KEY: Final = "zapfs:unread"
+UNREAD: Final[ActionKeys] = {UNREAD_KEY: ("true",)}
+"""Of an action whose keys are in a document that has not been read. It is allowed if some document could be, so it must
+be authorized again with its keys."""
+
 _ACL: Final = "x-amz-acl"
 _CLASS: Final = "x-amz-storage-class"
 _REDIRECT: Final = "x-amz-website-redirect-location"

@@ -233,17 +233,19 @@ _OBJECT_KEYS: Final = (
     "aws:requesttag/",
     "aws:tagkeys",
     "s3:existingobjecttag/",
+    "s3:locationconstraint",
     "s3:object-lock-",
     "s3:requestobjecttag",
     "s3:x-amz-acl",
     "s3:x-amz-grant-",
+    "s3:x-amz-object-ownership",
     "s3:x-amz-server-side-encryption",
     "s3:x-amz-storage-class",
 )
 
 
 class AnyObjectContext(S3Context):
-    """Leaves the attributes of the object open. It must not be used to authorize an access."""
+    """Leaves the attributes of the object or the new bucket open. Its decision alone must not authorize an access."""
 
     __slots__ = ()
 

@@ -1,8 +1,8 @@
 """ACLs, object ownership, public access block and bucket policies: read and changed.
 
-A request is authorized before its body is read, unless that is an ACL, to which conditions can refer. Whether ACLs
-have an effect depends on the bucket's object ownership: with BucketOwnerEnforced the bucket owner owns every object,
-and no ACL grants anything.
+Every request is authorized before its body is read, and again with the ACL in that body. Whether ACLs have an effect
+depends on the bucket's object ownership: with BucketOwnerEnforced the bucket owner owns every object, and no ACL grants
+anything.
 https://docs.aws.amazon.com/AmazonS3/latest/userguide/about-object-ownership.html
 """
 
@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from app.core.errors import Missing, S3Error
 from app.core.model import Attributes, Bucket, Version
-from app.core.policy.action_keys import NO_KEYS, ActionKeys, acl_keys
+from app.core.policy.action_keys import NO_KEYS, UNREAD, ActionKeys, acl_keys
 from app.core.policy.document import BUCKET_POLICY, Policy, check_bucket_policy, parse_policy
 from app.core.policy.evaluation import is_public_policy
 from app.core.s3 import acl
@@ -38,7 +38,6 @@ from app.services.auth.authorization import (
     missing_version_error,
     new_object_owner,
     policy_is_public,
-    read_before_authorization,
 )
 from app.services.auth.principals import PrincipalTranslator
 from app.services.context import ObjectRef, RequestContext
@@ -201,8 +200,8 @@ class BucketConfigEditor:
 
 
 class BucketAccess:
-    """One per worker process. Request bodies are passed as functions that read them.
-    Raises S3Error; StoreError from the store passes through."""
+    """One per worker process. Request bodies are passed as functions that read them, called after the caller is
+    authorized. Raises S3Error; StoreError from the store passes through."""
 
     def __init__(self, editor: BucketConfigEditor, ownership: AclResolver) -> None:
         self._editor = editor
@@ -219,7 +218,8 @@ class BucketAccess:
     def put_acl(self, call: RequestContext, target: BucketRef, read: Callable[[], AclRequest]) -> None:
         """Replace the ACL; durable on return. Raises AccessControlListNotSupported, AccessDenied (public, and
         blocked by the bucket), UnresolvableGrantByEmailAddress, InvalidArgument."""
-        request = read_before_authorization(read, lambda: self._editor.authorize(call, target, "s3:PutBucketAcl"))
+        self._editor.authorize(call, target, "s3:PutBucketAcl", UNREAD)
+        request = read()
         bucket = self._editor.authorize(call, target, "s3:PutBucketAcl", acl_keys(request))
 
         def document(current: Bucket) -> bytes | None:
@@ -282,7 +282,7 @@ class BucketAccess:
 
 
 ReadAclRequest = Callable[[], AclRequest]
-"""Reads the requested ACL from the request."""
+"""Reads the requested ACL from the request; called after the caller is authorized."""
 
 
 class ObjectAcl(NamedTuple):
@@ -312,14 +312,9 @@ class ObjectAcls:
 
     def put(self, call: RequestContext, target: ObjectRef, read: ReadAclRequest) -> Version:
         """Replace the version's ACL; durable on return. Raises as `get` and AclResolver.object_acl."""
-
-        def authorize(keys: ActionKeys = NO_KEYS) -> Authorization:
-            authorization = self._authorize(call, target, "Put", keys)
-            self._find(authorization, target, "PUT")
-            return authorization
-
-        request = read_before_authorization(read, authorize)
-        authorization = authorize(acl_keys(request))
+        self._find(self._authorize(call, target, "Put", UNREAD), target, "PUT")
+        request = read()
+        authorization = self._authorize(call, target, "Put", acl_keys(request))
         bucket = authorization.bucket
         if request.canned == _PRIVATE and ignores_acl(call, bucket):
             request = AclRequest(_BUCKET_OWNER_FULL_CONTROL)

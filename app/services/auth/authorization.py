@@ -17,7 +17,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
-from typing import Final, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 
 from app.core import limits
 from app.core.cluster import Entity
@@ -29,6 +29,7 @@ from app.core.policy.action_keys import (
     CREATION,
     KMS_KEY,
     NO_KEYS,
+    UNREAD_KEY,
     VERSION_KEY,
     ActionKeys,
     listing_keys,
@@ -152,7 +153,7 @@ class AccessEvaluator:
         tags = _NO_TAGS if version is None else version.attributes.tags
         account_id = self._directory.account_id(requested.bucket.owner)
         resource = ResourceFacts(account_id, tags, _bucket_tags(requested.bucket), self._action_keys(call, requested))
-        context = AnyObjectContext if requested.any_object else S3Context
+        context = AnyObjectContext if requested.any_object or UNREAD_KEY in requested.keys else S3Context
         return context(call.facts, call.caller.identity, call.now_ms, resource)
 
     def _action_keys(self, call: RequestContext, requested: RequestedAction) -> ActionKeys:
@@ -647,19 +648,6 @@ def _is_always_allowed(call: RequestContext, bucket: Bucket) -> bool:
     if caller.root:
         return POLICY_CONFIG not in bucket.configs or caller.identity.kind == "service"
     return caller.canonical_id == bucket.owner and caller.principal is None and POLICY_CONFIG not in bucket.configs
-
-
-_Read = TypeVar("_Read")
-
-
-def read_before_authorization(read: Callable[[], _Read], authorize: Callable[[], object]) -> _Read:
-    """Read the document from which an action takes its condition keys. Its faults are reported only to a caller whom
-    `authorize` allows without them."""
-    try:
-        return read()
-    except S3Error:
-        authorize()
-        raise
 
 
 # Errors of requests for an object's tags, lock or ACL when the version is absent or a delete marker.

@@ -1,7 +1,7 @@
 """Buckets: created, deleted, configured and tagged, and the objects, versions and uploads in them listed.
 
-A configuration is authorized before its document is read. Configurations are stored with the bucket and changed
-in one transaction.
+Every operation is authorized before its request body is read. Bucket configurations are stored with the bucket and
+changed in one transaction.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence

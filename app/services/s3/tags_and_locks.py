@@ -5,7 +5,6 @@ A lock is checked and changed in one transaction. The rules of object lock are i
 
 from collections.abc import Callable
 from dataclasses import replace
-from functools import partial
 from typing import NamedTuple
 
 from app.core.errors import Missing, S3Error
@@ -22,7 +21,6 @@ from app.services.auth.authorization import (
     Authorizer,
     delete_marker_error,
     missing_version_error,
-    read_before_authorization,
 )
 from app.services.context import ObjectRef, RequestContext
 from app.services.events import event_tasks
@@ -64,9 +62,13 @@ class ObjectTags:
     def _authorize(self, call: RequestContext, target: TaggingTarget, verb: str, tags: Tags) -> Authorization:
         action = f"s3:{verb}ObjectTagging" if target.version is None else f"s3:{verb}ObjectVersionTagging"
         named = ObjectRef(target.bucket, target.key, None, target.expected_owner)
-        authorize = partial(self._guard.authorize_object, call, action=action, keys=object_tag_keys(tags))
-        version_ref = read_before_authorization(lambda: _version_ref(target), lambda: authorize(named))
-        return authorize(named._replace(version=version_ref))
+        keys = object_tag_keys(tags)
+        try:
+            named = named._replace(version=_version_ref(target))
+        except S3Error:
+            self._guard.authorize_object(call, named, action, keys)  # only an authorized caller learns of the fault
+            raise
+        return self._guard.authorize_object(call, named, action, keys)
 
     def _amend(self, call: RequestContext, target: TaggingTarget, tags: Tags, verb: str) -> Version:
         authorization = self._authorize(call, target, verb, tags)

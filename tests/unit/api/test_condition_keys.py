@@ -17,6 +17,7 @@ import app
 from app.core.model import Attributes, ObjectLock, Version, Versioning
 from app.core.policy.conditions import S3_KEYS
 from app.core.policy.document import S3_ACTIONS
+from app.core.policy.s3_context import AnyObjectContext
 from app.core.s3 import acl, operations
 from app.core.s3.replication import REPLICA_HEADER, replica_header
 from app.core.s3.versions import version_text
@@ -353,7 +354,8 @@ def seen(monkeypatch) -> Seen:
     decide = authorization.decide
 
     def recorded(request, *more):
-        if request.action.startswith("s3:"):
+        is_preliminary = isinstance(request.context, AnyObjectContext)  # before a document is read
+        if request.action.startswith("s3:") and not is_preliminary:
             values = {key: request.context.get(key) for key in OBSERVED | UNUSED}
             found.append((request.action, {key: each for key, each in values.items() if each}))
         return decide(request, *more)

@@ -159,3 +159,15 @@ def test_bucket_policy_accepts_the_names_of_features_that_are_rejected(server):
     send = sender(server, EVERYTHING)
     assert send("PUT /bucket?policy", body=text(denial).encode()).status == 204
     assert send("GET /bucket/k?annotation").status == 403
+
+
+def test_condition_on_a_document_is_decided_once_it_is_read(server):
+    tagged = {"Action": "s3:*", "Condition": {"StringEquals": {"aws:RequestTag/env": "dev"}}}
+    send = sender(server, tagged)
+    document = (
+        "<CreateBucketConfiguration><Tags><Tag><Key>env</Key><Value>%s</Value></Tag></Tags></CreateBucketConfiguration>"
+    )
+    assert send("PUT /first", {"x-amz-tagging": "env=dev"}, (document % "prod").encode()).status == 403
+    assert send("PUT /first", body=(document % "dev").encode()).status == 200
+    send = sender(server, EVERYTHING, deny("s3:*", StringEquals={"s3:x-amz-acl": "bucket-owner-full-control"}))
+    assert send("PUT /bucket/k?acl", {"x-amz-acl": "bucket-owner-full-control"}).status == 403
