@@ -76,11 +76,11 @@ def announce_read(store: MetadataStore, call: RequestContext, bucket: Bucket, ev
 
 
 def with_present_watchers(
-    store: MetadataStore, call: RequestContext, bucket: Bucket, now_ms: int
+    store: MetadataStore, call: RequestContext, bucket: Bucket, begun_ms: int, now_ms: int
 ) -> tuple[RequestContext, Bucket]:
     """The call and bucket for the events of an upload that is committed now. A watcher that started while the body was
     received must learn of the object, and after the events that preceded the commit."""
-    if now_ms - call.now_ms < limits.WATCH_REREAD_MS:
+    if now_ms - begun_ms < limits.WATCH_REREAD_MS:
         return call, bucket
     try:
         watchers = store.bucket_get(bucket.name).configs.get(notifications.WATCH_CONFIG)

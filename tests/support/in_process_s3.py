@@ -4,6 +4,7 @@ import hmac
 import json
 from base64 import b64encode
 from collections.abc import Mapping
+from dataclasses import replace
 from hashlib import md5
 from io import BytesIO
 from typing import NamedTuple
@@ -19,7 +20,7 @@ from app.api.s3.website import CorsHandler
 from app.api.wsgi import InputBody
 from app.core.auth import sigv4
 from app.core.callbacks import do_nothing
-from app.core.cluster.state import REMOTES
+from app.core.cluster.state import FORMATS
 from app.core.model import iso_basic
 from app.core.s3.compatibility import Extensions
 from app.core.s3.operations import LISTEN
@@ -40,10 +41,6 @@ class Reply(NamedTuple):
     status: int
     headers: dict[str, str]
     body: bytes
-
-
-class _EveryFormat(NamedTuple):
-    written_formats: int = REMOTES
 
 
 def _use_cases(server: JobServer) -> S3UseCases:
@@ -70,7 +67,7 @@ def _use_cases(server: JobServer) -> S3UseCases:
         bucket_policies=BucketPolicies(editor, guard, PrincipalTranslator(server)),
         object_acls=ObjectAcls(store, guard, ownership),
         acting=RuleConfigDeps(RuleConfigs(store, guard), (), ()),
-        replicas=Replicas(store, guard, guard.directory, _EveryFormat),
+        replicas=Replicas(store, guard, guard.directory, lambda: replace(server.state(), formats=FORMATS)),
         replication=ReplicationSettings(store, guard, server.state, lambda: server.tiers.remote),
         regions=("eu-west-1",),
     )

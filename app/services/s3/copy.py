@@ -5,7 +5,7 @@ are read only to compute a missing digest, to decrypt or encrypt them, to store 
 profile, or to verify them before they replace another object.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
@@ -559,8 +559,6 @@ def _check_source_unchanged(call: RequestContext, source: Version, source_check:
 # Appends: PutObject with x-amz-write-offset-bytes. Only the new bytes are written.
 
 
-GrowVersion = Callable[[Version | None], Version]
-
 _ENCRYPTED = "Encrypted objects cannot be appended to."
 _NO_VERSIONING = "Objects can only be appended to in a bucket that never had versioning."
 
@@ -638,8 +636,7 @@ class ObjectAppender:
                 attributes=new_object.attributes,
                 checksum=checksum,
             )
-            call, first = dated_at_commit(self._writer, call, bucket, first)
-            return self._commit(call, bucket, pending, part, partial(rules.appended_version, added=first), target.key)
+            return self._commit(call, bucket, pending, part, first, rules)
 
     def authorize(
         self, call: RequestContext, target: ObjectRef, options: WriteOptions, offset: int, check: VersionCheck | None
@@ -653,9 +650,17 @@ class ObjectAppender:
         return self._guard.authorize_on(call, bucket, target, "s3:PutObject", keys)
 
     def _commit(
-        self, call: RequestContext, bucket: Bucket, pending: PendingContent, part: Part, grow: GrowVersion, key: bytes
+        self,
+        call: RequestContext,
+        bucket: Bucket,
+        pending: PendingContent,
+        part: Part,
+        added: Version,
+        rules: "_AppendRules",
     ) -> Version:
-        announce = write_tasks(*self._objects.for_events(call, bucket), APPEND)
+        dated, added = dated_at_commit(self._writer, call, bucket, added)
+        announce = write_tasks(*self._objects.for_events(dated, bucket, call.now_ms), APPEND)
+        key, grow = added.key, partial(rules.appended_version, added=added)
 
         def publish(content: Content, uploaded: frozenset[bytes], pinned: bool) -> Version:
             return self._store.append(Append(bucket.bucket_id, key, part, content, grow, uploaded, pinned, announce))

@@ -307,13 +307,14 @@ class Objects:
         Raises NoSuchBucket when the bucket was deleted meanwhile, and QuotaExceeded, except for a rename.
         """
         write, check, moved_from, placed, further = how
+        begun_ms = call.now_ms
         if not placed:
             call, version = dated_at_commit(self._writer, call, bucket, version)
         if moved_from is None:
             self._new_objects.quotas.reserve(call, bucket, version.size, 1)
-            announce = write_tasks(*self.for_events(call, bucket), write)
+            announce = write_tasks(*self.for_events(call, bucket, begun_ms), write)
         else:
-            announce = rename_tasks(*self.for_events(call, bucket), moved_from[0])
+            announce = rename_tasks(*self.for_events(call, bucket, begun_ms), moved_from[0])
         replaced_check = removal_check(call, further=further) if placed else replacing_check(call, bucket)
 
         def publish(content: Content, uploaded: frozenset[bytes], pinned: bool) -> Version:
@@ -326,11 +327,11 @@ class Objects:
             raise S3Error("NoSuchBucket", fields={"BucketName": bucket.name}) from None
         return PutResult(stored, written_version_id(stored))
 
-    def for_events(self, call: RequestContext, bucket: Bucket) -> tuple[RequestContext, Bucket]:
+    def for_events(self, call: RequestContext, bucket: Bucket, begun_ms: int) -> tuple[RequestContext, Bucket]:
         """The call and the bucket with which a commit queues its events; see `with_present_watchers`."""
         if not call.minio:
             return call, bucket
-        return with_present_watchers(self._store, call, bucket, self._writer.sources.now_ms())
+        return with_present_watchers(self._store, call, bucket, begun_ms, self._writer.sources.now_ms())
 
     def announce_read(self, call: RequestContext, event: str, version: Version) -> None:
         """Queue MinIO's event for the version that `call` has just read. `event`: Get or Head."""

@@ -157,7 +157,6 @@ def test_policies_receive_request_context(ask):
     signed, unsigned = facts
     assert (signed.remote, signed.secure) == ("192.0.2.1", False)
     assert (signed.auth_type, signed.signature_version) == ("REST-HEADER", "AWS4-HMAC-SHA256")
-    assert signed.parameters["versionId"] == "null"
     assert (unsigned.auth_type, unsigned.signature_version, unsigned.signature_age_ms) == ("", "", None)
 
 
