@@ -34,7 +34,7 @@ def rename_onto(store: MetadataStore) -> Version:
 
 @pytest.mark.parametrize("versioning", Versioning)
 @pytest.mark.parametrize("write", [put, put_announced, complete, rename_onto])
-def test_write_is_not_older_than_what_it_replaces(store, versioning, write):
+def test_write_is_not_older_than_its_predecessor(store, versioning, write):
     switch(store, versioning)
     store.commit(dated(AHEAD_MS))
     assert write(store).modified_ms == store.current(BUCKET, K).modified_ms == AHEAD_MS

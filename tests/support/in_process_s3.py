@@ -74,8 +74,10 @@ def _use_cases(server: JobServer) -> S3UseCases:
 
 
 class InProcessS3:
-    """`minio`: as with `minio_compatibility`. `presigns`: requests are signed in their query, and have their x-amz
-    headers there."""
+    """Sends signed requests to the application.
+
+    `minio`: as with `minio_compatibility`. `presigns`: requests have their signature and x-amz headers in the query.
+    """
 
     def __init__(self, server: JobServer, *, minio: bool = False, presigns: bool = False) -> None:
         self._zapfs = zapfs = server.zapfs

@@ -599,18 +599,12 @@ class ObjectAppender:
         bucket = authorization.bucket
         if bucket.versioning is not Versioning.OFF:
             raise S3Error("InvalidRequest", _NO_VERSIONING)
-        if offset:
-            options = options._replace(attributes=replace(options.attributes, tags={}))
+        options = options._replace(attributes=replace(options.attributes, tags={})) if offset else options
         new_object = self._new_objects.build(call, bucket, target.key, options, put_keys(options, check))
         required_owner = "" if ownership_of(bucket) == BUCKET_OWNER_ENFORCED else new_object.owner
         rules = _AppendRules(call, offset, check, required_owner)
         current = self._objects.precheck(authorization, target.key, rules.check_allowed)
-        if current is not None:
-            self._guard.require_permission(
-                call, bucket, "s3:PutObject", target.key, keys=_append_keys(call, bucket, current, check)
-            )
-        if call.stages.decision is not ALLOWED_AS_OWNER:
-            rules = rules._replace(tags=(current or new_object).attributes.tags)
+        rules = rules._replace(tags=self._authorize_kept(call, bucket, current, options, check))
         upload_body.refuse_too_large(offset)
         if new_object.sealed is not None:
             raise S3Error("InvalidRequest", _ENCRYPTED)
@@ -620,9 +614,6 @@ class ObjectAppender:
         with self._writer.write(call, upload_body.body, algorithms, new_object.storage_options) as pending:
             checksums.verify_digests(upload_body.integrity, pending.digests, upload_body.trailers())
             checksum = Checksum.of(algorithm, pending.digests[algorithm])
-            etag = pending.digests["MD5"].hex()
-            self._new_objects.quotas.reserve(call, bucket, pending.size, int(offset == 0))
-            part = Part(pending.ref_id, 1, pending.ref_id, pending.size, etag, call.now_ms, checksum)
             first = Version(
                 bucket_id=bucket.bucket_id,
                 key=target.key,
@@ -630,13 +621,13 @@ class ObjectAppender:
                 seq=0,
                 ref_id=pending.ref_id,
                 size=pending.size,
-                etag=etag,
+                etag=pending.digests["MD5"].hex(),
                 modified_ms=call.now_ms,
                 owner=new_object.owner,
                 attributes=new_object.attributes,
                 checksum=checksum,
             )
-            return self._commit(call, bucket, pending, part, first, rules)
+            return self._commit(call, bucket, pending, first, rules)
 
     def authorize(
         self, call: RequestContext, target: ObjectRef, options: WriteOptions, offset: int, check: VersionCheck | None
@@ -649,6 +640,20 @@ class ObjectAppender:
         keys = _append_keys(call, bucket, self._objects.current_or_none(bucket, target.key), check)
         return self._guard.authorize_on(call, bucket, target, "s3:PutObject", keys)
 
+    def _authorize_kept(
+        self,
+        call: RequestContext,
+        bucket: Bucket,
+        current: Version | None,
+        options: WriteOptions,
+        check: VersionCheck | None,
+    ) -> Mapping[str, str] | None:
+        """Authorize the write with the attributes of the existing object. Returns `_AppendRules.tags`."""
+        if current is not None:
+            keys = _append_keys(call, bucket, current, check)
+            self._guard.require_permission(call, bucket, "s3:PutObject", current.key, keys=keys)
+        return None if call.stages.decision is ALLOWED_AS_OWNER else (current or options).attributes.tags
+
     def _commit(
         self,
         call: RequestContext,
@@ -658,8 +663,10 @@ class ObjectAppender:
         added: Version,
         rules: "_AppendRules",
     ) -> Version:
+        self._new_objects.quotas.reserve(call, bucket, added.size, int(rules.offset == 0))
         dated, added = dated_at_commit(self._writer, call, bucket, added)
         announce = write_tasks(*self._objects.for_events(dated, bucket, call.now_ms), APPEND)
+        part = Part(added.ref_id, 1, added.ref_id, added.size, added.etag, added.modified_ms, added.checksum)
         key, grow = added.key, partial(rules.appended_version, added=added)
 
         def publish(content: Content, uploaded: frozenset[bytes], pinned: bool) -> Version:
