@@ -74,7 +74,7 @@ def _format_losses(response: Row) -> list[str]:
     rows = [
         {
             "bucket": one["bucket"],
-            "key": one["key"],
+            "key": one["key"] if one["key"].isprintable() else repr(one["key"]),
             "version": one["version_id"] + (" (only in snapshots)" if one["snapshots_only"] else ""),
             "size": format_size(one["size"]),
             "found": format_time(one["found_ms"]),
