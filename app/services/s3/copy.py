@@ -659,7 +659,6 @@ class ObjectAppender:
         call: RequestContext,
         bucket: Bucket,
         pending: PendingContent,
-        part: Part,
         added: Version,
         rules: "_AppendRules",
     ) -> Version:
