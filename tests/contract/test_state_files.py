@@ -17,6 +17,17 @@ from app.adapters.cluster.state_journal import STATE_FILE, journal_path
 from app.core.cluster import AddKey, ClusterState, Create, CreateAccount, Holder, User, apply
 from app.core.errors import Corrupt, Unavailable
 from tests.support.cluster.control_states import account
+from tests.support.descriptors import close_after_test
+
+
+def release(writer):
+    """As the end of a killed process does, without tidying up."""
+    writer._files._close_journal()
+    if writer._lock >= 0:
+        writer._unlock()
+
+
+_writers = close_after_test(StateFileWriter, release)
 
 
 @pytest.fixture

@@ -230,6 +230,7 @@ def test_a_device_whose_directory_goes_away_is_down_and_the_other_serves(tmp_pat
             gone.put(NAME, memoryview(BODY))
         well.put(NAME, memoryview(BODY))
         assert bytes(well.read_fragment(NAME.blob_id)) == BODY
+        (tmp_path / "elsewhere").rename(tmp_path / "a")  # a device that is not in its place is not closed
 
 
 def test_full_device_reports_full_and_other_accepts_writes(tmp_path: Path) -> None:

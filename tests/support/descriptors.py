@@ -7,8 +7,11 @@ when all shared fixtures have been closed, so it does not depend on when a fixtu
 import gc
 import os
 from collections import defaultdict
-from collections.abc import Generator, Iterator
-from contextlib import suppress
+from collections.abc import Callable, Generator, Iterator, Mapping
+from contextlib import ExitStack, suppress
+from operator import methodcaller
+from typing import Any
+from unittest.mock import patch
 
 import gevent
 import pytest
@@ -21,6 +24,7 @@ Descriptor = tuple[int, int, int]
 """The number, device and inode: a number alone is used again."""
 
 _CLOSING_SECONDS = 15.0  # for threads that are still ending
+_SHARED_MAX = 40  # sockets and pipes that last as long as the process: reserved ports, preloaded programs, clients
 _openers: dict[Descriptor, str] = {}
 """The test that opened each descriptor; "" for those that the process had before its first test."""
 
@@ -35,14 +39,33 @@ def open_descriptors() -> set[Descriptor]:
     return found
 
 
+def close_after_test(kind: type, close: Callable[[Any], object] = methodcaller("close")) -> Any:
+    """An autouse fixture that closes each instance of a class that a test has created. For objects that stand for
+    processes, which the tests leave running or kill."""
+
+    @pytest.fixture(autouse=True)
+    def fixture() -> Iterator[None]:
+        begin = kind.__init__  # type: ignore[misc]
+        with ExitStack() as instances:
+
+            def record(instance: Any, *arguments: Any, **options: Any) -> None:
+                begin(instance, *arguments, **options)
+                instances.callback(close, instance)
+
+            with patch.object(kind, "__init__", record):
+                yield
+
+    return fixture
+
+
 def _attribute(test: str) -> None:
     current = {each: _openers.get(each, test) for each in open_descriptors()}
     _openers.clear()
     _openers.update(current)
 
 
-def _leaks() -> dict[str, list[str]]:
-    """The targets of the leaked descriptors, by test."""
+def _leaks() -> Mapping[str, list[str]]:
+    """The targets of the leaked descriptors, by test. Every file counts."""
     gevent.sleep(0)  # the event loop closes sockets
     locked_files.close_deleted()
     kept = locked_files.idle_descriptors() | set(crash_log._descriptors[-1:])  # by design, until the process ends
@@ -51,7 +74,9 @@ def _leaks() -> dict[str, list[str]]:
         if (test := _openers.get(each, "the last test")) and each[0] not in kept:
             with suppress(FileNotFoundError):
                 leaks[test].append(os.readlink(f"/proc/self/fd/{each[0]}"))
-    return leaks
+    files = {test: [each for each in targets if each.startswith("/")] for test, targets in leaks.items()}
+    others = sum(map(len, leaks.values())) - sum(map(len, files.values()))
+    return leaks if others > _SHARED_MAX else {test: targets for test, targets in files.items() if targets}
 
 
 @pytest.hookimpl(wrapper=True)

@@ -155,6 +155,7 @@ def claim_directory(root: Path) -> int:
         fd = os.open(root / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError as error:
+        os.close(fd)
         raise CannotStart(f"{root} is in use by another cluster") from error
     except OSError as error:
         raise CannotStart(f"{root} cannot be used: {error.strerror}") from error

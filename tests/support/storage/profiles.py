@@ -50,6 +50,9 @@ class Cluster:
         self.bucket_profiles = BucketProfiles(zapfs.store, lambda: env.placement)
         zapfs.store.bucket_create(Bucket(zapfs.sources.new_id(), "bucket", OWNER.canonical_id, zapfs.now_ms))
 
+    def close(self) -> None:
+        self.zapfs.close()
+
     def put(self, key: bytes, data: bytes, storage_class: str = "STANDARD") -> None:
         wanted = WriteOptions(Attributes(storage_class=storage_class))
         self.zapfs.objects.put(

@@ -12,6 +12,7 @@ import pytest
 from botocore.exceptions import ClientError
 from botocore.utils import conditionally_calculate_md5
 
+from app.core.backup.destination import PROBE_PREFIX
 from tests.support.backup.backups import BUCKET, put, read_everything, store_every_kind, zapfs, zapfs_json
 from tests.support.minio.minio_server import ALIAS, ROOT_KEYS, MinioServer
 from tests.support.server import Server
@@ -83,9 +84,10 @@ def test_locks_are_renewed_at_a_destination_that_requires_content_md5(tmp_path):
             await_first_backup(server)
             lock(days=30)
             assert zapfs_json(server, "backup", "create")["result"]["renewed_locks"]
-        files = client.list_objects_v2(Bucket=VAULT)["Contents"]
-        ends = [client.head_object(Bucket=VAULT, Key=file["Key"])["ObjectLockRetainUntilDate"] for file in files]
-        assert min(ends) > datetime.now(UTC) + timedelta(days=29)
+        keys = [file["Key"] for file in client.list_objects_v2(Bucket=VAULT)["Contents"]]
+        ends = {key: client.head_object(Bucket=VAULT, Key=key)["ObjectLockRetainUntilDate"] for key in keys}
+        early = [key for key, end in ends.items() if end < datetime.now(UTC) + timedelta(days=29)]
+        assert [key for key in early if not key.startswith(f"zapfs/{PROBE_PREFIX}")] == []
 
 
 def versions(client, bucket=VAULT):

@@ -1,6 +1,7 @@
 """A cluster on one machine is planned once: secrets and ports stay, and no other user may read them."""
 
 import json
+import os
 import tomllib
 from pathlib import Path
 
@@ -91,9 +92,10 @@ def test_foreign_or_busy_directory_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "theirs" / "file").touch()
     with pytest.raises(CannotStart, match="not a cluster directory"):
         claim_directory(tmp_path / "theirs")
-    claim_directory(tmp_path / "ours")
+    lock = claim_directory(tmp_path / "ours")
     with pytest.raises(CannotStart, match="in use"):
         claim_directory(tmp_path / "ours")
+    os.close(lock)
 
 
 def test_gateways_get_the_buckets_of_the_environment(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

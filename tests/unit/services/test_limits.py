@@ -14,9 +14,11 @@ from app.core.errors import S3Error
 from app.core.model import Bucket, Usage
 from app.services.context import SYSTEM, Caller, RequestContext, RequestTrace
 from app.services.limits import Quotas, RateCharge, RateLimiter
+from tests.support.descriptors import close_after_test
 
 ALICE = Account("111111111111", "a" * 64, "alice", "", 0)
 BUCKET = Bucket(b"B" * 16, "bucket", ALICE.canonical_id, 1)
+_counters = close_after_test(MappedCounters)
 
 
 def state_of(**limits: Limits) -> ClusterState:

@@ -113,6 +113,8 @@ def test_different_device_at_same_path_is_detected(env: StallingDevice, tmp_path
     (tmp_path / "other").rename(env.device.root)
     env.guarded.check_health()
     assert f"expected device {env.guarded.device_id}" in env.guarded.health().why
+    env.device.root.rename(tmp_path / "other")
+    (tmp_path / "elsewhere").rename(env.device.root)  # a device that is not in its place is not closed
 
 
 def test_a_device_of_another_cluster_is_refused_and_not_touched(tmp_path: Path) -> None:

@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from hashlib import sha256
 from pathlib import Path
 
@@ -31,8 +32,8 @@ def ask(tmp_path: Path) -> Iterator[Ask]:
     writer.submit(PutRoot("root", root))
     gate = AdminAuthenticator(writer, CredentialStore(writer, lambda key, sealed: ROOT.secret_key), CLOCK_AND_IDS)
     bugs: list[BaseException] = []
-    with placed(COLD, 8) as env:
-        profiles = Cluster(tmp_path, env).bucket_profiles
+    with placed(COLD, 8) as env, closing(Cluster(tmp_path, env)) as cluster:
+        profiles = cluster.bucket_profiles
         face = AdminApi(Probes(str, lambda: (b"", "text/plain")), buckets.bucket_profile_endpoints(profiles))
         client = admin_application(gate, face, bugs.append).test_client()
         yield lambda method, bucket, body=None, key=ROOT: asked(client, method, bucket, body, key)

@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
@@ -107,6 +108,19 @@ class Machine:
                 self.commands.submit(lambda one, w=width, e=epoch, m=moved: GroupsMoved(one, e, w, m))
 
 
+@pytest.fixture
+def machine_with(tmp_path):
+    """Makes a machine with a number of disks."""
+    with ExitStack() as writers:
+
+        def make(disks: int) -> Machine:
+            machine = Machine(tmp_path, disks)
+            writers.callback(machine.writer.close)
+            return machine
+
+        yield make
+
+
 @pytest.mark.parametrize(
     ("disks", "kept_as", "losses"),
     [
@@ -120,16 +134,16 @@ class Machine:
         (12, "8+3", 3),
     ],
 )
-def test_the_default_follows_the_number_of_disks(tmp_path, disks, kept_as, losses):
-    machine = Machine(tmp_path, disks)
+def test_the_default_follows_the_number_of_disks(machine_with, disks, kept_as, losses):
+    machine = machine_with(disks)
     assert machine.redundancy() == kept_as
     profile = profile_for_disks(disks)
     assert profile.width - profile.needed == losses
     assert set(machine.states().values()) == {IN}
 
 
-def test_a_new_disk_changes_the_default_but_not_an_operator_s_choice(tmp_path):
-    machine = Machine(tmp_path, 4)
+def test_a_new_disk_changes_the_default_but_not_an_operator_s_choice(machine_with):
+    machine = machine_with(4)
     machine.changes.add(["/disks/new"])
     assert machine.redundancy() == "3+2"
     ClusterChanges(machine.commands, None).put_profile("STANDARD", {"copies": 3})
@@ -138,16 +152,16 @@ def test_a_new_disk_changes_the_default_but_not_an_operator_s_choice(tmp_path):
     assert machine.redundancy() == "3 copies"
 
 
-def test_a_profile_wider_than_the_disks_is_refused(tmp_path):
-    machine = Machine(tmp_path, 4)
+def test_a_profile_wider_than_the_disks_is_refused(machine_with):
+    machine = machine_with(4)
     changes = ClusterChanges(machine.commands, None, wide=False)
     with pytest.raises(CommandRefused, match=r"6\+2 needs 8 disks, and there are 4"):
         changes.put_profile("STANDARD", {"data": 6, "parity": 2})
     changes.put_profile("STANDARD", {"data": 3, "parity": 1})
 
 
-def test_a_disk_that_works_is_not_replaced_and_a_broken_one_is(tmp_path):
-    machine = Machine(tmp_path, 4)
+def test_a_disk_that_works_is_not_replaced_and_a_broken_one_is(machine_with):
+    machine = machine_with(4)
     with pytest.raises(CommandRefused, match="is still working"):
         machine.changes.replace("/disks/b")
     old = machine.number("/disks/b")
@@ -174,8 +188,8 @@ def during_next_preparation(bay, event):
     bay.prepare = prepare
 
 
-def test_a_replacement_is_refused_if_other_disks_fail_during_the_preparation(tmp_path):
-    machine = Machine(tmp_path, 4)
+def test_a_replacement_is_refused_if_other_disks_fail_during_the_preparation(machine_with):
+    machine = machine_with(4)
     bay = machine.bay
     bay.lose("/disks/b")
     others = {bay.at["/disks/c"], bay.at["/disks/d"]}
@@ -192,8 +206,8 @@ def test_a_replacement_is_refused_if_other_disks_fail_during_the_preparation(tmp
 @pytest.mark.parametrize(
     ("command", "arguments"), [("add", {"paths": ["/disks/new"]}), ("replace", {"path": "/disks/b", "lost": True})]
 )
-def test_a_slow_preparation_blocks_only_commands_for_the_same_path(tmp_path, command, arguments):
-    machine = Machine(tmp_path, 4)
+def test_a_slow_preparation_blocks_only_commands_for_the_same_path(machine_with, command, arguments):
+    machine = machine_with(4)
     machine.bay.lose("/disks/b")
     change = partial(getattr(machine.changes, command), **arguments)
 
@@ -209,8 +223,8 @@ def test_a_slow_preparation_blocks_only_commands_for_the_same_path(tmp_path, com
 
 
 @pytest.mark.parametrize(("command", "argument"), [("add", ["/disks/new"]), ("replace", "/disks/b")])
-def test_a_disk_that_is_unmounted_during_its_preparation_is_not_used(tmp_path, command, argument):
-    machine = Machine(tmp_path, 4)
+def test_a_disk_that_is_unmounted_during_its_preparation_is_not_used(machine_with, command, argument):
+    machine = machine_with(4)
     machine.bay.lose("/disks/b")
     before = machine.writer.state(), dict(machine.bay.at)
     during_next_preparation(machine.bay, lambda: machine.bay.unmounted.update(("/disks/new", "/disks/b")))
@@ -220,8 +234,8 @@ def test_a_disk_that_is_unmounted_during_its_preparation_is_not_used(tmp_path, c
 
 
 @pytest.mark.parametrize(("has_returned", "message"), [(True, "is the old disk"), (False, "another process")])
-def test_a_locked_disk_is_reported_as_the_old_disk_if_that_has_returned(tmp_path, has_returned, message):
-    machine = Machine(tmp_path, 4)
+def test_a_locked_disk_is_reported_as_the_old_disk_if_that_has_returned(machine_with, has_returned, message):
+    machine = machine_with(4)
     bay = machine.bay
     bay.lose("/disks/b")
     before = machine.writer.state(), dict(bay.at)
@@ -237,8 +251,8 @@ def test_a_locked_disk_is_reported_as_the_old_disk_if_that_has_returned(tmp_path
     assert (machine.writer.state(), bay.at) == before
 
 
-def test_an_empty_mount_point_does_not_replace_a_disk(tmp_path):
-    machine = Machine(tmp_path, 4)
+def test_an_empty_mount_point_does_not_replace_a_disk(machine_with):
+    machine = machine_with(4)
     machine.bay.lose("/disks/b")
     machine.bay.unmounted.add("/disks/b")
     before = machine.writer.state()
@@ -247,8 +261,8 @@ def test_an_empty_mount_point_does_not_replace_a_disk(tmp_path):
     assert machine.writer.state() is before
 
 
-def test_a_removed_disk_is_forgotten_when_it_is_empty(tmp_path):
-    machine = Machine(tmp_path, 5)
+def test_a_removed_disk_is_forgotten_when_it_is_empty(machine_with):
+    machine = machine_with(5)
     machine.changes.remove("/disks/e")
     assert machine.states()["/disks/e"] == DRAINING
     assert machine.redundancy() == "2+2"
@@ -259,21 +273,21 @@ def test_a_removed_disk_is_forgotten_when_it_is_empty(tmp_path):
     assert "/disks/e" not in machine.bay.at
 
 
-def test_the_last_disk_that_works_stays(tmp_path):
-    machine = Machine(tmp_path, 2)
+def test_the_last_disk_that_works_stays(machine_with):
+    machine = machine_with(2)
     machine.bay.lose("/disks/a")
     for lost in (False, True):
         with pytest.raises(CommandRefused, match="the last working disk: add another one first"):
             machine.changes.remove("/disks/b", lost)
 
 
-def test_an_unknown_path_names_the_disks(tmp_path):
+def test_an_unknown_path_names_the_disks(machine_with):
     with pytest.raises(CommandRefused, match="its disks are: /disks/a, /disks/b"):
-        Machine(tmp_path, 2).changes.remove("/disks/z")
+        machine_with(2).changes.remove("/disks/z")
 
 
-def test_disk_down_for_long_is_marked_out_and_readmitted_automatically(tmp_path):
-    machine, clock = Machine(tmp_path, 3), [0.0]
+def test_disk_down_for_long_is_marked_out_and_readmitted_automatically(machine_with):
+    machine, clock = machine_with(3), [0.0]
     watch = DiskWatch(machine.commands, machine.bay, lambda: clock[0], 900)
     broken = machine.bay.at["/disks/a"]
     machine.bay.broken.add(broken)
@@ -289,8 +303,8 @@ def test_disk_down_for_long_is_marked_out_and_readmitted_automatically(tmp_path)
     assert machine.states()["/disks/a"] == IN
 
 
-def test_each_short_outage_of_a_disk_is_logged_once(tmp_path):
-    machine = Machine(tmp_path, 3)
+def test_each_short_outage_of_a_disk_is_logged_once(machine_with):
+    machine = machine_with(3)
     watch = DiskWatch(machine.commands, machine.bay, lambda: 0.0, 900)
     for _ in range(2):
         machine.bay.broken.add(machine.bay.at["/disks/a"])
@@ -299,8 +313,8 @@ def test_each_short_outage_of_a_disk_is_logged_once(tmp_path):
         assert watch.step() + watch.step() == ["disk /disks/a is available again"]
 
 
-def test_disk_is_not_marked_out_while_its_recovery_advances(tmp_path, monkeypatch):
-    machine = Machine(tmp_path, 3)
+def test_disk_is_not_marked_out_while_its_recovery_advances(machine_with, monkeypatch):
+    machine = machine_with(3)
     watch = DiskWatch(machine.commands, machine.bay, iter([0.0, 9_000.0, 9_899.0, 9_900.0]).__next__, 900)
     machine.bay.broken.add(machine.bay.at["/disks/a"])
     health = machine.bay.health
@@ -310,8 +324,8 @@ def test_disk_is_not_marked_out_while_its_recovery_advances(tmp_path, monkeypatc
     assert [len(watch.step()), len(watch.step())] == [0, 1]
 
 
-def test_disk_that_was_marked_out_is_removed_only_with_lost(tmp_path):
-    machine = Machine(tmp_path, 3)
+def test_disk_that_was_marked_out_is_removed_only_with_lost(machine_with):
+    machine = machine_with(3)
     watch = DiskWatch(machine.commands, machine.bay, iter([0.0, 900.0, 901.0]).__next__, 900)
     machine.bay.broken.add(machine.bay.at["/disks/a"])
     assert watch.step() + watch.step()
@@ -322,8 +336,8 @@ def test_disk_that_was_marked_out_is_removed_only_with_lost(tmp_path):
     assert (watch.step(), machine.states()["/disks/a"]) == ([], OUT)
 
 
-def test_no_disk_goes_out_while_no_other_one_works(tmp_path):
-    machine, clock = Machine(tmp_path, 2), [0.0]
+def test_no_disk_goes_out_while_no_other_one_works(machine_with):
+    machine, clock = machine_with(2), [0.0]
     watch = DiskWatch(machine.commands, machine.bay, lambda: clock[0], 1)
     machine.bay.broken.update(machine.bay.at.values())
     watch.step()
@@ -332,8 +346,8 @@ def test_no_disk_goes_out_while_no_other_one_works(tmp_path):
     assert set(machine.states().values()) == {IN}
 
 
-def test_dry_run_reports_effect_of_disk_change_and_changes_nothing(tmp_path: Path) -> None:
-    machine = Machine(tmp_path, 4)
+def test_dry_run_reports_effect_of_disk_change_and_changes_nothing(machine_with) -> None:
+    machine = machine_with(4)
     state, known = machine.writer.state(), dict(machine.bay.at)
     reports = tuple(DeviceReport(number, "up", SIZE, SIZE // 2, 10) for number in state.placement.devices)
     health = {"server": NodeHealth("server", True, 1, NodeReport("server", "file", 1, devices=reports))}
@@ -353,8 +367,8 @@ def test_dry_run_reports_effect_of_disk_change_and_changes_nothing(tmp_path: Pat
     assert (machine.writer.state(), machine.bay.at) == (state, known)
 
 
-def test_replace_and_add_refuse_a_disk_of_the_server_itself(tmp_path):
-    machine = Machine(tmp_path, 4)
+def test_replace_and_add_refuse_a_disk_of_the_server_itself(machine_with):
+    machine = machine_with(4)
     bay, before = machine.bay, machine.states()
     bay.broken |= {bay.at["/disks/a"], bay.at["/disks/b"]}
     bay.mounted |= {"/disks/a": bay.at["/disks/b"], "/disks/e": bay.at["/disks/c"]}
@@ -365,8 +379,8 @@ def test_replace_and_add_refuse_a_disk_of_the_server_itself(tmp_path):
     assert machine.states() == before
 
 
-def test_remove_refuses_the_disk_of_the_database_and_waits_for_a_standby(tmp_path):
-    machine = Machine(tmp_path, 4)
+def test_remove_refuses_the_disk_of_the_database_and_waits_for_a_standby(machine_with):
+    machine = machine_with(4)
     copies = [MetadataCopies("/disks/a/server", (Standby("/disks/b/server", CURRENT),))]
     changes = DiskChanges(machine.commands, machine.bay, copies=lambda: copies[-1])
     with pytest.raises(CommandRefused, match="has held the database"):
@@ -389,8 +403,8 @@ def test_disks_are_identified_by_id_and_none_is_forgotten(found, expected):
 
 
 @pytest.mark.parametrize("lost", [True, False])
-def test_disk_that_is_being_removed_can_be_added_again(tmp_path, lost):
-    machine = Machine(tmp_path, 4)
+def test_disk_that_is_being_removed_can_be_added_again(machine_with, lost):
+    machine = machine_with(4)
     machine.changes.remove("/disks/a", lost)
     machine.changes.add(["/disks/a"])
     assert (set(machine.states().values()), machine.redundancy()) == ({"in"}, "2+2")

@@ -115,8 +115,8 @@ class Converting(Cluster):
 
 @pytest.fixture
 def rig(tmp_path):
-    with placed(COLD, 8) as env:
-        yield Converting(tmp_path, env)
+    with placed(COLD, 8) as env, closing(Converting(tmp_path, env)) as made:
+        yield made
 
 
 def test_conversion_resumes_after_every_step_and_leaves_other_classes(rig):

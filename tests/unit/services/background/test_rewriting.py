@@ -1,6 +1,7 @@
 """Transitions to a class with another profile: the chunks are written again, and the version's bytes stay the same."""
 
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -51,8 +52,8 @@ class Rig(Cluster):
 
 @pytest.fixture
 def rig(tmp_path: Path) -> Iterator[Rig]:
-    with placed(COLD, 8) as env:
-        yield Rig(tmp_path, env)
+    with placed(COLD, 8) as env, closing(Rig(tmp_path, env)) as made:
+        yield made
 
 
 def test_a_moved_object_is_kept_as_its_new_class_says_and_reads_the_same(rig: Rig) -> None:

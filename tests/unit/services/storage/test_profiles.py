@@ -1,6 +1,7 @@
 """Storage classes as profiles: which one a write is kept under, and what that means for chunks and copies."""
 
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -29,8 +30,8 @@ from tests.support.storage.profiles import COLD, LENGTH, Cluster, several
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    with placed(COLD, 8) as env:
-        yield Cluster(tmp_path, env)
+    with placed(COLD, 8) as env, closing(Cluster(tmp_path, env)) as made:
+        yield made
 
 
 def test_each_class_is_kept_under_its_profile_and_read_back(cluster: Cluster) -> None:
