@@ -23,6 +23,7 @@ from tests.support.cluster.guard import no_cluster
 from tests.support.scheduling import BySharing, write_units
 from tests.support.work_units import Part, part_of, units_of
 
+pytest_plugins = ["tests.support.descriptors"]
 pytest.register_assert_rewrite("tests.system.http.http1_cases", "tests.support.minio.takeover")
 
 # Every run tries the same examples, and a busy machine fails none of them. `--hypothesis-profile=default` tries others.

@@ -2,6 +2,7 @@
 
 import itertools
 import os
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -146,7 +147,8 @@ def test_restore_recovers_state_of_lost_managers_and_their_followers(
     assert eventually(lambda: gateway.state() == manager.book.state())
     mirror.save(admin.state())
     mirror.close()
-    kept = StateFileMirror(tmp_path).load()
+    with closing(StateFileMirror(tmp_path)) as restarted:
+        kept = restarted.load()
     assert kept == admin.state()
     # Now the cluster is somebody's: members of other clusters are rejected, and it continues by deltas.
     again = follower(manager, cluster_id=LOST)

@@ -22,12 +22,12 @@ from tests.support.descriptors import close_after_test
 
 def release(writer):
     """As the end of a killed process does, without tidying up."""
-    writer._files._close_journal()
     if writer._lock >= 0:
         writer._unlock()
 
 
 _writers = close_after_test(StateFileWriter, release)
+_journals = close_after_test(state_journal.JournaledStateWriter, state_journal.JournaledStateWriter._close_journal)
 
 
 @pytest.fixture

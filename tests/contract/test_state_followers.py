@@ -10,7 +10,10 @@ from app.adapters.cluster.local import StateFileFollower, StateFileMirror
 from app.adapters.cluster.state_journal import STATE_FILE, JournaledStateWriter, JournalEntry
 from app.core.cluster import ClusterState, CreateAccount, apply
 from tests.support.cluster.control_states import account
+from tests.support.descriptors import close_after_test
 from tests.support.waiting import wait_until
+
+_killed_writers = close_after_test(JournaledStateWriter, JournaledStateWriter._close_journal)
 
 
 class Agent:

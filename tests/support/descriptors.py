@@ -64,6 +64,10 @@ def _attribute(test: str) -> None:
     _openers.update(current)
 
 
+def _is_file(target: str) -> bool:
+    return target.startswith("/") and not target.startswith("/dev/shm/pym-")  # multiprocessing keeps its heap
+
+
 def _leaks() -> Mapping[str, list[str]]:
     """The targets of the leaked descriptors, by test. Every file counts."""
     gevent.sleep(0)  # the event loop closes sockets
@@ -74,7 +78,7 @@ def _leaks() -> Mapping[str, list[str]]:
         if (test := _openers.get(each, "the last test")) and each[0] not in kept:
             with suppress(FileNotFoundError):
                 leaks[test].append(os.readlink(f"/proc/self/fd/{each[0]}"))
-    files = {test: [each for each in targets if each.startswith("/")] for test, targets in leaks.items()}
+    files = {test: [each for each in targets if _is_file(each)] for test, targets in leaks.items()}
     others = sum(map(len, leaks.values())) - sum(map(len, files.values()))
     return leaks if others > _SHARED_MAX else {test: targets for test, targets in files.items() if targets}
 

@@ -307,6 +307,11 @@ class BucketCache:
 
     get_cached = get  # exact and just as fast
 
+    def close(self) -> None:
+        """Drop the mapping, which has a descriptor of its own. Called after the database is closed."""
+        self._shared_generation = memoryview(bytearray(8)).cast("Q")
+        self._buckets.clear()
+
     def invalidate(self) -> None:
         """Empty the caches of all processes. The value is random: two processes that count up could write the same."""
         self._shared_generation[0] = int.from_bytes(os.urandom(8), "big")

@@ -583,7 +583,21 @@ class SqlStore:
         self._database.close()
 
 
-class SqliteStore(SqlStore):
+class _LocalStore(SqlStore):
+    """On a database file, whose processes share a bucket cache."""
+
+    def __init__(self, database: Database, path: str) -> None:
+        self._bucket_cache = BucketCache(f"{path}.namespace")
+        super().__init__(database, self._bucket_cache)
+
+    def close(self) -> None:
+        try:
+            super().close()
+        finally:
+            self._bucket_cache.close()
+
+
+class SqliteStore(_LocalStore):
     """On a migrated SQLite database, shared by any number of processes on one machine. Created after the fork.
 
     `committer`: the socket of a process that commits the writes of `workers` processes together.
@@ -592,15 +606,15 @@ class SqliteStore(SqlStore):
     def __init__(self, path: str | os.PathLike[str], committer: Path | None = None, workers: int = 1) -> None:
         path = os.fspath(path)
         database = SqliteDatabase(path) if committer is None else SharingDatabase(path, committer, workers)
-        super().__init__(database, BucketCache(f"{path}.namespace"))
+        super().__init__(database, path)
 
 
-class ServerAgentStore(SqlStore):
+class ServerAgentStore(_LocalStore):
     """The SQLite store of a server's manager process, which is the only process that takes leases."""
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         self._sqlite = SqliteDatabase(os.fspath(path))
-        super().__init__(self._sqlite, BucketCache(f"{os.fspath(path)}.namespace"))
+        super().__init__(self._sqlite, os.fspath(path))
 
     def lease_take(self, name: str, holder: str, now_ms: int, ttl_ms: int) -> bool:
         """Grant the lease without a commit, which would wake the disks of the standbys.
