@@ -207,7 +207,7 @@ def layout_is_changed(store: Store) -> None:
 
 
 @pytest.mark.parametrize("feature", list(dict.fromkeys(FEATURES.values())))
-def test_feature_works(store: Store, feature: Callable[[Store], None]) -> None:
+def test_feature_is_available_on_each_layout(store: Store, feature: Callable[[Store], None]) -> None:
     feature(store)
 
 
