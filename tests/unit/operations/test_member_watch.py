@@ -10,7 +10,7 @@ from app.operations.database.member_watch import MemberWatch
 from app.runtime.telemetry import tolerated
 
 
-def test_failed_eviction_is_logged_at_once_and_the_gateways_are_still_told(capfd):
+def test_failed_eviction_is_logged_at_once_and_the_gateways_are_still_informed(capfd):
     tolerated.send_warnings_to(database_member.unbuffered_log("info"))
     evictor = Mock()
     probes = {name: Mock(address=name, local_address="a") for name in "bc"}
