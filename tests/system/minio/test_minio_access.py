@@ -268,7 +268,11 @@ def test_every_caller_has_the_same_access_as_at_minio(stores):
         here = allowed_requests(zapfs.s3_port, zapfs.credentials, zapfs.client())
     there = at_minio.result()
     assert sorted(here - there) == []
-    assert sorted(there - here) == []
+    # MinIO lets a bulk deletion destroy versions that a Deny on s3:versionid protects.
+    assert {(caller, request.rpartition(" ")[0]) for caller, request in there - here} == {
+        ("u-current-only", "delete versions"),
+        ("u-many", "delete versions"),
+    }
     assert ("u-usual", "delete version app/data") in there
     assert {("s-root-narrow", "get app/data"), ("s-ann", "get app/home/ann@example.com")} <= there
     assert ("s-root-narrow", "get app/secret") not in there
