@@ -41,7 +41,7 @@ def scheduled(units, tests, workers, directory):
 
 
 def item(test, cluster=False, **shared):
-    """`shared`: fixtures of the module, with the number of their parameter."""
+    """A collected test. `shared`: fixtures of the module, with the number of their parameter."""
     return SimpleNamespace(
         nodeid=test,
         get_closest_marker=lambda _: cluster or None,
