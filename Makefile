@@ -59,7 +59,7 @@ test: $(QUICK) ## run the quick tests, with a real server and a small cluster; n
 	$(BIN)/python -m pytest -n $(WORKERS) --suite quick
 
 define system_tests
-@echo "make: the tests download MinIO, mc, Helm, actionlint and AWS CLI v2 from conda-forge into $$($(BIN)/python deploy/needs.py cache)"
+@echo "make: the tests download MinIO, mc, Helm, actionlint and AWS CLI v2 from conda-forge, and MariaDB 11 from Debian 13, into $$($(BIN)/python deploy/needs.py cache)"
 set -f; $(BIN)/python -m pytest -n $(WORKERS) --clusters $(CLUSTERS) --suite system --durations=20 $(1)
 endef
 
