@@ -607,7 +607,7 @@ def test_policy_sees_the_values_that_a_job_uses(tmp_path, seen, case):
     )
     seen.clear()
     status = server.finish(run(server.user("user", {"Action": "*"}), keys=("key",), **case.options))
-    server.zapfs.close()
+    server.close()
     assert status.state == records.SUCCEEDED
     expected = {"ListBucket": LISTED, "ListBucketVersions": LISTED}
     expected |= {
