@@ -8,7 +8,9 @@ they show, since a message can also come from an earlier release.
 
 import shlex
 from collections.abc import Iterable
-from typing import Self
+from typing import Final, Self
+
+_JOINERS: Final = "\u200c\u200d"
 
 
 class Verbatim(str):
@@ -30,7 +32,14 @@ def printable(text: str) -> str:
     """With backslash escapes for line breaks, control characters, bidirectional overrides and invisible characters."""
     if isinstance(text, Verbatim) or text.isprintable():
         return text
-    return "".join(one if one.isprintable() else one.encode("unicode_escape").decode() for one in text)
+    return "".join(one if _is_shown(text, at) else one.encode("unicode_escape").decode() for at, one in enumerate(text))
+
+
+def _is_shown(text: str, at: int) -> bool:
+    """Persian words and emoji contain joiners. Beside an ASCII character, one only hides a difference."""
+    if text[at] in _JOINERS:
+        return 0 < at < len(text) - 1 and not (text[at - 1].isascii() or text[at + 1].isascii())
+    return text[at].isprintable()
 
 
 def quoted(text: str) -> str:

@@ -11,7 +11,7 @@ import pytest
 from app.cli import output
 from app.cli.admin.declared_commands import format_declaration
 from app.cli.admin.health_commands import CHECK
-from app.core.foreign_text import Verbatim, quoted, shell_word
+from app.core.foreign_text import Verbatim, printable, quoted, shell_word
 from app.core.health import codes
 from app.services.health import HealthRegistry
 from tests.support.console_cluster import ConsoleCluster
@@ -112,3 +112,9 @@ def test_shell_word_reaches_a_command_as_one_exact_argument(text):
     assert "`" not in word
     printed = subprocess.run(["bash", "-c", f"printf '[%s]' {word}"], capture_output=True, check=True).stdout
     assert printed == f"[{text}]".encode(errors="surrogateescape")
+
+
+def test_joiners_within_words_and_emoji_are_shown_and_others_are_escaped():
+    for name in ("\u0645\u06cc\u200c\u062e\u0648\u0627\u0647\u0645", "\U0001f469\u200d\U0001f4bb"):
+        assert printable(name) == name
+    assert printable("\u200dro\u200cot\u200d") == r"\u200dro\u200cot\u200d"
