@@ -80,7 +80,7 @@ class ReplicaHandlers:
     def _complete_upload(self, request: S3Request, target: ObjectRef, facts: ReplicaFacts) -> Response:
         options = parse_write_options({}, request.call.date.trusted_ms)
         upload = UploadTarget(target, request.parameters["uploadId"])
-        keys = self._multipart.keys_of(request.call, upload)
+        keys = self._multipart.keys_of(upload)
         call, options = self._replicas.receive(request.call, target, options, facts, keys)
         document = request.document(limits.XML_COMPLETE_BYTES_MAX, checksum_is_of_body=False)
         requested = self._multipart.parse_requested_parts(document)

@@ -8,7 +8,7 @@ key that is not passed has no value.
 tests/unit/api/test_condition_keys.py lists the keys of each action of each operation.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import product
 from typing import Final
@@ -16,7 +16,7 @@ from urllib.parse import quote
 
 from app.core.model import NO_LOCK, Attributes, Bucket, ObjectLock, Upload, Version, VersionRef, iso_time
 from app.core.policy.conditions import Spellings
-from app.core.s3 import acl, encryption, object_lock
+from app.core.s3 import acl, encryption
 from app.core.s3.acl import AclRequest, Grant
 from app.core.s3.conditions import Precondition, ReadConditions, VersionCheck
 from app.core.s3.headers import STANDARD, Tags, WriteOptions
@@ -44,6 +44,7 @@ UNREAD: Final[ActionKeys] = {UNREAD_KEY: ("true",)}
 """Of an action whose keys are in a document that has not been read. It is allowed if some document could be, so it must
 be authorized again with its keys."""
 
+_LOCK_MODE_KEY: Final = "s3:object-lock-mode"
 _ACL: Final = "x-amz-acl"
 _CLASS: Final = "x-amz-storage-class"
 _REDIRECT: Final = "x-amz-website-redirect-location"
@@ -61,7 +62,7 @@ KEY_FAMILIES: Final = frozenset(
         *("aws:requesttag", "aws:tagkeys", "s3:requestobjecttag", "s3:requestobjecttagkeys"),
         *("s3:delimiter", "s3:max-keys", "s3:prefix", "s3:if-match", "s3:if-none-match", VERSION_KEY),
         *("s3:locationconstraint", "s3:x-amz-object-ownership", "s3:x-amz-copy-source", "s3:x-amz-metadata-directive"),
-        *("s3:object-lock-legal-hold", "s3:object-lock-mode", RETAIN_UNTIL_KEY),
+        *("s3:object-lock-legal-hold", _LOCK_MODE_KEY, RETAIN_UNTIL_KEY),
         *(f"s3:{header}" for header in (_CLASS, _REDIRECT, *_ENCRYPTION_HEADERS)),
         *ACL_KEYS,
         *CREATION,
@@ -162,7 +163,7 @@ def lock_keys(lock: ObjectLock) -> ActionKeys:
     """The context derives s3:object-lock-remaining-retention-days from these."""
     keys: _Keys = {}
     if lock.mode:
-        keys["s3:object-lock-mode"] = (lock.mode,)
+        keys[_LOCK_MODE_KEY] = (lock.mode,)
         until = iso_time(lock.until_ms)
         keys[RETAIN_UNTIL_KEY] = Spellings((until, until.replace(".000Z", "Z")))
     if lock.legal_hold or lock.hold_off:
@@ -186,6 +187,11 @@ def acl_keys(request: AclRequest | None) -> ActionKeys:
     if request is None:
         return NO_KEYS
     return {f"s3:{_ACL}": (request.canned,)} if request.canned else _grant_keys(request.asked)
+
+
+def has_acl(keys: ActionKeys) -> bool:
+    """Whether the keys describe an ACL. An implied one grants nothing, and does not count."""
+    return bool(keys) and any(keys.get(key) for key in ACL_KEYS)
 
 
 def without_ignored_acl(keys: ActionKeys) -> ActionKeys:
@@ -224,31 +230,50 @@ def attribute_keys(attributes: Attributes, grants: Iterable[Grant] = ()) -> Acti
     return keys
 
 
-def kept_keys(version: Version, bucket: Bucket, sent: Mapping[str, str]) -> ActionKeys:
-    """Of a rename or an append: the attributes that the object keeps. `sent`: the request's headers."""
+def kept_keys(version: Version, bucket: Bucket) -> ActionKeys:
+    """Of a rename or an append: the attributes that the object keeps."""
     grants = acl.grants_of(version, bucket)
     kept = attribute_keys(replace(version.attributes, lock=NO_LOCK), grants)
-    return {**_true_defaults(version.attributes, version.owner, grants, bucket, sent), **kept}
+    return {**_true_defaults(version.attributes, version.owner, grants, bucket), **kept}
 
 
-def upload_keys(upload: Upload, bucket: Bucket, sent: Mapping[str, str], sent_kms_key: str) -> ActionKeys:
-    """Of a part or a completion: the attributes of its upload. `sent`: the request's headers. `sent_kms_key`: the ARN
-    of the key that they name.
-
-    An upload does not record whether its retention and its KMS key were requested or are the bucket's defaults. So
-    these have a value only if the request repeats them.
-    """
-    attributes = upload.attributes
-    is_retention_sent = sent.get(object_lock.MODE_HEADER) == attributes.lock.mode
-    lock = attributes.lock if is_retention_sent else ObjectLock(legal_hold=attributes.lock.legal_hold)
+def upload_keys(upload: Upload, bucket: Bucket) -> ActionKeys:
+    """Of a part or a completion: the attributes of its upload. Its retention and KMS key may be defaults."""
     grants = acl.grants_of(upload, bucket)
     canned = _equivalent_canned_acl(grants, upload.owner, bucket)
-    keys = dict(attribute_keys(replace(attributes, lock=lock), () if canned else grants))
+    keys = dict(attribute_keys(upload.attributes, () if canned else grants))
     if canned:
         keys[f"s3:{_ACL}"] = (canned,)
-    if keys.get(KMS_KEY) != (sent_kms_key,):
-        keys.pop(KMS_KEY, None)
-    return {**_true_defaults(attributes, upload.owner, grants, bucket, sent), **keys}
+    for key in keys.keys() & {KMS_KEY, _LOCK_MODE_KEY, RETAIN_UNTIL_KEY}:
+        keys[key] = Implied([keys[key]])
+    return {**_true_defaults(upload.attributes, upload.owner, grants, bucket), **keys}
+
+
+class Implied(tuple[str, ...]):
+    """A key whose value is true of an existing object or upload, which does not record whether a request stated it.
+
+    A policy may require `x-amz-acl: private`, or forbid that header. The first request of an upload has satisfied it,
+    but both leave the same upload, and clients do not repeat the header. So the key has no value or one of `choices`,
+    whichever the policies allow. That permits no other object than some first request could create.
+    """
+
+    choices: Sequence[tuple[str, ...]]
+
+    def __new__(cls, choices: Sequence[tuple[str, ...]]) -> "Implied":
+        implied = super().__new__(cls)
+        implied.choices = choices
+        return implied
+
+
+def readings(keys: ActionKeys) -> Iterator[ActionKeys]:
+    """The keys with each combination of their implied values; first with none of them."""
+    implied = {key: values.choices for key, values in keys.items() if isinstance(values, Implied)}
+    if not implied:
+        yield keys
+        return
+    stated = {key: values for key, values in keys.items() if key not in implied}
+    for chosen in product(*([(), *choices] for choices in implied.values())):
+        yield stated | {key: values for key, values in zip(implied, chosen, strict=True) if values}
 
 
 def _equivalent_canned_acl(grants: Collection[Grant], owner: str, bucket: Bucket) -> str:
@@ -257,18 +282,17 @@ def _equivalent_canned_acl(grants: Collection[Grant], owner: str, bucket: Bucket
     return next(names, "")
 
 
-def _true_defaults(
-    attributes: Attributes, owner: str, grants: Collection[Grant], bucket: Bucket, sent: Mapping[str, str]
-) -> ActionKeys:
-    """A header that names a default gives its key a value if it is true of the object: a policy may require it."""
+def _true_defaults(attributes: Attributes, owner: str, grants: Collection[Grant], bucket: Bucket) -> ActionKeys:
+    """The values that leave no trace in an object, and are true of this one. A policy may require them."""
+    keys: _Keys = {}
+    if attributes.storage_class == STANDARD:
+        keys[f"s3:{_CLASS}"] = Implied([(STANDARD,)])
     is_owned = owner == bucket.owner or acl.ownership_of(bucket) == acl.BUCKET_OWNER_ENFORCED
-    is_true = {
-        (_CLASS, STANDARD): attributes.storage_class == STANDARD,
-        (_ACL, "private"): not grants,
-        (_ACL, "bucket-owner-full-control"): (is_owned and not grants)
-        or _equivalent_canned_acl(grants, owner, bucket) == "bucket-owner-full-control",
-    }
-    return {f"s3:{name}": (value,) for (name, value), holds in is_true.items() if holds and sent.get(name) == value}
+    if not grants:
+        keys[f"s3:{_ACL}"] = Implied([(name,) for name in (_OWNER_ONLY_ACLS if is_owned else ("private",))])
+    elif (canned := _equivalent_canned_acl(grants, owner, bucket)) == "bucket-owner-full-control":
+        keys[f"s3:{_ACL}"] = Implied([(canned,)])
+    return keys
 
 
 def _stored_keys(attributes: Attributes) -> _Keys:

@@ -25,14 +25,15 @@ from app.core.cluster.sessions import ASSUMED_ROLE, CONSOLE, LDAP, SESSION, WEB_
 from app.core.errors import Missing, S3Error
 from app.core.model import Bucket, BucketId, Version, VersionRef
 from app.core.policy.action_keys import (
-    ACL_KEYS,
     CREATION,
     KMS_KEY,
     NO_KEYS,
     UNREAD_KEY,
     VERSION_KEY,
     ActionKeys,
+    has_acl,
     listing_keys,
+    readings,
     version_keys,
     with_own_id,
     without_ignored_acl,
@@ -129,7 +130,20 @@ class AccessEvaluator:
         self._directory = directory
 
     def evaluate(self, call: RequestContext, requested: RequestedAction) -> Decision:
-        """Whether the caller may perform the action. A bucket policy that cannot be read denies everything."""
+        """Whether the caller may perform the action. A bucket policy that cannot be read denies everything.
+
+        Of the readings of keys with implied values, the most permissive counts."""
+        if not requested.keys:
+            return self._evaluate(call, requested)
+        denials = []
+        for keys in readings(requested.keys):
+            decision = self._evaluate(call, requested._replace(keys=keys))
+            if decision.allowed:
+                return decision
+            denials.append(decision)
+        return min(denials, key=lambda denial: denial.effect is Effect.EXPLICIT_DENY)
+
+    def _evaluate(self, call: RequestContext, requested: RequestedAction) -> Decision:
         caller, bucket = call.caller, requested.bucket
         authority = requested.resource_owner
         try:
@@ -165,7 +179,7 @@ class AccessEvaluator:
             keys = CREATION
         if version is not None and (VERSION_KEY in keys or "ObjectVersion" in requested.action):
             keys = {**keys, **version_keys(version_ref_of(version))}
-        if call.minio and not ACL_KEYS.isdisjoint(keys) and _is_acl_ignored(call, requested):
+        if call.minio and has_acl(keys) and _is_acl_ignored(call, requested):
             keys = without_ignored_acl(keys)
         if KMS_KEY in keys and (found := self._directory.state().kms_key(keys[KMS_KEY][0])) is not None:
             alias_arns = (f"{found.arn.rpartition(':')[0]}:{alias}" for alias in found.aliases)
@@ -423,14 +437,14 @@ class Authorizer:
     def authorize_write(self, call: RequestContext, target: ObjectRef, keys: ActionKeys) -> Authorization:
         """Authorize s3:PutObject for a new object or upload, and s3:PutObjectAcl if the keys describe an ACL."""
         authorization = self.authorize(call, target.bucket, "s3:PutObject", target.key, target.expected_owner, keys)
-        if not ACL_KEYS.isdisjoint(keys):
+        if has_acl(keys):
             self._require_acl(call, authorization.bucket, target.key, keys)
         return authorization
 
     def require_write(self, call: RequestContext, bucket: Bucket, key: bytes, keys: ActionKeys) -> None:
         """As `authorize_write`, for a bucket on which the request was authorized before."""
         self.require_permission(call, bucket, "s3:PutObject", key, keys=keys)
-        if not ACL_KEYS.isdisjoint(keys):
+        if has_acl(keys):
             self._require_acl(call, bucket, key, keys)
 
     def _require_acl(self, call: RequestContext, bucket: Bucket, key: bytes, keys: ActionKeys) -> None:

@@ -445,7 +445,7 @@ class ObjectRenamer:
         """Authorize the PUT that would give the new key the attributes of `version`. s3:RenameObject needs no Allow,
         but must not be denied on either key."""
         target = request.target
-        keys = {**kept_keys(version, bucket, call.facts.headers), **write_precondition_keys(request.check)}
+        keys = {**kept_keys(version, bucket), **write_precondition_keys(request.check)}
         authorization = self._guard.authorize_write(call, target, keys)
         if version.attributes.tags:
             self._guard.require_permission(call, authorization.bucket, "s3:PutObjectTagging", target.key, keys=keys)
@@ -637,7 +637,7 @@ class ObjectAppender:
         if not offset:
             return self._guard.authorize_write(call, target, put_keys(options, check))
         bucket = self._guard.bucket_get(target.bucket)
-        keys = _append_keys(call, bucket, self._objects.current_or_none(bucket, target.key), check)
+        keys = _append_keys(bucket, self._objects.current_or_none(bucket, target.key), check)
         return self._guard.authorize_on(call, bucket, target, "s3:PutObject", keys)
 
     def _authorize_kept(
@@ -650,7 +650,7 @@ class ObjectAppender:
     ) -> Mapping[str, str] | None:
         """Authorize the write with the attributes of the existing object. Returns `_AppendRules.tags`."""
         if current is not None:
-            keys = _append_keys(call, bucket, current, check)
+            keys = _append_keys(bucket, current, check)
             self._guard.require_permission(call, bucket, "s3:PutObject", current.key, keys=keys)
         return None if call.stages.decision is ALLOWED_AS_OWNER else (current or options).attributes.tags
 
@@ -677,10 +677,8 @@ class ObjectAppender:
             raise S3Error("NoSuchBucket", fields={"BucketName": bucket.name}) from None
 
 
-def _append_keys(
-    call: RequestContext, bucket: Bucket, current: Version | None, check: VersionCheck | None
-) -> ActionKeys:
-    kept = {} if current is None else kept_keys(current, bucket, call.facts.headers)
+def _append_keys(bucket: Bucket, current: Version | None, check: VersionCheck | None) -> ActionKeys:
+    kept = {} if current is None else kept_keys(current, bucket)
     return {**kept, **write_precondition_keys(check)}
 
 

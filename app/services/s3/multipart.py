@@ -24,7 +24,6 @@ from app.core.policy.action_keys import (
     write_precondition_keys,
 )
 from app.core.s3.conditions import completion_check, refuse_conflict
-from app.core.s3.encryption import KMS_KEY_ID_HEADER
 from app.core.s3.headers import WriteOptions
 from app.core.s3.inheritance import COMPLETE
 from app.core.s3.multipart import AssembledObject, DeclaredObject, RequestedPart, assemble, part_checksum_algorithm
@@ -129,20 +128,15 @@ class MultipartUploads:
         attributes of the upload."""
         bucket = self._guard.bucket_get(target.object.bucket)
         upload = self._stored(bucket, target)
-        keys = {**self._upload_keys(call, bucket, upload), **keys}
+        if upload is not None:
+            keys = {**upload_keys(upload, bucket), **keys}
         return self._guard.authorize_on(call, bucket, target.object, "s3:PutObject", keys).bucket, upload
 
-    def keys_of(self, call: RequestContext, target: UploadTarget) -> ActionKeys:
+    def keys_of(self, target: UploadTarget) -> ActionKeys:
         """The condition keys of the upload's attributes, none if it does not exist. Authorizes nothing."""
         bucket = self._guard.bucket_get(target.object.bucket)
-        return self._upload_keys(call, bucket, self._stored(bucket, target))
-
-    def _upload_keys(self, call: RequestContext, bucket: Bucket, upload: Upload | None) -> ActionKeys:
-        if upload is None:
-            return NO_KEYS
-        sent = call.facts.headers
-        named = self._guard.directory.state().kms_key(sent[KMS_KEY_ID_HEADER]) if KMS_KEY_ID_HEADER in sent else None
-        return upload_keys(upload, bucket, sent, "" if named is None else named.arn)
+        upload = self._stored(bucket, target)
+        return NO_KEYS if upload is None else upload_keys(upload, bucket)
 
     def _stored(self, bucket: Bucket, target: UploadTarget) -> Upload | None:
         try:

@@ -263,7 +263,7 @@ CASES = [
     Case("UploadPart", PART, {"PutObject": {**FEEDS, **RICH.keys, **PUBLIC.keys}}, headers=CHUNKED,
          given={**RICH.headers, **PUBLIC.headers}, note="attributes"),
     Case("UploadPart", PART, {"PutObject": {**FEEDS, "s3:x-amz-server-side-encryption": "aws:kms"}},
-         ("sse-kms", "retention"), given=merged("sse-kms", "retention").headers, note="repeated attributes"),
+         given=merged("sse-kms", "retention").headers, note="implied attributes"),
     Case("UploadPart", PART, {"PutObject": {**FEEDS, "s3:x-amz-server-side-encryption": "aws:kms"}},
          given={"x-amz-server-side-encryption": "aws:kms"}, note="another KMS key"),
     Case("UploadPartCopy", PART,

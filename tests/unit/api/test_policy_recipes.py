@@ -1,5 +1,6 @@
 """Policies that protect versions, keys and tags hold for every request that could get around them."""
 
+import re
 from dataclasses import replace
 from uuid import UUID
 
@@ -171,3 +172,43 @@ def test_condition_on_a_document_is_decided_once_it_is_read(server):
     assert send("PUT /first", body=(document % "dev").encode()).status == 200
     send = sender(server, EVERYTHING, deny("s3:*", StringEquals={"s3:x-amz-acl": "bucket-owner-full-control"}))
     assert send("PUT /bucket/k?acl", {"x-amz-acl": "bucket-owner-full-control"}).status == 403
+
+
+def upload_in_parts(send, headers):
+    """The statuses of the three requests. As with the SDKs, only the first has the headers."""
+    created = send("POST /bucket/parts?uploads", headers)
+    if created.status != 200:
+        return [created.status]
+    upload = re.search(rb"<UploadId>(.*)</UploadId>", created.body)[1].decode()
+    part = send(f"PUT /bucket/parts?uploadId={upload}&partNumber=1", None, b"part")
+    etag = next((value for name, value in part.headers.items() if name.lower() == "etag"), "")
+    listed = f"<Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part>"
+    document = f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>".encode()
+    return [created.status, part.status, send(f"POST /bucket/parts?uploadId={upload}", None, document).status]
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "more"),
+    [
+        ("x-amz-acl", "bucket-owner-full-control", {}),
+        ("x-amz-acl", "private", {}),
+        ("x-amz-storage-class", "STANDARD", {}),
+        ("x-amz-server-side-encryption-aws-kms-key-id", "named", {"x-amz-server-side-encryption": "aws:kms"}),
+    ],
+)
+def test_upload_in_parts_and_rename_satisfy_a_policy_that_requires_or_forbids_a_header(server, name, value, more):
+    requiring = sender(server, EVERYTHING, deny("s3:PutObject", StringNotEquals={f"s3:{name}": value}))
+    assert upload_in_parts(requiring, more) == [403]
+    assert upload_in_parts(requiring, {name: value, **more}) == [200, 200, 200]
+    assert requiring("PUT /bucket/renamed?renameObject", {"x-amz-rename-source": "parts"}).status == 200
+    forbidding = sender(server, EVERYTHING, deny("s3:PutObject", Null={f"s3:{name}": "false"}))
+    assert upload_in_parts(forbidding, {name: value, **more}) == [403]
+    assert upload_in_parts(forbidding, more) == [200, 200, 200]
+
+
+def test_part_of_an_upload_with_another_value_does_not_satisfy_a_policy(server):
+    created = sender(server, EVERYTHING)("POST /bucket/parts?uploads", {"x-amz-storage-class": "STANDARD_IA"})
+    upload = re.search(rb"<UploadId>(.*)</UploadId>", created.body)[1].decode()
+    send = sender(server, EVERYTHING, deny("s3:PutObject", StringNotEquals={"s3:x-amz-storage-class": "STANDARD"}))
+    decoy = {"x-amz-storage-class": "STANDARD"}
+    assert send(f"PUT /bucket/parts?uploadId={upload}&partNumber=1", decoy, b"part").status == 403
