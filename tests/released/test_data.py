@@ -199,7 +199,7 @@ def test_mapped_group_is_kept_and_grants_its_access(endpoints, stored):
 def test_oidc_provider_and_its_options_are_kept(endpoints, stored):
     expected = stored.expected().get("oidc_provider")
     if expected is None:  # before 0.5.0
-        assert admin_get(endpoints.manager, "/v1/iam/oidc-providers")["providers"] == []
+        assert admin_get(endpoints.manager, "/v1/iam/oidc-providers")["oidc_providers"] == []
         return
     assert_same_fields([admin_get(endpoints.manager, f"/v1/iam/oidc-providers/{expected['name']}")], [expected])
 

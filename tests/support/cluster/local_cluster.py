@@ -13,7 +13,7 @@ from tests.support.wire.connection import RawClient
 from tests.support.wire.signer import Credentials
 
 SMALL = ("--managers", "1", "--gateways", "1", "--hosts", "1", "--devices", "1", "--sqlite", "--any-ports")
-READY_SECONDS_MAX = 60.0
+READY_SECONDS_MAX = 180.0  # with MariaDB, six programs start one after another
 
 
 @contextmanager

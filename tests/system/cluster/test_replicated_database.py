@@ -307,6 +307,7 @@ def test_a_lost_member_blocks_the_restart_until_an_operator_continues_without_it
     assert not (galera.directory(first) / "set-aside").exists()
 
 
+@pytest.mark.cluster
 def test_a_wrong_option_is_not_mistaken_for_damaged_data(tmp_path):
     def reported(text):
         return wait_until(
