@@ -171,7 +171,7 @@ def _start_census(
     census = NodeCensus(running, CensusStores(deps.store, deps.chunks, cluster, deps.sealing), is_responsible)
     census.start(lambda: census_exchange.evidence_of(cluster.state().placement, cluster.health()))
     heartbeat.census = census.report
-    return census.components()
+    return census.components(cluster.is_current)
 
 
 def _start_shards(

@@ -12,6 +12,7 @@ from typing import Any, Final, TextIO
 from app.config import values
 from app.core.foreign_text import Verbatim, printable
 from app.core.harm import Harm, consent_flag
+from app.core.health.conditions import CRITICAL
 from app.core.health.verdict import Verdict
 from app.core.limits import TIB
 from app.core.sizes import rounded_size
@@ -205,7 +206,8 @@ def format_health(status: Row, width: int) -> list[str]:
     if not (verdict.readable and verdict.writable):
         lines.append("objects".ljust(width) + format_access(verdict))
     for problem in verdict.problems:
-        lines += ["warning".ljust(width) + problem.message, "  next step".ljust(width) + problem.remedy]
+        label = CRITICAL if problem.severity == CRITICAL else "warning"
+        lines += [label.ljust(width) + problem.message, "  next step".ljust(width) + problem.remedy]
     return lines
 
 
@@ -218,8 +220,10 @@ def _capacity(capacity: Row, status: Row, width: int) -> list[str]:
     """The usable capacity and the conversions. Releases before 0.4.0 send neither."""
     if not capacity.get("bytes_usable") and not capacity.get("fullest_percent"):
         return []
+    if "disks" not in status and capacity["fullest_device"] is None:
+        return ["usable".ljust(width) + "unknown: no device has reported its free space"]
     room = f"{format_size(capacity['bytes_usable_free'])} of {format_size(capacity['bytes_usable'])} free for objects"
-    name = "disk" if "disks" in status else f"device ({capacity['fullest_device'] or 'unknown'})"
+    name = "disk" if "disks" in status else f"device ({capacity['fullest_device']})"
     return [
         "usable".ljust(width) + f"{room}; the fullest {name} is {capacity['fullest_percent']} % full",
         *("conversion".ljust(width) + format_conversion(one) for one in status["conversions"]),
@@ -277,7 +281,8 @@ def _node_tls(status: Row | None) -> list[str]:
     modes = status["nodes"]
     groups = {mode: [node for node in modes if modes[node] == mode] for mode in sorted(set(modes.values()))}
     listed = [f"{mode} on {'all nodes' if len(groups) == 1 else ', '.join(nodes)}" for mode, nodes in groups.items()]
-    return ["node TLS    " + "; ".join(["not enforced", *listed])]
+    state = "not confirmed" if groups.keys() <= {"require", "unknown"} else "not enforced"
+    return ["node TLS    " + "; ".join([state, *listed])]
 
 
 def _redundancy_of_cluster(report: Row | None) -> list[str]:

@@ -1,6 +1,7 @@
 """Starts the census in the agent of a server or gateway."""
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from time import monotonic
 from typing import Final, NamedTuple
@@ -34,6 +35,7 @@ from roles.node.process import WorkerProcess
 from roles.storage.node_devices import scrub_time
 
 _REST_FACTOR: Final = 3  # a scheduled pass works for a quarter of the time, and an urgent one for half of it
+_NO_EVIDENCE: Final = "the devices are not checked while the managers have no leader; `zapfs fsck` reads every object"
 
 
 class CensusStores(NamedTuple):
@@ -84,8 +86,9 @@ class NodeCensus:
         """The current result; never blocks."""
         return as_of(self._deps.cluster.state(), self._census.report())
 
-    def components(self) -> list[Component]:
-        """The census, and the findings of `zapfs fsck` that it cannot verify."""
+    def components(self, has_evidence: Callable[[], bool] = lambda: True) -> list[Component]:
+        """The census, and the findings of `zapfs fsck` that it cannot verify. `has_evidence()`: whether the reports of
+        the devices arrive."""
         data_dir = self._running.config.settings.data_dir
 
         def acknowledged(is_everything: bool) -> None:
@@ -93,7 +96,10 @@ class NodeCensus:
                 last_check.acknowledge(data_dir)
             self._census.recount()
 
-        endpoints = loss_endpoints(Losses(self._deps.store), self.report, acknowledged)
+        def report() -> CensusReport:
+            return self.report() if has_evidence() else replace(self.report(), unconfirmed=_NO_EVIDENCE)
+
+        endpoints = loss_endpoints(Losses(self._deps.store), report, acknowledged)
         return [
             Component("objects", endpoints, self._gauges, self._conditions),
             Component("fsck", conditions=partial(last_check.conditions, data_dir)),

@@ -349,10 +349,12 @@ class ClusterStatus:
         disks_may_fail = margin.disks if margin else 0
         if not placement.current.epoch:
             yield codes.NO_DEVICES()
-        yield from redundancy_conditions(level, disks_may_fail)
+        redundancy = redundancy_conditions(level, disks_may_fail)
         if (probed := self.probed()) and not probed.has_leader:
-            yield from probed_quorum_conditions(placement, probed.nodes, probed.intact_hosts)
+            quorum = probed_quorum_conditions(placement, probed.nodes, probed.intact_hosts)
+            yield from probed.without_leader([*redundancy, *quorum])
         else:
+            yield from redundancy
             yield from quorum_conditions(placement, health, is_cluster=self._copies is None)
         yield from self.layout_conditions()
         if result_of(self._cluster.state(), health) is None:

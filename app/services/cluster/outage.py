@@ -6,7 +6,7 @@ the machines of the roster itself.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from app.core.cluster.machines import Machine, Roster
 from app.core.database_members import CONTINUE_COMMAND, Data, Phase, Report, Reports
@@ -60,6 +60,17 @@ class ProbedMachines:
         return codes.NO_LEADER(
             remedy=f'start {_machines(absent)}. For a permanent loss, see "Most machines are down" in docs/recovery.md'
         )
+
+    def without_leader(self, of_devices: Iterable[Condition]) -> Iterator[Condition]:
+        """The conditions of the devices, which only the return of the leader can end. Until then, nothing finds out
+        whether the remaining machines have missed writes."""
+        step = self.no_leader().remedy
+        yield from (replace(condition, remedy=step) for condition in of_devices)
+        if self.is_serving:
+            yield codes.CENSUS_INCOMPLETE(
+                "objects that were written while this machine was down may be unreadable",
+                remedy="run `zapfs fsck` to list them, and keep the disks of the missing machines",
+            )
 
     def conditions(self) -> Iterator[Condition]:
         """Report a database that has stopped."""

@@ -59,6 +59,9 @@ def follow_next_step(machine, keys, start, lost):
 def assert_only_reads_work(survivor, keys):
     verdict = wait_for_verdict(survivor, lambda verdict: verdict["readable"])
     assert (verdict["state"], verdict["writable"]) == ("critical", False)
+    assert "census_incomplete" in [condition["code"] for condition in verdict["conditions"]]
+    losses = survivor.run("admin", "loss", "list")
+    assert (losses.returncode, "may be incomplete" in losses.stderr + losses.stdout) == (1, True)
     with pytest.raises(ClientError, match="ServiceUnavailable"):
         survivor.s3(*keys).put_object(Bucket="kept", Key="new", Body=OBJECTS["large"][::-1])
 

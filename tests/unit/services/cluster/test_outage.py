@@ -69,6 +69,15 @@ def test_manager_without_a_leader_confirms_reads_only_with_a_gateway_and_the_dat
     assert "database_stopped" not in verdict.codes
 
 
+def test_survivor_warns_that_it_may_have_missed_writes_and_does_not_advise_waiting(cluster):
+    verdict = probe(cluster, {"gateway-a": READY, "file-a": READY}, a=SYNCED)
+    remedies = {condition.code: condition.remedy for condition in verdict.conditions}
+    assert "`zapfs fsck`" in remedies["census_incomplete"]
+    for code in ("writes_unavailable", "redundancy_unknown"):
+        assert remedies[code].startswith("start the machines b and c")
+    assert "critical    too few devices are up" in "\n".join(format_machines(cluster.status.listing()))
+
+
 @pytest.mark.parametrize(("has_served", "code"), [(True, "no_gateway"), (False, "database_unknown")])
 def test_silence_of_all_gateways_is_critical_unless_the_cluster_is_being_installed(cluster, has_served, code):
     if has_served:
