@@ -406,7 +406,7 @@ groups:
           zapfs_condition{code=~"checkpoint_failed|control_backup_failed|key_deletion_waiting|repair_paused"}
           or zapfs_condition{code=~"backup_hold_ended|recovery_file_outdated|rule_stopped|directory_unchecked"}
           or zapfs_condition{code="directory_dn_missing"}
-          or zapfs_condition{code=~"backup_not_scheduled|backup_outdated|managers_disagree"}
+          or zapfs_condition{code=~"backup_not_scheduled|backup_outdated|managers_disagree|topology_unreachable"}
           or zapfs_condition{code=~"backup_missing|backup_shrunk|backup_lock_expiring"}
           or zapfs_condition{code=~"move_blocked|conversion_incomplete|duplicate_host|foreign_device|state_rolled_back"}
           or zapfs_condition{code=~"layout_degraded|mixed_releases|node_tls_mismatch|settings_differ|gateway_down|database_disk_nearly_full"}

@@ -51,12 +51,6 @@ DATABASE_STOPPED: Final = ConditionKind(
     "wait for its members to start; `zapfs database members` shows what each one waits for",
     blocks=READS | WRITES,
 )
-TOPOLOGY_UNREACHABLE: Final = ConditionKind(
-    "topology_unreachable",
-    WARNING,
-    "the topology service of Vitess does not respond, so a shard cannot fail over",
-    "start or repair the topology service, which is usually etcd; see docs/sharding.md",
-)
 NO_GATEWAY: Final = ConditionKind(
     "no_gateway",
     CRITICAL,
@@ -349,6 +343,12 @@ DATABASE_MEMBER_DOWN: Final = ConditionKind(
     WARNING,
     "a database member is not synced",
     "run `zapfs database members`; start or replace the member, and do not stop another one",
+)
+TOPOLOGY_UNREACHABLE: Final = ConditionKind(
+    "topology_unreachable",
+    WARNING,
+    "the topology service of Vitess does not respond, so a shard cannot fail over",
+    "start or repair the topology service, which is usually etcd; see docs/sharding.md",
 )
 DATABASE_LAGGING: Final = ConditionKind(
     "database_lagging",

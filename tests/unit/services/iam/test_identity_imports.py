@@ -401,11 +401,11 @@ def test_a_repeated_key_in_a_file_is_refused(identities):
 
 
 def test_every_action_that_is_checked_has_a_translation():
-    """Otherwise the translation of a Deny would miss it."""
+    """Otherwise the translation of a Deny would miss it. MinIO has no rename, which needs three translated actions."""
     root = ROOT / "app"
     files = [*(root / "services").rglob("*.py"), *(root / "api/s3").glob("*.py"), root / "core/s3/buckets.py"]
     named = {action for file in files for action in re.findall(r'"(s3:[A-Z]\w+)"', file.read_text())}
-    assert named - TRANSLATED_ACTIONS <= {"s3:TestEvent"}
+    assert named - TRANSLATED_ACTIONS <= {"s3:TestEvent", "s3:RenameObject"}
 
 
 def test_imported_service_account_follows_its_parent_and_its_policy_at_the_source(cluster, identities):
