@@ -13,7 +13,6 @@ from typing import Any
 import pytest
 
 from app.cli.admin.client import AdminClient, AdminCredentials, RequestRefused
-from tests.support.console_user import Person
 from tests.support.refusals import refusal
 from tests.support.server import ROOT, Server
 from tests.support.waiting import wait_until
@@ -287,7 +286,10 @@ def test_bucket_of_another_account_is_neither_changed_nor_exported(declared: Ser
     assert "of-tenant" not in declared.admin("export")
 
 
+@pytest.mark.system
 def test_declaration_and_console_need_the_permissions_of_s3_control_under_abac(declared: Server) -> None:
+    from tests.support.console_user import Person  # the quick suite lacks its packages
+
     def tags() -> dict[str, str]:
         return {tag["Key"]: tag["Value"] for tag in s3.get_bucket_tagging(Bucket="abac")["TagSet"]}
 

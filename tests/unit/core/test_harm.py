@@ -2,7 +2,7 @@
 
 import pytest
 
-from app.cli.output import format_harm
+from app.cli.output import format_harm, print_lines
 from app.core.errors import CommandRefused
 from app.core.harm import EXAMPLES_MAX, PUBLIC, UNREADABLE, Harm, parse_kinds, require_consent, summarize
 
@@ -28,8 +28,9 @@ def test_consent_covers_only_the_named_kinds():
         parse_kinds(["all"])
 
 
-def test_examples_are_escaped_for_the_terminal():
-    assert format_harm([Harm(PUBLIC, "objects", 2, ("a\nb",), complete=False).to_json()]) == [
+def test_examples_are_escaped_for_the_terminal(capsys):
+    print_lines(format_harm([Harm(PUBLIC, "objects", 2, ("a\nb",), complete=False).to_json()]))
+    assert capsys.readouterr().out.splitlines() == [
         "public: objects: at least 2",
         "  a\\nb",
         "to accept this harm, add --allow public",
