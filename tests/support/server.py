@@ -29,7 +29,7 @@ ROOT = Path(__file__).resolve().parents[2]
 SERVER_PYTHON_VARIABLE = "ZAPFS_TESTS_SERVER_PYTHON"  # runs servers in another environment than their clients
 ZAPFS = (os.environ.get(SERVER_PYTHON_VARIABLE, sys.executable), "-m", "app.cli")
 DEVELOPMENT = Credentials("AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY")
-START_SECONDS_MAX = 40.0
+START_SECONDS_MAX = 90.0  # a start needs about 5 s of CPU time, and a test may get a tenth of a core
 STOP_SECONDS_MAX = 40.0
 PORT_ATTEMPTS = 5
 
