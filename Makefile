@@ -64,7 +64,7 @@ set -f; $(BIN)/python -m pytest -n $(WORKERS) --clusters $(CLUSTERS) --suite sys
 endef
 
 test-gate: needs $(TEST) ## run the system tests that must pass after every change; needs root, installs Debian packages
-	$(call system_tests,$$(sed 's/#.*//' tests/gate.txt))
+	$(call system_tests,-m 'not outside_gate' $$(sed 's/#.*//' tests/gate.txt))
 
 # A subject is a folder of tests/system or of tests.
 SUBJECT_FOLDER = $(firstword $(wildcard tests/system/$(SUBJECT)/ tests/$(SUBJECT)/) tests/system/$(SUBJECT))

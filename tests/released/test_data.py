@@ -14,6 +14,7 @@ from app.adapters.cluster.local import StateFileFollower, StateFileMirror
 from app.adapters.cluster.state_journal import STATE_FILE
 from app.adapters.cluster.state_machine import ControlStateMachine
 from app.core.cluster import Create, User, apply
+from tests.chaos.upgrade.releases import LATEST
 from tests.released.stores import METRICS_TOKEN, RELEASES, Stored, all_stored, recorded, serving, unpack
 from tests.support.admin_api import ask
 from tests.support.backup.backups import zapfs
@@ -28,6 +29,8 @@ WITH_BACKUPS = [release for release in RELEASES if (release / "backup.tar.xz").e
 def marks_of(stored):
     if stored.is_cluster:
         return pytest.mark.system, pytest.mark.cluster, pytest.mark.timeout(900)
+    if stored.variant and stored.release.name != LATEST:  # another way to open an archive that the gate opens
+        return pytest.mark.system, pytest.mark.outside_gate
     return () if stored == Stored(stored.release, "data") else pytest.mark.system
 
 
@@ -89,6 +92,18 @@ def missing_metrics(server, interface):
     return set(interface["metrics_seen"]) - set(types)
 
 
+def restore_bucket(server, bucket):
+    """Restore one bucket from the backup that the server was restored from, and drill that backup."""
+    destination = server.data_dir.parent / "backup/destination"
+    restore = "backup", "restore", destination, "--bucket", bucket, "--to-bucket", "again"
+    if "Deny" in server.client().get_bucket_policy(Bucket=bucket)["Policy"]:
+        assert "Deny statements" in zapfs(server, *restore, code=1).stderr
+        restore += ("--allow", "unrestricted")
+    zapfs(server, *restore)
+    zapfs(server, "backup", "drill", destination)
+    return digests(server.client(), "again")
+
+
 def test_every_object_reads_back(server, stored):
     client, expected = server.client(), stored.expected()
     objects = expected["objects"] | expected.get("more_objects", {})
@@ -97,6 +112,8 @@ def test_every_object_reads_back(server, stored):
     assert {name: read.get(name) for name in objects} == objects
     for part in filter(None, map(expected.get, ("range", "inner_range"))):
         assert digest(client, *part["object"].split("/"), Range=f"bytes={part['bytes']}") == part["sha256"]
+    if stored.archive == "backup":
+        assert restore_bucket(server, "plain") == digests(client, "plain")
 
 
 def test_versions_locks_and_the_open_upload_are_kept(server, stored):
@@ -275,20 +292,3 @@ def test_older_backups_and_checkpoints_pass_verification(release, tmp_path):
     for name in (full, incremental):
         assert zapfs(server, "backup", "verify", destination, "--name", name).stdout == f"{name}: intact\n"
     assert zapfs(server, "checkpoint", "verify").stdout.count("1 of 1 copies intact") == 2
-
-
-@pytest.mark.parametrize("release", WITH_BACKUPS, ids=lambda path: path.name)
-def test_objects_are_restored_from_older_backups(release, tmp_path):
-    stored, destination = Stored(release, "backup"), tmp_path / "backup/destination"
-    with serving(stored, tmp_path) as (server, _):
-        restore = "backup", "restore", destination, "--bucket", "plain", "--to-bucket", "again"
-        client = server.client()
-        if "Deny" in client.get_bucket_policy(Bucket="plain")["Policy"]:
-            assert "Deny statements" in zapfs(server, *restore, code=1).stderr
-            restore += ("--allow", "unrestricted")
-        zapfs(server, *restore)
-        for name, digest in stored.expected()["objects"].items():
-            if name.startswith("plain/"):
-                body = client.get_object(Bucket="again", Key=name.removeprefix("plain/"))["Body"].read()
-                assert hashlib.sha256(body).hexdigest() == digest
-        zapfs(server, "backup", "drill", destination)
