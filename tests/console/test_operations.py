@@ -66,7 +66,8 @@ def test_a_bucket_is_migrated_from_minio_step_by_step(server, minio, root: Page,
     root.get_by_label("moved").check()
     press(root, "Start migration")  # the changed selection is reviewed first
     expect(root.locator(".notice.warn")).to_contain_text("will be public, as they are at the source: moved")
-    expect(root.locator(".notice code")).to_have_text("mc watch")
+    expect(root.get_by_text("webhook payload or mc watch")).to_be_visible()
+    expect(root.locator(".notice code")).to_have_count(0)  # a remark may quote the source, so it has no commands
     expect(root.get_by_text("User mover")).to_be_visible()
     accessible(root)
     expect(root.get_by_role("region", name="Result of the dry run")).to_contain_text(

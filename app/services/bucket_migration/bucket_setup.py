@@ -193,7 +193,7 @@ class BucketAdopter:
         if first is not None and self._rules.extensions() is Extensions.OFF:
             first.remarks.append(
                 "the source is MinIO; set minio_compatibility if applications rely on its default CORS, ACL headers, "
-                "leading slashes, regions, ListBuckets, AssumeRole, webhook payload or `mc watch`"
+                "leading slashes, regions, ListBuckets, AssumeRole, webhook payload or mc watch"
             )
 
     def _adopt_versioning(self, remote: RemoteStore, adopted: AdoptedBucket) -> None:
