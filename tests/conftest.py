@@ -37,6 +37,7 @@ _SYSTEM_FOLDERS = [Path(__file__).parent / name for name in ("chaos", "console",
 
 _OWN_FILE_SYSTEM = pytest.StashKey[Path]()
 _UNITS_FILE = pytest.StashKey[Path]()
+_OF_FIXTURES = pytest.StashKey[set[Path]]()
 _ON_DISK = pytest.StashKey[Path]()
 _STARTED = pytest.StashKey[float]()
 _EARLIER_LOG_SECONDS = 60  # a shared server may have failed before the test began
@@ -83,6 +84,33 @@ def tmp_path(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Path]:
             yield Path(directory)
     else:
         yield tmp_path
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_fixture_setup(fixturedef: Any, request: Any) -> Generator[None, object, object]:
+    """Empty the directories of a module's fixture when it ends. In memory, those of a whole run would take 14 GiB."""
+    own_file_system = request.config.stash.get(_OWN_FILE_SYSTEM, None)
+    if own_file_system is None or fixturedef.scope == "function":
+        return (yield)
+    created: set[Path] = set()
+    if fixturedef.scope != "session":
+        request.addfinalizer(lambda: list(map(_empty, created)))  # runs after the fixture's own teardown
+    before = set(own_file_system.glob("pytest/*"))
+    try:
+        return (yield)
+    finally:
+        owned = request.config.stash.setdefault(_OF_FIXTURES, set())  # also by those that this one has requested
+        created.update(path for path in set(own_file_system.glob("pytest/*")) - before - owned if _is_folder(path))
+        owned.update(created)
+
+
+def _is_folder(path: Path) -> bool:
+    return path.is_dir() and not path.is_symlink()
+
+
+def _empty(directory: Path) -> None:
+    shutil.rmtree(directory, ignore_errors=True)
+    directory.mkdir(exist_ok=True)  # or pytest would give the same path to another test
 
 
 def _hide_packages_of_other_suites() -> None:
@@ -153,8 +181,7 @@ def pytest_runtest_makereport(item: pytest.Function) -> Generator[None, pytest.T
         report.sections.append(("Logs and seeds", kept))
     directory = item.funcargs.get("tmp_path")
     if report.when == "teardown" and own_file_system and directory and _ON_DISK not in item.stash:
-        shutil.rmtree(directory, ignore_errors=True)
-        directory.mkdir(exist_ok=True)  # or pytest would give the same path to another test
+        _empty(directory)
     return report
 
 

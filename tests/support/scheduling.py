@@ -47,6 +47,8 @@ class BySharing(LoadScopeScheduling):
 
     def _reschedule(self, node: WorkerController) -> None:
         """A process starts a test only when it knows the next one. With more, one could queue several long tests."""
+        if node not in self.registered_collections:  # it replaces one that crashed, and is still collecting
+            return
         if not self.workqueue or self._pending_of(self.assigned_work[node]) < 2:
             super()._reschedule(node)
 
