@@ -23,7 +23,7 @@ def slapd(tmp_path):
         yield slapd
 
 
-@pytest.fixture(params=["server", "cluster"])
+@pytest.fixture(params=["server", pytest.param("cluster", marks=pytest.mark.cluster)])
 def site(request, tmp_path, slapd):
     """The address of the console, and the keys of root."""
     if request.param == "server":
