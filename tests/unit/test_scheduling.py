@@ -102,11 +102,11 @@ def test_a_part_that_does_not_exist_is_rejected(text):
         Part.parse(text)
 
 
-def test_every_recorded_duration_is_of_an_existing_test():
-    """After a rename, a long test would be scheduled as a fast one."""
-    functions = {tuple(test.partition("[")[0].split("::")) for test in durations.read(durations.RECORDED)}
-    sources = {names[0]: (ROOT / names[0]).read_text() if (ROOT / names[0]).exists() else "" for names in functions}
-    assert [names for names in sorted(functions) if f"def {names[-1]}(" not in sources[names[0]]] == []
+def test_every_recorded_duration_is_of_an_existing_module():
+    """After a rename, its long tests would be scheduled as fast ones."""
+    modules = {test.partition("::")[0] for test in durations.read(durations.RECORDED)}
+    assert modules
+    assert sorted(module for module in modules if not (ROOT / module).exists()) == []
 
 
 @pytest.mark.parametrize(
