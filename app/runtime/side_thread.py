@@ -23,7 +23,7 @@ _Empty: Any = monkey.get_original("queue", "Empty")
 
 
 class SideCall(Abandonable, Generic[T]):
-    """A call under way. A caller that stops waiting for it and goes on must `abandon` it."""
+    """A running call. A caller that continues without its result must `abandon` it."""
 
     __slots__ = ("_answers", "_args", "_function")
 

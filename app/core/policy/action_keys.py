@@ -1,7 +1,7 @@
 """The condition keys that belong to one action: its version, precondition, prefix, and the attributes that it writes.
 
 Policies never read these from the request's headers or query. A request can send a header that its operation ignores,
-and an operation can take a value from elsewhere: from a document, a copy's source, an upload, or a job. So whoever
+and an operation can take a value from elsewhere: from a document, a copy's source, an upload, or a job. The code that
 authorizes an action passes the keys, and builds them here from the same values with which it performs the action. A
 key that is not passed has no value.
 
