@@ -505,6 +505,9 @@ class DeleteHandlers:
             (entry.key[: limits.KEY_BYTES_MAX], entry.version or "", rejection or next(errors))
             for entry, rejection in zip(document.entries, rejections, strict=True)
         )
+        for outcome in outcomes:
+            if outcome.error is not None and outcome.error.code == "SlowDown":
+                raise outcome.error  # SDKs do not retry the keys of a 200
         results = iter(outcomes)
         writer = Writer("DeleteResult")
         for entry, rejection in zip(document.entries, rejections, strict=True):

@@ -68,7 +68,7 @@ def delete_if_present(
         check(found)
 
     try:
-        deleter.delete(
+        deleter.delete_for_job(
             call, DeleteRequest(target, check_present, refuse_removal=refuse_removal if restorable else None)
         )
     except AlreadyDone:

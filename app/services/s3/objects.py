@@ -5,16 +5,17 @@ visible. A version replaced while it is being read is looked up again. Copies, r
 multipart uploads in multipart.py.
 """
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
-from time import perf_counter
+from time import monotonic, perf_counter
 from typing import Final, NamedTuple, NoReturn
 
+import gevent
 from gevent.pool import Pool
 
 from app.core import checksums
 from app.core.encryption import DataKey
-from app.core.errors import Corrupt, Missing, S3Error, StoreError, s3_error_of
+from app.core.errors import Corrupt, Missing, Overloaded, S3Error, StoreError, s3_error_of
 from app.core.model import (
     NO_LOCK,
     Attributes,
@@ -65,6 +66,7 @@ from app.services.events import (
     write_tasks,
 )
 from app.services.limits import NO_QUOTAS, NoQuotas, Quotas
+from app.services.s3.bulk_deletions import BULK_DELETIONS, DELETES_AT_ONCE
 from app.services.s3.commit_times import dated_at_commit
 from app.services.s3.uncopied import UncopiedVersion, UncopiedVersions
 from app.services.storage.encryption import ObjectEncryption, OpenedEncryption, etag
@@ -661,7 +663,8 @@ def may_bypass(guard: Authorizer, call: RequestContext, bucket: Bucket, version:
 # Deletions: one object or version, or many of one bucket.
 
 
-DELETES_AT_ONCE = 64  # concurrent deletions of one DeleteObjects; they share group commits
+_OVERLOAD_PAUSE_SECONDS: Final = 0.1  # before a key of DeleteObjects is offered to a full queue again
+_OVERLOAD_SECONDS_MAX: Final = 60.0  # for one key; SDKs wait no longer for a response
 
 
 class DeleteRequest(NamedTuple):
@@ -767,20 +770,46 @@ class ObjectDeleter:
         newest = self._store.versions_scan(bucket.bucket_id, key, None, key + b"\0", 2)
         return lambda removed: {**(events(removed) if events else {}), **divergence_tasks(bucket, removed, newest)}
 
-    def delete_many(self, call: RequestContext, requests: Iterable[DeleteRequest]) -> list[DeleteResult]:
+    def delete_for_job(self, call: RequestContext, request: DeleteRequest) -> DeleteResult:
+        """As `delete`, for one of many concurrent deletions. Waits with the other bulk deletions; raises Overloaded."""
+        with BULK_DELETIONS.places(call.caller, 1):
+            return self.delete(call, request)
+
+    def delete_many(self, call: RequestContext, requests: Sequence[DeleteRequest]) -> list[DeleteResult]:
         """Delete each object by itself. Results are in the order of the requests; a failed deletion does not stop the
-        others."""
+        others. Raises Overloaded, before any deletion, if the request's turn does not come in time.
+
+        If the database refuses one key for _OVERLOAD_SECONDS_MAX, that key and all later ones have the error SlowDown.
+        """
+        overloads: list[S3Error] = []
 
         def delete_one(request: DeleteRequest) -> DeleteResult:
+            if overloads:
+                return DeleteResult(request.target, error=overloads[0])
             try:
-                return self.delete(call, request)
+                return self._delete_when_accepted(call, request)
             except S3Error as error:
                 return DeleteResult(request.target, error=error)
+            except Overloaded as error:
+                overloads.append(s3_error_of(error))
+                return DeleteResult(request.target, error=overloads[0])
             except StoreError as error:
                 return DeleteResult(request.target, error=s3_error_of(error))
 
-        results: list[DeleteResult] = Pool(DELETES_AT_ONCE).map(delete_one, requests)
+        with BULK_DELETIONS.places(call.caller, len(requests)):
+            results: list[DeleteResult] = Pool(DELETES_AT_ONCE).map(delete_one, requests)
         return results
+
+    def _delete_when_accepted(self, call: RequestContext, request: DeleteRequest) -> DeleteResult:
+        """Other writes may fill the queue, or take all connections. A refused deletion has changed nothing."""
+        deadline = monotonic() + _OVERLOAD_SECONDS_MAX
+        while True:
+            try:
+                return self.delete(call, request)
+            except Overloaded:
+                if monotonic() >= deadline:
+                    raise
+            gevent.sleep(_OVERLOAD_PAUSE_SECONDS)
 
 
 def _combined_check(authorization: Authorization, check: VersionCheck | None) -> VersionCheck | None:

@@ -1,0 +1,99 @@
+"""A quantity that the requests of one process share, granted to their owners in turn."""
+
+from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+from gevent.event import Event
+
+from app.core.errors import Overloaded
+
+
+@dataclass(slots=True, eq=False)
+class _Claim:
+    """A request that waits."""
+
+    amount: int
+    granted: Event
+
+
+class FairBudget:
+    """For greenlets of one thread. The requests of one owner are served in order, and the owners alternate, so that
+    many requests of one do not delay the others.
+
+    `subject`: what waits, in the plural, for errors. `used`: the amount taken. `waiting`: requests that wait now.
+    `refused`: requests that were refused since the process started.
+    """
+
+    def __init__(self, subject: str, size: int, waiting_max: int, wait_seconds_max: float) -> None:
+        self.size = size
+        self.wait_seconds_max = wait_seconds_max
+        self.used = 0
+        self.waiting = 0
+        self.refused = 0
+        self._subject = subject
+        self._waiting_max = waiting_max
+        self._queues: dict[str, deque[_Claim]] = {}  # by owner, in the order of their turns
+
+    def try_take(self, amount: int) -> bool:
+        """Take `amount` if it is free and no request waits."""
+        if self._queues or self.used + amount > self.size:
+            return False
+        self.used += amount
+        return True
+
+    def take(self, amount: int, owner: str = "") -> None:
+        """Take `amount`, to be returned by `give`. Raises Overloaded after `wait_seconds_max`, and at once if too many
+        requests wait, unless the owner has none among them."""
+        if self.try_take(amount):
+            return
+        if self.waiting >= self._waiting_max and owner in self._queues:
+            self.refused += 1
+            raise Overloaded(f"too many {self._subject} are waiting")
+        claim = _Claim(amount, Event())
+        self._queues.setdefault(owner, deque()).append(claim)
+        self.waiting += 1
+        try:
+            claim.granted.wait(self.wait_seconds_max)
+        except BaseException:
+            self._withdraw(owner, claim)
+            raise
+        if not claim.granted.is_set():
+            self._withdraw(owner, claim)
+            self.refused += 1
+            raise Overloaded(f"other {self._subject} did not end within {self.wait_seconds_max:g} s")
+
+    def give(self, amount: int) -> None:
+        """Return `amount`."""
+        self.used -= amount
+        while self._queues:
+            owner, queue = next(iter(self._queues.items()))
+            if self.used + queue[0].amount > self.size:
+                return
+            claim = queue.popleft()
+            del self._queues[owner]
+            if queue:
+                self._queues[owner] = queue
+            self.used += claim.amount
+            self.waiting -= 1
+            claim.granted.set()
+
+    @contextmanager
+    def taken(self, amount: int, owner: str = "") -> Iterator[None]:
+        """Hold `amount` for a block. Raises as `take`."""
+        self.take(amount, owner)
+        try:
+            yield
+        finally:
+            self.give(amount)
+
+    def _withdraw(self, owner: str, claim: _Claim) -> None:
+        if claim.granted.is_set():
+            self.give(claim.amount)
+            return
+        self._queues[owner].remove(claim)
+        if not self._queues[owner]:
+            del self._queues[owner]
+        self.waiting -= 1
+        self.give(0)  # a smaller claim may now be first
