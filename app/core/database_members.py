@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final, NamedTuple
 
+from app.core.link_traffic import Period
 from app.core.sick_members import Vote, describe_symptom
 
 CONTINUE_COMMAND: Final = "zapfs database continue-without"
@@ -71,6 +72,8 @@ class Report:
     - `excluded`: the symptom of each member that this one keeps out of the cluster.
     - `returning`: the seconds until it readmits each of those whose probes are good again.
     - `bad_links`: the symptom of its link to each member that is not excluded, if that link has a fault.
+    - `busy`: when its network link was last busy, in seconds relative to this report; None if that is unknown, as in
+      release 0.5.0 and older.
     """
 
     name: str
@@ -88,6 +91,7 @@ class Report:
     excluded: Mapping[str, str] = field(default_factory=dict)
     returning: Mapping[str, int] = field(default_factory=dict)
     bad_links: Mapping[str, str] = field(default_factory=dict)
+    busy: Period | None = None
 
 
 Reports = Mapping[str, Report]

@@ -5,16 +5,22 @@ judges its own links (`review`) and publishes a Vote. A member is evicted only b
 and all trust each other (`evictable`). No member accuses one that it has trusted within VOTE_CHANGE_SECONDS, or the
 reverse, and votes expire sooner. Two majorities share a member, so neither can evict a member of the other.
 
+A full link looks like a faulty one, and excluding its machine only turns slow requests into failed ones. An accusation
+therefore begins only while commits wait, and rests only on the bad probes that the peer's traffic does not explain
+(link_traffic.py). Trust, and the end of an accusation, depend on all probes.
+
 Times are seconds of the member's own monotonic clock. Manual: docs/internals/replicated-database.md.
 """
 
 import math
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from enum import Enum, StrEnum, auto
-from itertools import combinations, dropwhile, pairwise
+from itertools import combinations, compress, dropwhile, pairwise
 from statistics import fmean, median
 from typing import Final, NamedTuple
+
+from app.core.link_traffic import NEVER, Period
 
 PEER_TABLE: Final = "zapfs_member.peer"
 """A supervisor publishes its view of the other members in this table, which is in memory and is not replicated."""
@@ -25,6 +31,8 @@ VOTE_SECONDS_MAX: Final = 3.0  # from the request for a vote until its last use 
 VOTE_CHANGE_SECONDS: Final = 4.0
 HOLD_SECONDS: Final = 10.0  # of good probes before the first return; doubles with each exclusion
 HOLD_SECONDS_MAX: Final = 640.0
+COMMIT_LATE_SECONDS: Final = 0.1  # of waiting for the other members; half of TCP's shortest retransmission timeout
+COMMIT_LATE_VALID_SECONDS: Final = 30.0  # as long as the probes that were bad at that time
 _FORGIVEN_SECONDS: Final = 3600.0  # without an exclusion, after which the hold starts again at HOLD_SECONDS
 _RECOVERED_SECONDS: Final = 3.0  # of good probes, before an operator is told so
 _WINDOW_SECONDS: Final = 30.0
@@ -56,6 +64,7 @@ class Symptom(StrEnum):
     STARVED = "starved"
 
 
+_OF_LOAD: Final = (Symptom.PACKET_LOSS, Symptom.LOW_BANDWIDTH, Symptom.STARVED)
 _DESCRIPTIONS: Final[Mapping[str, str]] = {
     Symptom.MTU: "large packets are lost, probably because of an MTU mismatch",
     Symptom.PACKET_LOSS: "its link loses packets",
@@ -88,6 +97,12 @@ class LinkSample(NamedTuple):
     round_trip_s: float = 0.0  # the kernel's current estimate; 0 if unknown
     shortest_round_trip_s: float = 0.0
     loss: float = 0.0  # the share of the sent packets that were lost
+    peer_busy: Period | None = NEVER  # when the peer's link was last busy; None if its response does not say
+    own_busy: Period | None = NEVER
+
+    @property
+    def period(self) -> Period:
+        return Period(self.ended_s - self.seconds, self.ended_s)
 
     @property
     def is_silent(self) -> bool:
@@ -106,12 +121,15 @@ class Link:
     absent_s: float = -math.inf  # when it was last outside Galera's cluster
     is_known: bool = False  # the last attempt was a probe, not a refusal or the response of an older release
     distance_s: float = math.inf  # the shortest round trip
+    is_trusted: bool = False
     trusted_s: float = -math.inf  # when it was last trusted
     accused_s: float = -math.inf  # when it was last accused
     symptom: str = ""  # while it is accused
     unwell_s: float = -math.inf  # when its probes were last not good
     exclusions: int = 0  # recent ones, for the backoff
     excluded_s: float = -math.inf  # when it was last excluded
+    first_excluded_s: float = -math.inf  # when that exclusion began
+    is_due_to_load: bool = False  # that exclusion has a symptom that load can cause, and that ended with the load
 
     @property
     def hold_s(self) -> float:
@@ -132,6 +150,11 @@ class Link:
         return self.is_known and not self.is_poor and not self.probes[-1].is_silent
 
     @property
+    def is_disturbed(self) -> bool:
+        """Whether the probes are bad enough to tell an operator."""
+        return self.is_erratic and self.is_poor and self.recent_bad > 1
+
+    @property
     def needs_large_probes(self) -> bool:
         return bool(self.symptom) or self.loss > _LOSS_OF_HEALTHY or self.recent_bad > 0
 
@@ -142,6 +165,16 @@ class Vote:
 
     accused: Mapping[str, str] = field(default_factory=dict)
     trusted: tuple[str, ...] = ()
+
+
+class _Situation(NamedTuple):
+    """What the judgment of one link depends on, besides its probes. See `review`."""
+
+    links: Mapping[str, Link]
+    now_s: float
+    is_donor: bool
+    load: float
+    do_commits_wait: bool
 
 
 def record(link: Link, probe: LinkSample | None) -> Link:
@@ -157,9 +190,7 @@ def record(link: Link, probe: LinkSample | None) -> Link:
     late_s = probe.seconds - allowed_s if probe.reach is Reach.TRANSFER else PROBE_SECONDS_MAX
     delays = (*link.delays[expired:], late_s + _DELAY_SECONDS_MIN if late_s > 0 else 0.0)
     outage_s = link.outage_s + probe.seconds if probe.is_silent else 0.0
-    loss = sum(recent.loss for recent in probes[-_RECENT:] if not recent.is_silent) / _RECENT
-    link = replace(link, probes=probes, delays=delays, loss=loss, outage_s=outage_s, distance_s=distance_s)
-    return replace(link, is_erratic=_is_erratic(link), is_known=True)
+    return _with_probes(replace(link, outage_s=outage_s, distance_s=distance_s, is_known=True), probes, delays)
 
 
 def review(
@@ -168,47 +199,37 @@ def review(
     now_s: float,
     donors: Collection[str] = (),
     load: float = 0.0,
+    *,
+    do_commits_wait: bool = True,
 ) -> tuple[dict[str, Link], Vote]:
     """The links to all other members after a new judgment, and the vote that is valid at `now_s`.
 
     `in_cluster`: the members that Galera waits for. `donors`: those that may be busy with a state transfer for another
     member. If that counted as starvation, each return could cause the next exclusion. `load`: this machine's runnable
-    tasks per processor. An overloaded member cannot tell a starved peer from the overload of all.
+    tasks per processor. An overloaded member cannot tell a starved peer from the overload of all. `do_commits_wait`:
+    commits have recently waited for other members.
     """
     reviewed = {}
-    trusted = []
     for name, link in links.items():
-        absent_s = link.absent_s if name in in_cluster else now_s
-        is_stuck = min(link.outage_s, now_s - absent_s) >= _OUTAGE_SECONDS
-        is_impaired = link.is_known and (link.is_erratic or is_stuck)
-        stands_out = any(link.delays) and _stands_out(link, links)
-        is_suspect = stands_out and (is_impaired or link.recent_bad > 1)
-        is_well = link.is_good and not is_suspect
-        unwell_s = link.unwell_s if is_well and link.loss <= _LOSS_OF_HEALTHY else now_s
-        symptom = link.symptom if now_s - unwell_s < link.hold_s else ""
-        if is_impaired and symptom and all(link.delays[-2:]):  # a recovery must not change the diagnosis
-            symptom = _diagnose(link)
-        elif is_impaired and not symptom and now_s - link.trusted_s >= VOTE_CHANGE_SECONDS:
-            symptom = _diagnose(link) if stands_out else ""
-            is_starved = is_stuck or (load < _OVERLOAD and _is_far_slower(link, links))
-            if symptom == Symptom.STARVED and (name in donors or not is_starved):
-                symptom = ""
-            if load >= _OVERLOAD and not is_stuck and not _loses_packets(link.probes[-_RECENT:]):
-                symptom = ""  # overload also delays large probes and acknowledgements, but loses no packets
-        accused_s = now_s if symptom else link.accused_s
-        if is_well and now_s - accused_s >= VOTE_CHANGE_SECONDS:
-            trusted.append(name)
-        trusted_s = now_s if name in trusted else link.trusted_s
-        reviewed[name] = replace(
-            link, absent_s=absent_s, unwell_s=unwell_s, symptom=symptom, accused_s=accused_s, trusted_s=trusted_s
-        )
-    return reviewed, Vote({name: link.symptom for name, link in reviewed.items() if link.symptom}, tuple(trusted))
+        seen = _Situation(links, now_s, name in donors, load, do_commits_wait)
+        reviewed[name] = _review_link(link if name in in_cluster else replace(link, absent_s=now_s), seen)
+    accused = {name: link.symptom for name, link in reviewed.items() if link.symptom}
+    return reviewed, Vote(accused, tuple(name for name, link in reviewed.items() if link.is_trusted))
 
 
 def network_symptom(link: Link) -> str:
-    """The current fault of a link, whether or not a member can be blamed for it; "" without one."""
-    symptom = _diagnose(link) if link.is_erratic and link.is_poor and link.recent_bad > 1 else ""
+    """The current fault of a link, whether or not a member can be blamed for it. "" without one, and if the traffic at
+    either end explains it."""
+    if not link.is_disturbed:
+        return ""
+    link = _without_traffic(link, (probe.own_busy for probe in link.probes))
+    symptom = _diagnose(link) if link.is_disturbed else ""
     return "" if symptom == Symptom.STARVED else symptom  # that may be this machine's own load
+
+
+def is_congested(link: Link) -> bool:
+    """Whether the link has the symptoms of a fault, but the traffic at either end explains them."""
+    return link.is_disturbed and _diagnose(link) is not Symptom.STARVED and not network_symptom(link)
 
 
 def seconds_until_return(link: Link, now_s: float) -> int | None:
@@ -223,9 +244,22 @@ def describe_link(peer: str, symptom: str) -> str:
 
 
 def note_exclusion(link: Link, now_s: float, *, is_new: bool) -> Link:
-    """Record that the peer is excluded, for the backoff."""
+    """Record that the peer is excluded, for the backoff.
+
+    An exclusion stops the machine's gateway, and so its load. One whose symptom ends soon after that does not count,
+    provided that the member then works well after its return.
+    """
+    if not is_new:
+        unexplained = _without_traffic(link)
+        bad = compress(unexplained.probes, unexplained.delays)
+        outlasts_load = any(probe.ended_s > link.first_excluded_s + HOLD_SECONDS for probe in bad)
+        has_other_cause = outlasts_load or link.symptom not in ("", *_OF_LOAD)  # the diagnosis can still change
+        return replace(link, excluded_s=now_s, is_due_to_load=link.is_due_to_load and not has_other_cause)
     earlier = link.exclusions if now_s - link.excluded_s < _FORGIVEN_SECONDS else 0
-    return replace(link, exclusions=earlier + is_new, excluded_s=now_s)
+    is_due_to_load = link.symptom in _OF_LOAD
+    return replace(
+        link, exclusions=earlier + 1, excluded_s=now_s, first_excluded_s=now_s, is_due_to_load=is_due_to_load
+    )
 
 
 def evictable(own: str, votes: Mapping[str, Vote], size: int) -> dict[str, str]:
@@ -255,6 +289,110 @@ def still_excluded(excluded: Mapping[str, str], votes: Mapping[str, Vote], size:
     return found
 
 
+def _with_probes(link: Link, probes: tuple[LinkSample, ...], delays: tuple[float, ...]) -> Link:
+    loss = sum(recent.loss for recent in probes[-_RECENT:] if not recent.is_silent) / _RECENT
+    link = replace(link, probes=probes, delays=delays, loss=loss)
+    return replace(link, is_erratic=_is_erratic(link))
+
+
+def _review_link(link: Link, seen: _Situation) -> Link:
+    is_suspect = _stands_out(link, seen.links) and (_is_impaired(link, seen.now_s) or link.recent_bad > 1)
+    is_well = link.is_good and not is_suspect
+    if not is_well or link.loss > _LOSS_OF_HEALTHY:
+        link = replace(link, unwell_s=seen.now_s)
+    if symptom := _upheld_symptom(link, seen.now_s) or _new_symptom(link, seen):
+        return replace(link, symptom=symptom, accused_s=seen.now_s, is_trusted=False)
+    if link.is_due_to_load and is_well and seen.now_s - max(link.excluded_s, link.absent_s) >= HOLD_SECONDS:
+        link = replace(link, exclusions=link.exclusions - 1, is_due_to_load=False)  # see `note_exclusion`
+    is_trusted = is_well and seen.now_s - link.accused_s >= VOTE_CHANGE_SECONDS
+    return replace(link, symptom="", is_trusted=is_trusted, trusted_s=seen.now_s if is_trusted else link.trusted_s)
+
+
+def _is_stuck(link: Link, now_s: float) -> bool:
+    """Whether the peer has long been silent, although Galera still waits for it."""
+    return min(link.outage_s, now_s - link.absent_s) >= _OUTAGE_SECONDS
+
+
+def _is_impaired(link: Link, now_s: float) -> bool:
+    return link.is_known and (link.is_erratic or _is_stuck(link, now_s))
+
+
+def _upheld_symptom(link: Link, now_s: float) -> str:
+    """The symptom of an accusation that continues; "" without one."""
+    if not link.symptom or now_s - link.unwell_s >= link.hold_s:
+        return ""
+    if _is_impaired(link, now_s) and all(link.delays[-2:]):  # a recovery must not change the diagnosis
+        return _diagnose(link)
+    return link.symptom
+
+
+def _new_symptom(link: Link, seen: _Situation) -> str:
+    """The symptom of an accusation that begins now; "" without one."""
+    if not _is_impaired(link, seen.now_s) or seen.now_s - link.trusted_s < VOTE_CHANGE_SECONDS:
+        return ""
+    link = _without_traffic(link)
+    if not _is_impaired(link, seen.now_s) or not _stands_out(link, seen.links):
+        return ""
+    symptom = _diagnose(link)
+    if symptom == Symptom.STARVED and seen.is_donor:
+        return ""
+    if _is_stuck(link, seen.now_s):
+        return symptom  # even before commits wait: without its supervisor, the server would not leave if its disk hung
+    return symptom if seen.do_commits_wait and _is_beyond_doubt(symptom, link, seen) else ""
+
+
+def _is_beyond_doubt(symptom: Symptom, link: Link, seen: _Situation) -> bool:
+    """Whether neither unmeasured traffic nor a lack of processors on all machines can be the cause."""
+    if symptom == Symptom.STARVED:
+        return seen.load < _OVERLOAD and _is_far_slower(link, seen.links)
+    if symptom != Symptom.MTU and any(probe.peer_busy is None for probe in link.probes):
+        return False
+    # Overload also delays large probes and acknowledgements, but loses no packets.
+    return seen.load < _OVERLOAD or _loses_packets(link.probes[-_RECENT:])
+
+
+def _without_traffic(link: Link, own: Iterable[Period | None] = ()) -> Link:
+    """The link as if the probes had been good while the peer's link was busy, and in the periods `own`."""
+    if _drops_only_large_packets(link):
+        return link
+    busy = [period for period in (*(probe.peer_busy for probe in link.probes), *own) if period is not None]
+    explained = [_is_explained(probe, busy) for probe in link.probes]
+    outage_s = link.outage_s
+    if silent := _silent_behind_queue(link):
+        explained[-silent:] = [True] * silent
+        outage_s = 0.0
+    probes = list(link.probes)
+    delays = list(link.delays)
+    for number in compress(range(len(probes)), explained):
+        probes[number] = probes[number]._replace(seconds=0.0, reach=Reach.TRANSFER, loss=0.0)
+        delays[number] = 0.0
+    return _with_probes(replace(link, outage_s=outage_s), tuple(probes), tuple(delays))
+
+
+def _is_explained(probe: LinkSample, busy: Iterable[Period]) -> bool:
+    """A moment of traffic can delay a probe. Silence needs traffic throughout, which a link that is down lacks."""
+    if probe.is_silent:
+        return any(period.contains(probe.period) for period in busy)
+    return any(period.overlaps(probe.period) for period in busy)
+
+
+def _silent_behind_queue(link: Link) -> int:
+    """The number of silent probes since the last response, if that came through the long queue of a busy link. Such a
+    queue also keeps the peer from reporting that the traffic continues."""
+    for silent, probe in enumerate(reversed(link.probes)):
+        if not probe.is_silent:
+            is_busy = probe.peer_busy is not None and probe.peer_busy.overlaps(probe.period)
+            return silent if is_busy and probe.round_trip_s > _queued_s(link) else 0
+    return 0
+
+
+def _drops_only_large_packets(link: Link) -> bool:
+    """Whether small packets are always prompt, and large ones never arrive. No traffic has that effect."""
+    recent = link.probes[-_BAD_OF_RECENT:]
+    blocked = sum(one.reach is Reach.RESPONSE and one.seconds < PROBE_SECONDS_MAX + _LATE_SECONDS for one in recent)
+    return blocked == _BAD_OF_RECENT and _diagnose(link) is Symptom.MTU
+
+
 def _is_erratic(link: Link) -> bool:
     """A single outage is a dead or restarted machine, which Galera handles. It therefore counts as one bad probe."""
     silent = [probe.is_silent for probe in link.probes]
@@ -273,7 +411,7 @@ def _stands_out(link: Link, links: Mapping[str, Link]) -> bool:
         is_faster = _CONTRAST * sum(other.delays) <= sum(link.delays) and other.loss <= _LOSS_OF_HEALTHY
         return other.is_good and (is_faster or (link.loss >= _LOSS_OF_SICK and not other.loss))
 
-    return 2 * (sum(map(is_better, links.values())) + 1) > len(links) + 1
+    return any(link.delays) and 2 * (sum(map(is_better, links.values())) + 1) > len(links) + 1
 
 
 def _is_far_slower(link: Link, links: Mapping[str, Link]) -> bool:
@@ -292,12 +430,16 @@ def _loses_packets(probes: Collection[LinkSample]) -> bool:
     return sum(probe.loss for probe in probes) > _LOSS_OF_HEALTHY * len(probes)
 
 
+def _queued_s(link: Link) -> float:
+    """The round trip above which packets wait in a queue."""
+    return 2 * link.distance_s + _QUEUED_SECONDS + link.loss * _ROUND_TRIP_SECONDS_PER_LOSS
+
+
 def _diagnose(link: Link) -> Symptom:
     since = list(dropwhile(lambda pair: not pair[1], zip(link.probes, link.delays, strict=True)))
     bad = [probe for probe, delay_s in since if delay_s][-_RECENT:]  # earlier ones may have another cause
     round_trips = [probe.round_trip_s for probe in bad if probe.round_trip_s]
-    queued_s = 2 * link.distance_s + _QUEUED_SECONDS + link.loss * _ROUND_TRIP_SECONDS_PER_LOSS
-    if round_trips and median(round_trips) > queued_s:
+    if round_trips and median(round_trips) > _queued_s(link):
         return Symptom.LOW_BANDWIDTH  # first, because large probes also time out in a full queue
     if 4 * sum(probe.reach is Reach.RESPONSE for probe in bad) >= 3 * max(len(bad), 4) and _loses_packets(bad):
         return Symptom.MTU

@@ -146,6 +146,8 @@ class LinkProbe:
             small.shortest_round_trip_us / 1e6 if report else 0.0,
             lost / sent if 0 < lost <= sent else 0.0,
         )
+        if report is not None:
+            probe = probe._replace(peer_busy=None if report.busy is None else report.busy.shifted(began_s))
         if failed is not None:
             failed.close()
         return ProbeResult(probe, report)

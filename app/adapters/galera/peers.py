@@ -21,6 +21,7 @@ from app.adapters.galera.configuration import MemberAddress
 from app.adapters.node_tls import TlsIdentity, socket_context
 from app.core.database_members import Data, MemberLineage, Phase, Report
 from app.core.limits import DATABASE_MEMBERS_MAX, KIB
+from app.core.link_traffic import Period
 from app.core.sick_members import Vote
 
 _SECONDS_MAX: Final = 3.0
@@ -45,6 +46,7 @@ def parse_report(line: bytes, name: str) -> Report:
     lineage = MemberLineage(*(found["lineage"][field] for field in MemberLineage._fields))
     state = Phase(found["phase"]), Data(found["data"]), lineage, int(found["position"])
     vote = found.get("vote")
+    busy = found.get("busy")
     return Report(
         name,
         tuple(found["members"]),
@@ -58,6 +60,7 @@ def parse_report(line: bytes, name: str) -> Report:
         excluded=dict(found.get("excluded", {})),
         returning=dict(found.get("returning", {})),
         bad_links=dict(found.get("bad_links", {})),
+        busy=None if busy is None else Period(*map(float, busy)),
     )
 
 

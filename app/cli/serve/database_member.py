@@ -12,11 +12,11 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 from app.adapters.galera import programs
+from app.adapters.galera.commit_probe import CommitProbe
 from app.adapters.galera.configuration import LocalAccess, MemberAddress, MemberOptions
 from app.adapters.galera.directory import MemberDirectory
 from app.adapters.galera.eviction import Evictor
@@ -129,7 +129,7 @@ def _serve(settings: Settings, identity: TlsIdentity) -> int:
             serve_probes(
                 listen(settings.database_probe_bind, settings.backlog, "probe"), lambda: supervisor.respond(())
             )
-        members = _WatchedMembers(settings, supervisor, partial(Evictor, local), identity, write_log)
+        members = _WatchedMembers(settings, supervisor, local, identity, write_log)
         supervisor.members = members.current
         supervisor.probed = members.recent_reports
         serve_reports(listener, identity, members.respond)
@@ -162,7 +162,7 @@ class _WatchedMembers:
         self,
         settings: Settings,
         supervisor: MemberSupervisor,
-        evictor: Callable[[], Evictor],
+        local: LocalAccess,
         identity: TlsIdentity,
         log: Callable[[str, str, str], None],
     ) -> None:
@@ -170,7 +170,7 @@ class _WatchedMembers:
         self._members = settings.database_members
         self._node_dir = settings.node_dir
         self._supervisor = supervisor
-        self._evictor = evictor
+        self._local = local
         self._context = socket_context(identity, server=False)
         self._log = log
         self._start_watch()
@@ -195,9 +195,9 @@ class _WatchedMembers:
 
     def _start_watch(self) -> None:
         probes = {name: LinkProbe(name, self._context, time.monotonic) for name in self._members if name != self._name}
-        self._watch = MemberWatch(probes, self._evictor(), self._log)
+        self._watch = MemberWatch(probes, Evictor(self._local), self._log)
         self._ending = threading.Event()
-        self._watch.start(self.respond, self._ending)
+        self._watch.start(self.respond, CommitProbe(self._local), self._ending)
 
 
 def mark_first_start(node: NodeDirectory, directory: MemberDirectory, members: int) -> None:

@@ -3,16 +3,20 @@
 Manual: docs/internals/replicated-database.md.
 """
 
+import math
 import os
 import threading
 import time
 from collections.abc import Callable, Mapping
+from contextlib import closing
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from app.adapters.galera.commit_probe import CommitProbe
 from app.adapters.galera.eviction import Evictor, GaleraMembership, PeerRow
 from app.adapters.galera.link_probe import LinkProbe
 from app.adapters.galera.peers import ECHO_BYTES_MAX
+from app.adapters.galera.traffic_meter import TrafficMeter
 from app.core import sick_members
 from app.core.database_members import Phase, Report
 from app.core.errors import Unavailable
@@ -23,6 +27,8 @@ from app.runtime.telemetry.tolerated import warn_on_error
 _SMALL_ECHO_BYTES: Final = 10 * KIB  # more than a jumbo frame
 _LARGE_EVERY: Final = 5  # probes of a good link; traffic between zones can cost money
 _PUBLISH_SECONDS: Final = 3.0  # if nothing has changed
+_COMMIT_PROBE_SECONDS: Final = 0.25  # between two, while a link is not good
+_BUSY_LOG_SECONDS: Final = 60.0  # between two records about one busy link
 _RECENT_SECONDS: Final = 1.5 * PROBE_INTERVAL_SECONDS
 _ISOLATION_SECONDS_MAX: Final = 20.0
 _AFTER_JOIN_SECONDS: Final = 15.0  # until the probes of a donor no longer show its work
@@ -55,14 +61,19 @@ class MemberWatch:
         self._checked_s = 0.0
         self._excluded: Mapping[str, str] = {}
         self._published: tuple[list[PeerRow], float] = [], 0.0
+        self._traffic = TrafficMeter()
+        self._busy_logged_s = dict.fromkeys(probes, -math.inf)
+        self._commit_late_s = -math.inf  # when a commit probe was last late
+        self._committing_s = math.inf  # when the running one began
         self._threads: list[threading.Thread] = []
 
-    def start(self, own: Callable[[], Report], stopping: threading.Event) -> None:
+    def start(self, own: Callable[[], Report], commits: CommitProbe, stopping: threading.Event) -> None:
         """Start the threads. `own()`: the member's current report."""
         for name in self._probes:
             self._threads.append(threading.Thread(target=self._probe, args=(name, stopping), daemon=True))
         if self._probes:
             self._threads.append(threading.Thread(target=self._act, args=(own, stopping), daemon=True))
+            self._threads.append(threading.Thread(target=self._probe_commits, args=(commits, stopping), daemon=True))
         for thread in self._threads:
             thread.start()
 
@@ -85,11 +96,15 @@ class MemberWatch:
                 self._joining_s[report.name] = now_s
             joiners = {name for name, at_s in self._joining_s.items() if now_s - at_s < _AFTER_JOIN_SECONDS}
             donors = self._links.keys() - joiners if joiners else set()
-            self._links, vote = sick_members.review(self._links, self._in_cluster, now_s, donors, load)
+            self._links, vote = sick_members.review(
+                self._links, self._in_cluster, now_s, donors, load, do_commits_wait=self._do_commits_wait(now_s)
+            )
+            busy = self._traffic.busy(now_s)
         excluded = self._excluded
         holds = {name: sick_members.seconds_until_return(self._links[name], now_s) for name in excluded}
         returning = {name: seconds for name, seconds in holds.items() if seconds is not None}
-        return replace(report, vote=vote, excluded=excluded, returning=returning, bad_links=self._bad_links())
+        report = replace(report, vote=vote, excluded=excluded, returning=returning, bad_links=self._bad_links())
+        return replace(report, busy=None if busy is None else busy.shifted(-now_s))
 
     def recent_reports(self) -> dict[str, Report]:
         """The reports of the members that responded to their last probes."""
@@ -108,6 +123,8 @@ class MemberWatch:
             is_large = count % _LARGE_EVERY == 0 or self._links[name].needs_large_probes
             probe, report = self._probes[name].run(ECHO_BYTES_MAX if is_large else _SMALL_ECHO_BYTES)
             with self._lock:
+                if probe is not None:
+                    probe = probe._replace(own_busy=self._traffic.busy(time.monotonic()))
                 is_older_release = report is not None and report.vote is None
                 self._links[name] = Link() if is_older_release else sick_members.record(self._links[name], probe)
                 if report is not None:
@@ -116,8 +133,39 @@ class MemberWatch:
                         self._joining_s[name] = began_s
                 elif probe is None:
                     self._heard.pop(name, None)
+            self._log_if_busy(name, began_s)
             count += 1
             stopping.wait(max(0.0, began_s + PROBE_INTERVAL_SECONDS - time.monotonic()))
+
+    def _log_if_busy(self, name: str, now_s: float) -> None:
+        if now_s - self._busy_logged_s[name] >= _BUSY_LOG_SECONDS and sick_members.is_congested(self._links[name]):
+            self._busy_logged_s[name] = now_s
+            reason = f"probes of {name} are late or lose packets, which the traffic on the link explains"
+            self._log(
+                "warning", "database link busy", f"{reason}; if the link is not at its capacity, check for a fault"
+            )
+
+    def _probe_commits(self, commits: CommitProbe, stopping: threading.Event) -> None:
+        """Only while a link is not good, because the probe itself sends a message to all members."""
+        with closing(commits):
+            while not stopping.wait(_COMMIT_PROBE_SECONDS):
+                if any(link.needs_large_probes for link in self._links.values()):
+                    self._probe_commit(commits)
+                else:
+                    commits.close()
+
+    def _probe_commit(self, commits: CommitProbe) -> None:
+        began_s = time.monotonic()
+        self._committing_s = began_s
+        paused_s = commits.wait_for_members()
+        ended_s = time.monotonic()
+        if paused_s is None or paused_s + ended_s - began_s >= sick_members.COMMIT_LATE_SECONDS:
+            self._commit_late_s = ended_s
+        self._committing_s = math.inf
+
+    def _do_commits_wait(self, now_s: float) -> bool:
+        is_waiting = now_s - self._committing_s >= sick_members.COMMIT_LATE_SECONDS
+        return is_waiting or now_s - self._commit_late_s <= sick_members.COMMIT_LATE_VALID_SECONDS
 
     def _act(self, own: Callable[[], Report], stopping: threading.Event) -> None:
         while not stopping.wait(PROBE_INTERVAL_SECONDS / 2):

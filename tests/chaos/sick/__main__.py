@@ -1,4 +1,4 @@
-"""`python -m tests.chaos.sick [--seed N] [--seeds COUNT] [--load-minutes M]`: one sick machine of three.
+"""`python -m tests.chaos.sick [--seed N] [--seeds COUNT] [--load-minutes M] [--link-rate R]`: a sick machine.
 
 Each seed injects one fault. Ten consecutive seeds cover five faults on a follower and on the database's writer. Up to
 five seeds share a cluster; more would wait long for the growing backoff. The directory of a failed seed is kept.
@@ -29,6 +29,7 @@ def main() -> int:
     parser.add_argument("--untimed", action="store_true", help="report the pause and the rate, but do not limit them")
     parser.add_argument("--load-minutes", type=float, help="heavy load without faults; no machine may be excluded")
     parser.add_argument("--clients", type=int, default=24, help="of the heavy load")
+    parser.add_argument("--link-rate", help="such as 100mbit; the load then fills the limited link of one machine")
     parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.inside is not None:
@@ -55,10 +56,13 @@ def main() -> int:
 
 def _run_seeds(options: argparse.Namespace) -> None:
     machines = Machines(options.inside)
+    links = machines.limit_links(options.link_rate) if options.link_rate else None
     with machines.cluster:
         for seed in range(options.seed, options.seed + options.seeds):
             run = Run(machines, seed, not options.untimed, partial(print, flush=True))
-            if options.load_minutes:
+            if links is not None:
+                run.run_with_full_link(links, (options.load_minutes or 1.5) * 60)
+            elif options.load_minutes:
                 run.run_without_faults(options.load_minutes * 60, options.clients)
             else:
                 run.run()

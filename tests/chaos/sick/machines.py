@@ -13,6 +13,7 @@ from tests.chaos.cluster.under_test import ClusterUnderTest
 from tests.chaos.database.hosts import ADDRESSES, Host, create_network
 from tests.chaos.database.run import DatabaseCluster
 from tests.chaos.mounted_disks import call
+from tests.support.cluster.routed_links import RoutedLinks
 
 SHAPE = ClusterSize(managers=3, gateways=3, hosts=3, devices=2, databases=3)
 
@@ -39,6 +40,16 @@ class Machines(DatabaseCluster):
             call("ip", "link", "set", host.cable, "mtu", "9000")
             call(*host.inside, "ip", "link", "set", "eth0", "mtu", "9000", "gso_max_segs", "1")
         return cluster, hosts
+
+    def limit_links(self, rate: str) -> RoutedLinks:
+        """Replace the bridge by a switch with short queues, before the start. The faults need the bridge."""
+        links = RoutedLinks()
+        call("ip", "link", "delete", "switch")
+        links.add_caller("10.78.0.1")
+        for host in self.hosts:
+            links.plug(host.cable, host.address, host.inside)
+            links.limit(host.address, rate)
+        return links
 
     def nodes(self, machine: int) -> list[str]:
         """The names of all processes of a machine."""

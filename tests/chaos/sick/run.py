@@ -21,6 +21,8 @@ from tests.chaos.cluster.workload import Client, Scene, Workload
 from tests.chaos.database.clients import ConditionalClient
 from tests.chaos.sick.faults import FAULTS
 from tests.chaos.sick.machines import Machines
+from tests.chaos.sick.traffic import TRAFFIC
+from tests.support.cluster.routed_links import RoutedLinks
 from tests.support.waiting import wait_until
 
 CASES = list(product(("follower", "writer"), FAULTS))
@@ -141,6 +143,35 @@ class Run:
         assert not self._exclusions(), "a machine was excluded without a fault"
         self._check_data(scene)
         self.say(f"{len(scene.history.operations)} operations in {seconds:.0f} s; no machine was excluded")
+
+    def run_with_full_link(self, links: RoutedLinks, seconds: float) -> None:
+        """Each kind of traffic fills the link of one machine: the writer's for odd seeds. Raises AssertionError."""
+        machines = self.machines
+        busy = self.seed % 3
+        writer = busy if self.seed % 2 else (busy + 1) % 3
+        address = machines.hosts[busy].address
+        machines.move_writer(writer)
+        with self._load() as scene:
+            for name, traffic in TRAFFIC.items():
+                earlier = links.dropped(address)
+                with traffic(machines, scene, busy):
+                    self._require_no_symptom(seconds / len(TRAFFIC))
+                self.say(f"seed {self.seed}: {name}: the switch dropped {links.dropped(address) - earlier} packets")
+        assert links.dropped(address), "the link was never full"
+        assert not self._exclusions(), "a machine was excluded without a fault"
+        assert machines.writer() is machines.hosts[writer], "the writer has moved"
+        self._check_data(scene)
+
+    def _require_no_symptom(self, seconds: float) -> None:
+        until = time.monotonic() + seconds
+
+        def has_ended() -> bool:
+            for report in self.machines.peers.collect().values():
+                assert not report.excluded, f"{report.name} has excluded {report.excluded}"
+                assert not report.bad_links, f"{report.name} reports bad links: {report.bad_links}"
+            return time.monotonic() >= until
+
+        wait_until(has_ended, seconds + SECONDS_MAX, interval_s=1)
 
     @contextmanager
     def _load(self, heavy_clients: int = 0) -> Iterator[Scene]:

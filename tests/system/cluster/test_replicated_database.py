@@ -1,8 +1,10 @@
 """Gateways and supervisors on one real Galera cluster. Each test leaves three synced members."""
 
+import configparser
 import signal
 from contextlib import closing
 from dataclasses import replace
+from pathlib import Path
 from time import monotonic
 from unittest.mock import patch
 
@@ -11,6 +13,8 @@ import gevent.event
 import pymysql
 import pytest
 
+from app.adapters.galera.commit_probe import CommitProbe
+from app.adapters.galera.configuration import LocalAccess
 from app.adapters.galera.programs import provider_options
 from app.adapters.metadata import mysql, mysql_connection, mysql_pool, mysql_writer
 from app.adapters.metadata.mysql import MysqlStore, Pipeline, parse_mysql_url
@@ -246,6 +250,27 @@ def test_the_locks_of_a_gateway_that_has_lost_power_are_released(galera, store):
         assert store.commit(inline(b"not blocked")).seq == 1
     finally:
         dead.kill()
+
+
+@pytest.mark.cluster
+def test_the_commit_probe_waits_for_a_member_that_does_not_respond(galera):
+    options = configparser.ConfigParser()
+    options.read(galera.directory(0) / "client.cnf")
+    password, path = (options["client"][name].strip('"') for name in ("password", "socket"))
+    with closing(CommitProbe(LocalAccess(Path(), Path(), Path(path), Path(), password))) as probe:
+        assert probe.wait_for_members() == 0
+
+        def is_late() -> bool:
+            began = monotonic()
+            return probe.wait_for_members() is None or monotonic() > began + 2
+
+        galera.signal(2, signal.SIGSTOP)
+        try:
+            wait_until(is_late, 4)
+        finally:
+            galera.signal(2, signal.SIGCONT)
+    wait_until(lambda: galera.sql(2, "SHOW STATUS LIKE 'wsrep_cluster_size'")[0][1] == "3", 120, describe=galera.logs)
+    galera.wait_synced()
 
 
 @pytest.mark.cluster

@@ -12,6 +12,7 @@ from app.adapters.galera.link_probe import LinkProbe
 from app.adapters.node_tls import create_identity, socket_context
 from app.core.database_members import Phase, Report
 from app.core.limits import MEMBER_PORTS
+from app.core.link_traffic import Period
 from app.core.sick_members import Reach, Vote
 
 IDENTITY = create_identity(bytes(32), "database")
@@ -24,7 +25,7 @@ def probe_of(listener):
 
 
 @contextmanager
-def supervisor(vote):
+def supervisor(vote, busy=None):
     """Yields the probe, and an event without which the supervisor does not respond."""
     listener = socket.create_server(("127.0.0.1", 0))  # its thread never ends, so it stays open
     name, probe = probe_of(listener)
@@ -33,7 +34,7 @@ def supervisor(vote):
 
     def respond(_):
         running.wait()
-        return Report(name, (name,), Phase.SYNCED, vote=vote, excluded={"b:1": "mtu"})
+        return Report(name, (name,), Phase.SYNCED, vote=vote, excluded={"b:1": "mtu"}, busy=busy)
 
     peers.serve_reports(listener, IDENTITY, respond)
     with closing(probe):
@@ -52,6 +53,13 @@ def test_a_probe_returns_the_vote_and_the_kernels_measurements():
             result, report = probe.run(size)
             assert (result.reach, report.vote, report.excluded) == (Reach.TRANSFER, VOTE, {"b:1": "mtu"})
             assert 0 < result.shortest_round_trip_s <= result.round_trip_s
+
+
+@pytest.mark.parametrize("busy", [Period(-5, 0.5), None])
+def test_a_probe_has_the_peers_traffic_in_local_time_or_none_from_an_older_release(busy):
+    with supervisor(VOTE, busy) as (probe, _):
+        result, _ = probe.run(1)
+    assert result.peer_busy == (busy and pytest.approx(busy.shifted(result.period.began_s)))
 
 
 def test_a_supervisor_that_hangs_differs_from_a_link_that_is_down(monkeypatch):
