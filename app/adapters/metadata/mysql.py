@@ -10,7 +10,7 @@ Manual: docs/internals/metadata.md, sections "One set of statements" and "MySQL 
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from time import monotonic
 from typing import Any, Final, TypeVar, cast
@@ -31,7 +31,6 @@ from app.adapters.metadata.mysql_connection import (
     ReplicationKind,
     connect_error,
     connect_server,
-    limit_idle_transactions,
     open_connection,
 )
 from app.adapters.metadata.mysql_connection import drop_connection as drop_connection
@@ -86,6 +85,8 @@ from app.core.limits import (
 )
 from app.core.model import BlobId, Bucket, BucketId, ChunkId, RefId
 from app.core.partitions import UNSHARDED, Shard, parse_shards, partition_of
+from app.runtime.progress_timer import ProgressTimer
+from app.runtime.transfer_activity import report_activity
 
 T = TypeVar("T")
 
@@ -235,6 +236,7 @@ class Pipeline:
         self._begun = self._in_transaction
         outcomes = run_statements(connection, ";".join(texts), statements)
         connection.partition = self._target
+        report_activity()
         for result, outcome in zip(results, outcomes, strict=True):
             result.set_result(*outcome)
 
@@ -295,7 +297,10 @@ class MysqlDatabase:
         deadline, tries = monotonic() + SQL_RETRY_SECONDS_MAX, 0
         while True:
             try:
-                return self._run_once(partition, work)
+                queued_at = monotonic()
+                connection = self._pool.take() if self._shard.is_whole else self._take_in_time()
+                deadline += monotonic() - queued_at
+                return self._run_once(connection, partition, work)
             except _RetryableError as error:
                 tries += 1
                 if tries == SQL_TRIES_MAX or monotonic() > deadline:
@@ -309,13 +314,11 @@ class MysqlDatabase:
 
     def _take_in_time(self) -> Connection:
         """On a shard that hangs, each check of a connection would wait for its own timeout."""
-        with gevent.Timeout(SQL_RETRY_SECONDS_MAX, False):
+        with ProgressTimer(SQL_RETRY_SECONDS_MAX, Unavailable(f"no response within {SQL_RETRY_SECONDS_MAX} s")):
             return self._pool.take()
-        raise Unavailable(f"no response within {SQL_RETRY_SECONDS_MAX} s")
 
-    def _run_once(self, partition: int, work: Callable[[Pipeline], T]) -> T:
+    def _run_once(self, connection: Connection, partition: int, work: Callable[[Pipeline], T]) -> T:
         """Run `work` on a connection, which is dropped if a transaction stays open, as when the greenlet is killed."""
-        connection = self._pool.take() if self._shard.is_whole else self._take_in_time()
         session = Pipeline(connection, self._shard, partition)
         sound = False
         try:
@@ -371,15 +374,15 @@ def _vitess_error(error: Exception, session: Pipeline) -> Unavailable:
 
 def connect(address: MysqlAddress, response_s: int = SQL_RESPONSE_SECONDS_MAX) -> Connection:
     """Open one connection to the writer, outside the pool. Raises as WriterLocator.connect."""
-    locator = WriterLocator(address, lambda server: connect_server(server, response_s))
     deadline = monotonic() + (SQL_SWITCHOVER_SECONDS_MAX if address.others else 0)
-    while True:
-        try:
-            return locator.connect()
-        except ReadOnlyServer:
-            if monotonic() >= deadline:
-                raise
-        gevent.sleep(SQL_READ_ONLY_RETRY_SECONDS)
+    with closing(WriterLocator(address, lambda server: connect_server(server, response_s))) as locator:
+        while True:
+            try:
+                return locator.connect()
+            except ReadOnlyServer:
+                if monotonic() >= deadline:
+                    raise
+            gevent.sleep(SQL_READ_ONLY_RETRY_SECONDS)
 
 
 @contextmanager
@@ -450,14 +453,7 @@ def _ask_vtgate(server: MysqlAddress, ask: Callable[[Connection, str], T], name:
 
 
 def _open_pool(address: MysqlAddress, connections: int) -> ConnectionPool:
-    locator = WriterLocator(address, connect_server)
-
-    def connect_pooled() -> Connection:
-        connection = locator.connect()
-        limit_idle_transactions(connection)
-        return connection
-
-    return ConnectionPool(connect_pooled, connections, locator.confirm if address.others else None)
+    return ConnectionPool(WriterLocator(address, connect_server), connections)
 
 
 def _open_router(address: MysqlAddress, connections: int) -> ShardRouter:

@@ -33,6 +33,7 @@ from app.core.limits import (
     SQL_PACKET_BYTES_MIN,
     SQL_RESPONSE_SECONDS_MAX,
 )
+from app.runtime.transfer_activity import report_activity
 
 
 class ReplicationKind(Enum):
@@ -59,6 +60,12 @@ class Connection(pymysql.Connection):
         if self.is_vitess and isinstance(sql, str):
             sql = without_consolidation(sql)
         return super().query(sql, unbuffered)
+
+    def _read_packet(self, *kind: Any) -> Any:
+        """Every response to a login or a cursor passes through this."""
+        packet = super()._read_packet(*kind)  # type: ignore[misc] # missing in the stubs
+        report_activity()
+        return packet
 
 
 ServerIdentity: TypeAlias = tuple[Any, ...]

@@ -1,38 +1,52 @@
 """The database connections of one process."""
 
+import math
 import select
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import copy_context
+from copy import copy
 from time import monotonic
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import gevent
 from gevent import monkey
-from gevent.event import Event
-from gevent.lock import BoundedSemaphore
+from gevent.event import AsyncResult, Event
 
 from app.adapters.metadata.mysql_connection import (
     Connection,
     ServerIdentity,
     drop_connection,
     interrupt_connection,
+    limit_idle_transactions,
     server_identity,
 )
 from app.adapters.metadata.mysql_errors import (
     ReadOnlyServer,
     UnsupportedServer,
 )
+from app.adapters.metadata.mysql_writer import WriterLocator
 from app.core.errors import Overloaded, Unavailable
 from app.core.limits import (
     SQL_IDLE_SECONDS_MAX,
     SQL_OVERDUE_SECONDS,
     SQL_POOL_SECONDS_MAX,
     SQL_PRIMARY_SECONDS,
+    SQL_PROBE_SECONDS_MAX,
+    SQL_QUEUE_SECONDS_MAX,
     SQL_READ_ONLY_RETRY_SECONDS,
     SQL_RECONNECT_SECONDS,
     SQL_SWITCHOVER_SECONDS_MAX,
 )
+from app.runtime.progress_timer import TICK_SECONDS, ProgressTimer
+from app.runtime.telemetry.tolerated import warn
+from app.runtime.transfer_activity import report_activity
 
+_CHECK_SECONDS_MAX: Final = 2.0  # for which a caller waits for a check of the primary
+_REPORT_SECONDS: Final = 1.0  # between two times that a waiting caller looks whether the queue advances
+_PAUSE_STEPS_MAX: Final = 5  # the longest backoff, in units of SQL_READ_ONLY_RETRY_SECONDS
+_PAUSE_STEPS_WORKING: Final = 25  # the same while the open connections work
 _poll: Final[Callable[[], Any]] = monkey.get_original("select", "poll")  # used without a timeout, so it never blocks
 
 
@@ -62,165 +76,266 @@ class CallsInProgress:
 
 
 class ConnectionPool:
-    """At most `size` connections to the primary. The most recently used one is taken first.
+    """At most `size` connections to the primary. The most recently used one is taken first, and callers wait in turn.
+
+    A login costs as much processor time as many transactions, so it must not be the reaction to overload. One greenlet
+    opens all connections, one at a time and with a backoff, and a caller takes whichever becomes free first. A
+    connection is dropped only on its own failure, or when a server has said that it is not the primary.
 
     The address may lead to another server after a failover. It is therefore followed again every SQL_PRIMARY_SECONDS,
-    and all connections to a former primary are dropped.
-
-    An address that lists several servers has `confirm`, which checks the primary on an open connection instead.
-    Operations that wait for a former primary are then interrupted as soon as there is a new one.
+    and all connections to a former primary are dropped. With several servers, the primary is confirmed on an open
+    connection instead, and operations that wait for a former primary are interrupted as soon as there is a new one.
     """
 
-    def __init__(
-        self, connect: Callable[[], Connection], size: int, confirm: Callable[[Connection], bool] | None = None
-    ) -> None:
-        self._connect = connect
-        self._confirm = confirm
-        self._fails_over = confirm is not None
+    def __init__(self, locator: WriterLocator, size: int) -> None:
+        self._locator = locator
+        self._size = size
         self._in_use: dict[Connection, tuple[ServerIdentity | None, float]] = {}  # to which server, and since when
-        self._watcher: gevent.Greenlet[..., None] | None = None
         self._free: list[tuple[Connection, float]] = []
-        self._slots = BoundedSemaphore(size)
+        self._waiting: deque[AsyncResult] = deque()
+        self._opener: gevent.Greenlet[..., None] | None = None
+        self._confirmer: gevent.Greenlet[..., None] | None = None
+        self._watcher: gevent.Greenlet[..., None] | None = None
         self._primary: ServerIdentity | None = None
         self._to_primary: set[Connection] = set()  # free and in use
         self._checked_at = 0.0  # when the primary was last checked
+        self._needs_check = False  # on a new connection
         self._opened_at = 0.0
-        self._reachable = True  # whether that succeeded
+        self._tried_at = 0.0  # when the last attempt to open one began
+        self._failures = 0  # of these attempts, in a row
+        self._reachable = True  # false after a failure that leaves open where the address leads
         self._responded_at = 0.0  # when a working connection was last returned
-        self._read_only: ReadOnlyServer | None = None  # the last refusal, until a primary is found
-        self._read_only_at = self._read_only_since = 0.0
+        self._lacks_primary = False  # no primary was found, and no connection has worked since
+        self._lacks_primary_since = -math.inf
+        self._is_closed = False
 
     @property
     def awaits_primary(self) -> bool:
-        """Whether the primary became read-only only recently, so that a failover may still be in progress."""
-        return monotonic() - self._read_only_since < SQL_SWITCHOVER_SECONDS_MAX
+        """Whether the primary was lost only recently, so that a failover may still be in progress."""
+        return monotonic() - self._lacks_primary_since < SQL_SWITCHOVER_SECONDS_MAX
 
     def take(self) -> Connection:
-        """Take a working connection to the primary.
+        """Take a working connection to the primary. Calls `report_activity` while the queue advances.
 
-        Raises ReadOnlyServer without a primary, Unavailable when no connection becomes free in time or can be opened.
+        Raises ReadOnlyServer without a primary, Unavailable when no connection can be opened or the database completes
+        nothing, and Overloaded after SQL_QUEUE_SECONDS_MAX.
         """
-        if not self._slots.acquire(timeout=SQL_POOL_SECONDS_MAX):
-            responses = self._reachable and monotonic() - self._responded_at < SQL_POOL_SECONDS_MAX
-            raise (Overloaded if responses else Unavailable)(
-                f"no database connection became available within {SQL_POOL_SECONDS_MAX:g} s"
-            )
-        try:
-            if self._free and monotonic() - self._checked_at > SQL_PRIMARY_SECONDS and not self._confirm_primary():
-                self._check_primary()
-            while self._free:
-                connection, since = self._free.pop()
-                self._lend(connection)
-                if self._is_usable(connection, monotonic() - since):
-                    return connection
-                self._drop(connection)
-            return self._lend(self._open())
-        except BaseException:
-            self._slots.release()
-            raise
+        connection, idle_s = self._next(is_first=False)
+        if monotonic() - self._checked_at > SQL_PRIMARY_SECONDS:
+            self._check_primary(connection, idle_s)
+            connection, idle_s = self._next(is_first=True)
+        while not self._is_usable(connection, idle_s):
+            self._drop(connection)
+            connection, idle_s = self._next(is_first=True)
+        return connection
 
     def give(self, connection: Connection, *, sound: bool) -> None:
         """Return a connection. It is dropped unless it is `sound` (no open transaction) and leads to the primary."""
-        self._in_use.pop(connection, None)
         if sound and connection in self._to_primary:
             self._responded_at = monotonic()
-            self._free.append((connection, monotonic()))
-        else:
-            self._drop(connection)
-        self._slots.release()
+            self._lacks_primary = False
+        self._put_back(connection, 0.0, is_sound=sound)
 
     def forget_primary(self) -> None:
         """Use no present connection again, because the server accepts no writes any more."""
         self._primary = None
         self._to_primary.clear()
-        self._drop_free()
-
-    def close(self) -> None:
-        """Close the free connections, when none is in use any more."""
-        if self._watcher is not None:
-            self._watcher.kill()
-        self._drop_free()
-
-    def _lend(self, connection: Connection) -> Connection:
-        if self._fails_over:
-            self._in_use[connection] = self._primary, monotonic()
-            if not self._watcher:  # also false when it has ended
-                self._watcher = gevent.spawn(self._watch)
-        return connection
-
-    def _watch(self) -> None:
-        """A server that has lost power closes no connections. While an operation is overdue, look for a new primary."""
-        while self._in_use:
-            gevent.sleep(SQL_OVERDUE_SECONDS / 2)
-            overdue = {one: use for one, use in self._in_use.items() if monotonic() - use[1] > SQL_OVERDUE_SECONDS}
-            if overdue and not self._is_responding():  # otherwise it is only busy, and a search would add to that
-                with suppress(Unavailable):  # the primary is forgotten, so the next request gets this error
-                    self._check_primary()
-            for connection, use in overdue.items():
-                if self._in_use.get(connection) == use and self._primary not in (None, use[0]):
-                    interrupt_connection(connection)
-
-    def _is_responding(self) -> bool:
-        return monotonic() - self._responded_at < SQL_OVERDUE_SECONDS
-
-    def _drop_free(self) -> None:
         while self._free:
             self._drop(self._free.pop()[0])
 
-    def _confirm_primary(self) -> bool:
-        """Check the primary on a free connection, which saves a TLS handshake. False if a new one must be opened."""
-        if self._confirm is None or not self._reachable or monotonic() - self._opened_at > SQL_RECONNECT_SECONDS:
-            return False
-        self._checked_at = monotonic()
+    def close(self) -> None:
+        """Close the free connections, when none is in use any more."""
+        self._is_closed = True
+        gevent.killall([one for one in (self._watcher, self._confirmer, self._opener) if one])
+        while self._in_use:  # by a confirmation that had not begun
+            self._drop(next(iter(self._in_use)))
+        self._locator.close()
+        self.forget_primary()
+
+    # --- the queue
+
+    def _next(self, *, is_first: bool) -> tuple[Connection, float]:
+        """A connection, and the seconds for which it was idle."""
+        if self._free and not self._lacks_primary:
+            return self._lend()
+        turn = AsyncResult()
+        self._waiting.insert(0 if is_first else len(self._waiting), turn)
+        try:
+            self._start_opener()
+            self._wait(turn)
+        except BaseException:
+            if not turn.ready():
+                self._waiting.remove(turn)
+            elif turn.successful():
+                self._put_back(*turn.value)
+            raise
+        if turn.exception is not None:
+            raise copy(turn.exception) from turn.exception  # each caller adds its own traceback
+        return cast("tuple[Connection, float]", turn.value)
+
+    def _wait(self, turn: AsyncResult) -> None:
+        began = monotonic()
+        while True:
+            responded_at = self._responded_at
+            turn.wait(min(_REPORT_SECONDS, SQL_POOL_SECONDS_MAX))
+            if turn.ready():
+                return
+            if self._responded_at != responded_at:
+                report_activity()
+            elif monotonic() - max(began, responded_at) >= SQL_POOL_SECONDS_MAX:
+                raise Unavailable(f"no database connection became available within {SQL_POOL_SECONDS_MAX:g} s")
+            if monotonic() - began >= SQL_QUEUE_SECONDS_MAX:
+                raise Overloaded(f"no database connection became available within {SQL_QUEUE_SECONDS_MAX:g} s")
+
+    def _lend(self) -> tuple[Connection, float]:
         connection, since = self._free.pop()
+        now = monotonic()
+        self._in_use[connection] = self._primary, now
+        if self._locator.fails_over and not self._watcher:  # a greenlet is false when it has ended
+            self._watcher = gevent.spawn(self._watch)
+        return connection, now - since
+
+    def _put_back(self, connection: Connection, idle_s: float, *, is_sound: bool = True) -> None:
+        if not is_sound or connection not in self._to_primary:
+            self._drop(connection)
+            return
+        self._in_use.pop(connection, None)
+        self._free.append((connection, monotonic() - idle_s))
+        while self._waiting and self._free and not self._lacks_primary:
+            self._waiting.popleft().set(self._lend())
+
+    def _drop(self, connection: Connection) -> None:
+        self._to_primary.discard(connection)
+        self._in_use.pop(connection, None)
+        drop_connection(connection)
+        self._start_opener()
+
+    # --- checks of the primary
+
+    def _check_primary(self, connection: Connection, idle_s: float) -> None:
+        """Takes the connection back. A slow check continues without its caller."""
+        self._checked_at = monotonic()
+        # An old connection may have been lost without notice.
+        is_recent = idle_s < SQL_IDLE_SECONDS_MAX and monotonic() - self._opened_at <= SQL_RECONNECT_SECONDS
+        if self._locator.fails_over and self._reachable and is_recent and not self._confirmer:
+            self._confirmer = gevent.spawn(copy_context().run, self._confirm, connection)
+            _join_briefly(self._confirmer)
+            return
+        self._put_back(connection, idle_s)
+        if not self._pause_left():
+            self._request_check()
+            if not self._locator.fails_over:  # otherwise the servers themselves refuse outdated reads and writes
+                _join_briefly(self._opener)
+
+    def _confirm(self, connection: Connection) -> None:
+        """Check the primary on an open connection, which saves a login. `_watch` acts if that hangs."""
         is_confirmed = False
         try:
-            # An old connection may have been lost without notice, and its timeout would count against the primary.
-            is_recent = monotonic() - since < SQL_IDLE_SECONDS_MAX
-            is_confirmed = is_recent and self._confirm(connection) and connection in self._to_primary
+            is_confirmed = self._locator.confirm(connection)
         finally:
-            if is_confirmed:
-                self._free.append((connection, monotonic()))
-            else:
-                self._drop(connection)
-        return is_confirmed
+            self.give(connection, sound=is_confirmed)
+        if not is_confirmed:
+            self._request_check()
+            _join_briefly(self._opener)
 
-    def _check_primary(self) -> None:
-        """Open a connection to see which server the address leads to now. It replaces the oldest free one."""
-        self._checked_at = monotonic()
-        try:
-            connection = self._open()
-        except UnsupportedServer as error:
-            if self._fails_over and isinstance(error, ReadOnlyServer) and self._is_responding():
-                return  # the search timed out on a busy writer, and a former writer would refuse these connections
-            self.forget_primary()
-            raise
-        except Unavailable:  # too many connections, or no response: the present connections may still work
-            self._reachable = False
-            return
-        if self._free:
-            self._drop(self._free.pop(0)[0])
-        self._free.append((connection, monotonic()))
+    def _request_check(self) -> None:
+        self._needs_check = True
+        self._start_opener()
 
-    def _open(self) -> Connection:
-        """A new connection. If it leads to another server than the present ones, those are dropped."""
-        if self._read_only is not None and monotonic() - self._read_only_at < SQL_READ_ONLY_RETRY_SECONDS:
-            raise ReadOnlyServer(str(self._read_only))
+    def _watch(self) -> None:
+        """A server that has lost power closes no connections. While an operation is overdue and no other completes,
+        look for a new primary. The time is counted in ticks, for the reason given in progress_timer.py."""
+        ticks = deque([monotonic()], maxlen=round(SQL_OVERDUE_SECONDS / TICK_SECONDS) + 1)
+        while self._in_use:
+            gevent.sleep(TICK_SECONDS)
+            ticks.append(monotonic())
+            overdue = {one: server for one, (server, since) in self._in_use.items() if since < ticks[0]}
+            if len(ticks) < (ticks.maxlen or 0) or not overdue:
+                continue
+            if max(self._responded_at, self._opened_at) < ticks[0] and not self._opener:
+                self._request_check()
+            for connection, server in overdue.items():
+                if self._primary not in (None, server):
+                    interrupt_connection(connection)
+
+    # --- new connections
+
+    def _needs_connection(self) -> bool:
+        return self._needs_check or (bool(self._waiting) and (self._lacks_primary or len(self._in_use) < self._size))
+
+    def _start_opener(self) -> None:
+        if not self._opener and self._needs_connection() and not self._is_closed:
+            self._opener = gevent.spawn(self._open_while_needed)
+
+    def _pause_left(self) -> float:
+        """The backoff counts from the start of an attempt, so that it does not add to the timeouts of a failover."""
+        if not self._failures:
+            return 0.0
+        is_working = self._to_primary and self._responded_at > self._tried_at
+        steps = min(2 ** min(self._failures - 1, 10) / 4, _PAUSE_STEPS_WORKING if is_working else _PAUSE_STEPS_MAX)
+        return max(0.0, self._tried_at + steps * SQL_READ_ONLY_RETRY_SECONDS - monotonic())
+
+    def _open_while_needed(self) -> None:
+        while self._needs_connection():
+            if pause_s := self._pause_left():
+                gevent.sleep(min(pause_s, SQL_READ_ONLY_RETRY_SECONDS))
+                continue
+            self._tried_at = monotonic()
+            try:
+                self._add(*self._open())
+            except Exception as error:  # noqa: BLE001 - raised in the callers; `_fail` logs it if they do not need it
+                self._fail(error)
+            self._needs_check = False
+
+    def _open(self) -> tuple[Connection, ServerIdentity]:
+        def progress() -> float:
+            return self._responded_at
+
+        connection = self._locator.connect(progress)
+        silent = Unavailable(f"the database's writer has not responded for {SQL_PROBE_SECONDS_MAX} s")
         try:
-            connection = self._connect()
-            identity = self._identity(connection)
-        except ReadOnlyServer as error:
-            if self._read_only is None:
-                self._read_only_since = monotonic()
-            self._read_only, self._read_only_at = error, monotonic()
+            with ProgressTimer(SQL_PROBE_SECONDS_MAX if self._locator.fails_over else math.inf, silent, progress):
+                limit_idle_transactions(connection)
+                return connection, server_identity(connection)
+        except BaseException:
+            drop_connection(connection)
             raise
+
+    def _add(self, connection: Connection, identity: ServerIdentity) -> None:
+        """If it leads to another server than the present connections, those are dropped. After a check, it replaces the
+        oldest free one."""
         if identity != self._primary:
             self.forget_primary()
             self._primary = identity
+        if self._free and (self._needs_check or len(self._in_use) + len(self._free) >= self._size):
+            self._drop(self._free.pop(0)[0])
+        self._checked_at = monotonic()
+        self._opened_at = self._checked_at
+        self._failures = 0
+        self._reachable = True
+        self._lacks_primary = False
         self._to_primary.add(connection)
-        self._checked_at, self._reachable, self._read_only = monotonic(), True, None
-        self._opened_at = monotonic()
-        return connection
+        self._put_back(connection, 0.0, is_sound=len(self._in_use) < self._size)
+
+    def _fail(self, error: Exception) -> None:
+        """Several servers without a writer may only have been slow, and a former writer would refuse transactions."""
+        self._failures += 1
+        if not isinstance(error, UnsupportedServer):  # too many connections, or no response
+            self._reachable = False
+        elif not (self._locator.fails_over and isinstance(error, ReadOnlyServer)):
+            self.forget_primary()
+        if self._to_primary and self._responded_at > self._tried_at - SQL_OVERDUE_SECONDS:
+            warn("database connection not opened; the open ones are used", error)
+            return
+        if isinstance(error, ReadOnlyServer) and not self._lacks_primary:
+            self._lacks_primary = True
+            self._lacks_primary_since = monotonic()
+        if not self._waiting and not isinstance(error, Unavailable):  # no caller may ever see it
+            warn("database connection not opened", error)
+        while self._waiting:
+            self._waiting.popleft().set_exception(error)
+        if self._lacks_primary and self._free and not self._confirmer:  # the open connections may work nevertheless
+            self._confirmer = gevent.spawn(self._confirm, self._lend()[0])
 
     def _identity(self, connection: Connection) -> ServerIdentity:
         """See `server_identity`. The connection is dropped when this fails."""
@@ -229,11 +344,6 @@ class ConnectionPool:
         except BaseException:
             self._drop(connection)
             raise
-
-    def _drop(self, connection: Connection) -> None:
-        self._to_primary.discard(connection)
-        self._in_use.pop(connection, None)
-        drop_connection(connection)
 
     def _is_usable(self, connection: Connection, idle_s: float) -> bool:
         """Whether an idle connection still works and leads to the primary.
@@ -254,3 +364,9 @@ class ConnectionPool:
             raise
         except Unavailable:
             return False
+
+
+def _join_briefly(check: "gevent.Greenlet[..., None] | None") -> None:
+    if check:
+        with suppress(TimeoutError), ProgressTimer(_CHECK_SECONDS_MAX):
+            check.join()

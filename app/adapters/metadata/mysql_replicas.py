@@ -41,7 +41,9 @@ from app.core.placement import database_report as states
 from app.core.placement.database_report import DatabaseMember
 from app.core.placement.margins import host_failures_survived
 from app.core.sick_members import describe_symptom
+from app.runtime.progress_timer import ProgressTimer
 
+_SLOW_PROBE_SECONDS_MAX: Final = DATABASE_OBSERVATION_SECONDS_MAX
 _STATUS: Final = (
     "SHOW GLOBAL STATUS WHERE Variable_name IN ('wsrep_cluster_status', 'wsrep_cluster_state_uuid', 'wsrep_ready', "
     "'wsrep_local_state', 'wsrep_incoming_addresses', 'wsrep_local_recv_queue', 'wsrep_last_committed', "
@@ -106,7 +108,10 @@ class DatabaseObserver:
         self._kept: dict[str, tuple[Connection, float]] = {}  # by listed name, with the time of opening
 
     def observe(self, address: MysqlAddress) -> Observation:
-        """Ask all servers concurrently. Takes at most DATABASE_PROBE_SECONDS_MAX, and raises no store error."""
+        """Ask all servers concurrently. Raises no store error.
+
+        A server is unreachable after DATABASE_PROBE_SECONDS_MAX of silence, or if its report would be out of date.
+        """
         probes = [gevent.spawn(self._probe, server) for server in address.servers]
         try:
             views = [ServerView(_listed_name(server), Unavailable(f"{server}: excluded")) for server in address.servers]
@@ -127,8 +132,9 @@ class DatabaseObserver:
     def _probe(self, server: MysqlAddress) -> ServerView:
         listed = _listed_name(server)
         silent = Unavailable(f"{server}: no response within {DATABASE_PROBE_SECONDS_MAX} s")
+        slow = Unavailable(f"{server}: no complete response within {_SLOW_PROBE_SECONDS_MAX:g} s")
         try:
-            with gevent.Timeout(DATABASE_PROBE_SECONDS_MAX, silent):
+            with gevent.Timeout(_SLOW_PROBE_SECONDS_MAX, slow), ProgressTimer(DATABASE_PROBE_SECONDS_MAX, silent):
                 return self._read_again(server) or self._read(listed, connect_server(server), self._monotonic())
         except (pymysql.MySQLError, OSError) as error:
             return ServerView(listed, connect_error(server, error))

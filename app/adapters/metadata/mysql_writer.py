@@ -10,14 +10,14 @@ used.
 Manual: docs/internals/replicated-database.md.
 """
 
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
 from time import monotonic
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 import gevent
 import pymysql
-from gevent.lock import Semaphore
 
 from app.adapters.metadata.mysql_address import MysqlAddress
 from app.adapters.metadata.mysql_connection import (
@@ -39,9 +39,11 @@ from app.adapters.metadata.mysql_errors import (
     error_code,
 )
 from app.adapters.metadata.mysql_peers import read_peer_view
+from app.core.callbacks import do_nothing
 from app.core.errors import Unavailable, WrongDatabase
 from app.core.limits import SQL_PROBE_SECONDS_MAX, SQL_TAKEOVER_SECONDS, SQL_USAGE_SLOTS
 from app.core.sick_members import describe_symptom
+from app.runtime.progress_timer import ProgressTimer
 
 FENCE: Final = (
     f"UPDATE writer_fence SET {FENCE_COLUMN} = IF(writer = @@wsrep_node_incoming_address, {FENCE_COLUMN} + 1, NULL) "
@@ -86,35 +88,67 @@ class _Candidate(NamedTuple):
         return self.is_writer or (self.is_orphaned and not self.is_doubtful)
 
 
+class _Unfinished(Unavailable):
+    """The probe of a server has not ended yet."""
+
+
+class _SlowServer(_Unfinished):
+    """The server responds meanwhile."""
+
+
+class _Probe:
+    """A login to one server and its examination, which continue when a search no longer waits for them."""
+
+    def __init__(self, run: Callable[[], _Candidate | Unavailable]) -> None:
+        self._timer = ProgressTimer()
+        self.greenlet = gevent.spawn(self._timed, run)
+
+    @property
+    def is_silent(self) -> bool:
+        return self._timer.silent_seconds >= SQL_PROBE_SECONDS_MAX / 2
+
+    def cancel(self) -> None:
+        self.greenlet.kill()
+        if isinstance(self.greenlet.value, _Candidate):
+            drop_connection(self.greenlet.value.connection)
+
+    def _timed(self, run: Callable[[], _Candidate | Unavailable]) -> _Candidate | Unavailable:
+        with self._timer:
+            return run()
+
+
 class WriterLocator:
-    """Opens connections to the writer of `address`. `connect_server` opens one to a single server."""
+    """Opens connections to the writer of `address`. `connect_server` opens one to a single server.
+
+    Logins are the expensive part of a search, so they last until there is a writer: a slow one continues, and the
+    connections to the other members serve the next search too. `connect` is for one greenlet at a time.
+    """
 
     def __init__(self, address: MysqlAddress, connect_server: Callable[[MysqlAddress], Connection]) -> None:
-        self._servers = address.servers
+        self._servers = tuple(dict.fromkeys(address.servers))
         self._connect_server = connect_server
-        self._writer: MysqlAddress | None = None
+        self.fails_over = len(self._servers) > 1
+        self._writer: MysqlAddress | None = None  # the last one that was found
+        self._is_known = False  # whether it is still believed to be the writer
         self._has_other_kind = False  # whether a server that is no vtgate has ever responded
-        self._searching = Semaphore()
-        self._searches = 0
-        self._failure: Unavailable | None = None  # of the last search
+        self._probes: dict[MysqlAddress, list[_Probe]] = {server: [] for server in self._servers}
+        self._kept: dict[MysqlAddress, Connection] = {}
         self._unusable: tuple[_Fence, float] | None = None  # without a usable writer, and since when it is unchanged
 
-    def connect(self) -> Connection:
-        """A connection to the writer. Concurrent callers share one search.
+    def connect(self, progress: Callable[[], object] = do_nothing) -> Connection:
+        """A connection to the writer. `progress()` changes while the writer responds on other connections; a slow login
+        then causes no search.
 
         Raises ReadOnlyServer while there is no writer, UnsupportedServer if a server's settings are the reason, and for
         a single server what `connect_server` raises.
         """
-        searches = self._searches
-        if connection := self._connect_known():
-            return connection
-        with self._searching:
-            if searches == self._searches:
-                return self._search_and_record()
-            failure = self._failure
-        if failure is not None:
-            raise type(failure)(str(failure))
-        return self._connect_known() or self.connect()
+        found = self._connect_known(progress) or self._search()
+        self._writer = found.server
+        self._is_known = True
+        self._unusable = None
+        with _dropped_on_error(found.connection):
+            self.close()
+        return found.connection
 
     def confirm(self, connection: Connection) -> bool:
         """Whether a connection still leads to the writer. If not, it must be dropped, and `connect` searches again."""
@@ -122,61 +156,94 @@ class WriterLocator:
         if server is None:
             return False
         is_writer = False
-        with (
-            suppress(pymysql.MySQLError, OSError, Unavailable),  # the search reports the cause
-            gevent.Timeout(SQL_PROBE_SECONDS_MAX, False),
-        ):
+        with suppress(pymysql.MySQLError, OSError, Unavailable):  # the search reports the cause
             recheck_session(connection, server)
             is_writer = self._examine(server, connection).is_writer
-        if not is_writer and self._writer == server:
-            self._writer = None
+        if self._writer == server:
+            self._is_known = is_writer
         return is_writer
 
-    def _connect_known(self) -> Connection | None:
-        server = self._writer
-        if server is None:
+    def close(self) -> None:
+        """End what an unsuccessful search has left. The locator remains usable."""
+        for probes in self._probes.values():
+            while probes:
+                probes.pop().cancel()
+        while self._kept:
+            drop_connection(self._kept.popitem()[1])
+
+    def _connect_known(self, progress: Callable[[], object]) -> _Candidate | None:
+        if self._writer is None or not self._is_known or not self.fails_over:
             return None
-        found = self._probe(server)
+        (found,) = self._ask([self._writer], progress)
         if isinstance(found, _Candidate):
             if found.is_writer:
-                return found.connection
-            drop_connection(found.connection)
-        elif len(self._servers) == 1:
-            raise found
-        if self._writer == server:
-            self._writer = None
+                return found
+            self._keep(found)
+        self._is_known = False
         return None
-
-    def _search_and_record(self) -> Connection:
-        self._failure = None
-        try:
-            found = self._search()
-        except Unavailable as error:
-            self._failure = error
-            raise
-        finally:
-            self._searches += 1
-        self._writer, self._unusable = found.server, None
-        return found.connection
 
     def _search(self) -> _Candidate:
         """Ask all servers concurrently, so that one that does not respond delays no takeover."""
-        outcomes: list[_Candidate | Unavailable] = []
-        probes = [gevent.spawn(lambda at=server: outcomes.append(self._probe(at))) for server in self._servers]
+        outcomes = self._ask(self._servers)
+        while not self.fails_over and isinstance(outcomes[0], _Unfinished):  # only its connection's timeouts apply
+            outcomes = self._ask(self._servers)
         chosen = None
         try:
-            with gevent.iwait(probes) as finished:
-                for probe in finished:
-                    probe.get()
-                    if any(map(_ends_search, outcomes)):
-                        break
             chosen = self._choose(outcomes)
         finally:
-            gevent.killall(probes)
             for one in outcomes:
-                if isinstance(one, _Candidate) and one is not chosen:
+                if not isinstance(one, _Candidate) or one is chosen:
+                    continue
+                if one.name:  # a member of Galera
+                    self._keep(one)
+                else:
                     drop_connection(one.connection)
         return chosen
+
+    def _ask(
+        self, servers: Sequence[MysqlAddress], progress: Callable[[], object] = do_nothing
+    ) -> list[_Candidate | Unavailable]:
+        """The outcomes, in the order of their arrival. Waits for SQL_PROBE_SECONDS_MAX, unless an outcome suffices."""
+        for server in servers:
+            self._start_probe(server)
+        waiting = list(servers)
+        outcomes: list[_Candidate | Unavailable] = []
+        with suppress(TimeoutError), ProgressTimer(SQL_PROBE_SECONDS_MAX, progress=progress):
+            while waiting and not any(map(_ends_search, outcomes)):
+                gevent.wait([probe.greenlet for server in waiting for probe in self._probes[server]], count=1)
+                for server in list(waiting):
+                    if (outcome := self._take_outcome(server)) is not None:
+                        outcomes.append(outcome)
+                        waiting.remove(server)
+        for server in waiting:
+            is_silent = all(probe.is_silent for probe in self._probes[server])
+            silent = _Unfinished(f"{server}: no response within {SQL_PROBE_SECONDS_MAX} s")
+            outcomes.append(silent if is_silent else _SlowServer(f"{server}: it responds slowly"))
+        return outcomes
+
+    def _start_probe(self, server: MysqlAddress) -> None:
+        """A silent probe may have lost its connection without notice, so it gets a second one beside it."""
+        if isinstance(earlier := self._take_outcome(server), _Candidate):
+            self._keep(earlier)  # what it has found may be out of date
+        probes = self._probes[server]
+        if all(probe.is_silent for probe in probes):
+            if len(probes) > 1:
+                probes.pop().cancel()
+            probes.append(_Probe(partial(self._probe, server)))
+
+    def _take_outcome(self, server: MysqlAddress) -> _Candidate | Unavailable | None:
+        """That of a probe that has ended. Never waits."""
+        probes = self._probes[server]
+        ended = next((probe for probe in probes if probe.greenlet.ready()), None)
+        if ended is None:
+            return None
+        probes.remove(ended)
+        return cast("_Candidate | Unavailable", ended.greenlet.get())
+
+    def _keep(self, candidate: _Candidate) -> None:
+        if earlier := self._kept.get(candidate.server):
+            drop_connection(earlier)
+        self._kept[candidate.server] = candidate.connection
 
     def _choose(self, outcomes: Sequence[_Candidate | Unavailable]) -> _Candidate:
         candidates = [one for one in outcomes if isinstance(one, _Candidate)]
@@ -196,28 +263,27 @@ class WriterLocator:
         if self._unusable is None or self._unusable[0] != best.fence:
             self._unusable = best.fence, monotonic()
         is_due = monotonic() - self._unusable[1] >= SQL_TAKEOVER_SECONDS
+        is_due &= best.is_orphaned or not any(isinstance(failure, _SlowServer) for failure in failures)
         # A doubtful member is the last resort when the writer has left, and never replaces one that is present.
         if not (best.needs_no_delay or (is_due and (best.is_orphaned or not best.is_doubtful))):
             reasons = "; ".join(map(str, failures)) or "metadata_url does not list it"
             raise ReadOnlyServer(f"the database's writer {best.fence.writer} cannot be used: {reasons}")
         try:
-            with gevent.Timeout(SQL_PROBE_SECONDS_MAX, TimeoutError("no response")):
+            with _dropped_on_error(best.connection), ProgressTimer(SQL_PROBE_SECONDS_MAX):
                 _take_over(best)
         except (pymysql.MySQLError, OSError) as error:
             raise ReadOnlyServer(f"the takeover failed: {connect_error(best.server, error)}") from error
         return best
 
     def _probe(self, server: MysqlAddress) -> _Candidate | Unavailable:
-        """The time limit includes the greeting, because the kernel accepts connections for a frozen server."""
-        seconds = SQL_PROBE_SECONDS_MAX if len(self._servers) > 1 else None
+        if kept := self._kept.pop(server, None):
+            with suppress(pymysql.MySQLError, OSError, Unavailable), _dropped_on_error(kept):  # a login finds the cause
+                recheck_session(kept, server)
+                return self._examine(server, kept)
         try:
-            with gevent.Timeout(seconds, Unavailable(f"{server}: no response within {seconds} s")):
-                connection = self._connect_server(server)
-                try:
-                    return self._examine(server, connection)
-                except BaseException:
-                    drop_connection(connection)
-                    raise
+            connection = self._connect_server(server)
+            with _dropped_on_error(connection):
+                return self._examine(server, connection)
         except (pymysql.MySQLError, OSError) as error:
             return connect_error(server, error)
         except Unavailable as error:
@@ -236,6 +302,15 @@ class WriterLocator:
                 "and nothing else prevents writes to two of them"
             )
         return _Candidate(server, connection)
+
+
+@contextmanager
+def _dropped_on_error(connection: Connection) -> Iterator[None]:
+    try:
+        yield
+    except BaseException:
+        drop_connection(connection)
+        raise
 
 
 def _ends_search(outcome: _Candidate | Unavailable) -> bool:

@@ -19,6 +19,7 @@ from app.core.placement.database_report import REFUSED, UNKNOWN, UNREACHABLE, UP
 from app.ports.cluster_database import ClusterDatabase
 from app.ports.metadata import MetadataStore
 from app.runtime.telemetry.tolerated import warn_on_error
+from app.runtime.transfer_activity import on_activity
 
 
 @dataclass(slots=True)
@@ -88,8 +89,12 @@ class ShardWatch:
         return self._watched
 
     def _check(self, shard: Shard, watched: _Watched) -> None:
+        def restart() -> None:
+            watched.checking_since_s = self._monotonic()
+
         try:
-            self._database.inspect(shard)
+            with on_activity(restart):
+                self._database.inspect(shard)
         except Overloaded:
             pass  # the shard responds to the other operations of this process, and they check it too
         except StoreError as error:
