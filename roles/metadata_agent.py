@@ -146,7 +146,7 @@ def _readiness(
         yield from codes.DATABASE_UNAVAILABLE.each([database.unbound_reason()])
         yield from codes.BUCKET_NOT_CREATED.each([uncreated()])
 
-    return Readiness(running.config, deps.store, preconditions)
+    return Readiness(running.config, deps.store, preconditions, partial(node_health.worker_activity, running))
 
 
 def _control_state(cluster: RemoteCluster) -> Component:

@@ -79,7 +79,8 @@ def build(config: InheritedConfig) -> Application:
     process = BackupProcess(settings, running.log, running.offload, config.master_keys)
     source = MetadataSource(process, store, cluster, sealer)
     preconditions = partial(_preconditions, binding, declared_buckets.start(running, store, cluster))
-    health = node_health.registry(running, cluster, Readiness(config, store, preconditions).conditions)
+    readiness = Readiness(config, store, preconditions, partial(node_health.worker_activity, running))
+    health = node_health.registry(running, cluster, readiness.conditions)
     meter = savings.start(running, store, storage.chunks)
     gc = background.garbage_collector(running, store, storage.chunks, reads)
     disk_paths = storage.disks.known if storage.disks else empty_dict

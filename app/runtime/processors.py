@@ -28,6 +28,17 @@ def usable(root: Path = Path("/")) -> int:
     return max(1, math.ceil(min(len(os.sched_getaffinity(0)), *_quotas(root))))
 
 
+def throttled_periods(root: Path = Path("/")) -> int:
+    """How often the CPU quotas of this process's control groups have run out."""
+    periods = 0
+    for group, _ in _groups(root, "cpu"):
+        with suppress(OSError):  # the group is not visible, or has no CPU controller
+            periods += sum(
+                map(int, re.findall(r"^nr_throttled (\d+)$", (group / "cpu.stat").read_text(), re.MULTILINE))
+            )
+    return periods
+
+
 def usable_memory(root: Path = Path("/")) -> int:
     """The bytes of physical memory, or the lowest limit of a control group or container."""
     found = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *_memory_total(root)]

@@ -1,7 +1,7 @@
 """Collects the conditions that the components of a process publish."""
 
 from collections.abc import Callable, Collection, Iterable
-from typing import Any
+from typing import Any, Final
 
 import gevent
 
@@ -12,6 +12,10 @@ from app.core.health import codes
 from app.core.health.conditions import INFO, Condition
 from app.core.health.silences import Silence, unsilenced
 from app.core.health.verdict import DEVICES, SHARDS, Verdict, judge
+from app.runtime.progress_timer import ProgressTimer
+
+_SILENT_SHARE: Final = 0.75  # of its time limit; a run that hangs may have advanced at first
+_SLOW_RUN_SECONDS_MAX: Final = 60.0  # after this, a client would have given up too
 
 Publisher = Callable[[], Iterable[Condition]]
 """Returns a component's current conditions. It may wait for a store, and raise its errors."""
@@ -28,6 +32,8 @@ class _Check:
         self._report = report
         self._run: Any = None
         self._started_s = 0.0
+        self._timer = ProgressTimer()  # of the run
+        self._previous: list[Condition] | str | None = None  # the result of the run before
 
     def recent_notices(self, seconds: float) -> list[Condition] | None:
         """The result of the last run, if that began so recently and found nothing above the severity `info`."""
@@ -38,6 +44,8 @@ class _Check:
         """Start or join a run. The returned function waits until the run is at most so many seconds old, and returns
         the conditions or the reason why there is no result."""
         if self._run is None or self._run.dead:
+            self._previous = None if self._run is None else self._run.value
+            self._timer = ProgressTimer()
             self._run, self._started_s = gevent.spawn(self._collect), self._monotonic()
         run, started_s = self._run, self._started_s
 
@@ -47,9 +55,18 @@ class _Check:
 
         return result
 
+    def result_while_advancing(self, seconds: float) -> list[Condition] | str:
+        """As `start()(seconds)`. A run that is slow but reports activity is no failure: until it ends, the result of
+        the previous run stands."""
+        found = self.start()(seconds)
+        is_advancing = not self._run.dead and self._timer.silent_seconds < _SILENT_SHARE * seconds
+        is_recent = self._monotonic() - self._started_s < _SLOW_RUN_SECONDS_MAX
+        return self._previous if is_advancing and is_recent and self._previous is not None else found
+
     def _collect(self) -> list[Condition] | str:
         try:
-            return list(self._publish())
+            with self._timer:
+                return list(self._publish())
         except Exception as error:  # noqa: BLE001 -- the other checks are needed most when one fails
             if not isinstance(error, StoreError | OSError):
                 self._report(error)
@@ -87,7 +104,7 @@ class HealthRegistry:
         recent = {check: check.recent_notices(reuse_s) for _, check in self._checks if check in self._costly}
         passed = {check: notices for check, notices in recent.items() if notices is not None}
         results = [(name, check.start()) for name, check in self._checks if check not in passed]
-        own = self._readiness.start()(2 * limits.PROBE_SECONDS_MAX)
+        own = self._readiness.result_while_advancing(2 * limits.PROBE_SECONDS_MAX)
         found = [codes.NOT_RESPONDING(f"the database or the S3 workers {own}")] if isinstance(own, str) else [*own]
         # A probe must get the reason before its own timeout, although the other checks wait for the same database.
         seconds = limits.PROBE_SECONDS_MAX if judge(found).ready else limits.PROBE_SECONDS_MAX / 4

@@ -10,6 +10,7 @@ from app.core.health.conditions import Condition
 from app.core.health.verdict import SHARDS
 from app.operations.clock import now_ms
 from app.ports.cluster import Cluster
+from app.runtime import processors
 from app.runtime.telemetry import metrics
 from app.services.cluster.silences import active_silences
 from app.services.health import HealthRegistry, Publisher
@@ -29,6 +30,11 @@ def registry(running: WorkerProcess, cluster: Cluster, readiness: Publisher) -> 
         partial(running.log.failure, "health check failed"),
         lambda: active_silences(cluster.state(), now_ms()),
     )
+
+
+def worker_activity(running: WorkerProcess) -> object:
+    """A value that changes while the node completes requests or uses up its CPU quota. Raises OSError."""
+    return NodeCounts(*running.offload.call(metrics.node_totals)).requests, processors.throttled_periods()
 
 
 def own_conditions(running: WorkerProcess) -> Iterator[Condition]:

@@ -2,7 +2,8 @@
 
 import http.client
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextvars import copy_context
 from itertools import islice
 from time import monotonic
 
@@ -10,6 +11,7 @@ import gevent
 
 from app.api.wsgi import PROBE_AGENT
 from app.core import limits
+from app.core.callbacks import do_nothing
 from app.core.errors import StoreError
 from app.core.health import codes
 from app.core.health.conditions import Condition
@@ -17,8 +19,10 @@ from app.core.health.database_space import DatabaseSpace, sqlite_floor
 from app.core.health.verdict import joined
 from app.core.partitions import Shard
 from app.operations.clock import now_ms
+from app.operations.node.data_dir import DataDir
 from app.ports.metadata import MetadataStore
 from app.runtime.local_http import connect_locally
+from app.runtime.progress_timer import ProgressTimer, reporting_progress
 from app.services.health import Publisher
 from roles.node import tls
 from roles.node.inherited_config import InheritedConfig
@@ -27,9 +31,17 @@ from roles.node.inherited_config import InheritedConfig
 class Readiness:
     """Whether a node can serve: its S3 workers respond, and its metadata store takes a durable write.
 
-    `preconditions` are checked first, and only up to the first that fails."""
+    `preconditions` are checked first, and only up to the first that fails. `worker_activity()` changes while the
+    workers are busy. The check calls `report_activity` while what it waits for makes progress."""
 
-    def __init__(self, config: InheritedConfig, store: MetadataStore, preconditions: Publisher) -> None:
+    def __init__(
+        self,
+        config: InheritedConfig,
+        store: MetadataStore,
+        preconditions: Publisher,
+        worker_activity: Callable[[], object] = do_nothing,
+    ) -> None:
+        self._worker_activity = worker_activity
         self._encrypted = tls.is_encrypted(config.settings, tls.S3)
         self._s3 = config.settings.s3_bind.local_host, config.s3_port
         self._store = store
@@ -62,7 +74,8 @@ class Readiness:
             return self._write(*next(iter(stores.items())))
         # A write that still waits is not repeated. A greenlet is true until it has ended.
         self._writes = {
-            shard: self._writes.get(shard) or gevent.spawn(self._write, shard, store) for shard, store in stores.items()
+            shard: self._writes.get(shard) or gevent.spawn(copy_context().run, self._write, shard, store)
+            for shard, store in stores.items()
         }
         reason = ""
         with gevent.iwait(list(self._writes.values())) as ended:
@@ -74,10 +87,15 @@ class Readiness:
     def _write(self, shard: Shard, store: MetadataStore) -> str:
         name = f"ready/{self._holder}" + (f"/{shard.name}" if shard.first else "")
         try:
-            store.lease_take(name, self._holder, now_ms(), 1_000)
+            with reporting_progress(self._last_commit):
+                store.lease_take(name, self._holder, now_ms(), 1_000)
         except StoreError as error:
             return f"the metadata store cannot be written: {type(error).__name__}{self._cause(error)}"
         return ""
+
+    def _last_commit(self) -> int:
+        """With SQLite, the write waits for the commits of other processes, which change the log. Raises OSError."""
+        return 0 if self._directory is None else os.stat(f"{DataDir(self._directory).database}-wal").st_mtime_ns
 
     def _cause(self, error: StoreError) -> str:
         """Only for SQLite: /ready is public, and the errors of a database server name its address and user."""
@@ -102,10 +120,12 @@ class Readiness:
         yield from disk.conditions(str(self._directory))
 
     def _unreachable(self) -> str:
-        connection = connect_locally(self._s3, limits.PROBE_SECONDS_MAX, encrypted=self._encrypted)
+        """The probe waits behind the requests of clients, so it has time while the workers are busy with those."""
+        connection = connect_locally(self._s3, limits.WORKER_SILENT_SECONDS_MAX, encrypted=self._encrypted)
         try:
-            connection.request("GET", "/", headers={"User-Agent": PROBE_AGENT})
-            status = connection.getresponse().status
+            with ProgressTimer(limits.PROBE_SECONDS_MAX), reporting_progress(self._worker_activity):
+                connection.request("GET", "/", headers={"User-Agent": PROBE_AGENT})
+                status = connection.getresponse().status
         except (OSError, http.client.HTTPException) as error:
             return f"the S3 workers do not respond: {type(error).__name__}"
         finally:

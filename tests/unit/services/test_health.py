@@ -19,6 +19,7 @@ from app.core.health.verdict import DEVICES, judge
 from app.core.placement.cluster_map import OUT, HealSettings, RedundancyCounts
 from app.operations.clock import CLOCK_AND_IDS
 from app.operations.node.credentials import command_submitter
+from app.runtime.transfer_activity import report_activity
 from app.services.cluster.admin import ClusterStatus
 from app.services.cluster.census_exchange import basis_of, without_settled_losses
 from app.services.cluster.conditions import for_heartbeat
@@ -67,6 +68,27 @@ def test_hanging_readiness_check_runs_once_and_makes_the_node_not_ready(monkeypa
     monkeypatch.setattr(limits, "PROBE_SECONDS_MAX", 60)
     released.set()
     assert health.verdict().state == "healthy"
+
+
+def test_slow_readiness_check_keeps_its_last_result_only_while_it_advances(monkeypatch):
+    is_advancing = True
+    released = Event()
+    released.set()
+
+    def readiness():
+        while not released.wait(0.001):
+            if is_advancing:
+                report_activity()
+        return []
+
+    health = HealthRegistry(readiness, monotonic, pytest.fail)
+    assert health.verdict().ready
+    released.clear()
+    monkeypatch.setattr(limits, "PROBE_SECONDS_MAX", 0.2)
+    assert health.verdict().ready
+    is_advancing = False
+    assert not all(health.verdict().ready for _ in range(40))
+    released.set()
 
 
 @pytest.fixture
