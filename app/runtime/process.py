@@ -182,6 +182,16 @@ def waits_for_disk(pid: int) -> bool:
     return False
 
 
+def runnable_cpu_seconds(pid: int) -> float | None:
+    """The processor time that a process has used, if one of its threads is running or waits for a processor."""
+    with suppress(OSError):  # the process or one of its threads has ended
+        threads = Path(f"/proc/{pid}/task").iterdir()
+        if any((thread / "stat").read_bytes().rpartition(b") ")[2].startswith(b"R") for thread in threads):
+            fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b") ")[2].split()
+            return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")  # utime and stime in proc(5)
+    return None
+
+
 def excusing_disk_waits(last_heartbeat: Callable[[], float], pid: Callable[[], int]) -> Callable[[], float]:
     """Wrap the monotonic time of a worker's last heartbeat, so that waiting for a disk counts as a heartbeat."""
     excused = 0.0

@@ -17,7 +17,7 @@ from app.cli.serve.supervisor import Process, describe_exit, prepare_child
 from app.core.errors import Unavailable
 from app.core.limits import COMMITTER_HEARTBEAT_SECONDS, COMMITTER_HEARTBEATS_MISSED_MAX, WORKER_SILENT_SECONDS_MAX
 from app.runtime.installation import Installation
-from app.runtime.process import waits_for_disk
+from app.runtime.process import runnable_cpu_seconds, waits_for_disk
 from roles.node.inherited_config import InheritedConfig
 
 _PAUSE_SECONDS_MAX: Final = 60.0  # before a replacement; a committer that ran for longer is replaced at once
@@ -33,7 +33,8 @@ class CommitterProcess:
         self._metrics = metrics
         self.process: Process | None = None
         self._heartbeats: socket.socket | None = None
-        self._checks_left = 0  # without a heartbeat; counted, so that a pause of the whole machine is no hang
+        self._checks_left = 0.0  # without a heartbeat; counted, so that a pause of the whole machine is no hang
+        self._cpu_seconds: float | None = None  # at the last check without a heartbeat, if it was runnable
         self._checked = 0.0
         self._started = 0.0
         self._next_start = 0.0
@@ -100,13 +101,22 @@ class CommitterProcess:
         self._checked = now
         if self._has_heartbeat():
             self._checks_left = COMMITTER_HEARTBEATS_MISSED_MAX
+            self._cpu_seconds = None
         elif waits_for_disk(process.pid):
             self._checks_left = max(self._checks_left, COMMITTER_HEARTBEATS_MISSED_MAX)
-        else:
-            self._checks_left -= 1
-            if not self._checks_left:
+        elif self._checks_left > 0:
+            self._checks_left -= self._share_of_processor(process)
+            if self._checks_left <= 0:
                 print_error("warning: the committer process is not responding, and is killed")
                 process.kill()
+
+    def _share_of_processor(self, process: Process) -> float:
+        """How much the last interval counts: a process that waits for a processor cannot send heartbeats."""
+        earlier = self._cpu_seconds
+        self._cpu_seconds = runnable_cpu_seconds(process.pid)
+        if earlier is None or self._cpu_seconds is None:
+            return 1.0
+        return min(max(self._cpu_seconds - earlier, 0.0) / COMMITTER_HEARTBEAT_SECONDS, 1.0)
 
     def _has_heartbeat(self) -> bool:
         assert self._heartbeats is not None

@@ -65,3 +65,14 @@ def test_silent_committer_is_killed_unless_it_waits_for_a_disk_or_the_machine_wa
     watched.process.kill.assert_not_called()
     watched.run_for(1)
     watched.process.kill.assert_called_once()
+
+
+@pytest.mark.parametrize(("share", "seconds"), [(1, COMMITTER_HEARTBEATS_MISSED_MAX), (0.125, 25)])
+def test_silence_counts_only_while_a_runnable_committer_has_a_processor(watched, monkeypatch, share, seconds):
+    monkeypatch.setattr(committer_process, "runnable_cpu_seconds", lambda _: share * watched.now)
+    watched.run_for(2)
+    watched.is_beating = False
+    watched.run_for(seconds - 1)
+    watched.process.kill.assert_not_called()
+    watched.run_for(1)
+    watched.process.kill.assert_called_once()
