@@ -2,6 +2,8 @@
 
 from concurrent.futures import Future
 
+import pytest
+
 from app.adapters.raft import pysyncobj_adapter
 from app.adapters.raft.pysyncobj_adapter import CANDIDATE, LEADER
 from tests.raft.world import World
@@ -72,3 +74,14 @@ def test_a_removed_member_does_not_disturb_those_that_stay():
     world.time.run_until(world.time.now + 20)
     assert (leader.core.role, leader.core.term) == (LEADER, term)
     assert not gone.core.membership.has_vote
+
+
+@pytest.mark.parametrize("is_discounted", [True, False])
+def test_a_stall_of_all_members_is_no_silence_of_the_others(is_discounted):
+    world, leader = settled(3)
+    world.time.now += 2
+    for node in world.nodes.values():
+        if is_discounted:
+            node.inside(lambda node=node: node.core.discount_stall(2))
+        node.inside(lambda node=node: node.core.tick(0))
+    assert [node.core.leader_id == leader.name for node in world.nodes.values()] == [is_discounted] * 3

@@ -193,9 +193,13 @@ class RaftNode:
             while not self._closing:
                 self._woken = False
                 self._patience_s = self._tick_s
+                began_s = now()
                 self._transport.tick()
-                self._core.tick(max(self._tick_s, min(self._core.idle_seconds(), _IDLE_TICKS_MAX * self._tick_s)))
+                wait_s = max(self._tick_s, min(self._core.idle_seconds(), _IDLE_TICKS_MAX * self._tick_s))
+                self._core.tick(wait_s)
                 self._reporter.refresh()
+                if (late_s := now() - began_s - wait_s) > self._tick_s:
+                    self._core.discount_stall(late_s)
         except Exception:  # noqa: BLE001 - the top of the thread
             # The state in memory may be wrong now. The log on disk is not: a new process starts from it.
             _LOG.exception("the Raft thread failed")

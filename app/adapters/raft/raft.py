@@ -152,6 +152,12 @@ class Raft(PySyncObjAdapter):
         self.reads.tick()
         self.membership.tick()
 
+    def discount_stall(self, seconds: float) -> None:
+        """Do not count time in which this member has not run as silence of the others: it could not hear them."""
+        self.election_at = min(self.election_at + seconds, now() + self.settings.raftMaxTimeout)
+        for peer, at in self.answered.items():
+            self.answered[peer] = min(at + seconds, now())
+
     def idle_seconds(self) -> float:
         """How long only a message or a request can create work: until the next heartbeat or election. 0 while busy."""
         if self.waiting() or self.applied != self.log.last or self.leader is None or self.membership.learners:
