@@ -137,11 +137,15 @@ class ChunkStore(Protocol):
 
     def delete(self, blob_id: BlobId) -> bool:
         """Delete a blob and free its space, durably. True also when it was gone already; False while readers hold it:
-        try again later."""
+        try again later.
+
+        For a blob that nothing has ever referred to, and whose id is not used again: a store with several devices has
+        healing delete the fragments that remain, or that arrive later.
+        """
 
     def delete_many(self, blob_ids: list[BlobId]) -> list[bool]:
-        """Perform `delete` for each blob, in order, made durable together. This is background work: a store may yield
-        to clients, and return False for the blobs that it did not reach in a few seconds."""
+        """Delete any blobs, in order, made durable together; the results are those of `delete`. This is background
+        work: a store may yield to clients, and return False for the blobs that it did not reach in a few seconds."""
         ...
 
     def footprints(self, blob_ids: Sequence[BlobId]) -> list[BlobFootprint]:
@@ -420,11 +424,18 @@ class ReadTracker(Protocol):
 # Repairs requested by readers.
 
 
+DISCARDED: Final = "discarded"
+"""The reason in a report of blobs that their writer has given up before anything referred to them."""
+
+
 class RepairQueue(Protocol):
     """Blobs to check and repair soon. Bounded: when full, the oldest are dropped."""
 
     def report(self, blob_ids: Sequence[BlobId], why: str) -> None:
-        """Queue blobs that lack fragments. `why`, for the log: missing, corrupt, unreachable or partial."""
+        """Queue blobs that lack fragments. `why`: missing, corrupt, unreachable or partial.
+
+        With DISCARDED, healing instead deletes what is left of the blobs.
+        """
 
 
 # Codecs. Their calls may take milliseconds (erasure coding) or tens of them (compression): callers offload them.

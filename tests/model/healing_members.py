@@ -44,6 +44,11 @@ class Reports:
 
     def __init__(self):
         self.blobs = []
+        self.discarded = []
+
+    def take_discarded(self):
+        taken, self.discarded = self.discarded, []
+        return taken
 
     def take(self, limit):
         taken, self.blobs = self.blobs[:limit], self.blobs[limit:]

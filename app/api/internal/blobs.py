@@ -35,7 +35,16 @@ from app.core.blob_protocol import (
 from app.core.errors import S3Error, StoreError, Unavailable, result_or_error
 from app.core.model import BlobId, BodyPiece, FileSpan
 from app.ports import bulk_messages
-from app.ports.storage import BlobName, BlobRange, DeviceTimeout, DiskPosition, LocalDevice, MeasuredDevice, RepairQueue
+from app.ports.storage import (
+    DISCARDED,
+    BlobName,
+    BlobRange,
+    DeviceTimeout,
+    DiskPosition,
+    LocalDevice,
+    MeasuredDevice,
+    RepairQueue,
+)
 from app.runtime.buffers import BufferPool
 from app.runtime.greenlets import run_beside
 from app.runtime.tasks import ThreadPool
@@ -141,7 +150,7 @@ def parse_request(request: Request) -> BlobRequest:
     parameters = dict(pair.partition("=")[::2] for pair in query.split("&") if pair)
     segments = path[len(PATH_PREFIX) + 1 :].split("/")
     method = request.method
-    if len(segments) == 1 and segments[0] in ("status", "suspects"):
+    if len(segments) == 1 and segments[0] in ("status", "suspects", "discarded"):
         return BlobRequest(f"{method} {segments[0]}", "", b"", parameters)
     if not HEX_ID.fullmatch(segments[0]) or len(segments) not in (2, 3):
         raise RequestRejected(404, "no such path")
@@ -210,6 +219,7 @@ class BlobHandlers:
             "GET stats": self.stats,
             "GET status": self.status,
             "POST suspects": self.suspects,
+            "POST discarded": self.discarded,
         }
 
     def put(self, request: Request, blob: BlobRequest) -> Response:
@@ -400,6 +410,11 @@ class BlobHandlers:
         if reason not in _REPAIR_REASONS:
             raise RequestRejected(400, "why must be one of " + ", ".join(sorted(_REPAIR_REASONS)))
         self._suspects.report(self._ids(request), reason)
+        return Response(204)
+
+    def discarded(self, request: Request, blob: BlobRequest) -> Response:
+        """Tells this host's node agent about blobs that their writer has given up."""
+        self._suspects.report(self._ids(request), DISCARDED)
         return Response(204)
 
     def _device(self, blob: BlobRequest) -> LocalDevice:

@@ -332,6 +332,10 @@ class RepairQueueReader(Protocol):
         """Remove and return at most `limit` reported blobs, oldest first."""
         ...
 
+    def take_discarded(self) -> Sequence[BlobId]:
+        """Remove and return the blobs that their writers have given up."""
+        ...
+
 
 class CursorStore(Protocol):
     """A small document on disk, replaced as a whole, and durable when `store` returns."""

@@ -4,7 +4,7 @@ A run is bounded in pages, and its rate in bytes a second. It may be killed at a
 nodes at once. See docs/internals/cluster.md.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
@@ -85,6 +85,8 @@ class HealingScheduler:
 
     def repair_queue_turn(self) -> int:
         """Repair blobs that were reported as incomplete or damaged; returns their number. To be called every second."""
+        if discarded := self._cluster.repair_queue.take_discarded():
+            self._forget(discarded)
         if self._is_paused(REPAIR):
             self._repairer.save_damage()  # the scrub may have found some
             return 0
@@ -94,6 +96,17 @@ class HealingScheduler:
         run_concurrently(partial(self._check, blob_id) for blob_id in blobs)
         self._repairer.save_damage()
         return len(blobs)
+
+    def _forget(self, discarded: Sequence[BlobId]) -> None:
+        """Stop counting the remains of failed uploads."""
+        view = self._cluster.view()
+        for blob_id in discarded:
+            self._sweeper.note_discarded(blob_id)
+            self._incomplete.note(blob_id, True)
+            self._repairer.forget_damage(blob_id)
+        groups = self._sweeps.ledger.groups
+        keys = groups.keys() & set(map(view.group_key_of, discarded))
+        self._sweeps.ledger.recount([key for key in keys if groups[key].counts.not_full], self._clocks.monotonic_ms())
 
     def _damaged(self) -> list[BlobId]:
         """Every HEAL_RETRY_SECONDS, a few of the blobs that could not be repaired: their other fragments may be

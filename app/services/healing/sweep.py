@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from app.core import limits
 from app.core.cluster.commands import GroupsMoved
-from app.core.errors import Unavailable
+from app.core.errors import StoreError, Unavailable
 from app.core.model import BlobId
 from app.core.placement.cluster_map import (
     REBALANCE,
@@ -359,6 +359,16 @@ class GroupSweeper:
         self._pause = clocks.pause
         self._monotonic_ms = clocks.monotonic_ms
         self._verified: OrderedDict[tuple[int, BlobId, FragmentPlace], None] = OrderedDict()
+        self._discarded: OrderedDict[BlobId, None] = OrderedDict()
+
+    def note_discarded(self, blob_id: BlobId) -> None:
+        """The blob's writer has given it up, so its remains are deleted instead of being counted and repaired.
+
+        Only this report proves that: with copies, the remains look like a blob that has lost all copies but one.
+        """
+        self._discarded[blob_id] = None
+        while len(self._discarded) > limits.REPAIR_QUEUE_MAX:
+            self._discarded.popitem(last=False)
 
     def walk(self, walk: GroupWalk) -> Iterator[None]:
         """Yields after each page, and may be dropped after any. The group's state is set at the end; before, only its
@@ -431,7 +441,7 @@ class GroupSweeper:
         incomplete.
         """
         key = view.group_key_of(blob_id)
-        if key is None:
+        if key is None or blob_id in self._discarded:
             return True
         walk = GroupWalk(view, key, (now_ms, 0), GroupState(0, 0), repairs=True, immediate=True)
         batch = find_blob(self._data.device, walk.devices_to_ask(), blob_id)
@@ -463,7 +473,9 @@ class GroupSweeper:
             profile = walk.view.placement.profiles.get(profile_number_of(blob.blob_id))
             if profile is None or profile.width != walk.key[0]:
                 continue
-            if is_full(profile, walk.homes, blob):
+            if blob.blob_id in self._discarded:
+                self._delete_remains(walk, blob, found)
+            elif is_full(profile, walk.homes, blob):
                 full.append((profile, blob))
                 found.counts.add(profile.number, FULL)
             elif not self._is_too_young(walk, blob, found):
@@ -487,6 +499,17 @@ class GroupSweeper:
                 partial(self._verify_moved, walk, pair, found) for pair in self._verify_small(walk, full + restored)
             ]
         run_concurrently(jobs)
+
+    def _delete_remains(self, walk: GroupWalk, blob: FragmentLocations, found: WalkResult) -> None:
+        """Complete the deletion that the writer began. Otherwise the group's digests would differ for days."""
+        is_deleted = walk.repairs
+        for index, numbers in blob.where.items() if walk.repairs else ():
+            for number in numbers:
+                try:
+                    is_deleted &= all(self._data.device(number).delete_many([fragment_id(blob.blob_id, index)]))
+                except StoreError:  # the next walk tries again, and the device's health shows a lasting failure
+                    is_deleted = False
+        found.has_work |= not is_deleted
 
     def _add_young_margins(self, walk: GroupWalk, young: Sequence[ProfileAndBlob], found: WalkResult) -> None:
         """Devices are listed one after another, so a blob that was written meanwhile is missing from some lists."""

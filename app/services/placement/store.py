@@ -22,7 +22,7 @@ from app.core.model import BlobId
 from app.core.placement.cluster_map import ZSTD, Placement, Profile, blob_id_of, fragment_id
 from app.core.placement.group_assignment import handoffs
 from app.core.placement.zones import zone_of
-from app.ports.storage import BlobFootprint, BlobName, ChunkStoreStats
+from app.ports.storage import DISCARDED, BlobFootprint, BlobName, ChunkStoreStats
 from app.runtime.buffers import MemoryBudget
 from app.runtime.greenlets import run_beside
 from app.runtime.read_memory import READ_MEMORY
@@ -86,6 +86,7 @@ class ClusterChunkStore:
 
     def delete(self, blob_id: BlobId) -> bool:
         """See ChunkStore."""
+        self.deps.repair_queue.report([blob_id], DISCARDED)
         return self.delete_many([blob_id])[0]
 
     def delete_many(self, blob_ids: list[BlobId]) -> list[bool]:
@@ -518,6 +519,8 @@ class _QuorumWrite:
             for response in list(self._under_way):
                 response.wait()
                 self._delete(self._under_way.pop(response)[0])
+            if not self._progress.conflicts:
+                self._deps.repair_queue.report([self._name.blob_id], DISCARDED)
         finally:
             self._release()
 

@@ -145,6 +145,28 @@ def test_a_write_during_the_listing_of_a_moving_group_does_not_exhaust_the_margi
     assert margins - {None} == {2 if is_written else 0}
 
 
+@pytest.mark.parametrize("is_counted_first", [False, True])
+def test_remains_of_a_failed_upload_are_deleted_but_the_last_copy_of_another_blob_is_repaired(is_counted_first):
+    world = calm_world(replicated_profile(0, "COPIES", 3), devices=3)
+    failed, needed = written(world), written(world)
+    del world.live[failed.name.blob_id]
+    for blob in (failed, needed):
+        lose(world, blob, *homes(world, blob)[1:])
+    if is_counted_first:
+        heal(world, ("compare",))
+        assert ledger(world) == (0, 0, 2, 0)
+    for member in world.members.values():
+        member.suspects.blobs.append(failed.name.blob_id)
+        member.suspects.discarded.append(failed.name.blob_id)
+        member.healing.repair_queue_turn()
+    heal(world, ("compare",))
+    assert ledger(world) == (0, 0, 1, 0)
+    assert [holds(world, failed, place) for place in homes(world, failed)] == [True, False, False]
+    heal(world)
+    assert ledger(world) == (1, 0, 0, 0)
+    assert not any(holds(world, failed, place) for place in homes(world, failed))
+
+
 def test_fragments_of_abandoned_write_are_not_counted_as_lost():
     world = calm_world()
     blob = written(world)

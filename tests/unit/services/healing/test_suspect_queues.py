@@ -1,13 +1,17 @@
 """The suspects' desks: bounded, reported by many, taken once."""
 
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
-from app.adapters.storage.file_host_client import NodeIdentity
+from app.adapters.storage.file_host_client import NodeIdentity, UnknownRoute
 from app.adapters.storage.remote_device import DeviceDirectory
 from app.adapters.storage.repair_queue import FileRepairQueue, RemoteRepairQueue
+from app.core.errors import Unavailable
 from app.core.limits import REPAIR_QUEUE_MAX
 from app.core.placement.cluster_map import Node, fragment_id, replicated_profile
+from app.ports.storage import DISCARDED
 from app.runtime.tasks import ThreadPool
 from tests.support.storage.file_host import KEY, hosting, now_ms
 from tests.support.storage.memory_cluster import placed_name, placement_of
@@ -58,3 +62,29 @@ def test_gateway_reports_suspect_to_first_reachable_home(tmp_path: Path) -> None
         assert hosts.is_node_up(second)
         hosts.close()
     offload.close()
+
+
+def test_discarded_blobs_are_kept_apart_from_suspects(tmp_path: Path) -> None:
+    reporter, keeper = (FileRepairQueue(tmp_path / "suspects") for _ in range(2))
+    reporter.report([blob(1)], DISCARDED)
+    reporter.report([blob(2)], "partial")
+    assert (keeper.take(10), keeper.take_discarded(), keeper.take_discarded()) == ([blob(2)], [blob(1)], [])
+
+
+def test_discarded_blobs_reach_every_home_once_it_responds_and_an_older_one_is_not_asked_again(tmp_path: Path) -> None:
+    placement = placement_of(replicated_profile(9, "S", 3), 3)
+    placement = replace(placement, nodes={f"n{n}": Node(f"n{n}", f"host{n}", "z", 0) for n in (1, 2, 3)})
+    errors = {"host1": [None], "host2": [Unavailable("down"), None], "host3": [UnknownRoute("404")]}
+    clients = {address: Mock(call=Mock(side_effect=outcomes)) for address, outcomes in errors.items()}
+    desk = RemoteRepairQueue(lambda: placement, Mock(client_for=clients.get))
+    desk.report([blob(1)], DISCARDED)
+    for _ in range(3):
+        desk.send_waiting()
+    assert [client.call.call_count for client in clients.values()] == [1, 2, 1]
+
+    with closing(ThreadPool(1)) as offload, hosting(tmp_path / "device") as env:
+        with closing(
+            DeviceDirectory(lambda: placement, NodeIdentity(KEY, "gw", now_ms, lambda: 0.0), offload)
+        ) as hosts:
+            hosts.client_for(env.address).call(*clients["host2"].call.call_args.args)
+        assert env.desk.reports == [(blob(1), DISCARDED)]

@@ -7,7 +7,7 @@ import gevent
 import pytest
 
 from app.core import limits
-from app.core.errors import Conflict, Full, Missing, Unavailable
+from app.core.errors import Conflict, Full, Missing, StoreError, Unavailable
 from app.core.placement.cluster_map import DRAINING, fragment_id, replicated_profile
 from app.services.placement.store import FreeSpace
 from tests.support.storage.chunk_stores import payload_of
@@ -89,6 +89,21 @@ def test_down_homes_get_handoffs_and_healing_is_notified(coded: MemoryCluster) -
     assert (coded.name(1).blob_id, "partial") in coded.suspects.reports
     coded.stop(homes[3], homes[4])  # of those at home only two are left; the handoffs have the rest
     assert coded.read(1, 50_000) == data
+
+
+def test_only_blobs_that_were_given_up_are_reported_as_discarded(copied: MemoryCluster) -> None:
+    copied.put(1)
+    copied.put(2)
+    copied.put(3)
+    copied.store.delete(copied.name(2).blob_id)
+    copied.store.delete_many([copied.name(3).blob_id])
+    with pytest.raises(StoreError):
+        copied.put(1)  # the devices have this id already
+    copied.stop(*sorted(copied.devices)[1:])
+    with pytest.raises(StoreError):
+        copied.put(4)
+    copied.store.close()
+    assert copied.suspects.reports == [(copied.name(number).blob_id, "discarded") for number in (2, 4)]
 
 
 def test_a_slow_home_gets_a_handoff_before_the_put_gives_up(copied: MemoryCluster) -> None:
