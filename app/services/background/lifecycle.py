@@ -5,12 +5,9 @@ continues there. An action checks again in its own transaction that the version 
 repeating a step is harmless. The rules themselves are in app/core/s3/lifecycle.py. See docs/internals/background.md.
 """
 
-import json
-from base64 import b64decode, b64encode
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from functools import partial
-from hashlib import sha256
 from heapq import merge
 from itertools import islice
 from operator import attrgetter
@@ -42,7 +39,7 @@ from app.core.s3.versions import (
     least_seq,
     version_ref_of,
 )
-from app.core.trusted_date import EstimatedPeriod, TrustedDate, is_pending, latest_write_ms
+from app.core.trusted_date import EstimatedPeriod, TrustedDate, latest_write_ms
 from app.ports.metadata import (
     AbortUpload,
     Announce,
@@ -52,6 +49,7 @@ from app.ports.metadata import (
     VersionCheck,
 )
 from app.services.background.clock_guard import estimated_periods
+from app.services.background.lifecycle_pass import CONFIG_KIND, NOTE_PREFIX, PHASE_VERSIONS, LifecyclePass, note_name
 from app.services.background.pauses import read_pause
 from app.services.backoff import Backoff
 from app.services.context import ClockAndIds
@@ -60,111 +58,10 @@ from app.services.lookups import IdleGate, configured_buckets
 from app.services.replication.resync import awaits_replication
 from app.services.storage.storage_classes import NO_PROFILES, ProfileSelector
 
-NOTE_PREFIX: Final = "lifecycle/"
-PHASE_VERSIONS: Final = "versions"
-PHASE_UPLOADS: Final = "uploads"
-START: Final = ScanPosition()
-RuleCounts = dict[str, dict[str, int]]
-
 
 def _is_ruled(bucket: Bucket) -> bool:
     """Whether its rules act. Those of a bucket that moves in wait until the move is finished."""
     return CONFIG_KIND in bucket.configs and MIGRATION_CONFIG not in bucket.configs
-
-
-def note_name(bucket: Bucket) -> str:
-    """The name under which the bucket's LifecyclePass is stored."""
-    return NOTE_PREFIX + bucket.bucket_id.hex()
-
-
-@dataclass(slots=True)
-class LifecyclePass:
-    """The stored state of the passes over one bucket. Times are in milliseconds since the epoch.
-
-    `digest`: of the rules. `phase`: "" when no pass is running. `place`, `upload_place`: the position in it.
-    `next_ms`: when the next pass begins. `due_ms`: when the next action becomes due that is not yet, 0 = never;
-    `last_due_ms`: the same of the last completed pass. `rules`: counts by rule id (matched, acted, kept, failed) of
-    the running pass; `last`: of the last completed one.
-    """
-
-    digest: str = ""
-    phase: str = ""
-    place: ScanPosition = START
-    upload_place: tuple[bytes, bytes] = (b"", b"")
-    started_ms: int = 0
-    ended_ms: int = 0
-    next_ms: int = 0
-    due_ms: int = 0
-    last_due_ms: int = 0
-    rules: RuleCounts = field(default_factory=dict)
-    last: RuleCounts = field(default_factory=dict)
-
-    @property
-    def under_way(self) -> bool:
-        return bool(self.phase)
-
-    def begin(self, document: bytes, now_ms: int) -> bool:
-        """Begin a pass when one is due, or when the rules have changed; returns whether it began."""
-        digest = sha256(document).hexdigest()[:32]
-        if digest == self.digest and is_pending(self.next_ms, now_ms, 2 * DAY_MS):
-            return False
-        self.digest, self.phase, self.place, self.upload_place = digest, PHASE_VERSIONS, START, (b"", b"")
-        self.started_ms, self.rules, self.due_ms = now_ms, {}, 0
-        return True
-
-    def resume(self, bucket: Bucket, now_ms: int) -> bool:
-        """Whether a pass is running, or has now begun. Nothing is stored."""
-        return self.under_way or self.begin(bucket.configs[CONFIG_KIND], now_ms)
-
-    def next_phase(self, now_ms: int, next_ms: int) -> None:
-        """Continue from versions to uploads, or end the pass after uploads. After failures the next pass begins at
-        once."""
-        if self.phase == PHASE_VERSIONS:
-            self.phase = PHASE_UPLOADS
-            return
-        self.phase, self.ended_ms, self.last, self.last_due_ms = "", now_ms, self.rules, self.due_ms
-        failed = any(counts.get("failed") for counts in self.rules.values())
-        self.next_ms = 0 if failed else next_ms
-
-    def count(self, rule_id: str, outcome: str) -> None:
-        """Count a `matched`, `acted`, `kept` or `failed` of a rule."""
-        counts = self.rules.setdefault(rule_id, {})
-        counts[outcome] = counts.get(outcome, 0) + 1
-
-    def note_due(self, due_ms: int | None) -> None:
-        """Note when an action becomes due that is not yet; the earliest is kept."""
-        if due_ms is not None and (not self.due_ms or due_ms < self.due_ms):
-            self.due_ms = due_ms
-
-    def as_json(self) -> Mapping[str, Any]:
-        """The state as shown by the admin API."""
-        return {
-            "running": self.under_way,
-            "last_started_ms": self.started_ms,
-            "last_ended_ms": self.ended_ms,
-            "next_pass_ms": self.next_ms,
-            "next_due_ms": self.last_due_ms,
-            "rules": self.rules if self.under_way else self.last,
-        }
-
-    @classmethod
-    def read(cls, store: MetadataStore, bucket: Bucket) -> "LifecyclePass":
-        """The stored state of a bucket, or a new one."""
-        try:
-            plain = json.loads(store.note_get(note_name(bucket)))
-            key, seq, made_ms, newer = plain.pop("place")
-            upload_key, upload_id = plain.pop("upload_place")
-            place = ScanPosition(b64decode(key), seq, made_ms, newer)
-            return cls(**plain, place=place, upload_place=(b64decode(upload_key), b64decode(upload_id)))
-        except (Missing, ValueError, KeyError, TypeError):
-            return cls()
-
-    def write(self, store: MetadataStore, bucket: Bucket) -> None:
-        """Store the state; durable on return."""
-        plain = {name: getattr(self, name) for name in self.__slots__}
-        plain["place"] = [b64encode(self.place.key).decode(), *self.place[1:]]
-        plain["upload_place"] = [b64encode(part).decode() for part in self.upload_place]
-        store.note_put(note_name(bucket), json.dumps(plain).encode())
 
 
 RewriteChunks = Callable[[Bucket, Version, str], None]
@@ -361,7 +258,6 @@ def _check_unchanged(bucket: Bucket, checked: Version) -> Callable[[Version | No
 LEASE: Final = "lifecycle"
 LEASE_MS: Final = 60_000
 _SHARES: Final = 64  # leases that divide the buckets; a lease for each would leave a row for every deleted bucket
-CONFIG_KIND: Final = "lifecycle"
 MINIMUM_SIZE_CONFIG_KIND: Final = "lifecycle-minimum"
 MINIMUM_SIZE_VARIES: Final = b"varies_by_storage_class"
 """TransitionDefaultMinimumObjectSize, stored beside the rules when it is not the default."""

@@ -11,13 +11,13 @@ from app.core.s3 import lifecycle
 from app.core.s3.compatibility import Extensions
 from app.core.s3.lifecycle import LifecycleRule, document_of_json, enabled_rules, normalize_lifecycle
 from app.services.background.lifecycle import (
-    CONFIG_KIND,
     MINIMUM_SIZE_CONFIG_KIND,
     MINIMUM_SIZE_VARIES,
     LifecycleSweeper,
     PlannedAction,
     PlannedPage,
 )
+from app.services.background.lifecycle_pass import CONFIG_KIND
 from app.services.context import ClockAndIds
 
 _MINIMUM: Final = "TransitionDefaultMinimumObjectSize"

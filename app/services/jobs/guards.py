@@ -11,7 +11,7 @@ from app.core.s3.encryption import default_encryption_of
 from app.core.s3.lifecycle import DAY_MS, LifecycleClock, LifecycleRule, enabled_rules
 from app.core.s3.versions import CLOCK_SKEW_MS
 from app.ports.metadata import MetadataStore, VersionCheck
-from app.services.background.lifecycle import CONFIG_KIND
+from app.services.background.lifecycle_pass import CONFIG_KIND
 from app.services.jobs.records import JobDefinition, KeySkipped
 
 
