@@ -40,6 +40,7 @@ from app.operations.clock import new_id, now_ms
 from app.operations.database import standbys
 from app.operations.node import credentials
 from app.ports.metadata import Commit
+from app.runtime.process import limit_malloc_arenas
 from app.runtime.tasks import ThreadPool
 from app.services.backup.jobs import BackupJob
 from tests.scale import goals
@@ -140,7 +141,7 @@ def measure(root: Path, job: Callable[[Machine], object]) -> Cost:
 
 
 def measure_in_child(root: Path, job: Callable[[Machine], object]) -> Cost:
-    with multiprocessing.get_context("spawn").Pool(1) as pool:
+    with multiprocessing.get_context("spawn").Pool(1, limit_malloc_arenas) as pool:  # as in a worker of the server
         return pool.apply(measure, (root, job))
 
 

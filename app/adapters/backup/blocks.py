@@ -9,7 +9,7 @@ import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar, cast
 
 import zstandard
 from blake3 import blake3
@@ -81,8 +81,8 @@ class BlockStore:
         self._run = run
         self._random = random
         self._blocks: dict[bytes, Block] = {}
-        self._pieces: list[bytes] = []
-        self._size = 0
+        self._pack = bytearray()  # the open pack in its final layout, not yet encoded
+        self._size = 0  # the used part of it
         self._progress = Progress()
         self._transfers = ConcurrentRequests(files.name, self._on_transfer)
 
@@ -215,10 +215,21 @@ class BlockStore:
         if key in self._blocks:
             return
         self._blocks[key] = Block(key, self._size, len(stored), length)
-        self._pieces.append(stored)
-        self._size += len(stored) + self._encoding.block_overhead
+        # Copied, because a result of zstandard keeps the memory of its uncompressed size.
+        self._append(stored)
+        self._append(bytes(self._encoding.block_overhead))
         if self._size >= self._transfers.pack_bytes or len(self._blocks) >= limits.PACK_BLOCKS_MAX:
             self._seal()
+
+    def _append(self, data: bytes) -> None:
+        if not self._pack and self.written_bytes >= self._transfers.pack_bytes:
+            # More full packs are likely. Growing each of them would leave holes in the heap.
+            self._pack = bytearray(self._transfers.pack_bytes * 17 // 16)  # with room for the index
+        with memoryview(self._pack)[self._size : self._size + len(data)] as room:
+            fitting = len(room)  # an assignment to the bytearray itself would make a temporary copy
+            room[:] = memoryview(data)[:fitting]
+        self._pack += memoryview(data)[fitting:]
+        self._size += len(data)
 
     def flush(self) -> None:
         """Make every block durable."""
@@ -237,15 +248,18 @@ class BlockStore:
         path = pack_path(blake3(index).hexdigest(16), len(index))
         size = self._size + len(index) + self._encoding.index_overhead
         self.before_write()
-        self._transfers.write(partial(self._write, path, self._pieces, index))
+        del self._pack[self._size :]
+        lengths = [block.stored for block in self._blocks.values()]
+        self._transfers.write(partial(self._write, path, self._pack, lengths, index))
         self.catalog.add_pack(path, size, self._blocks.values())
         self.written_bytes += size
-        self._blocks, self._pieces, self._size = {}, [], 0
+        self._blocks = {}
+        self._pack = bytearray()
+        self._size = 0
 
-    def _write(self, path: str, pieces: list[bytes], index: bytes) -> None:
-        pack = self._run(self._encoding.encode_pack, path, pieces, index)
-        pieces.clear()
-        self._files.write(path, pack)
+    def _write(self, path: str, pack: bytearray, lengths: Sequence[int], index: bytes) -> None:
+        self._run(self._encoding.encode_pack, path, pack, lengths, index)
+        self._files.write(path, cast("bytes", pack))  # every writer accepts a bytearray, and a conversion would copy it
 
     def combine_indexes(self) -> list[str]:
         """Copy the indexes that no combined file has, if there are many. Only adds files. Returns the paths of the

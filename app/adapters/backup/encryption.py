@@ -7,7 +7,7 @@ the offset of a block is a unique nonce.
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple, cast
+from typing import Final, NamedTuple
 
 from blake3 import blake3
 from cryptography.exceptions import InvalidTag
@@ -30,9 +30,10 @@ class PackEncoding:
     block_overhead = 0
     index_overhead = 0
 
-    def encode_pack(self, _path: str, blocks: Sequence[bytes], index: bytes, /) -> bytes:
-        """The stored form of a pack."""
-        return b"".join([*blocks, index])
+    def encode_pack(self, _path: str, pack: bytearray, _lengths: Sequence[int], index: bytes, /) -> None:
+        """Turn `pack` into its stored form, in place. It has blocks of these lengths, each followed by `block_overhead`
+        unused bytes."""
+        pack += index
 
     def decode_index(self, _path: str, _start: int, stored: bytes, /) -> bytes:
         """The index, from the bytes that follow the blocks."""
@@ -66,19 +67,19 @@ class DestinationKey(PackEncoding):
         """The key, encrypted under the current master key, by the id of that master key."""
         return {sealer.key_ids[0]: b64encode(sealer.box(_PURPOSE).seal(self._secret, owner.encode())).decode()}
 
-    def encode_pack(self, path: str, blocks: Sequence[bytes], index: bytes, /) -> bytes:
+    def encode_pack(self, path: str, pack: bytearray, lengths: Sequence[int], index: bytes, /) -> None:
         """The encrypted blocks and the encrypted index, each followed by a checksum that needs no key."""
-        cipher, start = self._cipher(path), 0
-        pack = bytearray(sum(map(len, blocks)) + len(blocks) * _TAG_BYTES + len(index) + self.index_overhead)
+        cipher = self._cipher(path)
+        start = 0
         with memoryview(pack) as view:
-            for block in blocks:
-                end = start + len(block) + _TAG_BYTES
+            for length in lengths:
+                block = bytes(view[start : start + length])  # the input must not overlap the output
+                end = start + length + _TAG_BYTES
                 cipher.encrypt_into(start.to_bytes(_NONCE_BYTES), block, None, view[start:end])
                 start = end
-            checksum = _checksum(path, view[:start])
-            tail = checksum + cipher.encrypt(start.to_bytes(_NONCE_BYTES), index, checksum)
-            view[start:] = tail + _checksum(path, tail)
-        return cast("bytes", pack)  # every writer accepts a bytearray, and a conversion would copy it
+            checksum = _checksum(path, view)
+        tail = checksum + cipher.encrypt(start.to_bytes(_NONCE_BYTES), index, checksum)
+        pack += tail + _checksum(path, tail)
 
     def decode_index(self, path: str, start: int, stored: bytes, /) -> bytes:
         """See PackEncoding."""

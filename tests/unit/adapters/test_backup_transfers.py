@@ -1,12 +1,14 @@
 """Requests to a distant destination: how many there are, how many run at once, and the combined indexes."""
 
+import io
 import os
+import tracemalloc
 from collections import Counter
 
 import gevent
 import pytest
 
-from app.adapters.backup import combined_indexes, inventory, transfers, watchdog
+from app.adapters.backup import combined_indexes, contents, inventory, transfers, watchdog
 from app.adapters.backup.blocks import BlockStore, key_of
 from app.adapters.backup.catalog import Catalog
 from app.adapters.backup.files import DirectoryFiles
@@ -218,3 +220,21 @@ def test_watchdog_limits_only_the_time_without_progress(monkeypatch, is_moving):
     else:
         with pytest.raises(Unavailable, match="does not respond"):
             guard.call(transfer)
+
+
+@pytest.mark.parametrize("sealer", [None, Sealer(bytes(32), os.urandom)], ids=["unencrypted", "encrypted"])
+@pytest.mark.parametrize("random_bytes", [1024, limits.FILE_BLOCK_BYTES], ids=["compressible", "incompressible"])
+def test_storing_a_database_takes_the_memory_of_two_packs(tmp_path, monkeypatch, sealer, random_bytes):
+    monkeypatch.setattr(limits, "PACK_BYTES", 2 * limits.MIB)
+    monkeypatch.setattr(contents, "FILE_BLOCKS_AT_ONCE", 2)
+    file = io.BytesIO(b"".join(os.urandom(random_bytes).ljust(limits.FILE_BLOCK_BYTES) for _ in range(300)))
+    blocks = Destination(tmp_path, sealer).blocks()
+    tracemalloc.start()
+    try:
+        tree = contents.store_file(blocks, file, run, Progress())
+        blocks.flush()
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert peak < 2.6 * limits.PACK_BYTES
+    assert contents.read_small_file(blocks, tree) == file.getvalue()
