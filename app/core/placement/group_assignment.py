@@ -4,16 +4,19 @@ Every manager computes maps while it applies a command, and all must get the sam
 numbers, no dependence on the order of dictionaries. See docs/internals/cluster.md.
 """
 
+from array import array
 from collections import Counter, deque
 from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 from hashlib import blake2b
+from operator import attrgetter
 from typing import Final
 
 from app.core.limits import PROFILES_MAX
 from app.core.model import BlobId
 from app.core.placement.cluster_map import (
     DRAINING,
+    EMPTY_PLACEMENT,
     IN,
     STANDARD,
     ZONES_FIRST,
@@ -127,16 +130,49 @@ def _counts(slots: list[list[int]], devices: int) -> list[int]:
     return counts[:devices]
 
 
-def handoffs(placement: Placement, blob_id: BlobId) -> tuple[int, ...]:
-    """The devices for fragments of a blob whose home is not available, see `handoffs_of_group`; () without a
-    profile."""
+def handoffs(placement: Placement, blob_id: BlobId, limit: int | None = None) -> tuple[int, ...]:
+    """The first `limit` devices for fragments of a blob whose home is not available, see `handoffs_of_group`; ()
+    without a profile."""
     profile = placement.profile(blob_id)
-    return () if profile is None else handoffs_of_group(placement, profile.width, group_of(blob_id, placement.groups))
+    if profile is None:
+        return ()
+    return handoffs_of_group(placement, profile.width, group_of(blob_id, placement.groups), limit)
 
 
-def handoffs_of_group(placement: Placement, width: int, group: int) -> tuple[int, ...]:
-    """All devices IN or DRAINING that are not a home of the group, in an order specific to the group. Devices on
-    nodes without a home of the group come first, and zones take turns. Takes 0.2 ms for a hundred devices."""
+def handoffs_of_group(placement: Placement, width: int, group: int, limit: int | None = None) -> tuple[int, ...]:
+    """The first `limit` devices IN or DRAINING that are not a home of the group, in an order specific to the group.
+    Devices on nodes without a home of the group come first, and zones take turns."""
+    orders = _HANDOFF_CACHE.orders_of(placement)
+    if (width, group) not in orders:
+        orders[width, group] = array("I", _rank_handoffs(placement, width, group))
+    return tuple(orders[width, group][:limit])
+
+
+_HandoffOrders = dict[tuple[int, int], Sequence[int]]  # by width and group
+
+
+class _HandoffCache:
+    """The orders for the latest placement. With 1,000 devices and 1,024 groups, they take 4 MB for each width."""
+
+    def __init__(self) -> None:
+        self._latest: tuple[Placement, _HandoffOrders] = EMPTY_PLACEMENT, {}
+
+    def orders_of(self, placement: Placement) -> _HandoffOrders:
+        """The known orders, to which the caller adds. They outlast changes such as the progress of a rebalancing."""
+        known, orders = self._latest
+        if placement is not known:
+            if _handoff_inputs(placement) != _handoff_inputs(known):
+                orders = {}
+            self._latest = placement, orders
+        return orders
+
+
+_HANDOFF_CACHE: Final = _HandoffCache()
+_handoff_inputs: Final = attrgetter("zoning", "devices", "nodes", "current")  # all that `_rank_handoffs` reads
+
+
+def _rank_handoffs(placement: Placement, width: int, group: int) -> tuple[int, ...]:
+    """Takes 0.3 ms for a hundred devices."""
     homes = placement.current.homes(width, group)
     devices = placement.devices
     used = {devices[number].node_id for number in homes if number in devices}

@@ -47,7 +47,7 @@ def blobs_by_device(placement: Placement, blob_ids: Sequence[BlobId]) -> dict[in
             *placement.homes(blob_id),
             *placement.former_homes(blob_id),
             *(number for _, number in placement.interim_places(blob_id)),
-            *handoffs(placement, blob_id)[: profile.width],
+            *handoffs(placement, blob_id, profile.width),
             *(draining if placement.previous is None else ()),  # until then they are former homes
         }
         for number in numbers:

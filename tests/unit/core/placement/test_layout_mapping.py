@@ -247,3 +247,17 @@ def test_handoffs_are_all_other_serving_devices_those_of_unused_nodes_first():
     blob_id = blob_id_for(1, bytes(14) + b"\x00\x40")
     assert handoffs(placement, blob_id) == handoffs_of_group(placement, 3, 1)
     assert handoffs(placement, blob_id[:15] + b"\x09") == ()
+
+
+def test_handoffs_are_ranked_once_until_the_devices_or_the_layout_change(monkeypatch):
+    nodes, devices = cluster(7, 2)
+    layout = Layout(1, {3: assign_groups(devices, nodes, 3, GROUPS, None)})
+    placement = Placement(GROUPS, nodes, devices, current=layout)
+    first = handoffs_of_group(placement, 3, 0)
+    with monkeypatch.context() as patch:
+        patch.setattr("app.core.placement.group_assignment.blake2b", None)
+        assert handoffs_of_group(replace(placement, devices=dict(devices), staged=True), 3, 0, 3) == first[:3]
+    assert handoffs_of_group(replace(placement, devices=with_state(devices, OUT, first[0])), 3, 0) == first[1:]
+    assert handoffs_of_group(placement, 3, 0) == first
+    moved = replace(placement, current=Layout(2, {3: (first[:3],)}))
+    assert not set(first[:3]) & set(handoffs_of_group(moved, 3, 0))
