@@ -279,7 +279,8 @@ class MetadataStore(SnapshotStore, Protocol):
         ...
 
     def bucket_recount(self, bucket_id: BucketId) -> Usage:
-        """As `bucket_usage`, computed from every version, for checks. Takes time proportional to their number."""
+        """As `bucket_usage`, computed from every version, for checks. Takes time proportional to their number, in
+        bounded statements. Exact only if the bucket does not change meanwhile."""
         ...
 
     # --- versions

@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
 
 from app.core.model import Attributes, BucketId, ContentPage, ListedObject, RefId, Task, Version, VersionRef
+from app.core.s3.listing import ScanBudget
 from app.core.snapshot_model import DataHolder, DiffPage, HolderCursor, Snapshot
 
 PastCursor = tuple[BucketId, bytes, int]
@@ -75,12 +76,21 @@ class SnapshotStore(Protocol):
         ...
 
     def snapshot_scan(
-        self, snapshot: Snapshot, start: bytes, inclusive: bool, stop: bytes | None, limit: int
+        self,
+        snapshot: Snapshot,
+        start: bytes,
+        inclusive: bool,
+        stop: bytes | None,
+        limit: int,
+        budget: ScanBudget | None = None,
     ) -> list[ListedObject]:
-        """As `currents_scan`. Steps over newer keys and rows of other snapshots in bounded statements."""
+        """As `currents_scan`. Steps over newer keys and rows of other snapshots in bounded statements. Without a
+        budget, these may be all rows of the bucket."""
         ...
 
-    def snapshot_versions(self, snapshot: Snapshot, start: bytes, stop: bytes | None, limit: int) -> list[Version]:
+    def snapshot_versions(
+        self, snapshot: Snapshot, start: bytes, stop: bytes | None, limit: int, budget: ScanBudget | None = None
+    ) -> list[Version]:
         """As `snapshot_scan` from `start` inclusive, with attributes."""
         ...
 

@@ -199,16 +199,28 @@ class ConsistencyCheck:
                 return
 
     def _check_usage(self) -> None:
-        """Compare the counted usage of each bucket with the sum of its versions. Writes on a running server may
-        change one between the two reads, so each bucket has several tries."""
+        """Compare the recorded usage of each bucket with the sum of its versions."""
         for bucket in all_buckets(self._store):
-            if not any(self._usage_fits(bucket.bucket_id) for _ in range(_USAGE_TRIES)):
+            fits = self._usage_fits(bucket.bucket_id)
+            if fits is None:
+                self._progress(f"the usage of bucket {bucket.name} was not checked, because it kept changing")
+            elif not fits:
                 self._add_finding(
                     "inconsistent", f"bucket {bucket.name}", "its recorded usage differs from the sum of its versions"
                 )
 
-    def _usage_fits(self, bucket_id: BucketId) -> bool:
-        return self._store.bucket_usage(bucket_id) == self._store.bucket_recount(bucket_id)
+    def _usage_fits(self, bucket_id: BucketId) -> bool | None:
+        """None if that is unknown, because writes changed the usage during every count."""
+        fits = None
+        for _ in range(_USAGE_TRIES):
+            before = self._store.bucket_usage(bucket_id)
+            counted = self._store.bucket_recount(bucket_id)
+            after = self._store.bucket_usage(bucket_id)
+            if counted in (before, after):
+                return True
+            if before == after:
+                fits = False
+        return fits
 
     def _check_version(self, holder: DataHolder) -> None:
         version = holder.version

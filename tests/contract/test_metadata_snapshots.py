@@ -7,9 +7,10 @@ from typing import Any
 
 import pytest
 
-from app.adapters.metadata import snapshot_reads, snapshots
+from app.adapters.metadata import recount, snapshot_reads, snapshots
 from app.core.errors import Missing
 from app.core.model import NOT_REPLICATED, ListedObject, Usage, Version, Versioning
+from app.core.s3.listing import ScanBudget
 from app.core.s3.versions import MIGRATION_CONFIG, version_ref_of
 from app.core.snapshot_model import (
     BucketHasSnapshots,
@@ -32,6 +33,7 @@ from tests.support.metadata_values import (
     part,
     snapshot,
     sweep,
+    upload,
 )
 from tests.support.version_stacks import switch
 
@@ -238,6 +240,31 @@ class TestScans:
             put(store, key)
         taken = store.snapshot_take(snapshot("s"))
         assert store.snapshot_diff(taken, None, b"", None, 9) == ([], self.KEYS[5] + b"\0")
+
+    def test_a_scan_stops_among_newer_keys_when_its_budget_is_spent(
+        self, store: MetadataStore, between_windows
+    ) -> None:
+        old = put(store, self.KEYS[0])
+        taken = store.snapshot_take(snapshot("s"))
+        for key in self.KEYS[1:]:
+            put(store, key)
+        assert store.snapshot_versions(taken, b"", None, 9, budget := ScanBudget(4)) == [old]
+        assert budget.stopped_at == self.KEYS[5]
+
+    @pytest.mark.parametrize("rows", [1, 2, 3])
+    def test_usage_is_recounted_in_windows(self, store: MetadataStore, monkeypatch, rows: int) -> None:
+        monkeypatch.setattr(recount, "WINDOW_ROWS", rows)
+        monkeypatch.setattr(recount, "WINDOW_UPLOADS", rows)
+        for name in "abcd":
+            put(store, b"k", b"1")
+            store.snapshot_take(snapshot(name))
+            store.upload_create(begun := upload())
+            for number in range(1, 3 if name != "a" else 1):
+                store.part_commit(part(begun.upload_id, number))
+        switch(store, Versioning.ENABLED)
+        for key in (b"a", b"k", b"k", b"k", self.KEYS[-1]):
+            put(store, key, b"22")
+        assert store.bucket_recount(BUCKET) == store.bucket_usage(BUCKET) == Usage(6, 11, 24, 3)
 
     def test_a_snapshot_that_is_deleted_during_a_scan_gives_an_error(
         self, store: MetadataStore, between_windows

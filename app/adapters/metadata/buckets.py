@@ -208,9 +208,6 @@ _COUNT_HELD = (
 _SUMS = f"SELECT {', '.join(f'coalesce(sum(u.{name}), 0)' for name in Usage._fields)} FROM "
 _OF_BUCKET = f"{_SUMS}bucket_usage u WHERE u.bucket_id = ?"
 _OF_OWNER = f"{_SUMS}bucket b JOIN bucket_usage u ON u.bucket_id = b.bucket_id WHERE b.owner = ?"
-_VERSIONS = "SELECT count(*), coalesce(sum(size), 0) FROM obj_version WHERE bucket_id = ?"
-_PARTS = "SELECT coalesce(sum(p.size), 0) FROM upload u JOIN part p ON p.upload_id = u.upload_id WHERE u.bucket_id = ?"
-_HELD = "SELECT coalesce(sum(size), 0) FROM obj_held WHERE bucket_id = ?"
 _PARTS_OF_ONE = "SELECT coalesce(sum(size), 0) FROM part WHERE upload_id = ?"
 
 
@@ -256,12 +253,6 @@ def walk_objects(db: SqlSession, after: BucketId, limit: int) -> list[tuple[Buck
         (after, limit),
     ).fetchall()
     return [(bucket_id, name, int(objects or 0)) for bucket_id, name, objects in rows]
-
-
-def recount_usage(db: SqlSession, bucket_id: BucketId) -> Usage:
-    """The usage of a bucket, counted again from every version and part. For checks, not for requests."""
-    results = [db.execute(statement, (bucket_id,)) for statement in (_VERSIONS, _PARTS, _HELD)]
-    return Usage(*(int(value) for result in results for value in result.fetchall()[0]))
 
 
 def _usage(db: SqlSession, statement: str, value: object) -> Usage:

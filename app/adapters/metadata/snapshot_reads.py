@@ -15,6 +15,7 @@ from app.adapters.metadata.version_reads import first_page, listed_object
 from app.core.errors import Missing
 from app.core.limits import KEY_BYTES_MAX
 from app.core.model import BucketId, ContentPage, ListedObject, Version
+from app.core.s3.listing import ScanBudget
 from app.core.snapshot_model import DiffEntry, DiffPage, Snapshot, SnapshotDeleted, is_same_in_snapshots
 from app.runtime.tasks import take_turn
 
@@ -49,6 +50,7 @@ _IN_ONE_OF_TWO: Final = _BOTH.format(
     past="((born < :old AND died >= :old AND died < :new) OR (born >= :old AND born < :new AND died >= :new))",
 )
 _KEY: Final = itemgetter(0)
+_Keys = tuple[bytes, bytes | None]  # from the first on, and below the second
 
 
 class _Query(NamedTuple):
@@ -71,15 +73,19 @@ def get_object(db: SqlSession, snapshot: Snapshot, key: bytes) -> tuple[Version,
     return version, first_page(version.ref_id, row[:4])
 
 
-def scan(database: Database, snapshot: Snapshot, start: bytes, stop: bytes | None, limit: int) -> list[ListedObject]:
-    """The objects of a snapshot by key, from `start` on and below `stop`."""
+def scan(
+    database: Database, snapshot: Snapshot, keys: _Keys, limit: int, budget: ScanBudget | None
+) -> list[ListedObject]:
+    """See SnapshotStore.snapshot_scan."""
     query = _Query(_LISTED, snapshot.bucket_id, snapshot.number)
-    return list(map(listed_object, _first_rows(database, query, start, stop, limit)))
+    return list(map(listed_object, _first_rows(database, query, keys, limit, budget)))
 
 
-def versions(database: Database, snapshot: Snapshot, start: bytes, stop: bytes | None, limit: int) -> list[Version]:
+def versions(
+    database: Database, snapshot: Snapshot, keys: _Keys, limit: int, budget: ScanBudget | None
+) -> list[Version]:
     """As `scan`, with attributes."""
-    rows = _first_rows(database, _Query(_VERSIONS, snapshot.bucket_id, snapshot.number), start, stop, limit)
+    rows = _first_rows(database, _Query(_VERSIONS, snapshot.bucket_id, snapshot.number), keys, limit, budget)
     return [version_of(snapshot.bucket_id, row[0], row[1], row[2:]) for row in rows]
 
 
@@ -93,7 +99,7 @@ def diff(
     query = _Query(_IN_ONE_OF_TWO, old.bucket_id, first, second)
     entries: list[DiffEntry] = []
     next_start = None
-    for rows, following in islice(_windows(database, query, start, stop, limit), DIFF_WINDOWS_MAX):
+    for rows, following, _ in islice(_windows(database, query, start, stop, limit), DIFF_WINDOWS_MAX):
         entries += islice(_entries(query, rows, is_reversed=first != old.number), limit + 1 - len(entries))
         next_start = following
         if len(entries) > limit:
@@ -111,10 +117,15 @@ def _entries(query: _Query, rows: Sequence[Row], *, is_reversed: bool) -> Iterat
             yield DiffEntry(key, old, new)
 
 
-def _first_rows(database: Database, query: _Query, start: bytes, stop: bytes | None, limit: int) -> list[Row]:
+def _first_rows(database: Database, query: _Query, keys: _Keys, limit: int, budget: ScanBudget | None) -> list[Row]:
     found: list[Row] = []
-    for rows, _ in _windows(database, query, start, stop, limit):
+    for rows, following, size in _windows(database, query, *keys, limit):
         found += rows
+        if budget is not None and following is not None:
+            budget.rows -= max(0, size - len(rows))
+            if budget.rows <= 0 and len(found) < limit:
+                budget.stopped_at = following.removesuffix(b"\0")
+                break
         if len(found) >= limit:
             break
     return found[:limit]
@@ -122,14 +133,14 @@ def _first_rows(database: Database, query: _Query, start: bytes, stop: bytes | N
 
 def _windows(
     database: Database, query: _Query, start: bytes, stop: bytes | None, wanted: int
-) -> Iterator[tuple[list[Row], bytes | None]]:
-    """The rows of each window by key, and the start of the next; None after the last. A window has the size that
-    would yield the rest of the `wanted` rows at the density of the one before. Other requests run between windows."""
+) -> Iterator[tuple[list[Row], bytes | None, int]]:
+    """For each window its rows by key, the start of the next (None after the last), and its size. That size would
+    yield the rest of the `wanted` rows at the density of the window before. Other requests run between windows."""
     size = wanted
     while True:
         size = min(max(size, WINDOW_ROWS_MIN), WINDOW_ROWS_MAX)
         rows, following = database.read(_window, query, start, _END if stop is None else stop, size)
-        yield rows, following
+        yield rows, following, size
         if following is None:
             return
         wanted -= len(rows)

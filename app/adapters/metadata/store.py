@@ -18,6 +18,7 @@ from app.adapters.metadata import (
     objects,
     past,
     quarantine,
+    recount,
     references,
     release,
     snapshot_reads,
@@ -62,6 +63,7 @@ from app.core.model import (
 )
 from app.core.partitions import UNSHARDED, Shard, beside
 from app.core.placement.savings import ChunkTotals
+from app.core.s3.listing import ScanBudget
 from app.core.snapshot_model import DataHolder, DiffPage, HolderCursor, Snapshot
 from app.core.space.measurements import QueuedBlobs, ReleaseSample
 from app.ports.metadata import (
@@ -183,7 +185,7 @@ class SqlStore:
         return self._database.read(buckets.owner_usage, owner)
 
     def bucket_recount(self, bucket_id: BucketId) -> Usage:
-        return self._of(bucket_id).read(buckets.recount_usage, bucket_id)
+        return recount.recount_usage(self._of(bucket_id), bucket_id)
 
     # --- versions
     def current(self, bucket_id: BucketId, key: bytes) -> Version:
@@ -323,14 +325,21 @@ class SqlStore:
         return self._of(snapshot.bucket_id).read(snapshot_reads.get_object, snapshot, key)
 
     def snapshot_scan(
-        self, snapshot: Snapshot, start: bytes, inclusive: bool, stop: bytes | None, limit: int
+        self,
+        snapshot: Snapshot,
+        start: bytes,
+        inclusive: bool,
+        stop: bytes | None,
+        limit: int,
+        budget: ScanBudget | None = None,
     ) -> list[ListedObject]:
-        return snapshot_reads.scan(
-            self._of(snapshot.bucket_id), snapshot, start if inclusive else start + b"\0", stop, limit
-        )
+        keys = start if inclusive else start + b"\0", stop
+        return snapshot_reads.scan(self._of(snapshot.bucket_id), snapshot, keys, limit, budget)
 
-    def snapshot_versions(self, snapshot: Snapshot, start: bytes, stop: bytes | None, limit: int) -> list[Version]:
-        return snapshot_reads.versions(self._of(snapshot.bucket_id), snapshot, start, stop, limit)
+    def snapshot_versions(
+        self, snapshot: Snapshot, start: bytes, stop: bytes | None, limit: int, budget: ScanBudget | None = None
+    ) -> list[Version]:
+        return snapshot_reads.versions(self._of(snapshot.bucket_id), snapshot, (start, stop), limit, budget)
 
     def snapshot_diff(
         self, old: Snapshot, new: Snapshot | None, start: bytes, stop: bytes | None, limit: int

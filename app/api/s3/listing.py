@@ -39,8 +39,8 @@ class _ListingParameters:
     url: bool
     stated: Mapping[str, str]
 
-    def query(self, after: bytes) -> ListingQuery:
-        return ListingQuery(self.prefix, self.delimiter, after, self.limit, self.stated)
+    def query(self, after: bytes, *, has_next_marker: bool = True) -> ListingQuery:
+        return ListingQuery(self.prefix, self.delimiter, after, self.limit, self.stated, has_next_marker)
 
 
 def _parse_listing_parameters(parameters: Mapping[str, str], limit_name: str = "max-keys") -> _ListingParameters:
@@ -66,7 +66,7 @@ class ListingHandlers:
         """https://docs.aws.amazon.com/AmazonS3/latest/API/API_ListObjects.html"""
         shared = _parse_listing_parameters(request.parameters)
         marker = request.parameters.get("marker", "").encode()
-        page = self._page(request, shared.query(marker))
+        page = self._page(request, shared.query(marker, has_next_marker=bool(shared.delimiter)))
         writer = _begin_document("ListBucketResult", request, shared, shared.url and _needs_encoding(shared.prefix))
         writer.key("Marker", marker, shared.url)
         if page.last is not None and shared.delimiter:

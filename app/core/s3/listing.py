@@ -4,6 +4,11 @@ ListObjects, ListObjectsV2, ListMultipartUploads and ListObjectVersions share it
 in binary order. After SCAN_SKIP_AFTER rows in one common prefix the scan seeks past it. A page therefore reads about
 its own size in rows, and SCAN_SKIP_AFTER rows and one seek per common prefix, however many keys these hold.
 
+The scan of a snapshot also steps over keys that it does not return. Its ScanBudget ends the page early, with a marker
+at the last key that was examined. A marker inside a common prefix excludes that prefix, which is wrong while none of
+its keys was found. The marker for `logs/17` is then `logs.` + _RESUME_TAG + `17`. It sorts just before `logs/`, so a
+release that does not know the tag examines that prefix again, and omits nothing.
+
 https://docs.aws.amazon.com/AmazonS3/latest/API/API_ListObjectsV2.html
 """
 
@@ -16,7 +21,9 @@ from typing import Final, Generic, Protocol, TypeVar
 from app.core.errors import S3Error
 from app.core.limits import KEY_BYTES_MAX, SCAN_ROWS_MAX, SCAN_ROWS_MIN, SCAN_SKIP_AFTER
 
+SKIPPED_ROWS_MAX: Final = 32_768  # for one page; eight windows of a snapshot's scan
 _TOKEN_FORMAT: Final = b"\x01"
+_RESUME_TAG: Final = "\U0010ffff\U0010ffffresume".encode()  # sorts after every character that keys are meant to have
 
 
 class Keyed(Protocol):
@@ -31,24 +38,36 @@ Scan = Callable[[bytes, bool, bytes | None, int], Sequence[Item]]
 `stop` (None = to the end). Fewer than `limit` means the end."""
 
 
+@dataclass(slots=True)
+class ScanBudget:
+    """Bounds the rows that the scans for one page examine without returning them. A scan that exhausts it returns
+    fewer rows than its limit, and sets `stopped_at`."""
+
+    rows: int = field(default_factory=lambda: SKIPPED_ROWS_MAX)  # left
+    stopped_at: bytes | None = None  # the last key that was examined
+
+
 @dataclass(frozen=True, slots=True)
 class ListingQuery:
     """A request for a page. `after`: the marker of ListObjects, the start-after of V2, or `ListingPage.last`. Every
     key and common prefix of the page is > `after`; an `after` inside a common prefix excludes that prefix. `stated`:
-    the request's query, by which policies tell an empty or default value from an absent one."""
+    the request's query, by which policies tell an empty or default value from an absent one. `has_next_marker`: the
+    response can say where to continue; otherwise the client uses the last key, so a page must not end early."""
 
     prefix: bytes = b""
     delimiter: bytes = b""
     after: bytes = b""
     keys_max: int = 1000
     stated: Mapping[str, str] = field(default_factory=dict, compare=False)
+    has_next_marker: bool = True
 
 
 @dataclass(frozen=True, slots=True)
 class ListingPage(Generic[Item]):
     """Items and common prefixes, each in binary order, together at most `keys_max`.
 
-    `last`: the last key or common prefix if more follows, else None. As `after` it continues the listing.
+    `last`: None at the end. As `after` it continues the listing. It is the last key or common prefix, unless a
+    ScanBudget has ended the page, which may then be empty.
     """
 
     items: list[Item]
@@ -61,13 +80,21 @@ class ListingPage(Generic[Item]):
         return self.last is not None
 
 
-def list_page(scan: Scan[Item], query: ListingQuery) -> ListingPage[Item]:
-    """One page. Raises what `scan` raises."""
+def list_page(scan: Scan[Item], query: ListingQuery, budget: ScanBudget | None = None) -> ListingPage[Item]:
+    """One page. `budget`: the one that `scan` spends, if any. Raises what `scan` raises."""
     if query.keys_max <= 0:
         return ListingPage([], [], None)
     walk: _SkipScan[Item] = _SkipScan(query)
+    if budget is not None:
+        walk.resume(query.after)
     while not walk.done:
-        walk.take(scan(walk.start, walk.inclusive, walk.stop, walk.rows))
+        batch = scan(walk.start, walk.inclusive, walk.stop, walk.rows)
+        if budget is None or budget.stopped_at is None:
+            walk.take(batch)
+            continue
+        examined, budget.stopped_at = budget.stopped_at, None
+        if walk.take_incomplete(batch) and not walk.end_after(examined):
+            budget.rows = SKIPPED_ROWS_MAX
     return ListingPage(walk.items, walk.prefixes, walk.last if walk.truncated else None)
 
 
@@ -153,6 +180,44 @@ class _SkipScan(Generic[Item]):
         self.done = self.done or len(batch) < requested
         self._seen += len(batch)
         self.rows = min(requested * 2, SCAN_ROWS_MAX, self._rows_for_rest())
+
+    def resume(self, marker: bytes) -> None:
+        """Continue inside a common prefix, if the marker is one that `_marker_at` made for that."""
+        head, tag, rest = marker.partition(_RESUME_TAG)
+        if not tag or len(head) <= self._prefix_bytes or head[-1] >= 0x7F:
+            return
+        common = head[:-1] + bytes((head[-1] + 1,))
+        if self._common_prefix(common) == common and common > self.start:
+            self.start = common + rest
+            self.inclusive = False
+
+    def take_incomplete(self, batch: Sequence[Item]) -> bool:
+        """Add a batch whose scan stopped early. False if the page is full, or the scan continues elsewhere."""
+        if self._delimiter:
+            return self._take_folded(batch)
+        self._take_items(batch)
+        return not self.done
+
+    def end_after(self, examined: bytes) -> bool:
+        """End the page after a key. False if no marker can say so; the page then continues there."""
+        self.start = examined
+        self.inclusive = False
+        if (marker := self._marker_at(examined)) is not None:
+            self.last = marker
+            self.done = self.truncated = True
+        return self.done
+
+    def _marker_at(self, key: bytes) -> bytes | None:
+        """The marker that continues after a key. None if it would be too long, or no valid text."""
+        common = self._common_prefix(key)
+        if common is None:
+            return key
+        if common == self.last:
+            return common
+        if not 0x20 < common[-1] <= 0x7F or _RESUME_TAG in common:
+            return None
+        marker = common[:-1] + bytes((common[-1] - 1,)) + _RESUME_TAG + key[len(common) :]
+        return marker if len(marker) <= KEY_BYTES_MAX else None
 
     def _take_items(self, batch: Sequence[Item]) -> None:
         room = self._keys_max - len(self.items)

@@ -5,6 +5,7 @@ from typing import ParamSpec, TypeVar
 
 from app.core.errors import Missing, S3Error
 from app.core.model import BucketId, ContentPage, ListedObject, Version, VersionRef
+from app.core.s3.listing import ScanBudget
 from app.core.s3.versions import version_ref_of
 from app.core.snapshot_model import Snapshot, SnapshotDeleted
 from app.core.snapshot_rules import alias_of, split_alias, without_grants
@@ -43,9 +44,14 @@ def bucket_of_alias(store: SnapshotStore, alias: str) -> str:
 class SnapshotView:
     """app.ports.version_reader.VersionReader. Raises NoSuchBucket once the snapshot is deleted."""
 
-    def __init__(self, store: SnapshotStore, snapshot: Snapshot) -> None:
+    def __init__(self, store: SnapshotStore, snapshot: Snapshot, budget: ScanBudget | None = None) -> None:
         self._store = store
+        self._budget = budget
         self.snapshot = snapshot
+
+    def within(self, budget: ScanBudget) -> "SnapshotView":
+        """A view whose scans end early once they have exhausted the budget."""
+        return SnapshotView(self._store, self.snapshot, budget)
 
     def current_with_content(self, bucket_id: BucketId, key: bytes) -> tuple[Version, ContentPage | None]:
         version, page = self._read(self._store.snapshot_object, self.snapshot, key)
@@ -71,13 +77,13 @@ class SnapshotView:
     def currents_scan(
         self, bucket_id: BucketId, start: bytes, inclusive: bool, stop: bytes | None, limit: int
     ) -> list[ListedObject]:
-        return self._read(self._store.snapshot_scan, self.snapshot, start, inclusive, stop, limit)
+        return self._read(self._store.snapshot_scan, self.snapshot, start, inclusive, stop, limit, self._budget)
 
     def versions_scan(
         self, bucket_id: BucketId, start: bytes, after_seq: int | None, stop: bytes | None, limit: int
     ) -> list[Version]:
         first = start if after_seq is None else start + b"\0"  # a key has no version after its only one
-        found = self._read(self._store.snapshot_versions, self.snapshot, first, stop, limit)
+        found = self._read(self._store.snapshot_versions, self.snapshot, first, stop, limit, self._budget)
         return [without_grants(version) for version in found]
 
     def _read(self, read: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs) -> _T:

@@ -12,6 +12,7 @@ from app.core.errors import CommandRefused, Corrupt, Missing, S3Error
 from app.core.model import Bucket, Versioning, iso_basic, iso_time
 from app.core.s3.buckets import check_bucket_name
 from app.core.s3.headers import check_tags
+from app.core.s3.listing import ScanBudget
 from app.core.s3.versions import MIGRATION_CONFIG
 from app.core.search import NUMBER_MAX
 from app.core.snapshot_model import ORIGIN_RESTORE, Snapshot
@@ -190,13 +191,18 @@ class Jobs:
     def _require_matches(self, request: JobRequest, bucket: Bucket, source: Snapshot | None) -> None:
         """A mistyped key or prefix would otherwise look like one that needs no restore."""
         for keys in KeySelection(request.keys, request.prefixes).ranges:
-            if not keys.start or (source and self._store.snapshot_scan(source, keys.start, True, keys.stop, 1)):
+            if not keys.start or (source and self._may_contain(source, keys.start, keys.stop)):
                 continue
             may_be_live = source is None or request.delete_newer
             if not may_be_live or not self._store.versions_scan(bucket.bucket_id, keys.start, None, keys.stop, 1):
                 place = "bucket" if source is None else "snapshot"
                 named = f"{'the key' if keys.prefix is None else 'a key that begins with'} {keys.start.decode()}"
                 raise S3Error("NoSuchKey", f"The {place} does not contain {named}.")
+
+    def _may_contain(self, snapshot: Snapshot, start: bytes, stop: bytes | None) -> bool:
+        """False only if the range is known to be empty. A long search is left to the job."""
+        budget = ScanBudget()
+        return bool(self._store.snapshot_scan(snapshot, start, True, stop, 1, budget)) or budget.stopped_at is not None
 
     def get(self, call: RequestContext, job_id: str, wait_s: float = 0.0) -> JobStatus:
         """The status, once the job has finished or after about `wait_s`."""

@@ -19,6 +19,7 @@ from app.core.s3 import acl
 from app.core.s3.conditions import Precondition
 from app.core.s3.headers import STANDARD
 from app.core.s3.inheritance import SNAPSHOT_RESTORE, inherit
+from app.core.s3.listing import ScanBudget
 from app.core.s3.object_lock import settable_lock
 from app.core.s3.versions import version_ref_of
 from app.core.snapshot_model import Snapshot, is_same_in_snapshots
@@ -108,10 +109,10 @@ class RestoreScans:
 
     def contents(self, call: RequestContext, keys: SelectedRange, _: int, limit: int) -> ItemPage:
         """Every object of the snapshot."""
-        found = self._store.snapshot_versions(self._authorize(call, keys), keys.start, keys.stop, limit)
-        return ItemPage(
-            [Item(each.key, each) for each in found], after_key(found[-1].key) if len(found) == limit else None
-        )
+        budget = ScanBudget()
+        found = self._store.snapshot_versions(self._authorize(call, keys), keys.start, keys.stop, limit, budget)
+        last = found[-1].key if len(found) == limit else budget.stopped_at
+        return ItemPage([Item(each.key, each) for each in found], None if last is None else after_key(last))
 
     def history(self, call: RequestContext, keys: SelectedRange, seq: int, limit: int) -> ItemPage:
         """The keys whose current object is not known to be the one that they had at the job's time."""

@@ -51,7 +51,7 @@ from app.core.s3.buckets import ConfigKind, NamedConfigKind
 from app.core.s3.compatibility import setting_hint
 from app.core.s3.encryption import SSE_S3
 from app.core.s3.headers import STANDARD, Tags
-from app.core.s3.listing import ListingPage, ListingQuery, list_page
+from app.core.s3.listing import ListingPage, ListingQuery, ScanBudget, list_page
 from app.core.s3.notifications import NOTIFICATION_CONFIG, WATCH_CONFIG
 from app.core.s3.replication import ACTIVE_CONFIG
 from app.core.s3.versions import ANY_SEQ, MIGRATION_CONFIG, SHARED_CONFIG, parse_version_id, version_ref_of
@@ -62,6 +62,7 @@ from app.ports.version_reader import VersionReader
 from app.runtime.tasks import take_turn
 from app.services.auth.acls import ACL_HINT, AclResolver, BucketRef, amend_bucket
 from app.services.auth.authorization import Authorizer, ignores_acl
+from app.services.auth.snapshot_view import SnapshotView
 from app.services.context import ClockAndIds, RequestContext
 from app.services.deferred.principals import PRINCIPAL_SUFFIX, principal_record, put_named_record
 from app.services.lookups import all_buckets, configured_buckets
@@ -585,15 +586,16 @@ class Listing:
     def objects(
         self, call: RequestContext, bucket: str, expected_owner: str, query: ListingQuery
     ) -> ListingPage[ListedObject]:
-        """Current versions in binary order of key."""
+        """Current versions in binary order of key. A truncated page of a snapshot may be short or empty."""
         bucket_id, source = self._authorize(call, bucket, expected_owner, "s3:ListBucket", _listing_keys(query))
+        source, budget = _with_budget(source) if query.has_next_marker else (source, None)
 
         def scan(start: bytes, inclusive: bool, stop: bytes | None, limit: int) -> list[ListedObject]:
             return source.currents_scan(bucket_id, start, inclusive, stop, limit)
 
         take_turn(query.keys_max)
         with call.stages.timed("list"):
-            return list_page(scan, query)
+            return list_page(scan, query, budget)
 
     def tier_states(self, call: RequestContext, objects: Iterable[ListedObject]) -> list[TierState | None]:
         """For each object of the page that `call` has just listed, its state in a tier. Reads one version for each
@@ -611,7 +613,8 @@ class Listing:
         source, newest = call.stages.snapshot or self._store, dict[bytes, Version]()
         if objects and MIGRATION_CONFIG not in bucket.configs:  # the listing of a source has no metadata
             stop = objects[-1].key + b"\0"
-            for version in source.versions_scan(bucket.bucket_id, objects[0].key, None, stop, 2 * len(objects)):
+            bounded, _ = _with_budget(source)  # the objects that it does not reach are looked up below
+            for version in bounded.versions_scan(bucket.bucket_id, objects[0].key, None, stop, 2 * len(objects)):
                 newest.setdefault(version.key, version)
         details = []
         for listed in objects:
@@ -651,14 +654,15 @@ class Listing:
         authorization = self._guard.authorize(call, bucket, "s3:ListBucketVersions", b"", expected_owner, keys)
         bucket_id = authorization.bucket.bucket_id
         source = authorization.snapshot or self._store
-        scan = _VersionScan(source, bucket_id)
+        bounded, budget = _with_budget(source)
+        scan = _VersionScan(bounded, bucket_id)
         newest_seq = None
         take_turn(query.keys_max)
         if after_version:
             scan.resume(query.after, self._seq_of(source, authorization.bucket, query.after, after_version))
             newest_seq = self._newest_seq(source, bucket_id, query.after)
         with call.stages.timed("list"):
-            page = list_page(scan.rows, query)
+            page = list_page(scan.rows, query, budget)
         return VersionPage(page, _latest(page.items, query.after if after_version else None, newest_seq))
 
     def _seq_of(self, source: VersionReader, bucket: Bucket, key: bytes, text: str) -> int:
@@ -703,6 +707,14 @@ class Listing:
             scan.resume(query.after, after_upload)
         take_turn(query.keys_max)
         return list_page(scan.rows, query)
+
+
+def _with_budget(source: VersionReader) -> tuple[VersionReader, ScanBudget | None]:
+    """Only the scans of a snapshot step over rows, and so need a budget."""
+    if not isinstance(source, SnapshotView):
+        return source, None
+    budget = ScanBudget()
+    return source.within(budget), budget
 
 
 def _listing_keys(query: ListingQuery, *, has_max_keys: bool = True) -> ActionKeys:

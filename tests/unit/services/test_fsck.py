@@ -114,3 +114,20 @@ def test_chunk_on_unreachable_hosts_is_not_reported_corrupt(checked: Checked) ->
     report = checked.report(Away())
     assert {finding.kind for finding in report.findings} == {"unreachable"}
     assert report.unreadable == 1
+
+
+@pytest.mark.parametrize("is_written", [False, True])
+def test_wrong_usage_is_a_finding_only_while_nothing_is_written(checked: Checked, monkeypatch, is_written) -> None:
+    checked.put(b"k", 1, 1)
+    checked.damage("UPDATE bucket_usage SET bytes = bytes + 7 WHERE bucket_id = ?", BUCKET)
+    recount, lines = checked.store.bucket_recount, list[str]()
+
+    def recount_during_a_write(bucket_id: bytes) -> object:
+        checked.put(b"k", 1, 1)
+        return recount(bucket_id)
+
+    if is_written:
+        monkeypatch.setattr(checked.store, "bucket_recount", recount_during_a_write)
+    report = ConsistencyCheck(checked.store, MemoryStore(), ClockAndIds(lambda: 10, new_id), lines.append).run()
+    assert [finding.kind for finding in report.findings] == ([] if is_written else ["inconsistent"])
+    assert ("the usage of bucket bucket was not checked, because it kept changing" in lines) == is_written

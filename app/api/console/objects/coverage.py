@@ -24,13 +24,16 @@ def coverage_of(console: ConsoleContext, selection: Selection) -> Coverage:
     if not console.may("ListSnapshots", bucket=selection.bucket):
         return Coverage()
     names = [*selection.folders, *selection.keys]
+    is_complete = 0 < len(names) <= _NAMES_MAX
     try:
         snapshots = console.admin("GET", f"/v1/buckets/{quote(selection.bucket, safe='')}/snapshots")["snapshots"][::-1]
         for snapshot in snapshots[:_SNAPSHOTS_MAX]:
             for name in names[:_NAMES_MAX]:
-                found = list_objects(console, ListingScope(snapshot["alias"], name), rows=1).found
-                if found and (found[0].key == name or name in selection.folders):
+                page = list_objects(console, ListingScope(snapshot["alias"], name), rows=1)
+                if page.found and (page.found[0].key == name or name in selection.folders):
                     return Coverage(snapshot)
+                if not page.found and page.mark:
+                    is_complete = False  # the listing stopped among newer keys
     except ApiError:
         return Coverage()  # the page then promises nothing
-    return Coverage(None, not snapshots or (len(snapshots) <= _SNAPSHOTS_MAX and 0 < len(names) <= _NAMES_MAX))
+    return Coverage(None, not snapshots or (len(snapshots) <= _SNAPSHOTS_MAX and is_complete))

@@ -116,7 +116,8 @@ def find_each(console: ConsoleContext, place: ListingScope, keys: Iterable[str])
         found |= {here[key].key: here[key] for key in wanted if key in here}
         if not page.mark:
             break
-        end = max([*here, *(folder.encode() for folder in page.folders)])
+        # A snapshot's page that ended early has still covered the first wanted key.
+        end = max([wanted[0], *here, *(folder.encode() for folder in page.folders)])
         wanted = [key for key in wanted if key > end]
     return found
 
