@@ -4,6 +4,8 @@ import math
 from collections.abc import Callable, Iterator
 from typing import TypeVar
 
+import gevent
+
 from app.core import limits
 from app.core.errors import Missing
 from app.core.model import Bucket, ChunkId, ReferencedBlob
@@ -11,6 +13,11 @@ from app.ports.metadata import MetadataStore
 from app.runtime.tasks import take_turn
 
 T = TypeVar("T")
+
+
+def pace_scan(rows: int) -> None:
+    """Limit the rate of a scan over a whole bucket, which has just handled this many rows."""
+    gevent.sleep(rows / limits.SWEEP_ROWS_PER_SECOND)
 
 
 def all_buckets(store: MetadataStore, owner: str = "", prefix: str = "", after: str = "") -> Iterator[Bucket]:

@@ -5,8 +5,6 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-import gevent
-
 from app.adapters.events.brokers import EventSender
 from app.api.s3.buckets import RuleConfigDeps
 from app.api.s3.request import RequestRecord
@@ -23,6 +21,7 @@ from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.ports.cluster import Cluster
 from app.ports.metadata import EVENT_QUEUE, MetadataStore
 from app.ports.storage import ChunkStore, ReadTracker
+from app.runtime.processors import machine_budget
 from app.runtime.telemetry import metrics
 from app.runtime.telemetry.metrics import Readings
 from app.services import events
@@ -41,10 +40,11 @@ from app.services.background.lifecycle import (
     StorageClassTransitions,
 )
 from app.services.background.pending_work import PendingWork
-from app.services.background.rewriting import ChunkRewriter
+from app.services.background.rewriting import ChunkRewriter, PacedRewriter
 from app.services.deferred.notifications import NotificationAccess
 from app.services.deferred.stopped import CHECK_SECONDS, StoppedRules, StopReasons
 from app.services.events import DeliverySettings, EventDelivery
+from app.services.lookups import pace_scan
 from app.services.s3.buckets import RuleConfigs
 from app.services.s3.objects import Objects
 from app.services.storage.storage_classes import ProfileSelector, TransitionClasses
@@ -104,20 +104,9 @@ def start(running: WorkerProcess, deps: BackgroundDeps, is_muted: Callable[[], b
     settings, store = running.config.settings, deps.store
     transitions = _transitions(running, deps)
     lifecycle = _lifecycle(running, deps, transitions)
-    every_s = float(settings.lifecycle_interval_s)
-    if settings.lifecycle_day_s:
-        every_s = min(every_s, settings.lifecycle_day_s / _DEBUG_TURNS)
-    running.run_every_until_idle("lifecycle", every_s, lifecycle.turn)
+    running.run_every_until_idle("lifecycle", _check_interval_s(settings), lifecycle.turn)
     transfers = build_transfers(running, deps)
-    inventories = InventoryWriter(
-        store,
-        transfers.objects,
-        CLOCK_AND_IDS,
-        lease_holder(settings),
-        LifecycleClock(settings.lifecycle_day_s * 1000),
-        running.failure_reporter("inventory", "inventory failed"),
-    )
-    running.run_job("inventory", every_s, inventories.run)
+    inventories = start_inventories(running, store, transfers.objects)
     _start_key_deletion(running, deps)
     pending = PendingWork(store, time.monotonic)
     running.run_job("pending work", pending_work.CHECK_SECONDS, pending.check)
@@ -139,6 +128,22 @@ def start(running: WorkerProcess, deps: BackgroundDeps, is_muted: Callable[[], b
         tiering,
         moving,
     ]
+
+
+def _check_interval_s(settings: Settings) -> float:
+    """Between two checks for lifecycle rules and inventories that are due."""
+    every_s = float(settings.lifecycle_interval_s)
+    return min(every_s, settings.lifecycle_day_s / _DEBUG_TURNS) if settings.lifecycle_day_s else every_s
+
+
+def start_inventories(running: WorkerProcess, store: MetadataStore, objects: Objects) -> InventoryWriter:
+    """An inventory that has begun is written without waiting for further checks."""
+    settings = running.config.settings
+    clock = LifecycleClock(settings.lifecycle_day_s * 1000)
+    failed = running.failure_reporter("inventory", "inventory failed")
+    inventories = InventoryWriter(store, objects, CLOCK_AND_IDS, lease_holder(settings), clock, failed)
+    running.run_every_until_idle("inventory", _check_interval_s(settings), inventories.turn)
+    return inventories
 
 
 def _start_rule_checks(running: WorkerProcess, deps: BackgroundDeps, checks: Mapping[str, StopReasons]) -> Component:
@@ -335,11 +340,14 @@ def _access_log_entry(bucket: Bucket, record: RequestRecord) -> AccessLogEntry:
 
 
 def _transitions(running: WorkerProcess, deps: BackgroundDeps) -> StorageClassTransitions:
+    from roles.storage.conversion import rewrite_throttle  # here, because S3 workers need this module without it
+
     settings, store = running.config.settings, deps.store
     grace_ms = settings.gc_grace_s * 1000
     rewriter = ChunkRewriter(store, deps.chunks, deps.profiles, running.offload, CLOCK_AND_IDS, grace_ms)
+    paced = PacedRewriter(rewriter, rewrite_throttle(settings, deps.cluster.state), time.monotonic)
     classes = TransitionClasses({*settings.storage_classes, STANDARD}, deps.profiles)
-    return StorageClassTransitions(store, classes, rewriter.rewrite, deps.profiles)
+    return StorageClassTransitions(store, classes, paced.rewrite, deps.profiles)
 
 
 def _lifecycle(running: WorkerProcess, deps: BackgroundDeps, transitions: StorageClassTransitions) -> LifecycleSweeper:
@@ -349,10 +357,6 @@ def _lifecycle(running: WorkerProcess, deps: BackgroundDeps, transitions: Storag
     jump_ms = clock_guard(running, store).jump_ms
     failed = running.failure_reporter("lifecycle", "lifecycle failed")
     bytes_min = settings.lifecycle_transition_bytes_min
-    pace = LifecycleSettings(lease_holder(settings), clock, bytes_min, _pause, jump_ms, failed)
+    at_once = 1 if machine_budget().is_small else limits.HEAL_AT_ONCE
+    pace = LifecycleSettings(lease_holder(settings), clock, bytes_min, pace_scan, jump_ms, failed, at_once)
     return LifecycleSweeper(store, CLOCK_AND_IDS, expiring, pace)
-
-
-def _pause(rows: int) -> None:
-    """Limit the rate at which rows are read."""
-    gevent.sleep(rows / limits.SWEEP_ROWS_PER_SECOND)

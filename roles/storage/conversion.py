@@ -7,7 +7,9 @@ from typing import Final
 
 import gevent
 
+from app.config.settings import Settings
 from app.core import limits
+from app.core.cluster import ClusterState
 from app.core.cluster.state import LAYOUT_CHANGES
 from app.core.placement.cluster_map import REBALANCE
 from app.operations.clock import CLOCK_AND_IDS, now_ms
@@ -21,6 +23,7 @@ from app.services.census.relinking import ChunkRelinker
 from app.services.context import CommandSubmitter
 from app.services.healing.redundancy import ClusterView
 from app.services.leases import Lease
+from app.services.lookups import pace_scan
 from app.services.placement.former_disk import placed_store
 from app.services.placement.store import stats_of_devices
 from app.services.storage.storage_classes import ProfileSelector
@@ -29,6 +32,16 @@ from roles.node.process import WorkerProcess
 
 REWRITE_BYTES_PER_S: Final = 64 * limits.MIB  # chunks are written as by a client, outside the budget of the disks
 _LEASE_MS: Final = 60_000
+
+
+def rewrite_throttle(settings: Settings, state: Callable[[], ClusterState]) -> Throttle:
+    """Limits one job that rewrites chunks to the rate of rebalancing."""
+
+    def rate() -> int:
+        chosen = state().placement.heal_settings(REBALANCE).bytes_per_s
+        return chosen or settings.heal_bytes_per_s or REWRITE_BYTES_PER_S
+
+    return Throttle(rate, monotonic, gevent.sleep)
 
 
 def start(
@@ -49,18 +62,13 @@ def start(
     retirer = ProfileRetirer(deps)
     first_retirer = FirstProfileRetirer(deps, lease)
 
-    def rate() -> int:
-        return (
-            state().placement.heal_settings(REBALANCE).bytes_per_s or settings.heal_bytes_per_s or REWRITE_BYTES_PER_S
-        )
-
     def retire() -> bool:
         is_scanning = state().all_nodes_read(LAYOUT_CHANGES) and (first_retirer.step() or retirer.step())
         if is_scanning:
-            gevent.sleep(limits.SWEEP_ROWS / limits.SWEEP_ROWS_PER_SECOND)
+            pace_scan(limits.SWEEP_ROWS)
         return is_scanning
 
-    converter = ProfileConverter(deps, rewriter, lease, Throttle(rate, monotonic, gevent.sleep))
+    converter = ProfileConverter(deps, rewriter, lease, rewrite_throttle(settings, state))
     running.run_every_until_idle("conversion", limits.HEARTBEAT_SECONDS, converter.step)
     running.run_every_until_idle("former profiles", limits.HEARTBEAT_SECONDS_MAX, retire)
 

@@ -8,7 +8,7 @@ https://docs.aws.amazon.com/AmazonS3/latest/userguide/lifecycle-configuration-ex
 """
 
 from base64 import b64encode
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from hashlib import sha256
 from typing import Final, NamedTuple
@@ -105,6 +105,12 @@ class LifecycleRule(NamedTuple):
     abort_days: int | None
     all_versions: bool = False
 
+    @property
+    def acts_on_versions(self) -> bool:
+        """False if its only action is to abort uploads."""
+        expires = self.expiration is not None or self.orphaned_markers or self.noncurrent_days is not None
+        return expires or bool(self.transitions or self.noncurrent_transitions)
+
     def covers(self, key: bytes, size: int, tags: Mapping[str, str]) -> bool:
         """Whether the filter selects an object with this key, size and tags."""
         if not key.startswith(self.prefix):
@@ -197,6 +203,14 @@ class LifecycleEvaluator(NamedTuple):
     move_bytes_min: int = limits.TRANSITION_BYTES_MIN
     varies: bool = False
 
+    def version_prefixes(self) -> list[bytes]:
+        """The prefixes of all keys on whose versions a rule can act, sorted and disjoint."""
+        return _outermost(rule.prefix for rule in self.rules if rule.acts_on_versions)
+
+    def upload_prefixes(self) -> list[bytes]:
+        """As `version_prefixes`, for uploads in progress."""
+        return _outermost(rule.prefix for rule in self.rules if rule.abort_days is not None)
+
     def due_actions(self, facts: VersionFacts, now_ms: int) -> tuple[DueAction, ...]:
         """The actions due now, in order. A permanent removal makes a transition unnecessary; expiration by a delete
         marker comes after one."""
@@ -280,6 +294,14 @@ class LifecycleEvaluator(NamedTuple):
                 if facts.newer_noncurrent >= move.newer:
                     due_ms = move.when.due_ms(self.clock, since_ms)
                     yield DueAction(TRANSITION, rule.rule_id, due_ms, move.storage_class)
+
+
+def _outermost(prefixes: Iterable[bytes]) -> list[bytes]:
+    found: list[bytes] = []
+    for prefix in sorted(prefixes):
+        if not (found and prefix.startswith(found[-1])):
+            found.append(prefix)
+    return found
 
 
 def _first(actions: Iterator[DueAction]) -> DueAction | None:

@@ -5,11 +5,12 @@ https://docs.aws.amazon.com/AmazonS3/latest/userguide/storage-inventory.html
 """
 
 import gzip
+import io
 import json
 import math
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator
-from hashlib import md5
+from hashlib import md5, sha256
 from typing import Any, Final, NamedTuple
 
 from app.core import limits
@@ -23,6 +24,7 @@ from app.core.s3 import inventory
 from app.core.s3.headers import WriteOptions
 from app.core.s3.inventory import InventoryConfig, InventoryFile
 from app.core.s3.lifecycle import DAY_MS, LifecycleClock
+from app.core.s3.listing import end_of_prefix
 from app.core.trusted_date import is_pending
 from app.ports.metadata import MetadataStore
 from app.services.auth.authorization import RequestedAction
@@ -31,25 +33,40 @@ from app.services.backoff import Backoff
 from app.services.context import Caller, ClockAndIds, ObjectRef, UploadBody
 from app.services.deferred.principals import RuleDenied, RulePrincipal, RulePrincipals
 from app.services.leases import Lease
-from app.services.lookups import IdleGate, configured_buckets
+from app.services.lookups import IdleGate, configured_buckets, notes_below, pace_scan
 from app.services.s3.objects import Objects
 
 CONFIG_KIND: Final = "inventory"
 NOTE_PREFIX: Final = "inventory/"
+_BATCH_PREFIX: Final = "inventory-files/"
 LEASE: Final = "inventory"
 LEASE_MS: Final = 120_000
 _WEEK: Final = 7
+_BATCH_FILES: Final = 16  # in the note of a run; about 2 KB
+_STEP_VERSIONS: Final = 100_000  # read for one file, if few of them are listed; five seconds at the pace of a scan
 
 
 class _Run(NamedTuple):
     """The stored state of one inventory configuration. `begun_ms`: the start of the running run, 0 = none. `next_ms`:
-    when the next one begins. `key`, `seq`: the last version written; `files`: the files so far."""
+    when the next one begins. `key`, `seq`: the last version written; `files`: the latest files. `batches`: the number
+    of notes that have the earlier ones.
+
+    `batches` is stored only if there are any. 0.5.0 then rejects the note and begins the run again, instead of writing
+    a manifest that lacks those files."""
 
     begun_ms: int = 0
     next_ms: int = 0
     key: str = ""
     seq: int = 0
     files: tuple[InventoryFile, ...] = ()
+    batches: int = 0
+
+
+class _Part(NamedTuple):
+    """What one step has read."""
+
+    data: bytes  # the compressed file; empty if it would have no row
+    place: tuple[bytes, int] | None  # the key and seq after which the next part begins; None at the end
 
 
 class _Destination(NamedTuple):
@@ -83,11 +100,18 @@ class InventoryWriter:
         self._clock = clock
         self._gate = IdleGate(store)
         self._due_ms = math.inf  # the earliest work that the current run has found
+        self._has_more = False
         self._failed = failed
         self._backoff = Backoff(sources.now_ms, limits.BACKOFF_MS_FIRST, limits.BUCKET_BACKOFF_MS_MAX)
 
+    def turn(self) -> bool:
+        """As `run`; returns whether an inventory is unfinished, so that the next turn has work."""
+        self.run()
+        return self._has_more
+
     def run(self) -> int:
         """Take one step of each inventory that is due; returns the number of steps."""
+        self._has_more = False
         if self._gate.is_idle(self._sources.now_ms()):
             return 0
         steps, self._due_ms = 0, math.inf
@@ -144,15 +168,35 @@ class InventoryWriter:
         if not run.begun_ms:
             run = _Run(begun_ms=now_ms)
         target = self._target(bucket, config, document)
-        rows, place = self._rows(bucket, config, run)
-        if rows:
-            run = run._replace(files=(*run.files, self._write_file(bucket, target, config, b"".join(rows))))
-        if place is None:
-            self._write_manifest(bucket, target, config, run)
-            self._write(note, _Run(next_ms=self._next_ms(config, now_ms)))
+        part = self._next_part(bucket, config, run)
+        if not self._lease.hold():  # another node may have continued the run
+            return False
+        if len(run.files) >= _BATCH_FILES:
+            self._store.note_put(_batch_note(note, run, run.batches), json.dumps(run.files).encode())
+            run = run._replace(files=(), batches=run.batches + 1)
+        if part.data:
+            run = run._replace(files=(*run.files, self._write_file(bucket, target, config, part.data)))
+        if part.place is None:
+            self._finish(bucket, target, config, run)
         else:
-            self._write(note, run._replace(key=b64encode(place[0]).decode(), seq=place[1]))
+            self._write(note, run._replace(key=b64encode(part.place[0]).decode(), seq=part.place[1]))
+            self._has_more = True
         return True
+
+    def _finish(self, bucket: Bucket, target: _Destination, config: InventoryConfig, run: _Run) -> None:
+        """Write the manifest, and schedule the next run. Raises Corrupt if the list of files is incomplete."""
+        note = _note(bucket, config)
+        try:
+            batches = [json.loads(self._store.note_get(_batch_note(note, run, at))) for at in range(run.batches)]
+            earlier = [InventoryFile(*file) for batch in batches for file in batch]
+        except (Missing, ValueError, TypeError) as error:
+            if self._read(note).begun_ms == run.begun_ms:  # otherwise another node has finished it
+                self._write(note, _Run())
+            raise Corrupt("the list of its files is incomplete, so the inventory begins again") from error
+        self._write_manifest(bucket, target, config, run._replace(files=(*earlier, *run.files)))
+        self._write(note, _Run(next_ms=self._next_ms(config, self._sources.now_ms())))
+        for rest in notes_below(self._store, _batch_prefix(note)):  # also those of runs that began again
+            self._store.note_put(_batch_prefix(note) + rest, None)
 
     def _next_ms(self, config: InventoryConfig, now_ms: int) -> int:
         """The start of the next run: a day or a week later, at midnight UTC unless days are shortened for tests."""
@@ -187,28 +231,34 @@ class InventoryWriter:
         write = RequestedAction(target.bucket, "s3:PutObject", key.encode(), keys=target.keys)
         target.principal.require([write], is_granted=service.effect(self._directory) is Effect.ALLOW)
 
-    def _rows(self, bucket: Bucket, config: InventoryConfig, run: _Run) -> tuple[list[bytes], tuple[bytes, int] | None]:
-        """The rows of the next file, and the (key, seq) after which the following one begins; None at the end."""
-        rows: list[bytes] = []
-        begun, stop = bool(run.key), _prefix_end(config.filter_prefix)
+    def _next_part(self, bucket: Bucket, config: InventoryConfig, run: _Run) -> _Part:
+        """Pages are compressed as they are read, so that other work never waits long."""
+        begun, stop = bool(run.key), end_of_prefix(config.filter_prefix)
         start, after = (b64decode(run.key), run.seq) if begun else (config.filter_prefix, None)
-        while len(rows) < limits.INVENTORY_FILE_ROWS:
-            page = self._store.versions_scan(bucket.bucket_id, start, after, stop, limits.SWEEP_STEP_ROWS)
-            for version in page:
-                latest = not begun or version.key != start
-                rows += self._row(bucket, version, latest, config)
-                start, after, begun = version.key, version.seq, True
-            if len(page) < limits.SWEEP_STEP_ROWS:
-                return rows, None
-        return rows, (start, after or 0)
+        written = read = 0
+        has_ended = False
+        data = io.BytesIO()
+        with gzip.GzipFile(fileobj=data, mode="wb", compresslevel=6, mtime=0) as file:
+            while not has_ended and written < limits.INVENTORY_FILE_ROWS and read < _STEP_VERSIONS:
+                page = self._store.versions_scan(bucket.bucket_id, start, after, stop, limits.SWEEP_STEP_ROWS)
+                rows: list[bytes] = []
+                for version in page:
+                    latest = not begun or version.key != start
+                    rows += self._row(bucket, version, latest, config)
+                    start, after, begun = version.key, version.seq, True
+                file.write(b"".join(rows))
+                written += len(rows)
+                read += len(page)
+                has_ended = len(page) < limits.SWEEP_STEP_ROWS
+                pace_scan(len(page))
+        return _Part(data.getvalue() if written else b"", None if has_ended else (start, after or 0))
 
     def _row(self, bucket: Bucket, version: Version, latest: bool, config: InventoryConfig) -> list[bytes]:
         if not config.all_versions and (not latest or version.delete_marker):
             return []
         return [inventory.csv_row(bucket, version, latest, config)]
 
-    def _write_file(self, bucket: Bucket, target: _Destination, config: InventoryConfig, rows: bytes) -> InventoryFile:
-        data = gzip.compress(rows, mtime=0)
+    def _write_file(self, bucket: Bucket, target: _Destination, config: InventoryConfig, data: bytes) -> InventoryFile:
         key = f"{inventory.folder(bucket, config)}/data/{self._sources.new_id().hex()}.csv.gz"
         self._put(bucket, target, config, key, data)
         return InventoryFile(key, len(data), md5(data, usedforsecurity=False).hexdigest())
@@ -238,14 +288,18 @@ class InventoryWriter:
             return _Run()
 
     def _write(self, note: str, run: _Run) -> None:
-        self._store.note_put(note, json.dumps(run._asdict()).encode())
+        plain = {name: value for name, value in run._asdict().items() if name != "batches" or value}
+        self._store.note_put(note, json.dumps(plain).encode())
 
 
 def _note(bucket: Bucket, config: InventoryConfig) -> str:
     return f"{NOTE_PREFIX}{bucket.bucket_id.hex()}/{config.inventory_id}"
 
 
-def _prefix_end(prefix: bytes) -> bytes | None:
-    """The first key after all keys that begin with `prefix`; None when there is none."""
-    stem = prefix.rstrip(b"\xff")
-    return stem[:-1] + bytes([stem[-1] + 1]) if stem else None
+def _batch_prefix(note: str) -> str:
+    """A digest, because the id of one inventory may begin with that of another."""
+    return f"{_BATCH_PREFIX}{sha256(note.encode()).hexdigest()[:32]}/"
+
+
+def _batch_note(note: str, run: _Run, number: int) -> str:
+    return f"{_batch_prefix(note)}{run.begun_ms}/{number}"

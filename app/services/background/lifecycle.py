@@ -5,8 +5,11 @@ continues there. An action checks again in its own transaction that the version 
 repeating a step is harmless. The rules themselves are in app/core/s3/lifecycle.py. See docs/internals/background.md.
 """
 
+import time
+from collections import deque
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from contextlib import closing
+from dataclasses import dataclass, field, replace
 from functools import partial
 from heapq import merge
 from itertools import islice
@@ -14,9 +17,13 @@ from operator import attrgetter
 from typing import Any, Final, NamedTuple, TypeVar
 from zlib import crc32
 
+from gevent import Greenlet
+from gevent.pool import Pool
+
 from app.core import limits
-from app.core.callbacks import always_zero, do_nothing
+from app.core.callbacks import always_false, always_zero, do_nothing
 from app.core.errors import Conflict, Missing, S3Error, StoreError, Unavailable, describe_error
+from app.core.foreign_text import quoted
 from app.core.model import (
     FOR_GOOD,
     NOT_REPLICATED,
@@ -49,8 +56,16 @@ from app.ports.metadata import (
     VersionCheck,
 )
 from app.services.background.clock_guard import estimated_periods
-from app.services.background.lifecycle_pass import CONFIG_KIND, NOTE_PREFIX, PHASE_VERSIONS, LifecyclePass, note_name
+from app.services.background.lifecycle_pass import (
+    CONFIG_KIND,
+    PHASE_VERSIONS,
+    LifecycleFailure,
+    LifecyclePass,
+    forget_other_buckets,
+    status_of,
+)
 from app.services.background.pauses import read_pause
+from app.services.background.rewriting import LARGE_VERSION_BYTES, RewriteUnfinished
 from app.services.backoff import Backoff
 from app.services.context import ClockAndIds
 from app.services.leases import Lease
@@ -65,7 +80,8 @@ def _is_ruled(bucket: Bucket) -> bool:
 
 
 RewriteChunks = Callable[[Bucket, Version, str], None]
-"""(bucket, version, storage class): store the version's chunks with the profile of that class; durable on return."""
+"""(bucket, version, storage class): store the version's chunks with the profile of that class; durable on return.
+May raise RewriteUnfinished for a version above LARGE_VERSION_BYTES."""
 
 
 def is_unchanged(checked: Version, found: Version) -> bool:
@@ -167,7 +183,8 @@ class LifecycleActions:
         return self._transitions.knows(storage_class)
 
     def apply(self, bucket: Bucket, version: Version, action: DueAction) -> str:
-        """Perform one action; returns OUTCOME_ACTED, then it is durable, OUTCOME_MOVING or OUTCOME_KEPT."""
+        """Perform one action; returns OUTCOME_ACTED, then it is durable, OUTCOME_MOVING or OUTCOME_KEPT. A
+        transition may raise RewriteUnfinished."""
         if action.kind != lifecycle.TRANSITION:
             return self.delete(bucket, [(version, action)])[0]
         now_ms = self._sources.now_ms()
@@ -262,7 +279,14 @@ MINIMUM_SIZE_CONFIG_KIND: Final = "lifecycle-minimum"
 MINIMUM_SIZE_VARIES: Final = b"varies_by_storage_class"
 """TransitionDefaultMinimumObjectSize, stored beside the rules when it is not the default."""
 _OUTCOME_FAILED: Final = "failed"
+_STEP_MS: Final = 3_000  # after which a step begins no further action
+_TURN_MS: Final = 10_000  # after which a turn begins no further step
+_FIRST_STEPS: Final = 2  # of a visit; a small bucket needs one for each phase
+_IDLE_BUCKETS_PER_STEP: Final = 20  # checking that these have no work takes about as long as a step
+_DRY_RUN_SECONDS: Final = 45  # the command waits 60 s for the response
+_ERROR_CHARS_MAX: Final = 1_000
 T = TypeVar("T")
+_Due = TypeVar("_Due", bound=tuple[Version | Upload, object])
 
 
 class PlannedAction(NamedTuple):
@@ -304,6 +328,62 @@ def _next_abort(evaluator: LifecycleEvaluator, upload: Upload, periods: Sequence
     return evaluator.next_abort(upload.key, latest_write_ms(upload.initiated_ms, periods))
 
 
+def _scan_prefixes(
+    prefixes: Sequence[bytes], key: bytes, scan: Callable[[bytes, bytes | None, int], Sequence[T]]
+) -> list[T]:
+    """The rows of one step that have these prefixes, from `key` on. `scan` gets the start, the stop and a limit."""
+    rows: list[T] = []
+    for prefix in prefixes:
+        stop = end_of_prefix(prefix)
+        if len(rows) < limits.SWEEP_STEP_ROWS and (stop is None or key < stop):
+            rows += scan(max(key, prefix), stop, limits.SWEEP_STEP_ROWS - len(rows))
+    return rows
+
+
+def _needs_several_steps(version: Version, action: DueAction) -> bool:
+    is_large_transition = action.kind == lifecycle.TRANSITION and version.size > LARGE_VERSION_BYTES
+    return is_large_transition or action.kind == lifecycle.EXPIRE_ALL
+
+
+class _Transitions:
+    """The concurrent transitions of one step. Those of one key run in order."""
+
+    def __init__(self, at_once: int) -> None:
+        self._pool = Pool(at_once)
+        self._started: list[tuple[str, Greenlet]] = []
+        self._key: bytes | None = None  # of the last one
+
+    def start(self, key: bytes, rule_id: str, transition: Callable[[], str]) -> None:
+        """Waits until there is room."""
+        if key == self._key:
+            self._started[-1][1].join()
+        self._key = key
+        self._started.append((rule_id, self._pool.spawn(transition)))
+
+    def wait(self) -> None:
+        self._pool.join()
+
+    def outcomes(self) -> list[tuple[str, str]]:
+        """Wait for all; returns the rule and the outcome of each. Raises what one of them has raised."""
+        self.wait()
+        return [(rule_id, greenlet.get()) for rule_id, greenlet in self._started]
+
+    def close(self) -> None:
+        self._pool.kill()
+
+
+@dataclass(slots=True)
+class _Round:
+    """One visit of every bucket with rules, in order of name. It takes several turns if many have work."""
+
+    due_ms: int  # the earliest next pass of the buckets without work
+    after: str = ""  # the last bucket that was visited
+    seen: set[str] = field(default_factory=set)  # bucket ids, in hexadecimal
+    not_due: int = 0
+    unfinished: deque[Bucket] = field(default_factory=deque)
+    is_listing_complete: bool = True
+
+
 @dataclass(frozen=True, slots=True)
 class LifecycleSettings:
     """The options of the lifecycle sweep.
@@ -319,6 +399,7 @@ class LifecycleSettings:
     pause: Callable[[int], object]
     clock_jump_ms: Callable[[], int] = always_zero
     failed: Callable[[str], object] = do_nothing
+    transitions_at_once: int = limits.HEAL_AT_ONCE  # each with a chunk in memory
 
 
 class LifecycleSweeper:
@@ -334,10 +415,8 @@ class LifecycleSweeper:
         self._sources = sources
         self._actions = actions
         self._settings = settings
-        self._after = ""
         self._gate = IdleGate(store)
-        self._is_listing_complete = True
-        self._not_due = 0  # buckets of this turn that wait for the next day
+        self._round = _Round(0)
         self._lease = Lease(store, LEASE, settings.holder, sources.now_ms, LEASE_MS)
         self._shares = [
             Lease(store, f"{LEASE}/{at}", settings.holder, sources.now_ms, LEASE_MS) for at in range(_SHARES)
@@ -345,53 +424,87 @@ class LifecycleSweeper:
         self.outcomes: dict[str, int] = {}
         self._has_more = False
         self._backoff = Backoff(sources.now_ms, limits.BACKOFF_MS_FIRST, limits.BUCKET_BACKOFF_MS_MAX)
-        self._action_error: StoreError | None = None  # the last one of the current step
+        self._failure: LifecycleFailure | None = None  # the last one of the current step
 
     def turn(self) -> bool:
-        """As `run`; returns whether it ended at its limit, so that the next turn has work."""
+        """As `run`; returns whether the next turn has work."""
         self.run()
         return self._has_more
 
     def run(self, steps_max: int = limits.SWEEP_STEPS_MAX) -> int:
-        """Take at most `steps_max` steps, from the bucket where the last turn ended; returns their number. Buckets that
-        another process is working on are skipped."""
-        steps, seen, started_at = 0, set[str](), self._after
-        self._has_more, self._not_due, now_ms = False, 0, self._sources.now_ms()
+        """One turn of about `steps_max` steps; returns their number. Every bucket gets its first steps before the rest
+        is shared among those with more work. Buckets that another process is working on are skipped."""
+        now_ms = self._sources.now_ms()
+        self._has_more = False
         if self._is_paused() or self._gate.is_idle(now_ms):
             return 0
-        for ruled in self._buckets_with_rules(self._after):
-            seen.add(note_name(ruled))
-            bucket: Bucket | None = ruled
-            more: bool | None = True
-            while more and bucket is not None:
-                self._has_more = steps >= steps_max
-                if self._has_more:
-                    return steps
-                more = self._try_step(bucket)
-                steps += more is not None
-                bucket = self._reload(ruled) if more else None
-            self._after = ruled.name
-        self._after = ""
-        if not started_at and self._is_listing_complete and self._lease.hold():
-            self._forget_stale_notes(seen)
-            if self._not_due == len(seen):
-                self._gate.rest(self._next_ms(now_ms))
+        is_new_round = not self._round.after
+        if is_new_round:
+            self._round = _Round(self._next_ms(now_ms))
+        steps = self._visit_buckets(steps_max, now_ms + _TURN_MS)
+        if self._round.after:
+            self._has_more = True
+            return steps
+        extra = self._round.not_due // _IDLE_BUCKETS_PER_STEP
+        steps += self._continue_passes(steps_max + extra - steps, self._sources.now_ms() + _TURN_MS)
+        self._has_more = bool(self._round.unfinished)
+        if is_new_round and not self._has_more and self._round.is_listing_complete and self._lease.hold():
+            forget_other_buckets(self._store, self._round.seen)
+            if self._round.not_due == len(self._round.seen):
+                self._gate.rest(self._round.due_ms)
         return steps
 
-    def dry_run(self, bucket: Bucket, limit: int) -> Iterator[PlannedAction]:
-        """The actions that a pass would perform now, at most `limit`; nothing is changed. Raises Corrupt for rules that
-        cannot be read."""
-        return islice((action for page in self.plan(bucket) for action in page.actions), max(limit, 0))
+    def _visit_buckets(self, steps_max: int, until_ms: int) -> int:
+        """Continue the round; returns the number of steps. `after` is "" once the round is complete."""
+        steps = 0
+        for bucket in self._buckets_with_rules(self._round.after):
+            if steps and (steps >= steps_max or self._sources.now_ms() >= until_ms):
+                return steps
+            self._round.seen.add(bucket.bucket_id.hex())
+            steps += self._advance(bucket, min(_FIRST_STEPS, steps_max - steps))
+            self._round.after = bucket.name
+        self._round.after = ""
+        return steps
 
-    def plan(self, bucket: Bucket, prefix: bytes = b"") -> Iterator[PlannedPage]:
-        """What a pass would do now with keys that begin with `prefix`, page by page. Nothing is changed. Raises Corrupt
-        for rules that cannot be read."""
+    def _continue_passes(self, steps_max: int, until_ms: int) -> int:
+        """Give the unfinished passes one step each in turn; returns the number of steps."""
+        steps = 0
+        while self._round.unfinished and steps < steps_max and self._sources.now_ms() < until_ms:
+            steps += self._advance(self._reload(self._round.unfinished.popleft()), 1)
+        return steps
+
+    def _advance(self, bucket: Bucket | None, steps_max: int) -> int:
+        """Take steps of one bucket, and note if its pass needs more; returns their number."""
+        steps = 0
+        while bucket is not None and (more := self._try_step(bucket)) is not None:
+            steps += 1
+            if more and steps >= steps_max:
+                self._round.unfinished.append(bucket)
+            bucket = self._reload(bucket) if more and steps < steps_max else None
+        return steps
+
+    def dry_run(
+        self, bucket: Bucket, limit: int, is_late: Callable[[], bool] = always_false
+    ) -> Iterator[PlannedAction]:
+        """The actions that a pass would perform now, at most `limit`, or those found until `is_late()`. Nothing is
+        changed. Raises Corrupt for rules that cannot be read."""
+
+        def actions() -> Iterator[PlannedAction]:
+            for page in self.plan(bucket):
+                yield from page.actions
+                self.yield_to_others()
+                if is_late():
+                    return
+
+        return islice(actions(), max(limit, 0))
+
+    def plan(self, bucket: Bucket) -> Iterator[PlannedPage]:
+        """What a pass would do now, page by page. Nothing is changed. Raises Corrupt for rules that cannot be read."""
         evaluator = self._evaluator(bucket)
         now_ms = self._sources.date().now_ms
         date = TrustedDate.exact(now_ms)  # a preview shows what a confirmation of the date would delete
         periods = estimated_periods(self._store)
-        stop = end_of_prefix(prefix)
-        place, ended = ScanPosition(prefix), False
+        place, ended = ScanPosition(), False
         expiring: dict[bytes, DueAction] = {}  # the last key that loses all versions
 
         def actions(facts: VersionFacts) -> Sequence[DueAction]:
@@ -406,7 +519,7 @@ class LifecycleSweeper:
             return due
 
         while not ended:
-            found, ended = self._page(bucket, place, periods, stop)
+            found, ended = self._page(bucket, evaluator, place, periods)
             yield PlannedPage(
                 len(found),
                 tuple(
@@ -418,9 +531,9 @@ class LifecycleSweeper:
                 ),
             )
             place = found[-1].place if found else place
-        key, after, ended = prefix, b"", not any(rule.abort_days is not None for rule in evaluator.rules)
+        key, after, ended = b"", b"", not evaluator.upload_prefixes()
         while not ended:
-            page = self._store.uploads_scan(bucket.bucket_id, key, after, stop, limits.SWEEP_STEP_ROWS)
+            page = self._upload_page(bucket, evaluator, key, after)
             due = ((upload, _next_abort(evaluator, upload, periods)) for upload in page)
             yield PlannedPage(
                 len(page),
@@ -442,13 +555,12 @@ class LifecycleSweeper:
         return self._actions.knows_class(storage_class)
 
     def status(self, bucket: Bucket) -> Mapping[str, Any]:
-        """The state of the bucket's passes, as JSON values: see LifecyclePass.as_json."""
-        return LifecyclePass.read(self._store, bucket).as_json()
+        """The state of the bucket's passes, as JSON values: see `status_of`."""
+        return status_of(self._store, bucket)
 
     def _buckets_with_rules(self, after: str) -> Iterator[Bucket]:
         """Buckets with lifecycle rules, ordered by name, from the first after `after`. A shard that fails is reported,
         and the others continue."""
-        self._is_listing_complete = True
         shards = self._store.by_shard().values()
         if len(shards) == 1:
             return filter(_is_ruled, configured_buckets(self._store, CONFIG_KIND, after))
@@ -458,7 +570,7 @@ class LifecycleSweeper:
         try:
             yield from filter(_is_ruled, configured_buckets(store, CONFIG_KIND, after))
         except StoreError as error:
-            self._is_listing_complete = False
+            self._round.is_listing_complete = False
             self._settings.failed(describe_error(error))
 
     def _reload(self, ruled: Bucket) -> Bucket | None:
@@ -482,7 +594,7 @@ class LifecycleSweeper:
         """As `_step`. A bucket whose step raises is reported and backs off, and the sweep continues with the next."""
         if self._backoff.is_waiting(bucket.bucket_id):
             return None
-        self._action_error = None
+        self._failure = None
         try:
             more = self._step(bucket)
         except Exception as error:  # noqa: BLE001 -- the other buckets continue
@@ -490,9 +602,12 @@ class LifecycleSweeper:
             self._settings.failed(f"{bucket.name}: {describe_error(error)}")
             return None
         self._backoff.succeed(bucket.bucket_id)
-        if self._action_error is not None:
-            self._settings.failed(f"{bucket.name}: {describe_error(self._action_error)}")
+        self._report_failure(bucket)
         return more
+
+    def _report_failure(self, bucket: Bucket) -> None:
+        if self._failure is not None:
+            self._settings.failed(f"{bucket.name}: {self._failure.error}; key {quoted(self._failure.key)}")
 
     def _step(self, bucket: Bucket) -> bool | None:
         """Take one step of the bucket's pass. False when that ended the pass, None when there is nothing to do."""
@@ -508,66 +623,114 @@ class LifecycleSweeper:
             return None
         act = self._versions if state.phase == PHASE_VERSIONS else self._uploads
         rows, ended = act(bucket, evaluator, state, date)
+        if self._failure is not None:
+            self._failure.record(self._store, bucket, state)
         if ended:
-            state.next_phase(begun_ms, self._next_ms(begun_ms))
+            state.next_phase(begun_ms, self._next_pass_ms(bucket, state, begun_ms))
         state.write(self._store, bucket)
         self._settings.pause(rows)
         return state.under_way
 
     def _claim(self, bucket: Bucket) -> bool:
         """Whether the bucket has work, and this process has the lease for it."""
-        if not LifecyclePass.read(self._store, bucket).resume(bucket, self._sources.now_ms()):
-            self._not_due += 1
+        state = LifecyclePass.read(self._store, bucket)
+        if not state.resume(bucket, self._sources.now_ms()):
+            self._round.not_due += 1
+            self._round.due_ms = min(self._round.due_ms, state.next_ms)
             return False
         return self._shares[crc32(bucket.bucket_id) % _SHARES].hold()
 
+    def _next_pass_ms(self, bucket: Bucket, state: LifecyclePass, now_ms: int) -> int:
+        """The daily pass, or an earlier one that retries failed actions."""
+        if not state.has_failures:
+            return self._next_ms(now_ms)
+        return min(self._next_ms(now_ms), state.retry_ms(LifecycleFailure.read(self._store, bucket).passes, now_ms))
+
     def _next_ms(self, now_ms: int) -> int:
-        """When the next pass begins: at midnight UTC by the measured time, since actions become due only then; at once
+        """When the daily pass begins: at midnight UTC by the measured time, since actions become due only then; at once
         when days are shortened for tests."""
         if self._settings.clock.day_ms:
             return 0
         return now_ms + DAY_MS - (now_ms - self._sources.date().unmeasured_ms) % DAY_MS
 
     def _page(
-        self, bucket: Bucket, place: ScanPosition, periods: Sequence[EstimatedPeriod], stop: bytes | None = None
+        self, bucket: Bucket, evaluator: LifecycleEvaluator, place: ScanPosition, periods: Sequence[EstimatedPeriod]
     ) -> tuple[list[ScannedVersion], bool]:
-        rows = self._store.versions_scan(bucket.bucket_id, place.key, place.seq, stop, limits.SWEEP_STEP_ROWS)
+        """The next versions that a rule can affect, and whether they are the last."""
+
+        def scan(start: bytes, stop: bytes | None, limit: int) -> list[Version]:
+            after_seq = place.seq if start == place.key else None
+            return self._store.versions_scan(bucket.bucket_id, start, after_seq, stop, limit)
+
+        rows = _scan_prefixes(evaluator.version_prefixes(), place.key, scan)
         ended = len(rows) < limits.SWEEP_STEP_ROWS
         found = describe_versions(rows, place, ended, bucket.versioning is not Versioning.OFF)
         if periods:
             found = [scanned._replace(facts=_with_latest_dates(scanned.facts, periods)) for scanned in found]
         return found, ended
 
+    def _upload_page(self, bucket: Bucket, evaluator: LifecycleEvaluator, key: bytes, after: bytes) -> list[Upload]:
+        """The next uploads that a rule can abort."""
+
+        def scan(start: bytes, stop: bytes | None, limit: int) -> list[Upload]:
+            return self._store.uploads_scan(bucket.bucket_id, start, after if start == key else b"", stop, limit)
+
+        return _scan_prefixes(evaluator.upload_prefixes(), key, scan)
+
     def _versions(
         self, bucket: Bucket, evaluator: LifecycleEvaluator, state: LifecyclePass, date: TrustedDate
     ) -> tuple[int, bool]:
-        found, ended = self._page(bucket, state.place, estimated_periods(self._store))
+        """Apply the rules to a page, or to as much of it as _STEP_MS allows. Returns the number of rows that the pace
+        has not counted yet, and whether the phase has ended."""
+        found, ended = self._page(bucket, evaluator, state.place, estimated_periods(self._store))
+        until_ms = self._sources.now_ms() + _STEP_MS
         deletes: list[tuple[Version, DueAction]] = []
         emptied = None  # the key whose versions were just deleted
-        for each in found:
-            reached_ms = date.reached_since(evaluator.counted_from_ms(each.facts, date.now_ms))
-            actions = () if each.version.key == emptied else evaluator.due_actions(each.facts, reached_ms)
-            if actions and actions[0].kind == lifecycle.EXPIRE_ALL:
-                outcome = self._expire_all_versions(bucket, each.version, actions[0])
-                if outcome is None:
-                    ended = False  # the next step continues with this key
+        with closing(_Transitions(self._settings.transitions_at_once)) as transitions:
+            for each in found:
+                reached_ms = date.reached_since(evaluator.counted_from_ms(each.facts, date.now_ms))
+                actions = () if each.version.key == emptied else evaluator.due_actions(each.facts, reached_ms)
+                if actions and each is not found[0] and self._sources.now_ms() >= until_ms:
+                    ended = False
                     break
-                state.count(actions[0].rule_id, "matched")
-                state.count(actions[0].rule_id, outcome)
-                emptied, actions = each.version.key if outcome == OUTCOME_ACTED else None, ()
-            for action in actions:
-                state.count(action.rule_id, "matched")
-                if awaits_replication(self._store, bucket, each.version):
-                    state.count(action.rule_id, self._count_outcome(OUTCOME_KEPT))
-                elif action.kind == lifecycle.TRANSITION:
-                    state.count(action.rule_id, self._run_transition(bucket, each.version, action))
-                else:
-                    deletes.append((each.version, action))
-            state.note_due(self._due_next(evaluator, each.facts, reached_ms))
-            state.place = each.place
-        for (_, action), outcome in self._run_in_batches(partial(self._actions.delete, bucket), deletes):
-            state.count(action.rule_id, outcome)
+                if actions and _needs_several_steps(each.version, actions[0]):
+                    transitions.wait()
+                    outcome = self._continue_action(bucket, each.version, actions[0])
+                    if outcome is None:
+                        ended = False  # the next step continues with this version
+                        break
+                    state.count(actions[0].rule_id, "matched")
+                    state.count(actions[0].rule_id, outcome)
+                    if actions[0].kind == lifecycle.EXPIRE_ALL and outcome == OUTCOME_ACTED:
+                        emptied = each.version.key
+                    actions = actions[1:]
+                for action in actions:
+                    state.count(action.rule_id, "matched")
+                    if awaits_replication(self._store, bucket, each.version):
+                        state.count(action.rule_id, self._count_outcome(OUTCOME_KEPT))
+                    elif action.kind == lifecycle.TRANSITION:
+                        move = partial(self._run_transition, bucket, each.version, action)
+                        transitions.start(each.version.key, action.rule_id, move)
+                    else:
+                        deletes.append((each.version, action))
+                state.note_due(self._due_next(evaluator, each.facts, reached_ms))
+                state.place = each.place
+            for rule_id, moved in transitions.outcomes():
+                state.count(rule_id, moved)
+        for (_, action), deleted in self._run_in_batches(partial(self._actions.delete, bucket), deletes):
+            state.count(action.rule_id, deleted)
         return len(found) - len(deletes), ended
+
+    def _continue_action(self, bucket: Bucket, version: Version, action: DueAction) -> str | None:
+        """Do a part of an action that may need several steps. Returns the outcome, or None if more remains."""
+        if action.kind == lifecycle.EXPIRE_ALL:
+            return self._expire_all_versions(bucket, version, action)
+        if awaits_replication(self._store, bucket, version):
+            return self._count_outcome(OUTCOME_KEPT)
+        try:
+            return self._run_transition(bucket, version, action)
+        except RewriteUnfinished:
+            return None
 
     def _expire_all_versions(self, bucket: Bucket, current: Version, action: DueAction) -> str | None:
         """Delete a page of the versions older than `current`, and `current` itself once none is left: otherwise an old
@@ -598,7 +761,7 @@ class LifecycleSweeper:
         self, bucket: Bucket, evaluator: LifecycleEvaluator, state: LifecyclePass, date: TrustedDate
     ) -> tuple[int, bool]:
         key, after = state.upload_place
-        page = self._store.uploads_scan(bucket.bucket_id, key, after, None, limits.SWEEP_STEP_ROWS)
+        page = self._upload_page(bucket, evaluator, key, after)
         periods = estimated_periods(self._store)
         due = []
         for upload in page:
@@ -618,10 +781,17 @@ class LifecycleSweeper:
         try:
             return self._count_outcome(self._actions.apply(bucket, version, action))
         except StoreError as error:
-            self._action_error = error
-            return self._count_outcome(_OUTCOME_FAILED)  # the pass continues, and the next one begins at once
+            self._note_failure(version.key, error)
+            return self._count_outcome(_OUTCOME_FAILED)
 
-    def _run_in_batches(self, act: Callable[[Sequence[T]], list[str]], due: Sequence[T]) -> Iterator[tuple[T, str]]:
+    def _note_failure(self, key: bytes, error: StoreError) -> None:
+        """The pass continues, and a later one tries again."""
+        reason = describe_error(error)[:_ERROR_CHARS_MAX]
+        self._failure = LifecycleFailure(key.decode("utf-8", "replace"), reason, self._sources.now_ms())
+
+    def _run_in_batches(
+        self, act: Callable[[Sequence[_Due]], list[str]], due: Sequence[_Due]
+    ) -> Iterator[tuple[_Due, str]]:
         """Each entry of `due` with its outcome. Batches of EXPIRE_AT_ONCE share a transaction; commits of clients come
         between them."""
         for start in range(0, len(due), limits.EXPIRE_AT_ONCE):
@@ -630,7 +800,7 @@ class LifecycleSweeper:
                 yield entry, self._count_outcome(outcome)
             self._settings.pause(len(batch))
 
-    def _run_batch(self, act: Callable[[Sequence[T]], list[str]], batch: Sequence[T]) -> list[str]:
+    def _run_batch(self, act: Callable[[Sequence[_Due]], list[str]], batch: Sequence[_Due]) -> list[str]:
         """The outcome of each entry. A batch that fails is repeated entry by entry, so that one does not stop the
         others."""
         try:
@@ -638,21 +808,12 @@ class LifecycleSweeper:
         except StoreError as error:
             if len(batch) > 1 and not isinstance(error, Unavailable):
                 return [self._run_batch(act, [entry])[0] for entry in batch]
-            self._action_error = error
+            self._note_failure(batch[0][0].key, error)
             return [_OUTCOME_FAILED] * len(batch)
 
     def _count_outcome(self, outcome: str) -> str:
         self.outcomes[outcome] = self.outcomes.get(outcome, 0) + 1
         return outcome
-
-    def _forget_stale_notes(self, seen: set[str]) -> None:
-        """Delete the stored state of buckets that were deleted or have no rules any more."""
-        after = ""
-        while page := self._store.notes_scan(NOTE_PREFIX, after, limits.BUCKETS_PAGE):
-            for name, _ in page:
-                if name not in seen:
-                    self._store.note_put(name, None)
-            after = page[-1][0]
 
 
 class LifecycleStatus:
@@ -680,11 +841,12 @@ class LifecycleStatus:
         return {"bucket": bucket.name, **status, "rules": shown}
 
     def dry_run(self, name: str) -> Mapping[str, Any]:
-        """The actions that a pass would perform now, at most DRY_RUN_MAX; `truncated` when there are more."""
+        """The actions that a pass would perform now, at most DRY_RUN_MAX; `truncated` when there may be more."""
         bucket = self._bucket(name)
         planned = []
+        until_s = time.monotonic() + _DRY_RUN_SECONDS
         if CONFIG_KIND in bucket.configs:
-            planned = list(self._lifecycle.dry_run(bucket, limits.DRY_RUN_MAX + 1))
+            planned = list(self._lifecycle.dry_run(bucket, limits.DRY_RUN_MAX + 1, lambda: time.monotonic() >= until_s))
         shown = [
             {
                 "action": each.action.kind,
@@ -696,7 +858,8 @@ class LifecycleStatus:
             }
             for each in planned[: limits.DRY_RUN_MAX]
         ]
-        return {"bucket": bucket.name, "actions": shown, "truncated": len(planned) > limits.DRY_RUN_MAX}
+        is_truncated = len(planned) > limits.DRY_RUN_MAX or time.monotonic() >= until_s
+        return {"bucket": bucket.name, "actions": shown, "truncated": is_truncated}
 
     def _bucket(self, name: str) -> Bucket:
         """Raises S3Error NoSuchBucket."""

@@ -1,6 +1,6 @@
 """Previews lifecycle rules before they are stored, with the same code that applies them."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -9,13 +9,12 @@ from app.core.errors import S3Error
 from app.core.model import Bucket, Versioning
 from app.core.s3 import lifecycle
 from app.core.s3.compatibility import Extensions
-from app.core.s3.lifecycle import LifecycleRule, document_of_json, enabled_rules, normalize_lifecycle
+from app.core.s3.lifecycle import document_of_json, normalize_lifecycle
 from app.services.background.lifecycle import (
     MINIMUM_SIZE_CONFIG_KIND,
     MINIMUM_SIZE_VARIES,
     LifecycleSweeper,
     PlannedAction,
-    PlannedPage,
 )
 from app.services.background.lifecycle_pass import CONFIG_KIND
 from app.services.context import ClockAndIds
@@ -63,7 +62,7 @@ class LifecyclePreviewer:
             bucket = self._with_rules(bucket, configuration)
         if CONFIG_KIND not in bucket.configs:
             return LifecyclePreview([], 0, True)
-        return self._count(bucket, enabled_rules(bucket.configs[CONFIG_KIND]))
+        return self._count(bucket)
 
     def _with_rules(self, bucket: Bucket, configuration: Mapping[str, object] | str) -> Bucket:
         given = {} if isinstance(configuration, str) else configuration
@@ -85,11 +84,11 @@ class LifecyclePreviewer:
             configs[MINIMUM_SIZE_CONFIG_KIND] = MINIMUM_SIZE_VARIES
         return replace(bucket, configs=configs)
 
-    def _count(self, bucket: Bucket, rules: tuple[LifecycleRule, ...]) -> LifecyclePreview:
+    def _count(self, bucket: Bucket) -> LifecyclePreview:
         effects: dict[tuple[str, str, str], LifecycleEffect] = {}
         until_ms = self._sources.now_ms() + limits.PREVIEW_SECONDS_MAX * 1000
         checked = 0
-        for page in self._pages(bucket, rules):
+        for page in self._sweeper.plan(bucket):
             checked += page.checked
             for planned in page.actions:
                 _add(effects, planned, bucket.versioning is not Versioning.OFF)
@@ -97,15 +96,6 @@ class LifecyclePreviewer:
             if self._sources.now_ms() >= until_ms:
                 return LifecyclePreview(list(effects.values()), checked, False)
         return LifecyclePreview(list(effects.values()), checked, True)
-
-    def _pages(self, bucket: Bucket, rules: tuple[LifecycleRule, ...]) -> Iterator[PlannedPage]:
-        """Only keys that a rule can select are read."""
-        prefixes: list[bytes] = []
-        for prefix in sorted({rule.prefix for rule in rules}):
-            if not (prefixes and prefix.startswith(prefixes[-1])):
-                prefixes.append(prefix)
-        for prefix in prefixes:
-            yield from self._sweeper.plan(bucket, prefix)
 
 
 def _add(effects: dict[tuple[str, str, str], LifecycleEffect], planned: PlannedAction, keeps_versions: bool) -> None:

@@ -3,6 +3,7 @@
 Memory holds one chunk at a time. A chunk is durable and verified in its new place before the version refers to it.
 """
 
+import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Final, Protocol, TypeVar
@@ -26,6 +27,13 @@ from app.services.storage.writer import CHUNK_ID_ALGORITHM
 
 _Misplaced = Callable[[BlobId], bool]
 _Moved = Callable[[int], None] | None
+
+LARGE_VERSION_BYTES: Final = 4 * limits.CHUNK_BYTES_MAX  # the transition of a larger one may take several calls
+_REWRITE_SECONDS: Final = 3.0  # of one such call, from its first chunk
+
+
+class RewriteUnfinished(Exception):
+    """Some chunks of a version were moved. The same call continues with the others."""
 
 
 class ChunkRewriter:
@@ -51,13 +59,13 @@ class ChunkRewriter:
         self._sources = sources
         self._grace_ms = grace_ms
 
-    def rewrite(self, bucket: Bucket, version: Version, storage_class: str) -> None:
+    def rewrite(self, bucket: Bucket, version: Version, storage_class: str, on_moved: _Moved = None) -> None:
         """Store every chunk of a version with the profile of `storage_class`; durable on return. Inline bytes stay.
 
         Raises as `move`."""
         profile = self._profiles.options_for(bucket, storage_class).profile
         if profile:
-            self.move(version, profile, lambda blob_id: profile_number_of(blob_id) != profile)
+            self.move(version, profile, lambda blob_id: profile_number_of(blob_id) != profile, on_moved)
 
     def move(self, version: Version, profile: int, is_misplaced: _Misplaced, on_moved: _Moved = None) -> int:
         """Store the misplaced chunks of a version again, with this profile. Returns their bytes. `on_moved` gets the
@@ -142,6 +150,29 @@ class ChunkRewriter:
         return data, digest
 
 
+class PacedRewriter:
+    """Rewrites versions for lifecycle transitions. Concurrent calls share the rate of the throttle."""
+
+    def __init__(self, rewriter: ChunkRewriter, throttle: Throttle, monotonic: Callable[[], float]) -> None:
+        self._rewriter = rewriter
+        self._throttle = throttle
+        self._monotonic = monotonic
+
+    def rewrite(self, bucket: Bucket, version: Version, storage_class: str) -> None:
+        """As ChunkRewriter.rewrite. Raises RewriteUnfinished when a large version has had its time, so that it does
+        not delay the rules of other buckets."""
+        until_s = math.inf
+
+        def on_moved(length: int) -> None:
+            nonlocal until_s
+            until_s = min(until_s, self._monotonic() + _REWRITE_SECONDS)
+            self._throttle.spend(length)
+            if version.size > LARGE_VERSION_BYTES and self._monotonic() >= until_s:
+                raise RewriteUnfinished
+
+        self._rewriter.rewrite(bucket, version, storage_class, on_moved)
+
+
 class IncompleteChunk(Conflict):
     """A new chunk lacks fragments, so the old one was kept."""
 
@@ -165,6 +196,7 @@ class FormerDisk(Protocol):
 
 
 _PAGE_VERSIONS: Final = 256
+_RESTS_MAX: Final = 8_640  # calls that are skipped between two passes: a day, at one every 10 s
 _Stored = TypeVar("_Stored", Version, Upload)
 
 
@@ -172,7 +204,8 @@ class FormerDiskEmptier:
     """Moves all chunks off the former disk, at a limited rate.
 
     A pass moves the open multipart uploads first, so one that is completed meanwhile is found among the versions. Each
-    pass finds what the last one could not move. `is_done`: a whole pass has left nothing behind."""
+    pass finds what the last one could not move. The interval doubles with each further pass that moves nothing.
+    `is_done`: a whole pass has left nothing behind."""
 
     def __init__(
         self,
@@ -191,11 +224,16 @@ class FormerDiskEmptier:
         self._buckets: Mapping[BucketId, Bucket] = {}
         self._uploads: Iterator[Upload] | None = None  # None between passes
         self._has_left_some = False
+        self._futile_passes = 0  # that began since a chunk was last moved
+        self._rests = 0
         self.is_done = False
 
     def step(self) -> bool:
         """Handle a page of uploads or versions. False at the end of a pass. Raises StoreError; the next call continues
         after the one that failed."""
+        if self._rests:
+            self._rests -= 1
+            return False
         try:
             return self._step()
         except BaseException:
@@ -205,6 +243,7 @@ class FormerDiskEmptier:
     def _step(self) -> bool:
         if self._uploads is None:
             self._has_left_some = False
+            self._futile_passes += 1
             self._buckets = {bucket.bucket_id: bucket for bucket in all_buckets(self._store)}
             self._uploads = self._all_uploads()
         has_uploads = False
@@ -221,6 +260,7 @@ class FormerDiskEmptier:
         if not page:
             self._after = self._uploads = None
             self.is_done |= not self._has_left_some
+            self._rests = min(_RESTS_MAX, (1 << max(0, self._futile_passes - 1)) - 1)
         return bool(page)
 
     def _move(self, move: Callable[[_Stored, int, Callable[[BlobId], bool]], int], stored: _Stored) -> None:
@@ -230,6 +270,8 @@ class FormerDiskEmptier:
         except (Missing, Conflict):
             self._has_left_some = True  # replaced, deleted or appended to meanwhile
             return
+        if moved:
+            self._futile_passes = 0
         self._throttle.spend(moved)
 
     def _all_uploads(self) -> Iterator[Upload]:

@@ -21,10 +21,12 @@ from app.ports.metadata import MetadataStore
 from app.services.backoff import Backoff
 from app.services.context import ClockAndIds
 from app.services.leases import Lease
+from app.services.lookups import pace_scan
 from app.services.replication.config import RESYNCS, Resync, Route, resync_note
 from app.services.replication.routes import routes
 
 _LEASE_MS: Final = 60_000
+_PAGES_PER_STEP: Final = 20  # of all buckets together; each gets at least one
 
 
 def awaits_replication(store: MetadataStore, bucket: Bucket, version: Version) -> bool:
@@ -63,16 +65,22 @@ class Resyncing:
             if self._backoff.is_waiting(name):
                 continue
             try:
-                self._step(name, document)
+                self._step(name, document, max(1, _PAGES_PER_STEP // len(notes)))
                 self._backoff.succeed(name)
             except Exception as error:  # noqa: BLE001 -- the other buckets continue
                 self._backoff.fail(name)
                 self._failed(f"{name}: {describe_error(error)}")
 
-    def _step(self, name: str, document: bytes) -> None:
+    def _step(self, name: str, document: bytes, pages: int) -> None:
         bucket_id = bytes.fromhex(name.removeprefix(RESYNCS))
         own = [route for route in routes(self._store) if route.bucket_id == bucket_id]
-        left = self._queue_some(own, Resync(*json.loads(document))) if own else None
+        left = Resync(*json.loads(document)) if own else None
+        for _ in range(pages):
+            if left is None:
+                break
+            before, left = left, self._queue_some(own, left)
+            if left == before:  # its queue is full
+                break
         if self._store.note_get(name) == document:  # otherwise a new resync was requested meanwhile
             self._store.note_put(name, None if left is None else json.dumps(left).encode())
 
@@ -99,6 +107,7 @@ class Resyncing:
             self._store.tasks_put(queue, queued)
         if len(page) < limits.REPLICATION_RESYNC_STEP:
             return None
+        pace_scan(len(page))
         return resync._replace(key=page[-1].key.hex(), seq=page[-1].seq)
 
     def _tasks(self, bucket: Bucket, version: Version, resync: Resync) -> Tasks:

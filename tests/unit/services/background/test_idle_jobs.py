@@ -5,10 +5,12 @@ from unittest.mock import Mock
 
 import pytest
 
+from app.adapters.metadata import recount
 from app.adapters.metadata.sqlite import GroupCommit
 from app.adapters.metadata.store import ServerAgentStore
 from app.core import limits
 from app.core.errors import Unavailable
+from app.core.s3 import listing
 from app.services.background import orphan_scan
 from tests.scale import jobs
 from tests.support.in_process_server import InProcessServer
@@ -19,6 +21,14 @@ def test_idle_jobs_neither_commit_nor_grow(tmp_path, monkeypatch):
     small, large = jobs.measure(tmp_path / "small", 20, 20), jobs.measure(tmp_path / "large", 200, 200)
     assert all(cost["statements"] for cost in large.values())
     assert jobs.violations(small, large) == []
+
+
+def test_jobs_of_a_large_bucket_meet_their_goals(tmp_path, monkeypatch):
+    monkeypatch.setattr(limits, "INVENTORY_FILE_ROWS", 500)
+    monkeypatch.setattr(listing, "SKIPPED_ROWS_MAX", 100)
+    monkeypatch.setattr(recount, "WINDOW_ROWS", 100)
+    small, large = (jobs.measure_bucket(tmp_path / str(objects), objects) for objects in (1_100, 2_200))
+    assert jobs.bucket_violations(small, large) == []
 
 
 def test_leases_are_written_only_while_the_commits_of_another_process_fail(tmp_path, monkeypatch):

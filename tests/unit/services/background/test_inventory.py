@@ -57,7 +57,7 @@ class Counting:
         bucket_id = self.zapfs.store.bucket_get("bucket").bucket_id
         self.zapfs.store.config_put(bucket_id, "inventory", "i", INVENTORY_GRAMMAR.canonical(text), 9)
 
-    def keys(self) -> list[bytes]:
+    def written(self) -> list[bytes]:
         bucket_id = self.zapfs.store.bucket_get("lists").bucket_id
         return [each.key for each in self.zapfs.store.currents_scan(bucket_id, b"", True, None, 99)]
 
@@ -69,7 +69,7 @@ class Counting:
         return with_all
 
     def manifest(self) -> dict[str, Any]:
-        [key] = [key for key in self.keys() if key.endswith(b"manifest.json")]
+        [key] = [key for key in self.written() if key.endswith(b"manifest.json")]
         text = self.read(key)
         assert self.read(key.replace(b".json", b".checksum")) == md5(text).hexdigest().encode()
         plain: dict[str, Any] = json.loads(text)
@@ -176,7 +176,7 @@ def test_disabled_or_unauthorized_inventory_writes_nothing(zapfs: InProcessServe
     counting.ask()
     assert counting.inventories.run() == 0
     assert len(counting.failed) == 1
-    assert counting.keys() == []
+    assert counting.written() == []
 
 
 def test_an_inventory_that_raises_backs_off_and_delays_no_other(
@@ -203,4 +203,80 @@ def test_inventory_is_not_written_to_a_bucket_that_takes_the_name_during_the_sca
 
     monkeypatch.setattr(zapfs.store, "versions_scan", scan_and_take_the_name)
     counting.inventories.run()
-    assert (counting.keys(), len(counting.failed)) == ([], 1)
+    assert (counting.written(), len(counting.failed)) == ([], 1)
+
+
+FIELDS_OF_0_5_0 = {"begun_ms", "next_ms", "key", "seq", "files"}
+
+
+@pytest.fixture
+def long(zapfs: InProcessServer, monkeypatch: pytest.MonkeyPatch) -> Counting:
+    """An inventory of nine files with one row each, of which the run's note keeps two."""
+    monkeypatch.setattr(limits, "INVENTORY_FILE_ROWS", 1)
+    monkeypatch.setattr(limits, "SWEEP_STEP_ROWS", 1)
+    monkeypatch.setattr("app.services.background.inventory._BATCH_FILES", 2)
+    counting = Counting(zapfs)
+    for number in range(9):
+        zapfs.put(b"k%d" % number, b"")
+    counting.ask()
+    return counting
+
+
+def note_of_run(counting: Counting) -> tuple[str, dict[str, Any]]:
+    ((name, document),) = counting.zapfs.store.notes_scan("inventory/", "", 9)
+    return name, json.loads(document)
+
+
+def finish(counting: Counting) -> None:
+    while counting.inventories.turn():
+        assert len(note_of_run(counting)[1]["files"]) <= 2
+    assert [row[1] for row in counting.rows()] == [f"k{number}" for number in range(9)]
+    assert counting.zapfs.store.notes_scan("inventory-files/", "", 9) == []
+    assert set(note_of_run(counting)[1]) == FIELDS_OF_0_5_0
+
+
+def test_turns_continue_to_the_manifest_and_the_note_does_not_grow(long: Counting) -> None:
+    finish(long)
+    assert long.failed == []
+
+
+def test_a_run_of_release_0_5_0_continues(long: Counting, monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr("app.services.background.inventory._BATCH_FILES", 99)
+        for _ in range(5):
+            long.inventories.run()
+    stored = note_of_run(long)[1]
+    assert (stored.keys(), len(stored["files"])) == (FIELDS_OF_0_5_0, 5)
+    finish(long)
+    assert sum(key.endswith(b".csv.gz") for key in long.written()) == 9
+
+
+def test_release_0_5_0_cannot_continue_a_run_without_its_earlier_files(long: Counting) -> None:
+    for _ in range(3):
+        long.inventories.run()
+    name, stored = note_of_run(long)
+    assert stored.keys() > FIELDS_OF_0_5_0
+    long.zapfs.store.note_put(name, None)  # that release rejects the note, and begins again
+    long.zapfs.now_ms += 1
+    finish(long)
+
+
+def test_no_manifest_is_written_from_an_incomplete_list_of_files(long: Counting) -> None:
+    for _ in range(5):
+        long.inventories.run()
+    long.zapfs.store.note_put(long.zapfs.store.notes_scan("inventory-files/", "", 1)[0][0], None)
+    while long.inventories.turn():
+        pass
+    assert len(long.failed) == 1
+    assert all(key.endswith(b".csv.gz") for key in long.written())
+    long.zapfs.later(1)
+    finish(long)
+
+
+def test_a_step_ends_among_versions_that_are_not_listed(long: Counting, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("app.services.background.inventory._STEP_VERSIONS", 2)
+    for _ in range(3):
+        long.zapfs.put(b"a", b"")
+    long.zapfs.delete(b"a")
+    assert (long.inventories.turn(), long.written()) == (True, [])
+    finish(long)

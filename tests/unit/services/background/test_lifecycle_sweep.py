@@ -2,11 +2,13 @@
 
 import itertools
 import json
+from base64 import b64encode
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import gevent
 import pytest
 
 from app.adapters.metadata.store import SqliteStore
@@ -27,16 +29,18 @@ from app.core.model import (
     make_id,
 )
 from app.core.s3.compatibility import Extensions
-from app.core.s3.lifecycle import DueAction, LifecycleClock, normalize_lifecycle
+from app.core.s3.lifecycle import DAY_MS, DueAction, LifecycleClock, normalize_lifecycle
 from app.core.s3.versions import version_ref_of
 from app.ports.metadata import EVENT_QUEUE, Append, Commit
 from app.services.background.lifecycle import (
     LifecycleActions,
     LifecycleSettings,
+    LifecycleStatus,
     LifecycleSweeper,
     StorageClassTransitions,
 )
 from app.services.background.lifecycle_preview import LifecyclePreviewer
+from app.services.background.rewriting import RewriteUnfinished
 from app.services.context import ClockAndIds
 from app.services.events import system_event_tasks
 from migrations.run import migrate_sqlite
@@ -63,8 +67,8 @@ class Rig:
         self.failures: list[str] = []
         self.lifecycle = self.sweeper("one")
 
-    def sweeper(self, holder: str, day_ms: int = DAY) -> LifecycleSweeper:
-        transitions = StorageClassTransitions(self.store, {"STANDARD": "local", "GLACIER": "local"})
+    def sweeper(self, holder: str, day_ms: int = DAY, rewrite: Any = None) -> LifecycleSweeper:
+        transitions = StorageClassTransitions(self.store, {"STANDARD": "local", "GLACIER": "local"}, rewrite)
         expiring = LifecycleActions(self.store, self.sources, transitions, system_event_tasks)
         settings = LifecycleSettings(
             holder, LifecycleClock(day_ms), 0, lambda rows: None, lambda: self.jump_ms, self.failures.append
@@ -597,3 +601,186 @@ def test_newer_noncurrent_versions_alone_keeps_that_many(rig: Rig) -> None:
     versions = [rig.put(b"a") for _ in range(5)]
     rig.lifecycle.run()
     assert rig.store.versions_scan(rig.bucket_id, b"", None, None, 10) == versions[:1:-1]
+
+
+ABORT = "<AbortIncompleteMultipartUpload><DaysAfterInitiation>1</DaysAfterInitiation></AbortIncompleteMultipartUpload>"
+
+
+def set_rules(rig: Rig, by_prefix: dict[str, str]) -> None:
+    rules = (f"<Rule><Prefix>{key}</Prefix><Status>Enabled</Status>{rule}</Rule>" for key, rule in by_prefix.items())
+    text = f"<LifecycleConfiguration>{''.join(rules)}</LifecycleConfiguration>"
+    rig.amend(lifecycle=normalize_lifecycle(text.encode(), lambda name: True))
+
+
+def add_bucket(rig: Rig, name: str, keys: int) -> BucketId:
+    """With the rules of the first one."""
+    first, rig.bucket_id = rig.bucket, rig.sources.new_id()
+    rig.store.bucket_create(replace(first, bucket_id=rig.bucket_id, name=name))
+    for number in range(keys):
+        rig.put(b"%03d" % number)
+    added, rig.bucket_id = rig.bucket_id, first.bucket_id
+    return added
+
+
+def spy_on_scans(rig: Rig, monkeypatch: pytest.MonkeyPatch, name: str = "versions_scan") -> list[bytes]:
+    """The keys that are read from now on."""
+    keys, scan = list[bytes](), getattr(rig.store, name)
+
+    def spy(*arguments: Any) -> Any:
+        keys.extend(row.key for row in scan(*arguments))
+        return scan(*arguments)
+
+    monkeypatch.setattr(rig.store, name, spy)
+    return keys
+
+
+def test_large_buckets_share_a_turn_and_delay_no_small_one(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "SWEEP_STEP_ROWS", 2)
+    rig.rules(EXPIRE)
+    ids = [add_bucket(rig, name, keys) for name, keys in (("a-large", 30), ("b-large", 30), ("small", 1))]
+    rig.later(2)
+    assert rig.lifecycle.turn()
+    assert [len(rig.store.versions_scan(each, b"", None, None, 99)) for each in ids] == [22, 22, 0]
+
+
+def test_a_round_over_many_buckets_takes_several_turns_and_ends(rig: Rig) -> None:
+    rig.rules(EXPIRE)
+    for number in range(24):
+        add_bucket(rig, f"b{number:02}", 1)
+    rig.later(2)
+    assert [rig.lifecycle.turn() for _ in range(3)] == [True, True, False]
+    assert rig.lifecycle.outcomes == {"acted": 24}
+
+
+def test_slow_transitions_end_the_step_and_the_pass_misses_none(rig: Rig) -> None:
+    rig.rules(GLACIER)
+    for number in range(30):
+        rig.put(b"%02d" % number)
+    rig.later(2)
+    sweeper = rig.sweeper("one", rewrite=lambda *_: rig.later(1))
+    sweeper.run(steps_max=1)
+    assert 0 < sweeper.outcomes["acted"] < 10
+    while sweeper.turn():
+        pass
+    assert sweeper.status(rig.bucket)["rules"] == {"r0": {"matched": 30, "acted": 30}}
+
+
+def test_transitions_of_different_keys_run_concurrently(rig: Rig) -> None:
+    noncurrent = GLACIER.replace("Transition>", "NoncurrentVersionTransition>").replace("Days>", "NoncurrentDays>")
+    rig.rules(GLACIER + noncurrent, versioning=Versioning.ENABLED)
+    for key in b"a a a b c d e f g".split():
+        rig.put(key)
+    rig.later(2)
+    running, seen = list[bytes](), list[list[bytes]]()
+
+    def rewrite(_bucket: Bucket, version: Version, _class: str) -> None:
+        running.append(version.key)
+        seen.append([*running])
+        for _ in range(20):
+            gevent.sleep(0)
+        running.remove(version.key)
+
+    rig.sweeper("one", rewrite=rewrite).run()
+    assert (len(seen), max(map(len, seen))) == (9, limits.HEAL_AT_ONCE)
+    assert all(len(set(keys)) == len(keys) for keys in seen)
+
+
+def test_a_large_transition_continues_in_later_steps_before_its_object_expires(rig: Rig, monkeypatch) -> None:
+    monkeypatch.setattr("app.services.background.lifecycle.LARGE_VERSION_BYTES", 2)
+    rig.rules(GLACIER + EXPIRE.replace("1", "2"), versioning=Versioning.ENABLED)
+    rig.put(b"a")
+    rig.later(3)
+    calls = itertools.count(1)
+
+    def rewrite(*_: object) -> None:
+        if next(calls) < 3:
+            raise RewriteUnfinished
+
+    sweeper = rig.sweeper("one", rewrite=rewrite)
+    assert (sweeper.run(steps_max=2), sweeper.outcomes, rig.left()) == (2, {}, [(b"a", False)])
+    sweeper.run()
+    assert sweeper.status(rig.bucket)["rules"] == {"r0": {"matched": 2, "acted": 2}}
+    assert rig.left() == [(b"a", True), (b"a", False)]
+
+
+def test_failed_passes_are_repeated_ever_later_and_name_the_key(rig: Rig) -> None:
+    rig.rules(GLACIER)
+    damaged = {rig.put(b"damaged").key}
+    rig.now_ms += 3 * DAY_MS - rig.now_ms % DAY_MS
+
+    def rewrite(_bucket: Bucket, version: Version, _class: str) -> None:
+        if version.key in damaged:
+            raise Corrupt("a chunk")
+
+    def minutes_to_next_pass() -> int:
+        assert rig.sweeper("one", 0, rewrite).run() == 2  # as after a restart
+        begun_ms, rig.now_ms = rig.now_ms, rig.lifecycle.status(rig.bucket)["next_pass_ms"] - 1
+        assert rig.sweeper("one", 0, rewrite).run() == 0
+        rig.now_ms += 1
+        return (rig.now_ms - begun_ms) // 60_000
+
+    assert [minutes_to_next_pass() for _ in range(13)] == [*(2**n for n in range(10)), 417, 1440, 1440]
+    failure = rig.lifecycle.status(rig.bucket)["last_failure"]
+    assert (failure["key"], failure["error"], failure["failed_passes"]) == ("damaged", "Corrupt: a chunk", 13)
+    assert rig.failures[-1] == 'bucket: Corrupt: a chunk; key "damaged"'
+    damaged.clear()
+    assert (minutes_to_next_pass(), rig.lifecycle.status(rig.bucket)["last_failure"]) == (1440, None)
+    damaged.add(rig.put(b"another").key)
+    rig.now_ms += 2 * DAY_MS
+    assert minutes_to_next_pass() == 1
+    rig.store.bucket_amend(rig.bucket_id, lambda bucket: replace(bucket, configs={}))
+    rig.lifecycle.run()
+    assert rig.store.notes_scan("lifecycle", "", 9) == []
+
+
+@pytest.mark.parametrize("step_rows", [2, 3, 500])
+def test_a_pass_reads_only_what_its_rules_can_affect(rig: Rig, monkeypatch: pytest.MonkeyPatch, step_rows: int) -> None:
+    monkeypatch.setattr(limits, "SWEEP_STEP_ROWS", step_rows)
+    set_rules(rig, {"b/": EXPIRE, "b/1": EXPIRE, "b0": EXPIRE + ABORT, "c/": EXPIRE, "d": ABORT, "e": EXPIRE})
+    keys = b"a b b/ b/1 b/2 b0 b1 d d1 e e1 f".split()
+    for key in keys:
+        rig.put(key)
+        rig.store.upload_create(Upload(rig.sources.new_id(), rig.bucket_id, key, "o" * 64, rig.now_ms))
+    rig.later(2)
+    versions, uploads = spy_on_scans(rig, monkeypatch), spy_on_scans(rig, monkeypatch, "uploads_scan")
+    expired, aborted = b"b/ b/1 b/2 b0 e e1".split(), b"b0 d d1".split()
+    assert [each.key for each in rig.lifecycle.dry_run(rig.bucket, 99)] == expired + aborted
+    assert not rig.lifecycle.turn()
+    assert (set(versions), set(uploads)) == (set(expired), set(aborted))
+    assert [key for key, _ in rig.left()] == [key for key in keys if key not in expired]
+
+
+def test_a_pass_of_release_0_5_0_continues_and_its_note_keeps_that_format(rig: Rig) -> None:
+    rig.rules(GLACIER, prefix="k")
+    seq = rig.put(b"k1").seq
+    rig.put(b"k2")
+    rig.later(2)
+    name = f"lifecycle/{rig.bucket_id.hex()}"
+    stored = {
+        **dict.fromkeys(("started_ms", "ended_ms", "next_ms", "due_ms", "last_due_ms"), 0),
+        "digest": "",
+        "phase": "versions",
+        "place": [b64encode(b"k1").decode(), seq, 0, 0],
+        "upload_place": ["", ""],
+        "rules": {"r0": {"matched": 1, "acted": 1}},
+        "last": {},
+    }
+    rig.store.note_put(name, json.dumps(stored).encode())
+
+    def rewrite(*_: object) -> None:
+        raise Corrupt("a chunk")
+
+    rig.sweeper("one", rewrite=rewrite).run()
+    assert rig.lifecycle.status(rig.bucket)["rules"] == {"r0": {"matched": 2, "acted": 1, "failed": 1}}
+    assert json.loads(rig.store.note_get(name)).keys() == stored.keys()
+
+
+def test_a_dry_run_that_finds_nothing_stops_at_its_time_limit(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "SWEEP_STEP_ROWS", 2)
+    monkeypatch.setattr("app.services.background.lifecycle._DRY_RUN_SECONDS", 0)
+    rig.rules(EXPIRE)
+    for key in (b"a", b"b", b"c"):
+        rig.put(key)
+    read = spy_on_scans(rig, monkeypatch)
+    assert LifecycleStatus(rig.store, rig.lifecycle).dry_run("bucket")["truncated"]
+    assert read == [b"a", b"b"]

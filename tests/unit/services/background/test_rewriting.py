@@ -1,5 +1,6 @@
 """Transitions to a class with another profile: the chunks are written again, and the version's bytes stay the same."""
 
+import itertools
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -19,7 +20,7 @@ from app.core.s3.multipart import RequestedPart
 from app.ports.storage import BlobName
 from app.runtime.tasks import Throttle
 from app.services.background.lifecycle import StorageClassTransitions
-from app.services.background.rewriting import ChunkRewriter, FormerDiskEmptier
+from app.services.background.rewriting import ChunkRewriter, FormerDiskEmptier, PacedRewriter, RewriteUnfinished
 from app.services.context import ObjectRef, UploadBody
 from app.services.s3.multipart import UploadTarget
 from tests.support.in_process_server import QUARANTINE_S, BytesBody
@@ -242,3 +243,26 @@ def test_a_put_whose_machine_was_suspended_does_not_commit(rig: Rig, monkeypatch
         rig.put(b"k", payload_of(1, LENGTH))
     with pytest.raises(Missing):
         rig.current(b"k")
+
+
+def test_passes_over_the_former_disk_become_rare_while_they_move_nothing(rig: Rig) -> None:
+    zapfs = rig.zapfs
+    rig.put(b"k", payload_of(1, 100_000))
+    former: Any = SimpleNamespace(has_many=lambda blob_ids: [False] * len(blob_ids))
+    rewriter = ChunkRewriter(zapfs.store, zapfs.chunks, rig.profiles, zapfs.offload, zapfs.sources, GRACE_MS)
+    emptier = FormerDiskEmptier(zapfs.store, former, rewriter, rig.profiles, Throttle(lambda: 0, float, bool))
+    assert sum(emptier.step() for _ in range(100)) == 7
+
+
+def test_a_large_version_is_rewritten_in_parts_at_the_rate_of_the_throttle(rig: Rig, monkeypatch) -> None:
+    monkeypatch.setattr("app.services.background.rewriting.LARGE_VERSION_BYTES", LENGTH - 1)
+    zapfs, data, throttle = rig.zapfs, payload_of(1, LENGTH), Throttle(lambda: 0, float, bool)
+    rig.put(b"k", data)
+    rewriter = ChunkRewriter(zapfs.store, zapfs.chunks, rig.profiles, zapfs.offload, zapfs.sources, GRACE_MS)
+    paced = PacedRewriter(rewriter, throttle, itertools.count(0, 10).__next__)
+    rig.transitions = StorageClassTransitions(zapfs.store, {"COLD"}, paced.rewrite)
+    for _ in rig.blobs(b"k"):
+        with pytest.raises(RewriteUnfinished):
+            rig.move(b"k")
+        assert zapfs.get(b"k") == data
+    assert (rig.move(b"k").attributes.storage_class, throttle.spent) == ("COLD", LENGTH)

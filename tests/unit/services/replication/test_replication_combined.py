@@ -80,6 +80,16 @@ def test_a_renamed_object_is_replicated_under_its_new_key(sites):
     assert (sites.remote.bodies(key="a"), sites.remote.bodies(key="b")) == ([b"data", MARKER], [b"data"])
 
 
+def test_one_turn_of_a_resync_examines_many_pages(sites, monkeypatch):
+    monkeypatch.setattr(limits, "REPLICATION_RESYNC_STEP", 1)
+    for number in range(5):
+        sites.zapfs.put(b"k%d" % number, b"data")
+    sites.work()
+    sites.status.resync("bucket", only_failed=True)
+    sites.work(1)
+    assert sites.zapfs.store.notes_scan("resync/", "", 1) == []
+
+
 def test_a_resync_sends_nothing_that_the_destination_has(sites):
     sites.zapfs.put(b"k", b"1")
     sites.zapfs.delete(b"k")
