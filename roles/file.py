@@ -46,7 +46,9 @@ def build(config: InheritedConfig) -> Application:
     running.run_every("cluster", limits.CLUSTER_POLL_SECONDS, state.step).is_idle = state.is_known
     aside = SpillDirectory(DataDir(settings.data_dir).run)
     running.at_end(aside.close)
-    buffers = BufferPool(settings.worker_budget.buffer_bytes, spill_directory=aside)
+    buffers = BufferPool(
+        settings.worker_budget.buffer_bytes, wait_seconds_max=limits.ADMITTED_WAIT_SECONDS_MAX, spill_directory=aside
+    )
     handlers = BlobHandlers(opened, local_devices.repair_queue(settings), buffers, running.offload, state.is_out)
     application = BlobApplication(
         handlers.handlers(),

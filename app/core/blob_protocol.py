@@ -21,6 +21,8 @@ SIZE_HEADER: Final = "zapfs-size"
 """Size of the whole fragment in bytes."""
 BLOCKS_HEADER: Final = "zapfs-blocks"
 """Stored checksums of the returned blocks, in hex."""
+DEVICE_MS_HEADER: Final = "zapfs-device-ms"
+"""In the response to a write: the milliseconds that it waited for the device."""
 ERROR_HEADER: Final = "zapfs-error"
 """Name of the StoreError that the host raised. A refusal without it means Unavailable."""
 

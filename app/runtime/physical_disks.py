@@ -18,18 +18,29 @@ _VIRTUAL_MODEL: Final = re.compile(r"qemu|vbox|vmware|virtual|amazon|google|nvme
 def backing_of(path: Path) -> Backing:
     """The storage of a directory that may not exist yet. Raises OSError."""
     path = mounts.nearest_existing(path.resolve())
-    mount, number = mounts.mount_of(path), mounts.file_system(path)
-    pool = f"{os.major(number)}:{os.minor(number)}"
-    devices = list(SYSFS.glob(f"dev/block/{pool}"))
-    if mount is not None and mount.type == "zfs":  # the kernel does not list the disks of a pool
-        pool, devices = mount.source.partition("/")[0], []
-    elif mount is not None and mount.type == "btrfs":  # each subvolume has a number of its own
-        pool, devices = mount.source, _btrfs_devices(mount.source)
+    mount = mounts.mount_of(path)
+    pool, devices = _pool_and_devices(path, mount)
     disks = [disk for device in devices for disk in _disks_below(device)]
     if not disks:
         return Backing(frozenset({f"{mount.type if mount else 'file system'} {pool}"}), pool, is_certain=False)
     names = frozenset(re.sub(r"^(nvme\d+)n\d+$", r"\1", disk.name) for disk in disks)  # namespaces share a drive
     return Backing(names, pool, not any(map(_is_virtual, disks)))
+
+
+def block_devices(path: Path) -> list[Path]:
+    """The sysfs directories of the block devices that hold the file system of a path. Raises OSError."""
+    path = mounts.nearest_existing(path.resolve())
+    return _pool_and_devices(path, mounts.mount_of(path))[1]
+
+
+def _pool_and_devices(path: Path, mount: mounts.Mount | None) -> tuple[str, list[Path]]:
+    if mount is not None and mount.type == "zfs":  # the kernel does not list the disks of a pool
+        return mount.source.partition("/")[0], []
+    if mount is not None and mount.type == "btrfs":  # each subvolume has a number of its own
+        return mount.source, _btrfs_devices(mount.source)
+    number = mounts.file_system(path)
+    pool = f"{os.major(number)}:{os.minor(number)}"
+    return pool, list(SYSFS.glob(f"dev/block/{pool}"))
 
 
 def mount_generation(path: Path) -> int:

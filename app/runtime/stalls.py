@@ -1,13 +1,56 @@
-"""Distinguishes a disk that has failed from a stall of all storage, as during a snapshot of the machine."""
+"""Distinguishes a disk that has failed from a busy one, and from a stall of all storage, as during a snapshot."""
 
 import errno
 import os
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from pathlib import Path
+from typing import Final, NamedTuple
 
+from app.runtime import physical_disks
 from app.runtime.durable_files import sync_directory
-from app.runtime.side_thread import SideCall, SideThread
+from app.runtime.side_thread import SideCall, SideThread, call_within
+
+_LOOKUP_SECONDS_MAX: Final = 0.5  # for the attributes of a directory, which the kernel has cached
+_READS_FIELD: Final = 0
+_WRITES_FIELD: Final = 4
+
+
+class Completions(NamedTuple):
+    """Numbers of completed block requests. Only their changes have a meaning."""
+
+    reads: int = 0
+    writes: int = 0
+
+
+class BlockCounters:
+    """The requests that the kernel has completed for a file system, on behalf of any process.
+
+    Reading them does not access the disk. They never change where the kernel has none, as for ZFS and NFS. See
+    https://docs.kernel.org/block/stat.html.
+    """
+
+    def __init__(self, devices: Sequence[Path] = ()) -> None:
+        self._devices = devices
+
+    @classmethod
+    def of(cls, directory: Path) -> "BlockCounters":
+        """The counters of a directory whose disk may hang. Blocks for _LOOKUP_SECONDS_MAX at most."""
+        with suppress(OSError):  # without counters, a busy disk gets no more time than one that hangs
+            return cls(call_within(_LOOKUP_SECONDS_MAX, physical_disks.block_devices, directory))
+        return cls()
+
+    def read(self) -> Completions:
+        """The sums over the devices."""
+        reads = 0
+        writes = 0
+        for device in self._devices:
+            with suppress(OSError):  # a device that was removed completes nothing
+                fields = (device / "stat").read_bytes().split()
+                reads += int(fields[_READS_FIELD])
+                writes += int(fields[_WRITES_FIELD])
+        return Completions(reads, writes)
 
 
 def touch_durably(directory: Path) -> None:

@@ -276,6 +276,7 @@ class ThreadPool:
         self._watcher = gevent.get_hub().loop.async_()
         self._watcher.start(self._drain)
         self._closed = False
+        self.jobs_finished = 0
         for _ in range(threads):
             _start_native_thread(self._serve, ())
 
@@ -293,6 +294,11 @@ class ThreadPool:
         if kwargs:
             raise TypeError("a thread pool passes positional arguments only; use functools.partial")
         return self._enqueue(function, args)
+
+    @property
+    def has_backlog(self) -> bool:
+        """Whether jobs are waiting for a thread."""
+        return not self._queue.empty()
 
     def close(self) -> None:
         """Wait for all submitted jobs, and end the threads. Idempotent."""
@@ -331,6 +337,7 @@ class ThreadPool:
         """Runs in the hub. Handles the jobs finished by now; those that finish meanwhile trigger the next call."""
         finished = self._finished
         for _ in range(len(finished)):
+            self.jobs_finished += 1
             finished.popleft()._finish()
 
 

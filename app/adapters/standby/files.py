@@ -126,9 +126,9 @@ class ServerFiles:
             with closing(SideThread()) as thread:
                 if SECRETS in self._folders:
                     listing = thread.begin(lambda: [path.name for path in (target / SECRETS).iterdir()])
-                    changes += self._removed_secrets(await_standby(listing, self._root, COPY_SECONDS_MAX))
+                    changes += self._removed_secrets(await_standby(listing, target, self._root, COPY_SECONDS_MAX))
                 if changes:
-                    await_standby(thread.begin(_write, target, changes), self._root, COPY_SECONDS_MAX)
+                    await_standby(thread.begin(_write, target, changes), target, self._root, COPY_SECONDS_MAX)
         except OSError as error:
             report_drop(self._root, str(target), error)
             return False

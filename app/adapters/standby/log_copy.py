@@ -131,9 +131,9 @@ class LogCopy:
         began = time.monotonic()  # a stall that other disks share does not count against a standby
         for standby, call in calls:
             try:
-                state = state.with_standby(
-                    witness.await_standby(call, self._directory, COPY_SECONDS_MAX, time.monotonic() - began)
-                )
+                elapsed = time.monotonic() - began
+                copied = witness.await_standby(call, Path(standby.target), self._directory, COPY_SECONDS_MAX, elapsed)
+                state = state.with_standby(copied)
                 began = time.monotonic()
             except (OSError, Corrupt) as error:
                 report_drop(self._directory, standby.target, error)

@@ -9,16 +9,17 @@ Manual: docs/internals/standbys.md.
 
 import os
 import zlib
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
-from app.core.limits import SPIN_UP_SECONDS_MAX
+from app.core.limits import BUSY_WAIT_FACTOR, SPIN_UP_SECONDS_MAX
 from app.core.lineage import Witness
 from app.runtime.cached_io import write_cached
 from app.runtime.durable_files import sync_directory
 from app.runtime.side_thread import SideCall
-from app.runtime.stalls import is_slow
+from app.runtime.stalls import BlockCounters, is_slow
 
 WITNESS_FILE: Final = "position"
 _LINE_BYTES: Final = 512
@@ -73,15 +74,44 @@ def note_commit(fd: int, witness: Witness) -> None:
     write_cached(fd, _encode(witness), 0)
 
 
-def await_standby(call: SideCall[T], directory: Path, seconds: float, elapsed: float = 0.0) -> T:
-    """Wait for a call to a standby for `seconds`, of which `elapsed` have passed. The wait is longer if the witness
-    of the data directory shows that the server was idle, so that the disk may have spun down. It begins again
-    if the disk of the data directory has stalled too. Raises as the call, or abandons it and raises TimeoutError."""
+def await_standby(call: SideCall[T], standby: Path, directory: Path, seconds: float, elapsed: float = 0.0) -> T:
+    """Wait for a call to the standby in `standby` for `seconds`, of which `elapsed` have passed.
+
+    The wait begins again while the standby's disk completes writes, or if the disk of the data directory has stalled
+    too. It is longer if the witness of the data directory shows that the server was idle, so that the disk may have
+    spun down. Raises as the call, or abandons it and raises TimeoutError."""
     try:
-        return _wait_allowing_for_stalls(call, directory, seconds, elapsed)
+        return _wait_allowing_for_load(call, standby, directory, seconds, elapsed)
     except OSError:
         call.abandon()
         raise
+
+
+def _wait_allowing_for_load(call: SideCall[T], standby: Path, directory: Path, seconds: float, elapsed: float) -> T:
+    first_s = max(0.0, seconds / 2 - elapsed)
+    with _unless_overdue():
+        return call.wait(first_s)
+    counters = BlockCounters.of(standby)
+    elapsed += first_s
+    for _ in range(BUSY_WAIT_FACTOR - 1):
+        writes = counters.read().writes
+        try:
+            return _wait_allowing_for_stalls(call, directory, seconds, elapsed)
+        except TimeoutError as error:
+            if error.errno is not None or counters.read().writes == writes:
+                raise
+        elapsed = 0.0
+    return call.wait(seconds)
+
+
+@contextmanager
+def _unless_overdue() -> Iterator[None]:
+    """Suppress the timeout of a wait, but not one that the disk has reported."""
+    try:
+        yield
+    except TimeoutError as error:
+        if error.errno is not None:
+            raise
 
 
 def _wait_allowing_for_stalls(call: SideCall[T], directory: Path, seconds: float, elapsed: float) -> T:

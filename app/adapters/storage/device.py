@@ -1,7 +1,7 @@
 """One device of a file host. It may hang, fail or disappear without harming the other devices.
 
-- Each device has its own native threads, and every call returns within DEVICE_CALL_SECONDS_MAX. If all disks of a
-  server stall, calls wait twelve times as long.
+- Each device has its own native threads. A call fails once the device has made no progress for
+  DEVICE_CALL_SECONDS_MAX; see device_calls.py.
 - After DEVICE_ERRORS_MAX errors within DEVICE_ERRORS_SECONDS, calls are refused for DEVICE_RETRY_SECONDS.
 - The owner calls `check_health` every DEVICE_CHECK_SECONDS: it opens the device, checks that the same directory is
   still mounted, and takes the device back into use after a pause.
@@ -22,6 +22,7 @@ from gevent.lock import BoundedSemaphore
 
 from app.adapters.storage import bulk_deletion, recovery, system_calls
 from app.adapters.storage.blob_readers import SegmentReader
+from app.adapters.storage.device_calls import STEPS, DeviceCalls
 from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index_watch import MustReopen
 from app.adapters.storage.recovery import DeviceMarker
@@ -54,12 +55,10 @@ from app.ports.storage import (
 )
 from app.runtime import physical_disks
 from app.runtime.greenlets import run_beside
-from app.runtime.stalls import OtherDisks
+from app.runtime.stalls import BlockCounters, OtherDisks
 from app.runtime.tasks import ThreadPool
 
 T = TypeVar("T")
-_STEPS = 10  # of DEVICE_CALL_SECONDS_MAX
-_STALLED_STEPS_MAX = 120
 
 
 class SegmentDevice:
@@ -218,6 +217,7 @@ class IsolatedDevice:
         self._owner = owner
         self.clock = clock
         self._offload = ThreadPool(device.threads)
+        self._calls = DeviceCalls(self._offload, clock, self._is_slow_alone)
         self._opened: SegmentDevice | None = None
         self._identity: tuple[int, int] = (0, 0)
         self._health = DeviceHealth(DEVICE_DOWN, 0, "not opened yet")
@@ -237,18 +237,18 @@ class IsolatedDevice:
 
     def put(self, name: BlobName, data: memoryview) -> None:
         """See DeviceStore. After DeviceTimeout, `data` is still in use."""
-        self._call_device(lambda device: device.put(name, data))
+        self._call_device(lambda device: device.put(name, data), writes=True)
 
     def put_many(self, fragments: Sequence[tuple[BlobName, memoryview]]) -> list[StoreError | None]:
         """See DeviceStore. After DeviceTimeout, the buffers are still in use."""
-        return self._counted(self._call_device(lambda device: device.put_many(fragments)))
+        return self._counted(self._call_device(lambda device: device.put_many(fragments), writes=True))
 
     def put_bulk(self, fragments: Sequence[tuple[BlobName, memoryview]]) -> list[StoreError | None]:
         """See DeviceStore. After DeviceTimeout, the buffers are still in use."""
         outcomes: list[StoreError | None] = []
         size = self._require_up().budget.request_bytes(limits.BATCH_BYTES_MAX)  # each sync costs seeks
         for some in in_portions(fragments, lambda each: len(each[1]), size):
-            outcomes += self._counted(self._in_background(partial(SegmentDevice.put_bulk, fragments=some)))
+            outcomes += self._counted(self._in_background(partial(SegmentDevice.put_bulk, fragments=some), writes=True))
         return outcomes
 
     def delete_bulk(self, fragment_ids: Sequence[BlobId]) -> list[bool]:
@@ -285,7 +285,7 @@ class IsolatedDevice:
 
     def delete_many(self, fragment_ids: Sequence[BlobId]) -> list[bool]:
         """See DeviceStore."""
-        return self._call_device(lambda device: device.delete_many(fragment_ids))
+        return self._call_device(lambda device: device.delete_many(fragment_ids), writes=True)
 
     def has_many(self, fragment_ids: Sequence[BlobId]) -> list[bool]:
         """See DeviceStore."""
@@ -331,9 +331,9 @@ class IsolatedDevice:
         """See DeviceStore."""
         return self._call_device(lambda device: device.positions(fragment_ids))
 
-    def _in_background(self, work: Callable[[SegmentDevice], T]) -> T:
+    def _in_background(self, work: Callable[[SegmentDevice], T], *, writes: bool = False) -> T:
         """Run `work` within the disk's budget. The wait for that is not held against the device."""
-        return self._require_up().budget.run(lambda: self._call_device(work))
+        return self._require_up().budget.run(lambda: self._call_device(work, writes=writes))
 
     def _read_batch(self, work: Callable[[SegmentDevice], T]) -> T:
         """One batch at a time, so that healing leaves the other threads and most of the disk's queue to clients. The
@@ -373,7 +373,7 @@ class IsolatedDevice:
         if self._hung or self.clock() < self._retry_at or not self._checking.acquire(blocking=False):
             return
         try:
-            self.call_in_time(self._check_and_open)
+            self.call_in_time(self._check_and_open, writes=True)
         except StillRecovering as progress:
             self._health = DeviceHealth(DEVICE_DOWN, self._health.errors, str(progress), recovering=True)
         except (OSError, StoreError) as error:
@@ -406,14 +406,14 @@ class IsolatedDevice:
         if not self._hung:
             self._offload.close()
 
-    def call_in_time(self, work: Callable[[], T]) -> T:
-        """Run `work`, at most DEVICE_CALL_SECONDS_MAX long, and count its errors.
+    def call_in_time(self, work: Callable[[], T], *, writes: bool = False) -> T:
+        """Run `work` as long as the device makes progress, and count its errors.
 
         Raises DeviceTimeout, and whatever `work` raises.
         """
         response = run_beside(_result_or_error, work)
         try:
-            self._wait(response)
+            self._calls.wait(response, writes=writes)
         except BaseException:
             response.wait(limits.DEVICE_CALL_SECONDS_MAX)  # native threads may be reading the caller's buffer
             raise
@@ -427,28 +427,17 @@ class IsolatedDevice:
         result: T = self._result_or_raise(*response.value)
         return result
 
-    def _wait(self, response: AsyncResult) -> None:
-        """Wait in steps. While all neighbours stall too, steps count only towards a much longer limit."""
-        counted = 0
-        for step in range(_STALLED_STEPS_MAX):
-            response.wait(limits.DEVICE_CALL_SECONDS_MAX / _STEPS)
-            if response.ready():
-                return
-            counted += step < _STEPS // 3 or self._is_slow_alone()
-            if counted == _STEPS:
-                return
-
     def _is_slow_alone(self) -> bool:
         """Concurrent calls share one result for each step."""
         others = [one.root for one in self.neighbours() if one is not self and one.health().status == DEVICE_UP]
         if others and self.clock() >= self._next_comparison:
-            self._next_comparison = self.clock() + 0.9 * limits.DEVICE_CALL_SECONDS_MAX / _STEPS
+            self._next_comparison = self.clock() + 0.9 * limits.DEVICE_CALL_SECONDS_MAX / STEPS
             self._others_respond = self._other_disks.poll(others)
         return not others or self._others_respond
 
-    def _call_device(self, work: Callable[[SegmentDevice], T]) -> T:
+    def _call_device(self, work: Callable[[SegmentDevice], T], *, writes: bool = False) -> T:
         opened = self._require_up()
-        return self.call_in_time(lambda: work(opened))
+        return self.call_in_time(lambda: work(opened), writes=writes)
 
     def _require_up(self) -> SegmentDevice:
         """The opened device. Raises Unavailable while it is down or failing."""
@@ -479,6 +468,7 @@ class IsolatedDevice:
             self._opened = None  # mounted again since: the old store is dropped without a clean close
         self._offload.call(os.utime, self._device.root)  # opening a store on a disk that hangs would halt the process
         self.backing = self._offload.call(physical_disks.backing_of, self._device.root)
+        self._calls.counters = BlockCounters(self._offload.call(physical_disks.block_devices, self._device.root))
         self._offload.call(recovery.claim_device, self._device, *self._owner)
         self._opened = SegmentDevice(self.device_id, self._opener.open(self._device), self.clock)
         self._scan = SpaceScan(self._device, self.stats, self._offload)
@@ -504,7 +494,7 @@ class IsolatedDevice:
             raise
 
     def _count_error(self, error: BaseException) -> None:
-        if not isinstance(error, Unavailable | OSError) or isinstance(error, StillRecovering):
+        if not isinstance(error, Unavailable | OSError) or isinstance(error, StillRecovering | Overloaded):
             return
         self._health = DeviceHealth(self._health.status, self._health.errors + 1, self._health.why)
         self._error_times.append(self.clock())

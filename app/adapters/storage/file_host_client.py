@@ -2,247 +2,44 @@
 
 - The routes, their headers and the proof of a request's sender are in core/blob_protocol.py.
 - With node_tls, connections use mutual TLS. Only `prefer` falls back to plaintext, and it reports that.
-- Every wait has a time limit, and every host a bounded pool of connections.
+- Every wait ends once the host is silent (host_watch.py), and every host has a bounded pool of connections.
 
 Manual: docs/internals/cluster.md.
 """
 
-import re
 import ssl
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple
+from functools import partial
+from typing import Final, NamedTuple
 
-from gevent import socket
 from gevent.lock import BoundedSemaphore
 
+from app.adapters.storage.blob_connection import (
+    DIGITS_MAX,
+    BlobConnection,
+    ConnectionLost,
+    Pieces,
+    ResponseHead,
+    responds,
+)
+from app.adapters.storage.host_watch import HostWatch
 from app.core import blob_batches, blob_protocol, limits
 from app.core.blob_protocol import (
     BLOCKS_HEADER,
+    DEVICE_MS_HEADER,
     ERROR_HEADER,
     ERRORS,
     SIZE_HEADER,
     transfer_checksum,
 )
 from app.core.callbacks import empty_text
-from app.core.checksums import block_checksums
 from app.core.errors import Conflict, Corrupt, Overloaded, StoreError, Unavailable
-from app.core.limits import BLOCK_BYTES
-from app.ports.bulk_messages import BODY_BYTES_MAX
 from app.runtime.reused_memory import ReusedMemory
 
-Pieces = list[bytes | memoryview]
 Body = bytes | memoryview | Pieces
-
-_STATUS: Final = re.compile(rb"HTTP/1\.1 ([1-5][0-9]{2})(?: [^\r\n]*)?")
-_RECEIVE_BYTES: Final = 16 * limits.KIB
-DIGITS_MAX: Final = 19  # of a size in a header
-
-
-# One connection to a file host.
-
-
-class ConnectionLost(Exception):
-    """The connection failed. `answering`: part of the response had arrived. `silent`: a wait reached its time limit."""
-
-    def __init__(self, why: str, *, answering: bool = False, silent: bool = False) -> None:
-        super().__init__(why)
-        self.answering = answering
-        self.silent = silent
-
-
-@dataclass(frozen=True, slots=True)
-class ResponseHead:
-    """A response without its body. `headers`: by lower-case name. `length`: bytes of the body that follows.
-
-    `keeps`: the connection may be used again.
-    """
-
-    status: int
-    headers: Mapping[str, str]
-    length: int
-    keeps: bool
-
-
-class BlockSums:
-    """The checksums of a body's blocks, made while it arrives: then its bytes are still in the processor's cache."""
-
-    def __init__(self, body: memoryview) -> None:
-        self._body = body
-        self._sums: list[bytes] = []
-        self._end = 0
-
-    def add(self, received: int) -> None:
-        """Checksum the complete blocks among the first `received` bytes of the body."""
-        end = received if received == len(self._body) else received - received % BLOCK_BYTES
-        if end > self._end:
-            self._sums.append(block_checksums(self._body[self._end : end]))
-            self._end = end
-
-    def hex(self) -> str:
-        """Of all blocks, in the form of BLOCKS_HEADER."""
-        return b"".join(self._sums).hex()
-
-
-class BlobConnection:
-    """A connection, used by one greenlet at a time. `idle_since_s`: when it became idle, by its owner's clock.
-
-    After a ConnectionLost it can only be closed.
-    """
-
-    def __init__(self, address: str) -> None:
-        """Connect to HOST:PORT. Raises ConnectionLost."""
-        host, _, port = address.rpartition(":")
-        self.idle_since_s = 0.0
-        self._pending = b""
-        self._early = b""
-        self._encrypted = False
-        try:
-            self._socket: Any = socket.create_connection(
-                (host.strip("[]"), int(port)), timeout=limits.BLOB_CONNECT_SECONDS_MAX
-            )
-        except TimeoutError:
-            raise ConnectionLost(f"no connection within {limits.BLOB_CONNECT_SECONDS_MAX:g} s", silent=True) from None
-        except (OSError, ValueError) as error:
-            raise ConnectionLost(f"no connection: {error}") from error
-        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-
-    def start_tls(self, context: ssl.SSLContext) -> None:
-        """Perform the handshake on a new connection. `context`: gevent's. Raises ConnectionLost."""
-        self._socket.settimeout(limits.BLOB_STALL_SECONDS_MAX)
-        try:
-            self._socket = context.wrap_socket(self._socket)
-        except ssl.SSLCertVerificationError as error:
-            raise ConnectionLost(
-                "its TLS certificate is not trusted: the nodes have different cluster secrets"
-            ) from error
-        except OSError as error:
-            why = f"the TLS handshake failed ({error}); check that the host is running with node_tls prefer or require"
-            raise ConnectionLost(why, silent=isinstance(error, TimeoutError)) from error
-        self._encrypted = True
-
-    def offers_tls(self, address: str) -> bool:
-        """Ask the host in plaintext whether it accepts TLS. Raises ConnectionLost."""
-        self.send(f"HEAD /health HTTP/1.1\r\nhost: {address}\r\n\r\n".encode("latin-1"), [])
-        head = self.receive_head(bodyless=True)
-        if head.status != 200:
-            raise ConnectionLost(f"/health responded with status {head.status}", answering=True)
-        return blob_protocol.TLS_HEADER in head.headers
-
-    def send(self, head: bytes, body: Pieces) -> None:
-        """Send head and body without copying them. Raises ConnectionLost.
-
-        Returns early, without an error, when the host has responded and closed the connection before the body's end.
-        """
-        self._socket.settimeout(limits.BLOB_STALL_SECONDS_MAX)
-        pieces = [memoryview(piece) for piece in (head, *body)]
-        if self._encrypted and (len(body) != 1 or len(body[0]) <= limits.TLS_SEND_BYTES):
-            pieces = [memoryview(b"".join(pieces))]  # the copy is cheaper than separate records and packets
-        try:
-            while pieces:
-                sent = self._socket.send(pieces[0]) if self._encrypted else self._socket.sendmsg(pieces)
-                while pieces and sent >= len(pieces[0]):
-                    sent -= len(pieces.pop(0))
-                if pieces:
-                    pieces[0] = pieces[0][sent:]
-        except TimeoutError:
-            raise ConnectionLost("timed out while sending a request", silent=True) from None
-        except OSError as error:
-            if not self._has_early_response():
-                raise ConnectionLost(f"connection closed while sending a request: {error}") from error
-
-    def receive_head(self, *, bodyless: bool) -> ResponseHead:
-        """The head of the response. `bodyless`: to a HEAD request. Raises ConnectionLost."""
-        self._socket.settimeout(limits.BLOB_RESPONSE_SECONDS_MAX)
-        data, self._early = self._early, b""
-        while b"\r\n\r\n" not in data:
-            if len(data) > limits.HEAD_BYTES_MAX:
-                raise ConnectionLost(f"response headers exceed {limits.HEAD_BYTES_MAX} bytes", answering=True)
-            try:
-                received = self._socket.recv(_RECEIVE_BYTES)
-            except TimeoutError:
-                raise ConnectionLost(
-                    f"no response within {limits.BLOB_RESPONSE_SECONDS_MAX:g} s", silent=True
-                ) from None
-            except OSError as error:
-                raise ConnectionLost(f"no response: {error}", answering=bool(data)) from error
-            if not received:
-                raise ConnectionLost("connection closed before a response", answering=bool(data))
-            data += received
-        text, _, self._pending = data.partition(b"\r\n\r\n")
-        return _parse_head(text, bodyless)
-
-    def receive(self, length: int, memory: ReusedMemory, *, summed: bool) -> tuple[memoryview, str]:
-        """The next `length` bytes of the body; if `summed`, the checksums of their blocks. Raises ConnectionLost."""
-        view = memory.take(length)
-        sums = BlockSums(view)
-        filled = min(len(self._pending), length)
-        view[:filled] = self._pending[:filled]
-        self._pending = self._pending[filled:]
-        self._socket.settimeout(limits.BLOB_STALL_SECONDS_MAX)
-        try:
-            while filled < length:
-                count = self._socket.recv_into(view[filled : filled + limits.BLOB_SLICE_BYTES])
-                if not count:
-                    raise ConnectionLost("connection closed in the middle of a response", answering=True)
-                filled += count
-                if summed:
-                    sums.add(filled)
-        except TimeoutError:
-            raise ConnectionLost("timed out in the middle of a response", answering=True, silent=True) from None
-        except OSError as error:
-            raise ConnectionLost(f"connection closed in the middle of a response: {error}", answering=True) from error
-        if summed:
-            sums.add(filled)
-        return view, sums.hex()
-
-    def is_closed_by_host(self) -> bool:
-        """Whether the host closed an idle connection, or sent bytes without a request."""
-        return self._peek() is not None
-
-    def close(self) -> None:
-        """Idempotent."""
-        self._socket.close()
-
-    def _has_early_response(self) -> bool:
-        """Whether a response has arrived. A host that refuses a body responds, then closes the connection."""
-        return bool(self._peek())
-
-    def _peek(self) -> bytes | None:
-        """The bytes that have arrived, which `receive_head` still gets: b"" when the connection is closed, None when
-        nothing has arrived."""
-        self._socket.settimeout(0.0)
-        try:
-            self._early = self._socket.recv(_RECEIVE_BYTES)
-        except (BlockingIOError, ssl.SSLWantReadError):
-            return None
-        except OSError:
-            return b""
-        return self._early
-
-
-def _parse_head(text: bytes, bodyless: bool) -> ResponseHead:
-    first, *lines = text.split(b"\r\n")
-    status = _STATUS.fullmatch(first)
-    headers = {}
-    for line in lines:
-        name, colon, value = line.decode("latin-1").partition(":")
-        if not colon or name.lower() in headers:
-            raise ConnectionLost("the response is not HTTP", answering=True)
-        headers[name.lower()] = value.strip()
-    declared = headers.get("content-length", "0")
-    is_number = declared.isascii() and declared.isdigit() and len(declared) <= DIGITS_MAX
-    if status is None or "transfer-encoding" in headers or not is_number:
-        raise ConnectionLost("the response is not HTTP", answering=True)
-    length = 0 if bodyless or status[1] in (b"204", b"304") else int(declared)
-    if length > BODY_BYTES_MAX:
-        raise ConnectionLost(f"a response of {length} bytes is longer than any fragment", answering=True)
-    return ResponseHead(int(status[1]), headers, length, headers.get("connection", "").lower() != "close")
-
-
-# One file host: a bounded pool of connections, and a pause after it was found to be down.
 
 
 @dataclass(frozen=True, slots=True)
@@ -299,19 +96,48 @@ class BegunResponse(NamedTuple):
     repeated: bool
 
 
+class RemoteWriteTimes:
+    """Where recent writes to file hosts have spent their time."""
+
+    _KEPT: Final = 0.9  # of the sums, with each write
+
+    def __init__(self) -> None:
+        self._total_s = 0.0
+        self._device_s = 0.0
+
+    def add(self, seconds: float, device_ms: str) -> None:
+        """Count a write. `device_ms`: its DEVICE_MS_HEADER, which hosts before 0.6.0 do not send."""
+        if device_ms.isascii() and device_ms.isdigit() and len(device_ms) <= DIGITS_MAX:
+            self._total_s = self._total_s * self._KEPT + seconds
+            self._device_s = self._device_s * self._KEPT + int(device_ms) / 1000
+
+    def is_network_slower(self) -> bool:
+        """Whether the transfers have taken longer than the devices."""
+        return self._total_s > 2 * self._device_s
+
+
 class FileHostClient:
     """Calls one file host. One per process and address (HOST:PORT).
 
-    After a failed connection, calls are refused at once for BLOB_HOST_RETRY_SECONDS. `memory` is shared by the clients
-    of the process.
+    After a failed connection, calls are refused at once for BLOB_HOST_RETRY_SECONDS. `memory` and `write_times` are
+    shared by the clients of the process.
     """
 
-    def __init__(self, address: str, identity: NodeIdentity, memory: ReusedMemory | None = None) -> None:
+    def __init__(
+        self,
+        address: str,
+        identity: NodeIdentity,
+        memory: ReusedMemory | None = None,
+        write_times: RemoteWriteTimes | None = None,
+    ) -> None:
+        self._write_times = write_times or RemoteWriteTimes()
         self._address = address
         self._identity = identity
         self._memory = memory or ReusedMemory(limits.RECEIVE_IDLE_BYTES_MAX)
         self._idle: deque[BlobConnection] = deque()
         self._places = BoundedSemaphore(limits.BLOB_CONNECTIONS_MAX)
+        self._write_places = BoundedSemaphore(limits.BLOB_WRITES_MAX)
+        self._watch = HostWatch(partial(responds, address))
         self._streams = 0
         self._down_until_s = 0.0
         self._failed = ""
@@ -341,10 +167,21 @@ class FileHostClient:
             raise self._error_of(response)
         return response
 
-    def call_batch(self, target: str, body: Body) -> list[blob_batches.Outcome] | None:
+    def call_write(self, method: str, target: str, body: Body, body_checksum: str = "") -> BlobResponse:
+        """As `call`, for a request that stores fragments. Such requests leave some connections to the others."""
+        self._acquire(self._write_places)
+        try:
+            begun_s = self.now_s()
+            response = self.call(method, target, body, body_checksum)
+        finally:
+            self._write_places.release()
+        self._write_times.add(self.now_s() - begun_s, response.head.headers.get(DEVICE_MS_HEADER, ""))
+        return response
+
+    def call_batch(self, target: str, body: Body, *, writes: bool = False) -> list[blob_batches.Outcome] | None:
         """The outcomes of a batch; None if the host does not accept batches. Raises as `call`, and Corrupt."""
         try:
-            response = self.call("POST", target, body)
+            response = self.call_write("POST", target, body) if writes else self.call("POST", target, body)
         except UnknownRoute:
             self._no_batches_until_s = self._identity.clock() + limits.BLOB_BATCH_RETRY_SECONDS
             return None
@@ -407,6 +244,7 @@ class FileHostClient:
     def close(self) -> None:
         """Close idle connections."""
         # Connections in use are closed, or become idle, when their calls end.
+        self._watch.close()
         while self._idle:
             self._idle.pop().close()
 
@@ -417,9 +255,18 @@ class FileHostClient:
             if now < self._down_until_s:
                 raise Unavailable(f"file host {self._address} is down: {self._failed}")
             self._down_until_s = now + limits.BLOB_HOST_RETRY_SECONDS  # this call tries again; others are refused
-        if not self._places.acquire(timeout=limits.BLOB_RESPONSE_SECONDS_MAX):
-            raise Overloaded(f"file host {self._address}: too many requests are in progress")
+        self._acquire(self._places)
         self._memory.begin()
+
+    def _acquire(self, places: BoundedSemaphore) -> None:
+        """Wait for a place as long as the host responds to those who have one. Raises Overloaded."""
+        if places.acquire(blocking=False):
+            return
+        try:
+            with self._watch.limit(limits.BLOB_RESPONSE_SECONDS_MAX):
+                places.acquire()
+        except TimeoutError:
+            raise Overloaded(f"file host {self._address}: too many requests are in progress") from None
 
     def _leave_place(self) -> None:
         self._memory.end()
@@ -464,17 +311,17 @@ class FileHostClient:
         """Open a connection. A failed handshake never leads to plaintext. Raises ConnectionLost."""
         tls = self._identity.tls
         if tls is None:
-            return BlobConnection(self._address)
+            return BlobConnection(self._address, self._watch)
         if tls.on_plaintext is not None:
             # Asked for every connection, because the host may have restarted with another setting.
-            with closing(BlobConnection(self._address)) as probe:
+            with closing(BlobConnection(self._address, self._watch)) as probe:
                 offered = probe.offers_tls(self._address)
             if not offered and not self._fell_back:
                 tls.on_plaintext(self._address)
             self._fell_back = not offered
             if not offered:
-                return BlobConnection(self._address)
-        connection = BlobConnection(self._address)
+                return BlobConnection(self._address, self._watch)
+        connection = BlobConnection(self._address, self._watch)
         try:
             connection.start_tls(tls.context)
         except BaseException:

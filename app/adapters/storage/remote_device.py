@@ -13,13 +13,14 @@ from urllib.parse import urlencode
 
 from gevent import wait
 
+from app.adapters.storage.blob_connection import DIGITS_MAX
 from app.adapters.storage.file_host_client import (
-    DIGITS_MAX,
     BlobResponse,
     Body,
     BodyStream,
     FileHostClient,
     NodeIdentity,
+    RemoteWriteTimes,
     RepeatedPut,
     UnknownRoute,
     verified_body,
@@ -101,7 +102,7 @@ class RemoteDevice:
         is_large = len(data) > limits.FAST_INLINE_BYTES_MAX
         checksum = self._offload.call(transfer_checksum, data) if is_large else transfer_checksum(data)
         target = f"{self._path_of(name.blob_id)}?chunk={name.chunk_id.hex()}&ref={name.ref_id.hex()}"
-        return self._peer.call("PUT", target, data, checksum).body
+        return self._peer.call_write("PUT", target, data, checksum).body
 
     def _may_batch(self, length: int) -> bool:
         return length <= limits.SMALL_RANGE_BYTES_MAX and self._peer.accepts_batches
@@ -119,7 +120,7 @@ class RemoteDevice:
         try:
             if len(items) == 1:
                 return [call_one(items[0])]
-            outcomes = self._peer.call_batch(f"{self._root}/{route}", pack(items))
+            outcomes = self._peer.call_batch(f"{self._root}/{route}", pack(items), writes=route == "put")
             if outcomes is not None and len(outcomes) != len(items):
                 raise Unavailable(f"invalid response from file host: {len(outcomes)} entries, expected {len(items)}")
         except StoreError as error:
@@ -450,6 +451,7 @@ class DeviceDirectory:
         self._offload = offload
         self._local = {} if local is None else local
         self._memory = ReusedMemory(limits.RECEIVE_IDLE_BYTES_MAX)
+        self.write_times = RemoteWriteTimes()
         self._peers: dict[str, FileHostClient] = {}
         self._devices: dict[tuple[str, str], RemoteDevice] = {}
 
@@ -489,7 +491,7 @@ class DeviceDirectory:
         """The client of the file host at HOST:PORT."""
         client = self._peers.get(address)
         if client is None:
-            client = self._peers[address] = FileHostClient(address, self._identity, self._memory)
+            client = self._peers[address] = FileHostClient(address, self._identity, self._memory, self.write_times)
         return client
 
     def close(self) -> None:

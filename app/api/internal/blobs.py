@@ -20,6 +20,7 @@ from app.core import blob_batches, blob_protocol, limits
 from app.core.blob_protocol import (
     BLOCKS_HEADER,
     CHECKSUM_HEADER,
+    DEVICE_MS_HEADER,
     ERROR_HEADER,
     ERROR_STATUS,
     HEX_ID,
@@ -227,16 +228,20 @@ class BlobHandlers:
         device = self._device_for_writing(blob)
         name = BlobName(blob.fragment_id, blob.hex_bytes("chunk", (32,)), blob.hex_bytes("ref", (16,)))
         with self._received(request, limits.FRAGMENT_BYTES_MAX) as view:
+            begun = perf_counter()
             device.put(name, view)
-        return Response(201)
+        return Response(201, [_device_time(begun)])
 
     def put_many(self, request: Request, blob: BlobRequest) -> Response:
         """The outcome of each write in the body, once all of them are durable or have failed."""
         device = self._device_for_writing(blob)
         with self._received(request, blob_batches.WRITES_BYTES_MAX) as view:
             writes = _parsed(blob_batches.unpack_writes, view)
+            begun = perf_counter()
             errors = device.put_many([(BlobName(*name), data) for name, data in writes])
-        return _checksummed_response(blob_batches.pack_outcomes([error or _NO_BYTES for error in errors]))
+        response = _checksummed_response(blob_batches.pack_outcomes([error or _NO_BYTES for error in errors]))
+        response.headers.append(_device_time(begun))
+        return response
 
     def read_many(self, request: Request, blob: BlobRequest) -> Response:
         """The verified bytes or the error of each range in the body. Ranges on the disk are read concurrently."""
@@ -464,6 +469,10 @@ def _length(request: Request, maximum: int) -> int:
     if int(declared) > maximum:
         raise RequestRejected(413, f"the body is larger than {maximum} bytes")
     return int(declared)
+
+
+def _device_time(begun: float) -> tuple[str, str]:
+    return DEVICE_MS_HEADER, str(round((perf_counter() - begun) * 1000))
 
 
 def _checksummed_response(body: bytes) -> Response:

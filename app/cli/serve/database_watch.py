@@ -1,7 +1,7 @@
 """Detects that the database of a running `zapfs server` is damaged, or that its disk is missing, failing or hung.
 
 The front process asks every second. It then kills its children and starts again, which fails over to a standby or
-refuses to serve. A stall of all disks is waited out.
+refuses to serve. A busy disk and a stall of all disks are waited out.
 """
 
 import errno
@@ -17,14 +17,14 @@ from app.cli.output import print_error
 from app.cli.serve.supervisor import ServerFailed
 from app.config.settings import Settings
 from app.core.errors import StoreError
-from app.core.limits import DATABASE_DISK_CHECK_SECONDS, DATABASE_DISK_SECONDS_MAX
+from app.core.limits import BUSY_WAIT_FACTOR, DATABASE_DISK_CHECK_SECONDS, DATABASE_DISK_SECONDS_MAX
 from app.operations.database import database_run
 from app.operations.database.database_choice import Start
 from app.operations.database.database_scrub import DatabaseScrub
 from app.operations.node import data_dir
 from app.operations.node.data_dir import DataDir
 from app.runtime.side_thread import SideCall, SideThread, call_within
-from app.runtime.stalls import OtherDisks
+from app.runtime.stalls import BlockCounters, OtherDisks
 
 _POLL_SECONDS: Final = 0.9
 _STANDBY_RESPONSES: Final = 10
@@ -51,6 +51,9 @@ class DatabaseWatch:
         self._standby_disks = OtherDisks()
         self._standby_responses = 0
         self._polled = 0.0
+        self._counters = BlockCounters.of(self._directory.root)
+        self._writes = 0
+        self._written = 0.0  # when the disk was last seen to complete a write, during the current probe
         self.restarts = False
         self.failed: Path | None = None
 
@@ -131,6 +134,8 @@ class DatabaseWatch:
             if now - self._began >= DATABASE_DISK_CHECK_SECONDS:
                 self._call, self._began = self._thread.begin(self._probe), now
                 self._standby_responses, self._polled = 0, now + DATABASE_DISK_CHECK_SECONDS
+                self._writes = self._counters.read().writes
+                self._written = now
             return "", False
         if not self._call.is_ready:
             if not self._hangs_alone(now):
@@ -148,12 +153,16 @@ class DatabaseWatch:
         return reason, True
 
     def _hangs_alone(self, now: float) -> bool:
-        """Whether the probe is overdue although a standby's disk responds. That must last some seconds, because disks
-        are frozen and thawed one after another."""
+        """Whether the disk completes no write although a standby's disk responds. That must last some seconds, because
+        disks are frozen and thawed one after another."""
+        writes = self._counters.read().writes
+        if writes != self._writes and now - self._began < (BUSY_WAIT_FACTOR - 1) * DATABASE_DISK_SECONDS_MAX:
+            self._writes = writes
+            self._written = now
         if now - self._polled >= _POLL_SECONDS:
             self._polled = now
             self._standby_responses += self._standby_disks.poll(self._standby_paths())
-        return now - self._began >= DATABASE_DISK_SECONDS_MAX and self._standby_responses >= _STANDBY_RESPONSES
+        return now - self._written >= DATABASE_DISK_SECONDS_MAX and self._standby_responses >= _STANDBY_RESPONSES
 
     def _standby_paths(self) -> list[Path]:
         return [Path(standby.target) for standby in self._state.standbys if standby.phase == COMPLETE]

@@ -2,9 +2,11 @@
 
 A put sends every fragment to its home device at once and returns when a write quorum of distinct devices holds the
 chunk durably; the rest is stored in the background. A device that is down or late is replaced by a handoff device. A
-put below the quorum leaves nothing behind. See docs/internals/cluster.md.
+put has no deadline of its own, because a write to a device fails once that makes no progress. A put below the quorum
+leaves nothing behind. See docs/internals/cluster.md.
 """
 
+import math
 from collections import Counter
 from collections.abc import Callable, Container, Iterator, Sequence
 from functools import partial
@@ -17,7 +19,7 @@ from gevent.pool import Pool
 from gevent.queue import Queue
 
 from app.core import limits
-from app.core.errors import Conflict, DataUnavailable, Full, StoreError
+from app.core.errors import Conflict, DataUnavailable, Full, Overloaded, StoreError
 from app.core.model import BlobId
 from app.core.placement.cluster_map import ZSTD, Placement, Profile, blob_id_of, fragment_id
 from app.core.placement.group_assignment import handoffs
@@ -47,6 +49,7 @@ from app.services.placement.reader import (
     FragmentSources,
     ReadHistory,
 )
+from app.services.placement.write_times import WriteTimes, straggler_seconds
 
 
 class ClusterChunkStore:
@@ -207,6 +210,7 @@ def _stats_of(deps: PlacementDeps, number: int) -> ChunkStoreStats | None:
 
 _ZONE: Final = 0
 _HOST: Final = 1
+_CLOSE_SECONDS_MAX: Final = 30.0  # for the writes in the background; repair completes the rest
 
 
 def _domains_of(placement: Placement, number: int) -> tuple[str, str]:
@@ -297,6 +301,17 @@ class WriteProgress:
             for level in (_HOST, _ZONE)
         )
 
+    def awaits_any(self, late: Container[FragmentWrite]) -> bool:
+        """Whether a write is pending that is neither `late` nor unlikely to succeed."""
+        return any(step not in late and self._is_promising(step.device) for step in self.pending)
+
+    def can_do_without(self, steps: Container[FragmentWrite]) -> bool:
+        """Whether the other pending writes are likely to reach the quorum."""
+        others = [step for step in self.pending if step not in steps and self._is_promising(step.device)]
+        if len({step.fragment for step in others}) < self._profile.needed:
+            return False
+        return len({step.device for step in others}) >= write_quorum(self._profile, self._devices_up)
+
     def _survives_any(self, level: int, steps: Sequence[FragmentWrite]) -> bool:
         """Whether these fragments stay readable after the loss of any one host or zone."""
         fragments = [(step.fragment, self._domains_of(step.device)[level]) for step in steps]
@@ -372,7 +387,8 @@ class FragmentWriter:
 
     def __init__(self, deps: PlacementDeps) -> None:
         self._deps = deps
-        self._budget = MemoryBudget(deps.fragment_bytes, limits.BUFFER_WAIT_SECONDS_MAX)
+        self._budget = MemoryBudget(deps.fragment_bytes, limits.ADMITTED_WAIT_SECONDS_MAX)
+        self._times = WriteTimes(deps.now_s)
         self._memory = ReusedMemory(limits.FRAGMENTS_IDLE_BYTES_MAX)
         self._slow_devices = SlowDevices(deps.now_s, limits.SLOW_WRITES_SECONDS_MAX)
         self._in_background: set[gevent.Greenlet[..., None]] = set()
@@ -399,10 +415,10 @@ class FragmentWriter:
         except BaseException:
             self._end(memory)
             raise
-        attempt = _QuorumWrite(self._deps, name, fragments, progress, self._slow_devices)
+        attempt = _QuorumWrite(self._deps, name, fragments, progress, self._slow_devices, self._times)
         attempt.ended = partial(self._end, memory)
         try:
-            attempt.run_until(attempt.may_acknowledge, self._deps.now_s() + limits.PUT_SECONDS_MAX)
+            attempt.run_until_acknowledged()
         except BaseException:
             self._run_in_background(attempt.abandon)
             raise
@@ -426,7 +442,7 @@ class FragmentWriter:
             and not self._slow_devices.is_slow(number)
         )
 
-    def close(self, seconds: float = limits.PUT_SECONDS_MAX) -> None:
+    def close(self, seconds: float = _CLOSE_SECONDS_MAX) -> None:
         """Wait for writes in the background, at most `seconds`."""
         gevent.joinall(list(self._in_background), timeout=seconds)
 
@@ -463,25 +479,42 @@ class _QuorumWrite:
         fragments: list[memoryview],
         progress: WriteProgress,
         slow_devices: SlowDevices,
+        times: WriteTimes,
     ) -> None:
         self._deps = deps
         self._name = name
         self._fragments = fragments
         self._progress = progress
         self._slow_devices = slow_devices
+        self._times = times
         self._answers: Queue[AsyncResult[StoreError | None]] = Queue()
         self._under_way: dict[AsyncResult[StoreError | None], tuple[FragmentWrite, float]] = {}
         self._late: set[FragmentWrite] = set()
-        for step in progress.begin():
-            self._start(step)
+        steps = progress.begin()
+        behind = [step for step in steps if times.is_far_behind(step.device)]
+        omitted = behind if behind and progress.can_do_without(behind) else []
+        for step in steps:
+            is_omitted = step in omitted
+            self._start(progress.on_failed(step, Overloaded("its queue is too long")) if is_omitted else step)
 
-    def may_acknowledge(self) -> bool:
+    def run_until_acknowledged(self) -> None:
+        """Return when the put may return, or cannot reach its quorum."""
+        begun_s = self._deps.now_s()
+        self._run_until(self._may_acknowledge)
+        if not self._progress.has_quorum:
+            return
+        now_s = self._deps.now_s()
+        self._times.record_quorum(now_s - begun_s)
+        if more_s := straggler_seconds(now_s - begun_s):
+            self._run_until(lambda: not self._progress.awaits_any(self._late), now_s + more_s)
+
+    def _may_acknowledge(self) -> bool:
         """Whether the put can return: it has its quorum, and waiting would not protect it from the loss of a host or
         zone."""
         progress = self._progress
         return progress.has_quorum and not (progress.pending and progress.awaits_redundancy(self._late))
 
-    def run_until(self, enough: Callable[[], bool], until_s: float) -> None:
+    def _run_until(self, enough: Callable[[], bool], until_s: float = math.inf) -> None:
         """Process responses and start further writes until `enough()`, until no write is in flight, or until
         `until_s`."""
         while self._under_way and not enough():
@@ -503,7 +536,7 @@ class _QuorumWrite:
         """Continue until every fragment is stored or no device is left to try; an incomplete blob is queued for
         repair."""
         try:
-            self.run_until(lambda: False, self._deps.now_s() + limits.PUT_SECONDS_MAX)
+            self._run_until(lambda: False)
             if not self._progress.is_complete:
                 self._deps.repair_queue.report([self._name.blob_id], "partial")
         finally:
@@ -539,10 +572,13 @@ class _QuorumWrite:
     def _send(self, step: FragmentWrite) -> StoreError | None:
         """Store one fragment; None, or why it failed."""
         name = BlobName(fragment_id(self._name.blob_id, step.fragment), self._name.chunk_id, self._name.ref_id)
+        self._times.begin(step.device, (self, step))
         try:
             self._deps.device(step.device).put(name, self._fragments[step.fragment])
         except StoreError as error:
             return error
+        finally:
+            self._times.end(step.device, (self, step))
         return None
 
     def _delete(self, step: FragmentWrite) -> None:
@@ -555,17 +591,18 @@ class _QuorumWrite:
 
     def _next_response(self, timeout_s: float) -> "AsyncResult[StoreError | None] | None":
         try:
-            return self._answers.get(timeout=max(timeout_s, 0.001))
+            return self._answers.get(timeout=None if timeout_s == math.inf else max(timeout_s, 0.001))
         except gevent.queue.Empty:
             return None
 
     def _next_late_s(self) -> float:
         waits = [begun_s for step, begun_s in self._under_way.values() if step not in self._late]
-        return min(waits, default=float("inf")) + limits.PUT_HANDOFF_S
+        return min(waits, default=math.inf) + self._times.late_after_s()
 
     def _check_for_late(self, now_s: float) -> None:
+        late_after_s = self._times.late_after_s()
         for step, begun_s in list(self._under_way.values()):
-            if step not in self._late and now_s - begun_s >= limits.PUT_HANDOFF_S:
+            if step not in self._late and now_s - begun_s >= late_after_s:
                 self._late.add(step)
                 self._slow_devices.mark_slow(step.device)
                 self._start(self._progress.on_late(step))

@@ -1,6 +1,7 @@
 """Standbys of a running server that fail, hang or are damaged, and damage of the database that must not reach them."""
 
 import errno
+import itertools
 import json
 import os
 import threading
@@ -26,6 +27,7 @@ from app.operations.database.standby_upkeep import StandbyPlacement, StandbyUpke
 from app.operations.node import server_places
 from app.operations.node.credentials import root_account
 from app.operations.storage.database_status import metadata_copies
+from app.runtime.stalls import BlockCounters, Completions
 from app.runtime.tasks import Throttle
 from app.runtime.telemetry import tolerated
 from app.services.cluster.metadata_status import metadata_of_server, server_metadata_conditions
@@ -165,6 +167,22 @@ def test_a_standby_that_hangs_is_ended_and_touches_no_newer_one_when_it_wakes_up
         ready.set()
         assert woke.wait(10)
         assert contents(machine.root / "a/server/metadata") == before
+
+
+def test_a_standby_whose_disk_completes_other_writes_is_kept(machine, monkeypatch):
+    write, readings, is_turn = log_copy._Copier._write, itertools.count(), threading.Event()
+
+    def read(_) -> Completions:
+        writes = next(readings)
+        if writes == 6:  # after three times the limit
+            is_turn.set()
+        return Completions(0, writes)
+
+    monkeypatch.setattr(log_copy, "COPY_SECONDS_MAX", 0.3)
+    monkeypatch.setattr(BlockCounters, "read", read)
+    monkeypatch.setattr(log_copy._Copier, "_write", lambda *arguments: is_turn.wait(30) and write(*arguments))
+    machine.put("two")
+    assert machine.standbys() == ["a", "b"]
 
 
 def test_the_end_of_a_standby_is_completed_by_the_next_process(machine):
