@@ -26,5 +26,6 @@ def build(config: InheritedConfig) -> Application:
     running.at_end(store.close)
     guard = StateGuard(database, cluster.state, cluster.wait_for_version, monotonic)
     database.restrict(guard.require_current)
-    chunks = cluster_stores.open_cluster_stores(running, cluster.state).chunks
-    return s3.build_application(running, s3.S3Deps(cluster, store, chunks, guard.admit))
+    hosts, chunks = cluster_stores.open_cluster_stores(running, cluster.state)
+    deps = s3.S3Deps(cluster, store, chunks, guard.admit, hosts.write_times.is_network_slower)
+    return s3.build_application(running, deps)

@@ -16,7 +16,7 @@ from app.api.s3.request import HandlerTable, RequestRecord
 from app.api.s3.website import CorsHandler, WebsiteServer
 from app.config.settings import Settings
 from app.core import limits
-from app.core.callbacks import do_nothing
+from app.core.callbacks import always_false, do_nothing
 from app.core.cluster.restrictions import Restrictions
 from app.core.s3.lifecycle import LifecycleClock
 from app.core.s3.operations import LISTEN
@@ -67,7 +67,7 @@ from app.services.storage.writer import ObjectWriter
 from app.services.tiering.restore import ObjectRestorer
 from roles.admin import key_use
 from roles.admin.auditing import AuditLog, audit_log
-from roles.control import rate_limits
+from roles.control import admission, rate_limits
 from roles.control.identity_providers import build_directory, build_issuers, directory_roles
 from roles.control.key_services import build_key_services
 from roles.control.sealing import build_sealer, viewer_seal
@@ -90,6 +90,7 @@ class S3Deps(NamedTuple):
     store: MetadataStore
     chunks: ChunkStore
     admit: Callable[[], None] = do_nothing  # raises S3Error while the control state of a gateway is outdated
+    is_network_slower: Callable[[], bool] = always_false  # than the devices, for recent writes
 
 
 def follow_control_state(running: WorkerProcess, poll_s: float = limits.CLUSTER_POLL_SECONDS) -> CommandSocketClient:
@@ -169,18 +170,14 @@ def _handler_table(
 ) -> tuple[HandlerTable, AccessLogWriter]:
     """The handler of every S3 operation, and the writer of access logs."""
     settings = running.config.settings
-    cluster, store, chunks, _ = deps
+    cluster, store, chunks, *_ = deps
     directory = AccountDirectory(cluster)
     guard, ownership = Authorizer(store, directory, store), AclResolver(directory)
     defaults = declared_buckets.bucket_defaults(settings)
     profiles = _profiles(cluster)
     quotas = Quotas(store, cluster.state, metrics.count_limited)
     builder = NewObjectBuilder(guard, ownership, sealing, settings.storage_classes, profiles, quotas)
-    spill = SpillDirectory(DataDir(settings.data_dir).run)
-    running.at_end(spill.close)
-    idle_bytes = settings.worker_budget.idle_buffer_bytes
-    buffers = BufferPool(settings.buffer_pool_bytes, idle_bytes_max=idle_bytes, spill_directory=spill)
-    blobs = ObjectWriter(store, chunks, buffers, running.offload, CLOCK_AND_IDS)
+    blobs = _object_writer(running, deps)
     reading = build_reader(running, store, chunks, remotes)
     report_reads(running, reading, "reads")
     objects = Objects(store, blobs, reading, guard, builder, settings.inline_bytes)
@@ -213,6 +210,20 @@ def _handler_table(
     )
     logs = background.start_access_logs(running, store, objects, directory)
     return _handlers(running, deps, use_cases), logs
+
+
+def _object_writer(running: WorkerProcess, deps: S3Deps) -> ObjectWriter:
+    settings = running.config.settings
+    spill = SpillDirectory(DataDir(settings.data_dir).run)
+    running.at_end(spill.close)
+    buffers = BufferPool(
+        settings.buffer_pool_bytes,
+        idle_bytes_max=settings.worker_budget.idle_buffer_bytes,
+        wait_seconds_max=limits.ADMITTED_WAIT_SECONDS_MAX,
+        spill_directory=spill,
+    )
+    turns = admission.build_admission(running, buffers, deps.is_network_slower)
+    return ObjectWriter(deps.store, deps.chunks, buffers, running.offload, CLOCK_AND_IDS, turns)
 
 
 def _handlers(running: WorkerProcess, deps: S3Deps, use_cases: S3UseCases) -> HandlerTable:

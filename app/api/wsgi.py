@@ -74,6 +74,10 @@ class InputBody:
         self.is_authenticated = False
         self._source = source
 
+    def has_client_left(self) -> bool:
+        """See app.core.model.RawBody. These workers do not show their socket."""
+        return False
+
     def receive(self, view: memoryview) -> int:
         """See app.core.model.Body. Raises IncompleteBody."""
         done = 0

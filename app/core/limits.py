@@ -93,6 +93,7 @@ SEGMENT_BYTES_MAX: Final = 256 * MIB
 BUFFER_BUDGET_BYTES: Final = 256 * MIB  # upload and read buffers of one worker process
 BUFFER_IDLE_BYTES_MAX: Final = 16 * MIB  # unused buffers that stay mapped: two chunks
 BUFFERS_AHEAD_BYTES: Final = 24 * MIB  # beyond this an upload stores a chunk before it receives the next
+ADMISSION_SECONDS_MAX: Final = 45  # of an upload for its turn, before SlowDown; boto3 and nginx give up after 60
 BUFFER_WAIT_SECONDS_MAX: Final = 20  # for a free buffer, before SlowDown
 ADMITTED_WAIT_SECONDS_MAX: Final = 300  # the same for admitted uploads; longer than a write can wait for a device
 BUFFER_RECALL_SECONDS: Final = 0.25  # a slow client's buffer is given up after this when others wait for one

@@ -476,6 +476,10 @@ class RawBody(Body, Protocol):
         """Bytes received from the client so far."""
         ...
 
+    def has_client_left(self) -> bool:
+        """Whether the client is known to have closed its side of the connection. Never waits."""
+        ...
+
 
 # Times in S3's headers and documents.
 

@@ -270,6 +270,10 @@ class BufferPool:
         """Bytes of returned buffers that are still mapped."""
         return self._idle_bytes
 
+    def has_waiters(self) -> bool:
+        """Whether a greenlet is waiting for memory."""
+        return bool(self._queue)
+
     def take(self, size: int) -> Buffer:
         """A buffer of at least `size` bytes, 0 <= size <= 2 * CHUNK_BYTES_MAX.
 

@@ -11,7 +11,7 @@ from time import perf_counter
 from typing import Any, Final, NamedTuple
 
 from app.core import limits
-from app.core.callbacks import empty_dict
+from app.core.callbacks import always_false, empty_dict
 from app.core.checksums import DeclaredChecksums
 from app.core.cluster import Command
 from app.core.cluster.people import Person
@@ -201,7 +201,7 @@ class _Stage:
 
 class RequestContext(NamedTuple):
     """One request. `now_ms`: the time of the request; a version is dated again at its commit. `minio`: the
-    setting `minio_compatibility` applies to it."""
+    setting `minio_compatibility` applies to it. `has_client_left()`: the client has closed its connection."""
 
     caller: Caller
     request_id: str
@@ -210,6 +210,7 @@ class RequestContext(NamedTuple):
     facts: RequestFacts = NO_FACTS
     minio: bool = False
     guarded_date: TrustedDate | None = None
+    has_client_left: Callable[[], bool] = always_false
 
     @property
     def date(self) -> TrustedDate:

@@ -24,6 +24,7 @@ groups:
           (
             sum by (job) (rate(zapfs_requests_total{status="5xx", operation!~"blob .*"}[5m]))
             - sum by (job) (rate(zapfs_requests_limited_total{of="requests"}[5m]))
+            - (sum by (job) (rate(zapfs_uploads_refused_total[5m])) or 0 * sum by (job) (zapfs_requests_total))
           ) / sum by (job) (rate(zapfs_requests_total{operation!~"blob .*"}[5m])) > 0.01
           or on (job) max by (job) (zapfs_condition{code="requests_failing"})
         for: 10m
@@ -31,8 +32,8 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of requests to {{ $labels.job }} are failing"
           description: >-
-            These requests return 5xx. Requests rejected by a rate limit are not counted. Search the log for "status": 5
-            to find the error code and reason of each.
+            These requests return 5xx. Those refused by a rate limit or under overload are not counted. Search the log
+            for "status": 5 to find the error code and reason of each.
           runbook_url: docs/monitoring.md#clients-are-affected
 
       - alert: ZapfsCertificateExpired
@@ -405,7 +406,7 @@ groups:
           or max by (job) (
           zapfs_condition{code=~"checkpoint_failed|control_backup_failed|key_deletion_waiting|repair_paused"}
           or zapfs_condition{code=~"backup_hold_ended|recovery_file_outdated|rule_stopped|directory_unchecked"}
-          or zapfs_condition{code="directory_dn_missing"}
+          or zapfs_condition{code=~"directory_dn_missing|overloaded"}
           or zapfs_condition{code=~"backup_not_scheduled|backup_outdated|managers_disagree|topology_unreachable"}
           or zapfs_condition{code=~"backup_missing|backup_shrunk|backup_lock_expiring"}
           or zapfs_condition{code=~"move_blocked|conversion_incomplete|duplicate_host|foreign_device|state_rolled_back"}

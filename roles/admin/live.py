@@ -20,6 +20,7 @@ from app.runtime.telemetry.activity import ActivityRecorder, open_activity_histo
 from app.runtime.telemetry.audit import AuditFile, AuditFilter, AuditPage, search_audit_file
 from app.services.background.usage_history import UsageHistory
 from app.services.limits import BucketSummaries
+from roles.control import admission
 from roles.node.process import WorkerProcess
 
 Gauges = Callable[[], Mapping[str, Any]]
@@ -110,6 +111,7 @@ def s3_node_endpoints(
         lambda seconds: running.offload.call(history.read, seconds, time.time()),
         usage.read,
         BucketSummaries(store, cluster),
+        admission.report_overload(running).waiting,
     )
     return [*shown, *common_endpoints(running, *gauges)]
 

@@ -20,6 +20,7 @@ from app.runtime.telemetry.audit import AuditFilter, AuditPage
 from app.runtime.telemetry.history import Step
 from app.runtime.telemetry.traces import TraceFilter
 from app.runtime.telemetry.work import TaskRecord
+from app.services.admission.overload import Waiting
 from app.services.auth.simulator import RequestTraces
 from app.services.limits import BucketSummaries
 
@@ -104,12 +105,22 @@ class ActivityShape(Shape):
     latencies: list[list[int]]
 
 
+class WaitingShape(Shape):
+    """The uploads that are waiting for their turn at one node. `resource`: what limits them: disks, network, database,
+    processors or memory; "" while none waits. `refused`: those that got SlowDown since the node was started."""
+
+    node: str
+    uploads: int
+    resource: str
+    refused: int
+
+
 class HistoryShape(ViewShape):
     """The activity in steps of `step_s` seconds, oldest first. Steps without records are omitted. `times`:
     the start of each step, in seconds since 1970. `covered_s`: the seconds counted in each step, fewer in the newest.
     `free_bytes`: free disk space at the end of the step. `latency_bounds_s`: the upper bound of each latency class in
     seconds; one more class counts slower requests. `operations`: by kind: read, write, list, delete, other. `node`:
-    "" for the sum of several nodes."""
+    "" for the sum of several nodes. `waiting`: the present state of each node."""
 
     node: str
     step_s: int
@@ -118,6 +129,7 @@ class HistoryShape(ViewShape):
     free_bytes: list[int]
     latency_bounds_s: list[float]
     operations: dict[str, ActivityShape]
+    waiting: list[WaitingShape]
 
 
 class UsageStepShape(Shape):
@@ -141,11 +153,13 @@ ReadUsage = Callable[[BucketId, float], tuple[int, Sequence[Step]]]
 """The same for a bucket, or b"" for all together."""
 
 
-def history_endpoints(node: str, activity: ReadHistory, usage: ReadUsage, buckets: BucketSummaries) -> list[Endpoint]:
+def history_endpoints(
+    node: str, activity: ReadHistory, usage: ReadUsage, buckets: BucketSummaries, waiting: Callable[[], Waiting]
+) -> list[Endpoint]:
     """Nodes that serve S3 have them."""
 
     def get_history(request: AdminRequest) -> HistoryShape:
-        return _history_shape(node, *activity(_parse_span(request, 300)))
+        return _history_shape(node, *activity(_parse_span(request, 300)), waiting())
 
     def get_usage(request: AdminRequest) -> UsageShape:
         return _usage_shape(*usage(b"", _parse_span(request, 86_400)))
@@ -191,7 +205,7 @@ def history_endpoints(node: str, activity: ReadHistory, usage: ReadUsage, bucket
     ]
 
 
-def _history_shape(node: str, step_s: int, steps: Sequence[Step]) -> HistoryShape:
+def _history_shape(node: str, step_s: int, steps: Sequence[Step], waiting: Waiting) -> HistoryShape:
     covered, *columns, free = zip(*(step.values for step in steps), strict=True) if steps else [()] * (len(COLUMNS) + 2)
     by_name = dict(zip(COLUMNS, columns, strict=True))
     classes = range(len(LATENCY_BOUNDS_S) + 1)
@@ -202,6 +216,7 @@ def _history_shape(node: str, step_s: int, steps: Sequence[Step]) -> HistoryShap
         covered_s=[round(seconds, 3) for seconds in covered],
         free_bytes=[int(value) for value in free],
         latency_bounds_s=list(LATENCY_BOUNDS_S),
+        waiting=[WaitingShape(node=node, **waiting._asdict())],
         operations={
             kind: ActivityShape(
                 **{name: _numbers(name, by_name[f"{kind}.{name}"]) for name in COUNTS},

@@ -65,7 +65,16 @@ def show_overview(console: ConsoleContext) -> Any:
         most=_took(latency(activity.classes, 0.99)),
         moving=last == "5m",
         nodes=len(history["nodes"]),
+        waiting=_waiting(history.get("waiting", ())),
     )
+
+
+def _waiting(nodes: Sequence[Mapping[str, Any]]) -> Mapping[str, Any] | None:
+    """The sums over the nodes, and what limits the one with the most waiting uploads. None before 0.6.0."""
+    if not nodes:
+        return None
+    sums = {name: sum(node[name] for node in nodes) for name in ("uploads", "refused")}
+    return {**sums, "resource": max(nodes, key=lambda node: node["uploads"])["resource"]}
 
 
 def last_hour(console: ConsoleContext) -> Mapping[str, Any]:
@@ -176,7 +185,7 @@ def _names_for(console: ConsoleContext) -> Callable[[str], str]:
 # Single requests.
 
 
-_STAGES: Final = ("receive", "seal", "chunk_put", "commit", "list", "read", "send")
+_STAGES: Final = ("receive", "seal", "chunk_put", "commit", "list", "read", "send", "admission")
 _REST: Final = "rest"
 _LISTED_MAX: Final = 50
 _FILTERS: Final = ("bucket", "operation", "caller", "status", "slower")

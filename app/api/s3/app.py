@@ -333,7 +333,9 @@ class S3Application:
         """The request as use cases see it. The headers are not copied."""
         caller, _, auth_type, signature_version, age_ms = state.identity
         facts = RequestFacts(effective.headers, state.remote, secure, auth_type, signature_version, age_ms)
-        return RequestContext(caller, state.request_id, state.now_ms, state.stages, facts)
+        return RequestContext(
+            caller, state.request_id, state.now_ms, state.stages, facts, has_client_left=effective.body.has_client_left
+        )
 
     def _add_cors_headers(self, state: _RequestState, response: Response) -> None:
         """Errors get CORS headers too: without them, a browser shows the page neither status nor body."""

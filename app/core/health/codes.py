@@ -532,6 +532,12 @@ MIGRATION_STALLED: Final = ConditionKind(
     "a bucket migration makes no progress",
     "fix the cause that `zapfs admin migrate status` shows",
 )
+OVERLOADED: Final = ConditionKind(
+    "overloaded",
+    WARNING,
+    "clients keep sending more uploads than the node can store",
+    "let the clients send fewer uploads at once, or add capacity to the limiting resource; see docs/sizing.md",
+)
 TASK_STALLED: Final = ConditionKind(
     "task_stalled",
     WARNING,

@@ -123,6 +123,11 @@ class DataDir:
         return self.run / "rates"
 
     @property
+    def load(self) -> Path:
+        """The uploads in progress, which the workers admit together."""
+        return self.run / "load"
+
+    @property
     def traces(self) -> Path:
         """Details of recent requests, written by the workers."""
         return self.root / "traces"

@@ -5,6 +5,7 @@ connection has no buffer.
 """
 
 import os
+import select
 import socket
 import time
 from collections.abc import Callable
@@ -13,6 +14,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 import gevent
+from gevent import monkey
 from gevent.hub import Waiter
 
 from app.core import limits
@@ -52,6 +54,7 @@ SO_RCVLOWAT: Final = 18
 READ, WRITE = 1, 2
 GIVE_WAY_SECONDS_MAX: Final = 0.05  # when the client does not read, so that its socket is not writable
 _monotonic = time.monotonic
+_native_poll = monkey.get_original("select", "poll")  # gevent's lacks POLLRDHUP
 
 
 class ClientGone(Exception):
@@ -160,6 +163,12 @@ class ClientConnection:
         waiting for that returns after one poll of all sockets.
         """
         self.wait(WRITE, GIVE_WAY_SECONDS_MAX)
+
+    def has_client_left(self) -> bool:
+        """Whether the client has closed or reset the connection, even if some of its bytes are still unread."""
+        events = _native_poll()
+        events.register(self._raw.fileno(), select.POLLRDHUP)
+        return bool(events.poll(0))
 
     def begin_exchange(self) -> None:
         """Reset the stall timers and the count of sent bytes for a new request."""

@@ -249,6 +249,10 @@ class EmptyBody:
         """Always 0."""
         return 0
 
+    def has_client_left(self) -> bool:
+        """See app.core.model.RawBody. All requests share this body, so it knows no connection."""
+        return False
+
 
 EMPTY_BODY: Final = EmptyBody()
 
@@ -264,6 +268,10 @@ class _FramedBody:
         self.expects = expects
         self.failure: S3Error | None = None
         self.is_authenticated = False
+
+    def has_client_left(self) -> bool:
+        """See app.core.model.RawBody."""
+        return self._wire.has_client_left()
 
     def _begin(self) -> None:
         """Called before every read: sends 100 Continue once, when the client waits for it; raises an earlier

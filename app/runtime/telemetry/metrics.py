@@ -53,6 +53,9 @@ _limited = [
     Counter(name, "Requests rejected by quotas and rate limits.", ("scope", "of"), registry=_own)
     for name in ("zapfs_requests_limited", "zapfs_limited")  # the second is the name in earlier releases
 ]
+_refused = Counter(
+    "zapfs_uploads_refused", "Uploads refused under overload, by the limiting resource.", ("resource",), registry=_own
+)
 _audit_dropped = Counter("zapfs_audit_dropped", "Audit log entries that were dropped.", ("sink",), registry=_own)
 _committer_requests = Counter(
     "zapfs_committer_requests", "Writes that workers sent to the committer, by outcome.", ("outcome",), registry=_own
@@ -194,6 +197,12 @@ def committer_counter(outcomes: Iterable[str]) -> Callable[[str], None]:
     return lambda outcome: counters[outcome].inc()
 
 
+def refusal_counter(resources: Iterable[str]) -> Callable[[str], None]:
+    """Show the uploads that admission control refuses before there are any; returns the function that counts one."""
+    counters = {resource: _refused.labels(resource) for resource in resources}
+    return lambda resource: counters[resource].inc()
+
+
 def reserve_files(directory: Path) -> bool:
     """Allocate disk space for the metrics files of this process. Called after the fork, before anything is counted.
 
@@ -257,7 +266,8 @@ def counters(values: Mapping[str, tuple[str, float]]) -> dict[str, tuple[str, fl
 
 
 def node_totals() -> tuple[float, float, float]:
-    """Of all processes: requests of clients, those with a 5xx that no rate limit caused, and dropped audit records."""
+    """Of all processes: requests of clients, those with a 5xx that neither a rate limit nor admission control caused,
+    and dropped audit records."""
     requests = failed = dropped = 0.0
     paths = [str(path) for path in Path(os.environ["PROMETHEUS_MULTIPROC_DIR"]).glob("counter_*.db")]
     for metric in MultiProcessCollector.merge(paths):  # type: ignore[no-untyped-call]
@@ -265,7 +275,9 @@ def node_totals() -> tuple[float, float, float]:
             if name == "zapfs_requests_total" and not labels["operation"].startswith("blob "):
                 requests += value
                 failed += value * (labels["status"] == "5xx")
-            elif name == "zapfs_requests_limited_total" and labels["of"] == "requests":
+            elif name == "zapfs_requests_limited_total":
+                failed -= value * (labels["of"] == "requests")
+            elif name == "zapfs_uploads_refused_total":
                 failed -= value
             elif name == "zapfs_audit_dropped_total":
                 dropped += value

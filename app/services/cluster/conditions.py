@@ -38,6 +38,7 @@ _OF_ONE_NODE: Final = (
     codes.CERTIFICATE_UNUSABLE,
     codes.KEY_TOKEN_EXPIRING,
     codes.REQUESTS_FAILING,
+    codes.OVERLOADED,
     codes.AUDIT_INCOMPLETE,
     codes.TASK_STALLED,
 )

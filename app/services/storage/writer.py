@@ -13,9 +13,12 @@ is *pinned*: an intent in the metadata database protects every chunk.
 
 Memory: a body uses at most two chunk buffers (2 x CHUNK_BYTES_MAX) of the process-wide pool, each taken once its
 first bytes have arrived. Bodies stored inline use none.
+
+In an S3 worker, each chunk waits for its turn before it is received (app/services/admission).
 """
 
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import nullcontext
 from functools import partial
 from time import monotonic
 from typing import Final, Protocol, Self, TypeVar
@@ -36,6 +39,7 @@ from app.ports.storage import BlobName, ChunkStore
 from app.runtime.buffers import Buffer, BufferPool, NoMemory
 from app.runtime.greenlets import run_beside
 from app.runtime.tasks import ThreadJob, ThreadPool
+from app.services.admission.uploads import Turn, UploadAdmission
 from app.services.context import ClockAndIds, RequestContext
 from app.services.storage.backpressure import when_space_returns
 from app.services.storage.reader import ChunkOpener
@@ -342,16 +346,19 @@ class PendingContent:
         # May still be read by hashers, by the greenlet that stores a chunk, or by the commit.
         self._buffers: list[Buffer] = []
         self._hashing: ParallelHasher | None = None
+        self._turn: Turn | None = None  # of the chunk that is being received, or of the only one
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
+        self._end_turn()
         if self._hashing is not None or self._pinned or self._uploaded:
             self.close()
 
     def close(self) -> None:
         """Return the buffers, and delete what was not committed."""
+        self._end_turn()
         try:
             if self._hashing is not None:
                 self._hashing.wait()
@@ -444,12 +451,27 @@ class PendingContent:
                 chunk_id = self._chunk_id(chunk_hasher.digest())
                 self._entries.append(self._store_pinned(chunk_id, memoryview(content)))
 
+    def wait_for_turn(self, body: Body) -> None:
+        """Return when the body may be received. Raises SlowDown."""
+        if self._writer.admission is not None:
+            self._turn = self._writer.admission.admit(self._call, body, self.size)
+
+    def _begin_storing(self) -> None:
+        if self._turn is not None:
+            self._turn.begin_storing()
+
+    def _end_turn(self) -> None:
+        if self._turn is not None:
+            self._turn.end()
+            self._turn = None
+
     def receive_small(self, body: Body, algorithms: Iterable[str]) -> None:
         """Receive a body that is stored inline as it is."""
         view = memoryview(bytearray(self.size))
         if body.receive(view) != self.size:
             raise S3Error("IncompleteBody")
         _require_end(body)
+        self._begin_storing()
         self._inline = data = bytes(view)
         self.digests = {name: digest(name, data) for name in algorithms}
 
@@ -459,10 +481,13 @@ class PendingContent:
         self.stored_size = receiver.stored_size
         if inline:
             self._inline = receiver.inline(hashing)
+            self._begin_storing()
         elif len(receiver.chunks) == 1:
             self.receive_one_chunk(hashing, receiver)
         else:
             self.receive_chunks(hashing, receiver)
+        if self._turn is not None and not self._turn.includes_commit:
+            self._end_turn()
 
     def receive_one_chunk(self, hashing: ParallelHasher, receiver: BodyReader) -> None:
         view = self._receive_chunk(hashing, receiver, self.stored_size)
@@ -484,15 +509,20 @@ class PendingContent:
         pinning = gevent.spawn_later(limits.ATTEMPT_SECONDS_MAX / 2, self._pin_late)
         storing: AsyncResult[None] | None = None
         try:
+            turn = self._turn
             for length in receiver.chunks:
                 if storing is not None and self._writer.pool.lent_bytes >= limits.BUFFERS_AHEAD_BYTES:
                     self._end_storing(storing)
                     storing = None
+                if turn is not None and self._turn is None:
+                    turn = turn.wait_for_next(self._call, length)
+                    self._turn = turn
                 view = self._receive_chunk(hashing, receiver, length)
                 chunk_id = self._chunk_id(hashing.chunk_id())
                 if storing is not None:
                     self._end_storing(storing)
-                storing = run_beside(self._store_chunk, chunk_id, view)
+                storing = run_beside(self._store_chunk_in_turn, turn, chunk_id, view)
+                self._turn = None
                 self._buffers[0].allow_recall(partial(_is_buffer_unused, storing, hashing))
             if storing is not None:
                 storing.get()
@@ -515,6 +545,7 @@ class PendingContent:
         except NoMemory as spent:
             raise S3Error("SlowDown", _NO_MEMORY_MESSAGE, reason=str(spent)) from None
         self._buffers.append(buffer)
+        self._begin_storing()
         return buffer.view[:length]
 
     def release_buffers(self) -> None:
@@ -527,6 +558,13 @@ class PendingContent:
         """Open an intent, which protects every chunk stored from now on."""
         self._writer.store.intent_open(self.ref_id, self._call.now_ms + limits.INTENT_SECONDS * 1000)
         self._pinned = True
+
+    def _store_chunk_in_turn(self, turn: Turn | None, chunk_id: ChunkId, view: memoryview) -> None:
+        try:
+            self._store_chunk(chunk_id, view)
+        finally:
+            if turn is not None:
+                turn.end()
 
     def _store_chunk(self, chunk_id: ChunkId, view: memoryview) -> None:
         """Store one of several chunks. They are pinned once there are many, after a time, or when one is there already:
@@ -594,7 +632,8 @@ class PendingContent:
             return blob_id
 
         self._call.stages.chunks += 1
-        with self._call.stages.timed("chunk_put"):
+        writing = nullcontext() if writer.admission is None else writer.admission.bottleneck.writing
+        with self._call.stages.timed("chunk_put"), writing:
             return when_space_returns(writer.store, put, writer.pause)
 
     def _upload_released_chunk(self, view: memoryview) -> None:
@@ -614,11 +653,18 @@ class PendingContent:
 
 
 class ObjectWriter:
-    """Writes bodies as content. One per worker process."""
+    """Writes bodies as content. One per worker process. `admission`: None for background work, which paces itself."""
 
     def __init__(
-        self, store: MetadataStore, chunks: ChunkStore, pool: BufferPool, offload: ThreadPool, sources: ClockAndIds
+        self,
+        store: MetadataStore,
+        chunks: ChunkStore,
+        pool: BufferPool,
+        offload: ThreadPool,
+        sources: ClockAndIds,
+        admission: UploadAdmission | None = None,
     ) -> None:
+        self.admission = admission
         self.store = store
         self.chunks = chunks
         self.present = ChunkOpener(store, chunks)
@@ -639,7 +685,7 @@ class ObjectWriter:
 
         `body.length` must be known. `algorithms`: digests to compute, always of the plaintext. `storage_options`: the
         redundancy profile of the chunks. With a `data_key`, encrypted frames are stored. Raises what the body raises
-        (IncompleteBody, RequestTimeout, signature errors), SlowDown (no memory), Full, Unavailable.
+        (IncompleteBody, RequestTimeout, signature errors), SlowDown (no turn), Full, Unavailable.
         """
         if body.length is None:
             raise S3Error("MissingContentLength")
@@ -648,7 +694,12 @@ class ObjectWriter:
         pending = PendingContent(self, call, ref_id, size, storage_options.profile)
         if data_key is None and size <= storage_options.inline_bytes:
             self.require_space(size)
-            pending.receive_small(body, algorithms)
+            pending.wait_for_turn(body)
+            try:
+                pending.receive_small(body, algorithms)
+            except BaseException:
+                pending.close()
+                raise
             return pending
         frames = None if data_key is None else data_key.frame_cipher(ref_id, size)
         receiver = body_reader_for(PeekableBody(body), size, self.pool, frames)
@@ -674,6 +725,7 @@ class ObjectWriter:
         else:
             self._require_database_space()
         hashing = ParallelHasher(self.offload, algorithms)
+        pending.wait_for_turn(body)
         try:
             pending.receive(hashing, receiver, inline=inline)
             _require_end(body)

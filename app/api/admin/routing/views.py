@@ -77,6 +77,7 @@ def _history(responses: Responses) -> Json:
         "times": times,
         "covered_s": column("covered_s", max),
         "free_bytes": column("free_bytes", min),
+        "waiting": [node for history in histories for node in history.get("waiting", ())],  # since 0.6.0
         "operations": {
             kind: {name: [total(kind, name, time) for time in times] for name in columns}
             for kind, columns in histories[0]["operations"].items()

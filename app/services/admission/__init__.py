@@ -1,0 +1,1 @@
+"""Admission control: uploads begin at the rate at which the node completes them."""

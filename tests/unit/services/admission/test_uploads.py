@@ -1,0 +1,277 @@
+"""Admission control of a node with two workers, a clock set by hand, and uploads that only take their turns."""
+
+from contextlib import ExitStack, closing
+from unittest.mock import patch
+
+import gevent
+import pytest
+
+from app.adapters.shared_load import MappedLoad
+from app.core import limits
+from app.core.errors import S3Error
+from app.core.limits import CHUNK_BYTES_MAX, KIB, MIB
+from app.services.admission import uploads, window
+from app.services.admission.bottleneck import Bottleneck
+from app.services.admission.overload import OverloadReport, extended_overload
+from app.services.admission.uploads import UploadAdmission
+from app.services.context import Caller, RequestContext, RequestTrace
+
+FIRST = 4
+"""The chunks that fill the initial window."""
+
+
+class Upload:
+    """A request, and its body."""
+
+    def __init__(self, worker, key, size):
+        self.length = size
+        self.has_left = False
+        caller = Caller("", "", "", key)
+        self.call = RequestContext(caller, "", 0, RequestTrace(), has_client_left=lambda: self.has_left)
+        self.admitting = gevent.spawn(self._admit, worker)
+
+    def _admit(self, worker):
+        try:
+            return worker.admit(self.call, self, self.length)
+        except S3Error as error:
+            return error
+
+    @property
+    def turn(self):
+        return self.admitting.value if isinstance(self.admitting.value, uploads.Turn) else None
+
+
+class Node:
+    def __init__(self, path, stack):
+        self.now_s = 1000.0
+        self.refused = []
+        self.is_memory_short = False
+        self.uploads = []
+        self.workers = []
+        for pid in (1, 1 << 30):  # the first is alive, so the second takes another column
+            with patch("os.getpid", return_value=pid):
+                shared = stack.enter_context(closing(MappedLoad(path, 4)))
+            bottleneck = Bottleneck(lambda: self.is_memory_short, lambda: False)
+            self.workers.append(UploadAdmission(shared, bottleneck, lambda: self.now_s, self.refused.append))
+        self.shared = stack.enter_context(closing(MappedLoad(path, 4, is_worker=False)))
+        self.report = OverloadReport(self.shared, lambda: self.now_s)
+
+    def send(self, count, *, worker=0, key="a", size=CHUNK_BYTES_MAX):
+        sent = [Upload(self.workers[worker], key, size) for _ in range(count)]
+        self.uploads += sent
+        self.settle()
+        return sent
+
+    def settle(self):
+        """Let each worker poll twice."""
+        gevent.wait([gevent.spawn_later(0.025, lambda: None)])
+        gevent.idle()
+
+    def advance(self, seconds):
+        while seconds > 1e-6:
+            step = min(seconds, 0.2 if seconds <= 2 else 2.0)
+            self.now_s += step
+            seconds -= step
+            for worker in self.workers:
+                worker._has_waiters.set()
+            self.settle()
+
+    def store(self, sent, seconds=window.TARGET_SECONDS):
+        """Receive all admitted bodies at once, and store these in this time."""
+        for upload in admitted(self.uploads):
+            if any(upload.turn in worker._receiving for worker in self.workers):
+                upload.turn.begin_storing()
+        self.advance(seconds)
+        for upload in sent:
+            upload.turn.end()
+        self.settle()
+
+
+def admitted(sent):
+    return [upload for upload in sent if upload.turn is not None]
+
+
+@pytest.fixture
+def node(tmp_path, monkeypatch):
+    monkeypatch.setattr(uploads, "_REVIEW_SECONDS", 0.01)
+    with ExitStack() as stack:
+        node = Node(tmp_path / "load", stack)
+        yield node
+        for upload in reversed(node.uploads):
+            upload.admitting.kill()
+        for upload in admitted(node.uploads):
+            upload.turn.end()
+        node.settle()
+        assert node.shared.totals() == (0, 0)
+        assert not any(worker._flows or worker.bottleneck.storing for worker in node.workers)
+
+
+def test_the_workers_of_a_node_share_one_window(node):
+    first = node.send(3)
+    second = node.send(10, worker=1)
+    assert len(admitted(first + second)) == FIRST
+    assert node.report.waiting().uploads == 9
+    node.store(first[:1], 0.9)
+    assert len(admitted(second)) == 2
+
+
+def test_the_window_grows_while_chunks_are_stored_quickly_and_shrinks_when_they_are_not(node):
+    sent = node.send(60)
+    node.store(sent[:FIRST], 0.2)
+    running = admitted(sent)[FIRST:]
+    assert len(running) >= 2 * FIRST
+    node.store(running, 20)
+    assert node.shared.window.size == window.BYTES_MIN
+    assert len(admitted(sent)) == FIRST + len(running) + 3
+
+
+def test_a_window_that_nobody_waits_for_does_not_grow(node):
+    for _ in range(3):
+        node.store(node.send(1), 0.01)
+    assert node.shared.window.size == window.BYTES_INITIAL
+
+
+def test_a_burst_after_a_rest_begins_with_the_initial_window(node):
+    node.shared.window = node.shared.window._replace(size=1024 * MIB)
+    assert len(admitted(node.send(20))) == FIRST
+
+
+@pytest.mark.parametrize("worker", [0, 1])
+def test_one_access_key_cannot_starve_another(node, worker):
+    flood = node.send(50)
+    node.now_s += 0.2
+    other = node.send(50, worker=worker, key="b")
+    node.store(flood[:1])
+    assert len(admitted(other)) == 1
+
+
+def test_a_small_upload_does_not_wait_for_the_large_ones_of_its_key(node):
+    node.send(50)
+    assert admitted(node.send(1, size=100 * KIB))
+
+
+def test_an_upload_is_refused_after_the_stated_wait_but_a_further_chunk_is_not(node, monkeypatch):
+    monkeypatch.setattr(limits, "ADMISSION_SECONDS_MAX", 0.05)
+    running = node.send(FIRST)
+    further = gevent.spawn(running[0].turn.wait_for_next, running[0].call, CHUNK_BYTES_MAX)
+    (late,) = node.send(1)
+    assert late.admitting.get().code == "SlowDown"
+    assert (len(node.refused), node.report.waiting().refused) == (1, 1)
+    assert not further.ready()
+    node.store(running)
+    further.get().end()
+
+
+def test_a_further_chunk_overtakes_new_uploads_after_a_while(node):
+    running = node.send(FIRST)
+    older = node.send(5)
+    node.now_s += 0.1
+    further = gevent.spawn(running[0].turn.wait_for_next, running[0].call, CHUNK_BYTES_MAX)
+    node.settle()
+    node.store(running[:2], 6)
+    assert further.ready()
+    assert not admitted(older)
+    further.get().end()
+
+
+def test_a_flow_cannot_take_all_places_of_the_queue(node, monkeypatch):
+    monkeypatch.setattr(uploads, "_WAITING_MAX", 8)
+    node.send(FIRST + 20)
+    assert (node.report.waiting().uploads, len(node.refused)) == (4, 16)
+    node.send(1, key="b")
+    assert (node.report.waiting().uploads, len(node.refused)) == (5, 16)
+
+
+def test_the_upload_of_a_client_that_has_left_is_dropped_and_the_newest_are_served_first(node):
+    running = node.send(FIRST)
+    gone, *others = node.send(10)
+    gone.has_left = True
+    for upload in running:
+        upload.turn.begin_storing()
+    node.advance(2)
+    running[0].turn.end()
+    running[1].turn.end()
+    node.settle()
+    assert "closed its connection" in gone.admitting.get().reason
+    assert admitted(others) == others[-1:]
+
+
+def test_a_client_that_leaves_while_its_body_is_read_after_a_wait_has_nothing_stored(node):
+    running = node.send(FIRST)
+    (gone,) = node.send(1)
+    node.store(running, 2)
+    gone.has_left = True
+    with pytest.raises(S3Error, match="SlowDown"):
+        gone.turn.begin_storing()
+
+
+def test_a_crowd_of_slow_clients_is_admitted_in_a_few_rounds_and_blocks_nobody(node):
+    slow = node.send(300)
+    for _ in range(8):
+        node.advance(0.4)
+    assert len(admitted(slow)) == 300
+    assert admitted(node.send(1))
+
+
+def test_clients_that_fill_a_link_also_fill_the_window(node):
+    sent = node.send(48)
+    for _ in range(10):
+        for upload in admitted(sent):
+            upload.length -= 12_500_000 // 5 // len(admitted(sent))
+        node.advance(0.2)
+    assert len(admitted(sent)) == FIRST
+
+
+def test_large_uploads_wait_here_instead_of_in_the_queue_for_memory(node):
+    node.is_memory_short = True
+    large = node.send(1)
+    assert not admitted(large)
+    assert admitted(node.send(1, worker=1, size=KIB))
+    node.is_memory_short = False
+    node.settle()
+    assert admitted(large)
+
+
+def test_what_a_killed_worker_has_left_behind_expires(node):
+    with patch.object(node.workers[1], "_grant"), patch.object(node.workers[1], "_review_clients"):
+        node.send(FIRST + 1, worker=1)
+        sent = node.send(1)
+        assert not admitted(sent)
+        node.advance(4)
+        assert admitted(sent)
+
+
+@pytest.mark.parametrize(
+    ("storing", "writing", "is_short", "is_network", "elapsed_s", "resource"),
+    [
+        (3, 3, False, False, 0.01, "disks"),
+        (3, 2, True, False, 0.01, "disks"),
+        (3, 3, False, True, 0.01, "network"),
+        (0, 0, False, False, 0.01, "network"),
+        (40, 1, False, False, 0.01, "database"),
+        (0, 0, True, False, 0.01, "memory"),
+        (3, 3, False, False, 0.09, "processors"),
+    ],
+)
+def test_the_limiting_resource_is_the_one_that_admitted_uploads_wait_for(
+    storing, writing, is_short, is_network, elapsed_s, resource
+):
+    bottleneck = Bottleneck(lambda: is_short, lambda: is_network)
+    bottleneck.storing = storing
+    bottleneck.writing.value = writing
+    assert bottleneck.sample(elapsed_s, 0.01) == resource
+
+
+def test_only_overload_that_lasts_is_a_condition(node):
+    def codes_after(seconds, waited_s):
+        for _ in range(seconds // 10):
+            node.now_s += 10
+            node.shared.overload = extended_overload(node.shared.overload, waited_s, int(node.now_s * 1000))
+        return [condition.code for condition in node.report.conditions()]
+
+    assert codes_after(3600, 9) == []
+    assert codes_after(240, 30) == []
+    assert codes_after(120, 0) == []
+    assert codes_after(240, 30) == []
+    assert codes_after(120, 30) == ["overloaded"]
+    assert codes_after(70, 0) == []
