@@ -1,0 +1,1 @@
+"""ZapFS and MinIO under overload; see __main__.py."""
