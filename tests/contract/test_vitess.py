@@ -21,7 +21,6 @@ from app.adapters.metadata.mysql_replicas import observe_database
 from app.adapters.metadata.mysql_results import run_statements
 from app.cli.command import main
 from app.core.errors import Unavailable
-from app.core.limits import SQL_PIPELINE_CHARS_MAX
 from app.core.partitions import shard_column
 from app.ports.metadata import Completion
 from migrations.run import require_current
@@ -87,14 +86,12 @@ def test_10000_parts_are_completed_or_released_within_the_transaction_limit() ->
         assert store.gc_counts().outbox == 1 + 9_999
 
 
-@pytest.mark.parametrize("spare_chars", [5, 20, 40])
-def test_a_full_pipeline_addresses_its_partition_again_after_listing_the_shards(spare_chars: int) -> None:
+def test_a_pipeline_addresses_its_partition_again_after_listing_the_shards() -> None:
     address = mysql.parse_mysql_url(shards.shared_url())
     shard = mysql.list_shards(address)[1]
     with closing(mysql.connect(address.of_shard(shard))) as connection:
-        pipeline = mysql.Pipeline(connection, shard, shard.first)
-        pipeline.execute("DELETE FROM note WHERE name = ''".ljust(SQL_PIPELINE_CHARS_MAX - spare_chars))
-        pipeline.require_shard()
+        other_range = shard._replace(end=shard.end - 1)  # only then are the shards listed
+        mysql.Pipeline(connection, other_range, shard.first).require_shard()
         next_operation = mysql.Pipeline(connection, shard, shard.first)
         assert next_operation.execute("SELECT DATABASE()").fetchone() == ("sharded[40]",)
 

@@ -85,6 +85,7 @@ def test_a_cluster_serves_and_restarts_without_the_topology_service_and_reports_
                 use_buckets(cluster, how)
                 wait_until(lambda: TOPOLOGY in condition_codes(cluster))
                 assert not condition_codes(cluster) & {"shard_unavailable", "gateway_unready", "no_gateway"}
+                cluster.run("database", "backup", "--to", tmp_path / f"backup-{how}")
                 cluster.stop_node("gateway-1")
                 cluster.start_node("gateway-1")
                 use_buckets(cluster, f"{how}-restarted")
