@@ -241,9 +241,10 @@ class UploadAdmission:
         except BaseException:
             self._withdraw(flow, queue, waiter)
             raise
-        if not waiter.granted.is_set():
-            self._withdraw(flow, queue, waiter)
-        return waiter.granted.is_set()
+        if waiter.granted.is_set():
+            return True
+        self._withdraw(flow, queue, waiter)
+        return False
 
     def _withdraw(self, flow: Flow, queue: deque[Waiter], waiter: Waiter) -> None:
         if waiter.granted.is_set():
