@@ -13,7 +13,7 @@ _CONTINUE_SECONDS_MAX: Final = 5.0  # then the next chunk of an admitted upload 
 
 
 class FlowName(NamedTuple):
-    """`access_key`: "" for anonymous callers and for the server itself."""
+    """Identifies a flow. `access_key`: "" for anonymous callers and for the server itself."""
 
     access_key: str
     is_large: bool

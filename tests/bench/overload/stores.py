@@ -46,7 +46,7 @@ class Limit(NamedTuple):
 
 @dataclass(slots=True)
 class Machine:
-    """`inside`: the prefix of its commands."""
+    """A network namespace with disks. `inside`: the prefix of its commands."""
 
     address: str
     inside: Sequence[str]

@@ -28,7 +28,7 @@ class Copied(NamedTuple):
 
 
 def copy_with_s5cmd(store: Store, directory: Path, count: int, size: int) -> Copied:
-    """`s5cmd cp` of new files through the first machine, with its default concurrency and retries."""
+    """Run `s5cmd cp` with new files through the first machine, with its default concurrency and retries."""
     directory.mkdir()
     pattern = os.urandom(size - 16)
     for number in range(count):

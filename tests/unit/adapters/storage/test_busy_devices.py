@@ -20,7 +20,7 @@ from app.runtime.stalls import BlockCounters, Completions
 from app.runtime.tasks import ThreadPool
 from tests.support.storage.chunk_stores import name_of, payload_of
 from tests.support.storage.file_host import KEY, guarded_at, hosting, now_ms
-from tests.support.waiting import eventually
+from tests.support.waiting import until
 
 NativeEvent = monkey.get_original("threading", "Event")
 DATA = memoryview(payload_of(1, 5000))
@@ -170,7 +170,7 @@ def test_reads_do_not_wait_for_the_connections_of_writes(host, remote, monkeypat
     go, arrived = hold_writes(host, monkeypatch)
     data = LARGE[: limits.SMALL_RANGE_BYTES_MAX + 1]
     writes = [gevent.spawn(remote.put, name_of(n), data) for n in range(limits.BLOB_CONNECTIONS_MAX + 1)]
-    assert eventually(lambda: gevent.sleep(0.01) or len(arrived) >= limits.BLOB_WRITES_MAX)
+    until(lambda: len(arrived) >= limits.BLOB_WRITES_MAX)
     with gevent.Timeout(limits.BLOB_RESPONSE_SECONDS_MAX):
         assert bytes(remote.read_fragment(name_of(1000).blob_id)) == bytes(DATA)
     go.set()

@@ -125,7 +125,7 @@ def test_the_window_grows_while_chunks_are_stored_quickly_and_shrinks_when_they_
     assert len(admitted(sent)) == FIRST + len(running) + 3
 
 
-def test_a_window_that_nobody_waits_for_does_not_grow(node):
+def test_the_window_does_not_grow_without_waiting_uploads(node):
     for _ in range(3):
         node.store(node.send(1), 0.01)
     assert node.shared.window.size == window.BYTES_INITIAL
@@ -205,7 +205,7 @@ def test_a_client_that_leaves_while_its_body_is_read_after_a_wait_has_nothing_st
         gone.turn.begin_storing()
 
 
-def test_a_crowd_of_slow_clients_is_admitted_in_a_few_rounds_and_blocks_nobody(node):
+def test_a_crowd_of_slow_clients_is_admitted_in_a_few_rounds_and_blocks_no_other(node):
     slow = node.send(300)
     for _ in range(8):
         node.advance(0.4)
@@ -232,7 +232,7 @@ def test_large_uploads_wait_here_instead_of_in_the_queue_for_memory(node):
     assert admitted(large)
 
 
-def test_what_a_killed_worker_has_left_behind_expires(node):
+def test_the_load_of_a_killed_worker_expires(node):
     with patch.object(node.workers[1], "_grant"), patch.object(node.workers[1], "_review_clients"):
         node.send(FIRST + 1, worker=1)
         sent = node.send(1)

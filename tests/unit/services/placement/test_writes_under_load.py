@@ -68,7 +68,7 @@ def test_a_loaded_put_waits_for_the_device_that_is_a_little_slower(clock):
         writing.get(timeout=30)
 
 
-def test_a_device_that_is_far_behind_gets_no_more_writes_and_repair_is_told(clock):
+def test_a_device_that_is_far_behind_is_left_to_repair(clock):
     with placed(TWO_AND_TWO, 4, now_s=clock) as cluster:
         put_in(cluster, clock, 1, 0.01, held={4}).get()
         clock.now += limits.DEVICE_CALL_SECONDS_MAX + 1
