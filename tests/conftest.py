@@ -32,6 +32,7 @@ settings.register_profile(
 )
 settings.load_profile("seeded")
 
+_SYSTEM_SECONDS_MAX = 900  # ends a test that hangs; the longest take 270 s beside three others on two cores
 _SYSTEM_FOLDERS = [Path(__file__).parent / name for name in ("chaos", "console", "system")]
 """Every test in these belongs to `make test-system`, as do the tests that are marked `system`."""
 
@@ -138,6 +139,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     selected = {test for unit in units for test in unit.tests}
     config.hook.pytest_deselected(items=[item for item in items if item.nodeid not in selected])
     items[:] = [item for item in items if item.nodeid in selected]
+    for item in items:
+        if _suite_of(item) == "system" and item.get_closest_marker("timeout") is None:
+            item.add_marker(pytest.mark.timeout(_SYSTEM_SECONDS_MAX))
     if units_file := getattr(config, "workerinput", {}).get("units_file"):
         write_units(Path(units_file), units)
 

@@ -19,7 +19,6 @@ def bucket(server: Server, request: pytest.FixtureRequest) -> str:
     return name
 
 
-@pytest.mark.timeout(300)  # a quarter of a gigabyte goes through browser, console and S3
 def test_large_upload_resumes_after_reload(root: Page, server: Server, bucket: str, tmp_path: Path, accessible):
     film = tmp_path / "film ü.bin"
     with film.open("wb") as file:

@@ -27,7 +27,6 @@ def delete_bucket(client, objects):
     client.delete_bucket(Bucket=BUCKET)
 
 
-@pytest.mark.timeout(300)
 def test_server_restores_a_deleted_bucket_and_passes_a_drill(tmp_path):
     destination = tmp_path / "backups"
     with server_at(tmp_path, "server") as server:

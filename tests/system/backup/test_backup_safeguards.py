@@ -14,8 +14,6 @@ from tests.support.backup.backups import BUCKET, MIB, metric, server_at, zapfs, 
 from tests.support.server import DEVELOPMENT
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.timeout(300)
-
 
 def status(server):
     return ask(server, "GET", "/v1/server-backups")[1]

@@ -20,7 +20,6 @@ from tests.support.waiting import wait_until
 from tests.support.wire.signer import Credentials
 from tests.system.recovery_page import SCENARIOS, run_line
 
-pytestmark = pytest.mark.timeout(300)
 VAULT = "vault"
 ROOT = Credentials("stolen-root-key", "stolen-root-secret-0123456789")
 WRITER = Credentials("backup-writer", "backup-writer-secret-0123456789")

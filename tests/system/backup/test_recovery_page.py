@@ -25,7 +25,6 @@ from tests.support.stopped_server import flip_text
 from tests.support.waiting import eventually
 from tests.system.recovery_page import SCENARIOS, blocks, run_line
 
-pytestmark = pytest.mark.timeout(300)
 BUCKET = "documents"
 
 

@@ -33,7 +33,6 @@ def let_hours_pass(tmp_path, monkeypatch):
 
 
 @pytest.mark.cluster
-@pytest.mark.timeout(300)
 def test_host_that_missed_deletions_catches_up_without_a_false_loss(tmp_path, let_hours_pass):
     with cluster_at(tmp_path / "cluster", hosts=3, database=False, gc_grace_s=1, gc_interval_s=1) as cluster:
         manager = cluster.admin()
