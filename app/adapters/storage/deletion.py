@@ -24,6 +24,7 @@ from app.adapters.storage.segment_format import PAGE, RecordHead, RecordLocation
 from app.adapters.storage.segments import SegmentFile, read_end, read_head
 from app.adapters.storage.shared_sync import sync_segments
 from app.core.errors import Corrupt, Full, StoreError
+from app.core.limits import MIB
 from app.core.model import BlobId
 from app.ports.storage import BlobName, DiskPosition
 from app.runtime import disk_space, page_cache
@@ -35,6 +36,7 @@ DeleteOutcome = bool | StoreError
 _CALL_S: Final = 4.0  # then the rest of a call is deferred, so that a slow disk is not taken for one that hangs
 _BATCH_S: Final = 1.5  # for reading the headers of one batch; the other records are deferred
 _BATCH_SEGMENTS_MAX: Final = 64  # each has a descriptor and locks; about one second of a hard disk
+_SEEK_BYTES: Final = MIB  # a hard disk passes over them, to the next header, in about the time of a seek
 
 
 @dataclass(slots=True)
@@ -203,7 +205,14 @@ def _change_segments(
 
 def _erase(device: DeviceFiles, segment: _LockedSegment) -> bool:
     exclude_deletions(device, segment.fd)
-    erase_records(segment.fd, segment.head, segment.confirmed)
+    """Clients wait until the disk has written all dead headers of one sync, so those are synced in portions."""
+    first: int | None = None  # the offset of the first that is not synced
+    for place in _erase_records(segment.fd, segment.head, segment.confirmed):
+        if first is None:
+            first = place.offset
+        elif place.offset - first >= _SEEK_BYTES:
+            device.sync(segment.fd)
+            first = None
     return True
 
 
@@ -253,7 +262,7 @@ def _erase_again(device: DeviceFiles, fd: int, head: SegmentHead, records: list[
         if not found.dead and _has_intact_payload(fd, place, found):
             continue
         if device.is_exclusive or system_calls.try_lock_byte(fd, place.offset):
-            erase_records(fd, head, [(blob_id, place)])
+            _erase_record(fd, head, (blob_id, place))
         else:
             mark_dead(fd, head, [(blob_id, place)])
 
@@ -334,18 +343,22 @@ def mark_dead(fd: int, segment: SegmentHead, records: Iterable[tuple[BlobId, Rec
         system_calls.write_all(fd, [segment_format.encode_record_head(segment, place.offset, dead)], place.offset)
 
 
-def erase_records(fd: int, segment: SegmentHead, records: list[Deletion]) -> None:
-    """Punch out locked records. Not durable yet. Raises OSError.
-
-    A record that cannot be freed completely keeps a dead header, so that a scan can skip its remains. A merge frees it.
-    """
+def _erase_records(fd: int, segment: SegmentHead, records: list[Deletion]) -> Iterator[RecordLocation]:
+    """Punch out locked records, and yield each that got a dead header instead. Not durable yet. Raises OSError."""
     for run in _adjacent_runs(records):
-        if len(run) > 1 and _punch_whole(fd, run[0][1].offset, run[-1][1].end):
-            continue
-        for blob_id, place in run:
-            if not _punch_whole(fd, place.offset, place.end):
-                punch_payload(fd, place)  # first, because a hole must spare the folio of a header that was just written
-                mark_dead(fd, segment, [(blob_id, place)])
+        if len(run) == 1 or not _punch_whole(fd, run[0][1].offset, run[-1][1].end):
+            yield from (record[1] for record in run if not _erase_record(fd, segment, record))
+
+
+def _erase_record(fd: int, segment: SegmentHead, record: Deletion) -> bool:
+    """Whether it was freed completely. Otherwise it keeps a dead header, so that a scan can skip its remains until a
+    merge frees them."""
+    _, place = record
+    if _punch_whole(fd, place.offset, place.end):
+        return True
+    punch_payload(fd, place)  # first, because a hole must spare the folio of a header that was just written
+    mark_dead(fd, segment, [record])
+    return False
 
 
 def punch_payload(fd: int, place: RecordLocation) -> None:

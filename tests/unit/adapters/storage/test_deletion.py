@@ -92,6 +92,27 @@ def test_scattered_deletions_share_syncs_and_do_not_access_the_tables_of_content
     assert present_after_rebuild(device) == [number for number in range(160) if number % 4 != 1]
 
 
+@pytest.mark.parametrize(("length", "most"), [(100 * 1024, 16), (LENGTH, 64)])
+def test_dead_headers_are_flushed_in_portions_so_that_clients_do_not_wait_for_all(tmp_path, monkeypatch, length, most):
+    flushed = [0]
+    device = device_at(tmp_path, sync=lambda _: flushed.append(0))
+
+    def count_header(*arguments):
+        flushed[-1] += 1
+        mark_dead(*arguments)
+
+    mark_dead = deletion.mark_dead
+    monkeypatch.setattr(deletion, "mark_dead", count_header)
+    monkeypatch.setattr(disk_space, "punch", lambda *_: False)
+    with opened(device) as store:
+        store.put_many([(name_of(number), memoryview(payload_of(number, length))) for number in range(64)])
+    with opened(device) as store:
+        assert all(store.delete_many(ids(range(64))))
+    assert sum(flushed) == 64
+    assert most / 2 < max(flushed) <= most
+    assert present_after_rebuild(device) == []
+
+
 @pytest.mark.parametrize("obstacle", ["dirty data", "error of another file", "file system"])
 def test_segments_are_synced_one_by_one_where_syncfs_is_unsuitable(tmp_path, monkeypatch, syncfs, obstacle):
     device = filled(tmp_path, 40, sync=Mock())
