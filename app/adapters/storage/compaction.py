@@ -42,6 +42,7 @@ from app.core.callbacks import do_nothing
 from app.core.errors import Corrupt, Full
 from app.core.limits import CHUNK_BYTES_MAX, MIB, SURVEY_STEPS, UNLINK_SEGMENTS_MAX
 from app.runtime import disk_space
+from app.runtime.unchanged import WhileUnchanged
 
 Rest = Callable[[float], object]
 """Gets the seconds for which a merge has used the disk, and may block to leave it to clients."""
@@ -65,6 +66,8 @@ class SegmentMaintenance:
         self._rest = rest
         self._index = index
         self._trimming = SegmentTrimming(device, index)
+        self._journal = WhileUnchanged[None](device.clock)
+        self._pending = WhileUnchanged[list[int]](device.clock)
         self._listed = 0  # the id from which sparse segments are listed next
         self._idle_at = (0, 0)  # the version of the index in which the last listing found no work
         self._was_space_low = False  # at the last listing
@@ -108,8 +111,8 @@ class SegmentMaintenance:
     def _finish_abandoned(self) -> None:
         """Finish the deletions, merges and segments of processes that have died."""
         device, index = self._device, self._index
-        deletion.finish_abandoned(device, index)
-        for segment_id in device.pending_ids():
+        self._journal.get(device.files / "journal", lambda: deletion.finish_abandoned(device, index))
+        for segment_id in self._pending.get(device.pending, device.pending_ids):
             finish_merge(device, index, segment_id)
             self._settle(segment_id)
 

@@ -57,6 +57,7 @@ from app.runtime import physical_disks
 from app.runtime.greenlets import run_beside
 from app.runtime.stalls import BlockCounters, OtherDisks
 from app.runtime.tasks import ThreadPool
+from app.runtime.unchanged import WhileUnchanged
 
 T = TypeVar("T")
 
@@ -225,6 +226,7 @@ class IsolatedDevice:
         self._error_times: deque[float] = deque(maxlen=limits.DEVICE_ERRORS_MAX)
         self._hung: set[AsyncResult] = set()
         self._checking = BoundedSemaphore(1)
+        self._marker = WhileUnchanged[recovery.DeviceMarker | None](device.clock)
         self._reading_batch = BoundedSemaphore(1)
         self._opener = StoreOpener(self._offload)
         self._scan = SpaceScan(device, self.stats, self._offload)
@@ -477,7 +479,7 @@ class IsolatedDevice:
 
     def _inspect(self, device: DeviceFiles, opened: SegmentDevice | None) -> _Inspection:
         """All that a check reads, in one call of a native thread. Raises Conflict, Unavailable."""
-        marker = recovery.check_marker(device, self._owner[0])
+        marker = self._marker.get(device.root / recovery.MARKER, partial(recovery.check_marker, device, self._owner[0]))
         if marker is None:
             return _Inspection()
         found = _Inspection(marker, None if opened is None else _directory_identity(device), device.free_bytes())

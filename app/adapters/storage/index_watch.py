@@ -19,6 +19,7 @@ from app.core.limits import INDEX_CHECK_REST_SECONDS_MIN
 from app.runtime.durable_files import writeback_error
 from app.runtime.tasks import ThreadPool
 from app.runtime.telemetry.tolerated import warn
+from app.runtime.unchanged import WhileUnchanged
 
 _REST_FACTOR: Final = 20  # a process waits at least this many times the duration of its last check
 
@@ -56,6 +57,7 @@ class IndexWatch:
         self._index = index
         self._offload = offload
         self._files = self._stat_files()
+        self._state = WhileUnchanged[DeviceState](device.clock)
         self._lost_writes = ""  # the kernel reports this error only once
         self._versions = (0, 0)
         self._rested_s = 0.0
@@ -98,7 +100,7 @@ class IndexWatch:
     def _problem(self) -> MustReopen | None:
         """What can be seen without reading the index."""
         device = self._device
-        state = read_state(device)
+        state = self._state.get(device.files / "state", lambda: read_state(device))
         if state.word == OPEN:
             if reason := self._change_of_file():
                 mark_damaged(device, reason)
