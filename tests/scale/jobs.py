@@ -125,6 +125,19 @@ def _server(root: Path) -> Iterator[tuple[InProcessServer, list[sqlite3.Connecti
         yield zapfs, connections
 
 
+def _observe_commits(zapfs: InProcessServer, on_commit: Callable[[], object]) -> None:
+    """Only transactions that write count."""
+    writer = vars(zapfs.store._database)["_writer"]
+    on_batch = writer._on_batch
+
+    def observed(report: sqlite.BatchReport) -> None:
+        if report.log_frames is not None:
+            on_commit()
+        on_batch(report)
+
+    writer._on_batch = observed
+
+
 def measure(root: Path, bucket_count: int, chunks: int) -> Costs:
     """The costs of each job, after it has caught up. `steps`: instructions of SQLite, in hundreds."""
     root.mkdir()
@@ -145,7 +158,7 @@ def measure(root: Path, bucket_count: int, chunks: int) -> Costs:
             connection.set_trace_callback(lambda _: count("statements"))
             connection.set_progress_handler(lambda: count("steps"), 100)
             connection.row_factory = lambda _, row: count("rows", row)
-        vars(zapfs.store._database)["_writer"]._committed = lambda _: count("commits")
+        _observe_commits(zapfs, lambda: count("commits"))
         costs: Costs = {name: Counter() for name in jobs}
         for second in range(0, 600, 10):
             zapfs.later(10)
@@ -202,7 +215,7 @@ class LargeBucket:
             return found
 
         vars(self._store)["versions_scan"] = counted_scan
-        vars(self._store._database)["_writer"]._committed = lambda _: self.cost.update(["commits"])
+        _observe_commits(zapfs, lambda: self.cost.update(["commits"]))
 
     def _create(self, name: str) -> bytes:
         self._store.bucket_create(created := Bucket(self._zapfs.sources.new_id(), name, OWNER.canonical_id, 1))
@@ -344,11 +357,11 @@ def bucket_violations(small: Costs, large: Costs) -> list[str]:
     files = large["inventory"]["versions"] // limits.INVENTORY_FILE_ROWS
     goals_met = {
         "an inventory ends within a minute": large["inventory"]["seconds"] < 60,
-        "an inventory makes a few commits for each file": large["inventory"]["commits"] <= 5 * files + 10,
+        "an inventory makes a few commits for each file": files < large["inventory"]["commits"] <= 5 * files + 10,
         "a rule for uploads reads no version": not large["only aborts"]["versions"],
         "a rule for an empty prefix reads no version": not large["empty prefix"]["versions"],
         "the delay after a failed action doubles": large["failing action"]["passes"] <= 5,
-        "a small bucket is visited within one turn": large["small bucket"]["turns"] == 1,
+        "a small bucket is processed within one turn": large["small bucket"]["turns"] == 1,
     }
     constant = [(job, "commits") for job in ("only aborts", "empty prefix", "failing action", "small bucket")]
     constant += [("snapshot listing", "versions"), ("recount", "longest statement")]

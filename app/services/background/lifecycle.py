@@ -5,7 +5,6 @@ continues there. An action checks again in its own transaction that the version 
 repeating a step is harmless. The rules themselves are in app/core/s3/lifecycle.py. See docs/internals/background.md.
 """
 
-import time
 from collections import deque
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from contextlib import closing
@@ -281,7 +280,7 @@ MINIMUM_SIZE_VARIES: Final = b"varies_by_storage_class"
 _OUTCOME_FAILED: Final = "failed"
 _STEP_MS: Final = 3_000  # after which a step begins no further action
 _TURN_MS: Final = 10_000  # after which a turn begins no further step
-_FIRST_STEPS: Final = 2  # of a visit; a small bucket needs one for each phase
+_FIRST_STEPS: Final = 2  # of a bucket in a round; a small bucket needs one for each phase
 _IDLE_BUCKETS_PER_STEP: Final = 20  # checking that these have no work takes about as long as a step
 _DRY_RUN_SECONDS: Final = 45  # the command waits 60 s for the response
 _ERROR_CHARS_MAX: Final = 1_000
@@ -374,10 +373,10 @@ class _Transitions:
 
 @dataclass(slots=True)
 class _Round:
-    """One visit of every bucket with rules, in order of name. It takes several turns if many have work."""
+    """One check of every bucket with rules, in order of name. It takes several turns if many have work."""
 
     due_ms: int  # the earliest next pass of the buckets without work
-    after: str = ""  # the last bucket that was visited
+    after: str = ""  # the last bucket that was checked
     seen: set[str] = field(default_factory=set)  # bucket ids, in hexadecimal
     not_due: int = 0
     unfinished: deque[Bucket] = field(default_factory=deque)
@@ -441,7 +440,7 @@ class LifecycleSweeper:
         is_new_round = not self._round.after
         if is_new_round:
             self._round = _Round(self._next_ms(now_ms))
-        steps = self._visit_buckets(steps_max, now_ms + _TURN_MS)
+        steps = self._continue_round(steps_max, now_ms + _TURN_MS)
         if self._round.after:
             self._has_more = True
             return steps
@@ -454,7 +453,7 @@ class LifecycleSweeper:
                 self._gate.rest(self._round.due_ms)
         return steps
 
-    def _visit_buckets(self, steps_max: int, until_ms: int) -> int:
+    def _continue_round(self, steps_max: int, until_ms: int) -> int:
         """Continue the round; returns the number of steps. `after` is "" once the round is complete."""
         steps = 0
         for bucket in self._buckets_with_rules(self._round.after):
@@ -545,6 +544,11 @@ class LifecycleSweeper:
             )
             ended = len(page) < limits.SWEEP_STEP_ROWS
             key, after = (page[-1].key, page[-1].upload_id) if page else (key, after)
+
+    def deadline(self, seconds: int) -> Callable[[], bool]:
+        """A function that returns whether this time has passed."""
+        until_ms = self._sources.now_ms() + seconds * 1000
+        return lambda: self._sources.now_ms() >= until_ms
 
     def yield_to_others(self) -> None:
         """Let other work of this process continue, without limiting the rate."""
@@ -844,9 +848,9 @@ class LifecycleStatus:
         """The actions that a pass would perform now, at most DRY_RUN_MAX; `truncated` when there may be more."""
         bucket = self._bucket(name)
         planned = []
-        until_s = time.monotonic() + _DRY_RUN_SECONDS
+        is_late = self._lifecycle.deadline(_DRY_RUN_SECONDS)
         if CONFIG_KIND in bucket.configs:
-            planned = list(self._lifecycle.dry_run(bucket, limits.DRY_RUN_MAX + 1, lambda: time.monotonic() >= until_s))
+            planned = list(self._lifecycle.dry_run(bucket, limits.DRY_RUN_MAX + 1, is_late))
         shown = [
             {
                 "action": each.action.kind,
@@ -858,7 +862,7 @@ class LifecycleStatus:
             }
             for each in planned[: limits.DRY_RUN_MAX]
         ]
-        is_truncated = len(planned) > limits.DRY_RUN_MAX or time.monotonic() >= until_s
+        is_truncated = len(planned) > limits.DRY_RUN_MAX or is_late()
         return {"bucket": bucket.name, "actions": shown, "truncated": is_truncated}
 
     def _bucket(self, name: str) -> Bucket:

@@ -734,7 +734,7 @@ def test_failed_passes_are_repeated_ever_later_and_name_the_key(rig: Rig) -> Non
 
 
 @pytest.mark.parametrize("step_rows", [2, 3, 500])
-def test_a_pass_reads_only_what_its_rules_can_affect(rig: Rig, monkeypatch: pytest.MonkeyPatch, step_rows: int) -> None:
+def test_a_pass_reads_only_the_prefixes_of_its_rules(rig: Rig, monkeypatch: pytest.MonkeyPatch, step_rows: int) -> None:
     monkeypatch.setattr(limits, "SWEEP_STEP_ROWS", step_rows)
     set_rules(rig, {"b/": EXPIRE, "b/1": EXPIRE, "b0": EXPIRE + ABORT, "c/": EXPIRE, "d": ABORT, "e": EXPIRE})
     keys = b"a b b/ b/1 b/2 b0 b1 d d1 e e1 f".split()

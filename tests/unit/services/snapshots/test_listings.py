@@ -3,15 +3,19 @@
 import random
 from contextlib import closing
 from dataclasses import replace
+from functools import partial
 from unittest.mock import Mock
 
 import pytest
 
 from app.adapters.metadata import snapshot_reads
+from app.api.console.objects import coverage
+from app.api.console.objects.listings import Listed
 from app.api.s3.listing import ListingHandlers
 from app.core.model import Bucket
 from app.core.s3 import listing
 from app.core.s3.listing import ListingQuery, decode_token, encode_token, list_page
+from app.services.jobs.admin import Jobs
 from app.services.jobs.restores import RestoreScans, RestoreSnapshots
 from tests.support.in_process_server import OWNER, InProcessServer
 from tests.support.metadata_values import BUCKET, inline, snapshot
@@ -109,3 +113,16 @@ def test_a_job_pages_through_newer_keys(zapfs, monkeypatch):
     while following := pages[-1].following:
         pages.append(scans.contents(zapfs.call(), Mock(start=following.key, stop=None), 0, 9))
     assert [[item.key for item in page.items] for page in pages] == [[], [], [b"z"]]
+
+
+def test_a_restore_is_refused_only_for_a_prefix_that_is_known_to_be_empty(zapfs):
+    taken = fill(zapfs, [b"many/z"], [b"few/0", *(b"many/%d" % number for number in range(8))])
+    may_contain = partial(Jobs._may_contain, Mock(_store=zapfs.store), taken)
+    assert (may_contain(b"few/", b"few0"), may_contain(b"many/", b"many0")) == (False, True)
+
+
+@pytest.mark.parametrize("mark", ["", "continuation-token=more"])
+def test_the_console_does_not_take_an_empty_truncated_page_for_an_empty_folder(monkeypatch, mark):
+    monkeypatch.setattr(coverage, "list_objects", lambda *_, **__: Listed([], [], mark))
+    console = Mock(admin=Mock(return_value={"snapshots": [{"alias": ALIAS}]}))
+    assert coverage.coverage_of(console, Mock(bucket="bucket", folders=["logs/"], keys=[])) == (None, not mark)
