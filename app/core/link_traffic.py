@@ -33,8 +33,11 @@ NEVER: Final = Period(-1e9, -1e9)  # finite, because it is sent as JSON
 
 
 class TrafficHistory(NamedTuple):
-    """`counters`: the bytes of each interface and direction at `read_s`. `busy`: the latest period in which one of them
-    grew by BUSY_BYTES_PER_SECOND without interruption."""
+    """What is remembered of the readings so far.
+
+    `counters`: the bytes of each interface and direction at `read_s`. `busy`: the latest period in which one of them
+    grew by BUSY_BYTES_PER_SECOND without interruption.
+    """
 
     counters: Mapping[str, int] = {}
     read_s: float = NEVER.ended_s
@@ -49,5 +52,5 @@ class TrafficHistory(NamedTuple):
 
     @property
     def possibly_busy(self) -> Period:
-        """`busy`, and the following sample, in which the traffic continues or ends."""
+        """The busy period and the following sample, in which the traffic continues or ends."""
         return Period(self.busy.began_s, self.busy.ended_s + SAMPLE_SECONDS)

@@ -32,7 +32,7 @@ class WhileUnchanged(Generic[T]):
         self._result: list[T] = []  # if it was read late enough that any later change alters the stamp
 
     def get(self, path: Path, read: Callable[[], T]) -> T:
-        """`read()`, or an earlier result if `path` has not changed since. Raises OSError, and what `read` raises."""
+        """The result of `read()`, which is reused while `path` is unchanged. Raises OSError, and as `read`."""
         stamp = _stamp_of(path)
         if stamp is None or stamp != self._stamp:
             self._stamp = stamp

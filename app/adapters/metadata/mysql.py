@@ -260,7 +260,14 @@ class Pipeline:
 
 
 class _RetryableError(Exception):
-    """The transaction was rolled back, and may succeed when it is run again."""
+    """The transaction was rolled back, and may succeed when it is run again.
+
+    `queued_s`: its wait for a connection, which does not count against the time for all tries.
+    """
+
+    def __init__(self, cause: Exception, queued_s: float) -> None:
+        super().__init__(cause)
+        self.queued_s = queued_s
 
 
 class MysqlDatabase:
@@ -297,11 +304,9 @@ class MysqlDatabase:
         deadline, tries = monotonic() + SQL_RETRY_SECONDS_MAX, 0
         while True:
             try:
-                queued_at = monotonic()
-                connection = self._pool.take() if self._shard.is_whole else self._take_in_time()
-                deadline += monotonic() - queued_at
-                return self._run_once(connection, partition, work)
+                return self._run_once(partition, work)
             except _RetryableError as error:
+                deadline += error.queued_s
                 tries += 1
                 if tries == SQL_TRIES_MAX or monotonic() > deadline:
                     raise Unavailable(f"the transaction failed {tries} times; last error: {error}") from error
@@ -317,8 +322,11 @@ class MysqlDatabase:
         with ProgressTimer(SQL_RETRY_SECONDS_MAX, Unavailable(f"no response within {SQL_RETRY_SECONDS_MAX} s")):
             return self._pool.take()
 
-    def _run_once(self, connection: Connection, partition: int, work: Callable[[Pipeline], T]) -> T:
+    def _run_once(self, partition: int, work: Callable[[Pipeline], T]) -> T:
         """Run `work` on a connection, which is dropped if a transaction stays open, as when the greenlet is killed."""
+        began = monotonic()
+        connection = self._pool.take() if self._shard.is_whole else self._take_in_time()
+        queued_s = monotonic() - began
         session = Pipeline(connection, self._shard, partition)
         sound = False
         try:
@@ -331,7 +339,7 @@ class MysqlDatabase:
                 raise _vitess_error(error, session) from error
             else:
                 sound = not is_connection_lost(error) and _roll_back(session)
-            raise _caller_error(error, session.committing) from error
+            raise _caller_error(error, session.committing, queued_s) from error
         except Exception:
             sound = _roll_back(session)
             raise
@@ -349,14 +357,14 @@ def _roll_back(session: Pipeline) -> bool:
     return True
 
 
-def _caller_error(error: Exception, committing: bool) -> Exception:
+def _caller_error(error: Exception, committing: bool, queued_s: float) -> Exception:
     """The error to raise. A COMMIT without a response is not retried: it may have succeeded."""
     outcome = store_error(error)
     if is_connection_lost(error):
         if committing:
             return OutcomeUnknown(f"the outcome of the commit is unknown: {outcome}")
-        return _RetryableError(outcome)
-    return _RetryableError(outcome) if is_read_only(error) or is_retryable(error) else outcome
+        return _RetryableError(outcome, queued_s)
+    return _RetryableError(outcome, queued_s) if is_read_only(error) or is_retryable(error) else outcome
 
 
 def _is_of_vitess(error: Exception, session: Pipeline) -> bool:

@@ -63,7 +63,7 @@ class Connection(pymysql.Connection):
 
     def _read_packet(self, *kind: Any) -> Any:
         """Every response to a login or a cursor passes through this."""
-        packet = super()._read_packet(*kind)  # type: ignore[misc] # missing in the stubs
+        packet = super()._read_packet(*kind)  # type: ignore[no-untyped-call]
         report_activity()
         return packet
 

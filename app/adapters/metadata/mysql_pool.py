@@ -272,7 +272,7 @@ class ConnectionPool:
         if not self._failures:
             return 0.0
         is_working = self._to_primary and self._responded_at > self._tried_at
-        steps = min(2 ** min(self._failures - 1, 10) / 4, _PAUSE_STEPS_WORKING if is_working else _PAUSE_STEPS_MAX)
+        steps = min(2.0 ** min(self._failures - 1, 10) / 4, _PAUSE_STEPS_WORKING if is_working else _PAUSE_STEPS_MAX)
         return max(0.0, self._tried_at + steps * SQL_READ_ONLY_RETRY_SECONDS - monotonic())
 
     def _open_while_needed(self) -> None:
