@@ -19,6 +19,7 @@ from gevent.hub import Waiter
 
 from app.core import limits
 from app.core.limits import KIB, MIB
+from app.runtime.http1.send_queues import SendQueue
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +111,9 @@ class ClientConnection:
         "_limits",
         "_low_water",
         "_outward",
+        "_queue",
         "_raw",
+        "_sent_until_full",
         "_timer",
         "_timer_seconds",
         "_waiter",
@@ -121,8 +124,11 @@ class ClientConnection:
 
     def __init__(self, raw: socket.socket, limits: WireLimits) -> None:
         raw.setblocking(False)
+        self._queue: SendQueue | None = None
         if raw.family != socket.AF_UNIX:
             raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            self._queue = SendQueue(raw)
+        self._sent_until_full = 0  # `sent` when the send queue was last full
         self._raw = raw
         self._limits = limits
         self._hub = gevent.get_hub()
@@ -174,6 +180,7 @@ class ClientConnection:
         """Reset the stall timers and the count of sent bytes for a new request."""
         self._inward.restart()
         self._outward.restart()
+        self._sent_until_full = 0
         self.sent = 0
 
     def close(self, *, reset: bool = False) -> None:
@@ -186,6 +193,8 @@ class ClientConnection:
             self._timer.close()
             self._timer, self._timer_seconds = None, 0.0
         self._watchers = [None, None]
+        if self._queue is not None:
+            self._queue.close()
         if reset:
             self._raw.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\x01\0\0\0\0\0\0\0")
         self._raw.close()
@@ -341,7 +350,7 @@ class ClientConnection:
             try:
                 count = self._raw.sendmsg(buffers[:BUFFERS_MAX], (), flags)
             except BlockingIOError:
-                self._outward.wait(self._limits.stall_bytes_min)
+                self._await_output()
                 since_yield = 0
                 continue
             except OSError as error:
@@ -365,7 +374,7 @@ class ClientConnection:
             try:
                 count = os.sendfile(out, fd, offset, min(TURN_BYTES, end - offset))
             except BlockingIOError:
-                self._outward.wait(self._limits.stall_bytes_min)
+                self._await_output()
                 since_yield = 0
                 continue
             except (ConnectionError, TimeoutError) as error:  # of the socket; any other error is the file's
@@ -376,6 +385,16 @@ class ClientConnection:
             self.sent += count
             self._outward.moved += count
             since_yield = self._maybe_yield(since_yield + count)
+
+    def _await_output(self) -> None:
+        """Return when the socket may accept more bytes. Raises ClientStalled."""
+        if self._queue is None:
+            self._outward.wait(self._limits.stall_bytes_min)
+            return
+        sent = self.sent - self._sent_until_full
+        self._sent_until_full = self.sent
+        if not self._queue.extend(sent):
+            self._queue.record_wait(is_writable=self._outward.wait(self._limits.stall_bytes_min))
 
     def _maybe_yield(self, since_yield: int) -> int:
         if since_yield < TURN_BYTES:

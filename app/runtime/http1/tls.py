@@ -145,7 +145,7 @@ class TlsConnection(ClientConnection):
     `optional`: a client that starts with plain HTTP is served without encryption.
     """
 
-    __slots__ = ("_context", "_held", "_plain", "_tls", "encrypted")
+    __slots__ = ("_context", "_held", "_is_corked", "_plain", "_tls", "encrypted")
 
     def __init__(self, raw: socket.socket, limits: WireLimits, context: SSLContext, *, optional: bool = False) -> None:
         self._plain = raw if optional else None
@@ -153,6 +153,7 @@ class TlsConnection(ClientConnection):
         super().__init__(cast(socket.socket, self._tls), limits)
         self._context = context
         self._held: list[bytes | memoryview] = []
+        self._is_corked = False
         self.encrypted = False
 
     def shake_hands(self) -> None:
@@ -187,6 +188,10 @@ class TlsConnection(ClientConnection):
             event = READ + WRITE - event
         elif event == READ and self._tls.pending:
             return True
+        if event == WRITE and self._is_corked:
+            # This sends the partial segment, which alone can fill a short send queue.
+            with suppress(OSError):  # the next send reports a closed socket
+                self._tls.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return super().wait(event, seconds)
 
     def close(self, *, reset: bool = False) -> None:
@@ -215,9 +220,11 @@ class TlsConnection(ClientConnection):
     def _corked(self) -> Iterator[None]:
         with suppress(OSError):  # the send reports a closed socket
             self._tls.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
+        self._is_corked = True
         try:
             yield
         finally:
+            self._is_corked = False
             with suppress(OSError):  # the socket is closed, which the next call reports
                 self._tls.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 0)
 
@@ -244,7 +251,7 @@ class TlsConnection(ClientConnection):
                 count = self._tls.send(head + piece if head else piece)
             except BlockingIOError:
                 del piece
-                self._outward.wait(self._limits.stall_bytes_min)
+                self._await_output()
                 since_yield = 0
                 continue
             except OSError as error:
