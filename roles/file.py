@@ -23,7 +23,7 @@ from app.operations.node.data_dir import DataDir
 from app.operations.storage import local_devices
 from app.ports.storage import DEVICE_UP
 from app.runtime.buffers import BufferPool
-from app.runtime.read_memory import READ_MEMORY
+from app.runtime.read_memory import limit_reads
 from app.runtime.spill import SpillDirectory
 from app.runtime.telemetry import metrics
 from roles.node.inherited_config import InheritedConfig
@@ -35,7 +35,7 @@ from roles.storage.node_credentials import signing_key, tls_context
 def build(config: InheritedConfig) -> Application:
     """The application of this process; it returns 503 until the control state is known."""
     running = WorkerProcess(config, config.settings.worker_budget.offload_threads)
-    READ_MEMORY.limit(config.settings.worker_budget.read_ahead_bytes)
+    limit_reads(config.settings.worker_budget)
     settings = config.settings
     opened: dict[str, IsolatedDevice] = {}
     state = _ClusterStateWaiter(running, lambda cluster_id: opened.update(open_devices(running, cluster_id)))

@@ -7,7 +7,7 @@ from time import monotonic
 from typing import Final
 
 from app.operations.database import gateway_database
-from app.runtime.read_memory import READ_MEMORY
+from app.runtime.read_memory import limit_reads
 from app.services.cluster.outdated_state import StateGuard
 from roles import s3
 from roles.node.inherited_config import InheritedConfig
@@ -20,7 +20,7 @@ _POLL_SECONDS: Final = 1.0  # every request reads a new control state first, and
 def build(config: InheritedConfig) -> Application:
     """The S3 application of this process. Raises StoreError when a store cannot be opened."""
     running = WorkerProcess(config, config.settings.worker_budget.offload_threads)
-    READ_MEMORY.limit(config.settings.worker_budget.read_ahead_bytes)
+    limit_reads(config.settings.worker_budget)
     cluster = s3.follow_control_state(running, _POLL_SECONDS)
     store, database = gateway_database.open_verified(config.settings, cluster.state)
     running.at_end(store.close)

@@ -29,7 +29,7 @@ from app.ports.metadata import MetadataStore
 from app.ports.remotes import Remotes
 from app.ports.storage import ChunkStore
 from app.runtime.buffers import BufferPool
-from app.runtime.read_memory import READ_MEMORY
+from app.runtime.read_memory import limit_reads
 from app.runtime.spill import SpillDirectory
 from app.runtime.telemetry import metrics
 from app.runtime.telemetry.traces import TraceWriter
@@ -319,7 +319,7 @@ def sts_actions(settings: Settings, cluster: Cluster, tokens: SessionTokens, sto
 def build(config: InheritedConfig) -> Application:
     """The S3 application of this process. Raises StoreError when a store cannot be opened."""
     running = WorkerProcess(config, config.settings.worker_budget.offload_threads)
-    READ_MEMORY.limit(config.settings.worker_budget.read_ahead_bytes)
+    limit_reads(config.settings.worker_budget)
     cluster = follow_control_state(running)
     if config.settings.metadata_url:
         from app.operations.database import gateway_database  # most servers do not need it

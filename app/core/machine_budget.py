@@ -18,6 +18,9 @@ class WorkerBudget(NamedTuple):
     buffer_bytes: int  # of uploads, and as much again for their encoded fragments
     idle_buffer_bytes: int  # kept for the next upload
     read_ahead_bytes: int
+    download_bytes: int  # of the pieces that downloads share
+    download_places_bytes: int  # of what every download needs, however slow it is
+    send_queue_bytes: int  # in the sockets of fast clients
     sql_cache_bytes: int  # of all its SQLite connections
     offload_threads: int
     device_threads: int  # for each device
@@ -54,6 +57,9 @@ class MachineBudget(NamedTuple):
             buffer_bytes=buffer_bytes,
             idle_buffer_bytes=2 * MIB if self.is_small else limits.BUFFER_IDLE_BYTES_MAX,
             read_ahead_bytes=limits.CHUNK_BYTES_MAX if self.is_small else buffer_bytes // 2,
+            download_bytes=limits.CHUNK_BYTES_MAX if self.is_small else buffer_bytes // 2,
+            download_places_bytes=self.memory // 2 // workers,
+            send_queue_bytes=4 * MIB if self.is_small else buffer_bytes // 4,
             sql_cache_bytes=buffer_bytes // 4,
             offload_threads=_share(limits.OFFLOAD_THREADS, shares),
             device_threads=_share(limits.DEVICE_THREADS, shares),

@@ -1,7 +1,10 @@
 """The memory of a process for reads that can also do without it: readahead, and reads that bypass the page cache."""
 
 from app.core import limits
+from app.core.machine_budget import WorkerBudget
 from app.runtime.buffers import MemoryBudget
+from app.runtime.download_budget import DOWNLOADS
+from app.runtime.http1.send_queues import SEND_QUEUES
 from app.runtime.reused_memory import ReusedMemory
 
 
@@ -18,3 +21,10 @@ class ReadMemory:
 
 
 READ_MEMORY = ReadMemory(limits.BUFFER_BUDGET_BYTES // 2)
+
+
+def limit_reads(budget: WorkerBudget) -> None:
+    """Size all memory that a worker process uses for reads and responses."""
+    READ_MEMORY.limit(budget.read_ahead_bytes)
+    DOWNLOADS.limit(budget.download_bytes, budget.download_places_bytes)
+    SEND_QUEUES.bytes_max = budget.send_queue_bytes

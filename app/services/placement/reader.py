@@ -4,7 +4,8 @@ No device is asked before the first read, which therefore raises what `ChunkStor
 Unavailable.
 
 Memory is bounded by the range of one read (times k where a fragment is rebuilt), the readahead budget of the process,
-and whole compressed chunks: a range of one cannot be decompressed alone. See docs/internals/cluster.md.
+and whole compressed chunks without a table, of which a range cannot be decompressed alone.
+See docs/internals/cluster.md.
 """
 
 import math
@@ -297,6 +298,8 @@ class ClusterChunkReader:
         self._compresses = sources.profile.compression == ZSTD
         self._clear_bytes = uncompressed_fragment_bytes(sources.profile, self._codec, length)
         self._chunk: bytes | None = None  # of a compressed chunk
+        self._budget = budget
+        self._chunk_bytes = 0  # taken from the budget for it
         self._partial_bytes_left = min(length // 2, _PARTIAL_BYTES_MAX) if seekable.has_pieces(length) else 0
         self._table: seekable.PieceTable | None = None
         self._closed = False
@@ -339,6 +342,8 @@ class ClusterChunkReader:
         self._ahead.close()
         self._sources.close()
         self._chunk = None
+        self._budget.give(self._chunk_bytes)
+        self._chunk_bytes = 0
 
     def __enter__(self) -> "ClusterChunkReader":
         return self
@@ -369,12 +374,20 @@ class ClusterChunkReader:
         sources, deps = self._sources, self._sources.deps
         size = sources.stored_length * (sources.profile.data if self._codec else 1)
         self._partial_bytes_left -= length
-        if self._chunk is None and self._partial_bytes_left >= 0:
+        if self._chunk is None and not self._should_decompress_whole():
             with suppress(Corrupt):  # the whole frame is read instead, which raises if the chunk is really damaged
                 return self._read_by_table(offset, length, size)
         if self._chunk is None:
             self._chunk = deps.offload.call(deps.compressor.decompress, self._join(self._fetch(0, size)), self.length)
         return memoryview(self._chunk)[offset : offset + length]
+
+    def _should_decompress_whole(self) -> bool:
+        """Whether that is necessary, or is faster and fits into the budget."""
+        if not seekable.has_pieces(self.length):
+            return True
+        if self._partial_bytes_left < 0 and not self._chunk_bytes and self._budget.try_take(self.length):
+            self._chunk_bytes = self.length
+        return bool(self._chunk_bytes)
 
     def _read_by_table(self, offset: int, length: int, size: int) -> memoryview:
         if self._table is None:

@@ -70,7 +70,7 @@ from app.services.s3.bulk_deletions import BULK_DELETIONS, DELETES_AT_ONCE
 from app.services.s3.commit_times import dated_at_commit
 from app.services.s3.uncopied import UncopiedVersion, UncopiedVersions
 from app.services.storage.encryption import ObjectEncryption, OpenedEncryption, etag
-from app.services.storage.reader import ByteStream, ObjectReader
+from app.services.storage.reader import ByteStream, ObjectReader, read_in_blocks
 from app.services.storage.storage_classes import NO_PROFILES, SINGLE_MACHINE_OPTIONS, ContentOptions, ProfileSelector
 from app.services.storage.writer import ObjectWriter, PendingContent
 
@@ -432,7 +432,7 @@ class Objects:
         if uncopied := self._find_uncopied(call, authorization, target):
             read = self._select(uncopied.version, selection, uncopied)
             read = self._with_visible_details(call, authorization.bucket, target, read)
-            return read._replace(pieces=ByteStream(uncopied.read(read.start, read.length)))
+            return read._replace(pieces=read_in_blocks(uncopied.read, read.start, read.length))
         tried: tuple[Version, ...] = ()
         for _ in range(READ_ATTEMPTS_MAX):
             questions = self._reader.reads.questions

@@ -14,7 +14,7 @@ class FrameDecryptor:
     """Decrypts bytes [start, end), which must not be empty, of the content `ref_id` of `size` bytes.
 
     `stored`: the range of stored bytes that holds the frames needed. They are passed in order, either all to `open` or
-    all to `feed`. Both raise Corrupt.
+    all to `feed` and `open_start`. All raise Corrupt.
     """
 
     def __init__(self, data_key: DataKey, ref_id: RefId, size: int, start: int, end: int) -> None:
@@ -42,6 +42,19 @@ class FrameDecryptor:
         self._lead = 0
         self._left -= len(plain)
         return plain
+
+    def open_start(self, frame: BodyPiece, length: int) -> tuple[bytes, bool]:
+        """At most `length` bytes of the plaintext of one whole frame, and whether they are its last. If not, the same
+        frame is passed again for the rest."""
+        lead = self._lead
+        plain = self.open(frame)
+        if len(plain) <= length:
+            self._stored_left -= len(_view_of(frame))
+            return bytes(plain), True
+        self._next -= 1
+        self._lead = lead + length
+        self._left += len(plain) - length
+        return bytes(plain[:length]), False
 
     def feed(self, sealed: BodyPiece, allocate: Allocate = new_buffer) -> Iterator[memoryview]:
         """The plaintext of the frames that a piece of any length completes. Only a divided frame is copied."""

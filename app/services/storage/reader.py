@@ -1,17 +1,19 @@
 """Reads the bytes of a version: finds its parts, contents and chunks, and verifies each piece before it is sent.
 
 The first piece is read before the response begins, so that an unreadable chunk there becomes an error response. While
-one piece is sent, the next chunk is opened. See docs/internals/storage.md.
+one piece is sent, the next chunk is opened, as far as the budget of downloads allows. See docs/internals/storage.md.
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from itertools import chain, islice
+from time import monotonic
 from types import TracebackType
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
+import gevent
 from gevent.event import AsyncResult
 
 from app.core import limits
@@ -39,6 +41,7 @@ from app.core.model import (
     ChunkEntry,
     ChunkId,
     ContentPage,
+    FileSpan,
     Part,
     RefId,
     Task,
@@ -50,6 +53,7 @@ from app.core.s3.versions import version_ref_of
 from app.ports.metadata import MetadataStore, VersionCheck
 from app.ports.remotes import Remotes
 from app.ports.storage import ChunkReader, ChunkStore, Span, read_pieces, span_length
+from app.runtime.download_budget import DOWNLOADS, SMALLEST_PIECE_BYTES, Download
 from app.runtime.greenlets import run_beside
 from app.runtime.processors import machine_budget
 from app.runtime.reused_memory import Allocate, ReusedMemory
@@ -59,7 +63,13 @@ from app.services.storage.active_reads import ActiveRead, ActiveReads
 from app.services.storage.decryption import FrameDecryptor
 from app.services.storage.remote_ranges import RemoteRange
 
-_SMALL_PIECE_BYTES: Final = 256 * limits.KIB  # every download holds a few pieces, outside any budget
+_SMALL_PIECE_BYTES: Final = 256 * limits.KIB  # of a machine with little memory
+_TINY_PIECE_BYTES: Final = 16 * limits.KIB  # of its slow clients; each block is then read four times
+_SINGLE_PIECE_BYTES_MAX: Final = limits.MIB  # for more, a compressed chunk is decompressed whole
+_SPAN_ALLOWANCE_BYTES: Final = (
+    256 * limits.KIB
+)  # spans are in the page cache or in READ_MEMORY; this limits their number
+_BACKGROUND: Final = Download(2 * SLICE_BYTES)  # its callers limit their own number
 _DELETED: Final = "the object was deleted or replaced while it was read"
 
 
@@ -137,9 +147,13 @@ class ByteStream:
 
     def __iter__(self) -> Iterator[BodyPiece]:
         if self._first is not None:
-            first, self._first = self._first, None
-            yield first
+            yield self._take_first(self._first)
             yield from self._pieces
+
+    def _take_first(self, first: BodyPiece) -> BodyPiece:
+        """A variable of `__iter__` would keep the first piece in memory until the last has been sent."""
+        self._first = None
+        return first
 
     def close(self) -> None:
         close = getattr(self._pieces, "close", None)
@@ -201,7 +215,7 @@ class ObjectReader:
 
         Raises Missing when the version was replaced and released meanwhile: look it up again. Raises Corrupt when its
         inline bytes, chunk list or parts do not match it. Raises TypeError for an encrypted version, for which there
-        is `read_encrypted`.
+        is `read_encrypted`. Raises Overloaded if too many other downloads stay in progress.
         """
         if version.attributes.encryption is not None:
             raise TypeError("an encrypted version needs its data key: use read_encrypted")
@@ -214,7 +228,7 @@ class ObjectReader:
                 self._failed(version, b"")
                 raise
             return HeldStream(page.inline[start : start + length])
-        return self._pieces(version, self._ranges(version, page, start, start + length), spans)
+        return self._download(version, page, range(start, start + length), None, spans)
 
     def read_encrypted(
         self, version: Version, page: ContentPage | None, start: int, length: int, data_key: DataKey
@@ -224,22 +238,41 @@ class ObjectReader:
         Raises Corrupt, also while iterating, for a frame that cannot be decrypted.
         """
         _require_readable(version.attributes)
-        return self._pieces(version, self._ranges(version, page, start, start + length, data_key), spans=False)
+        return self._download(version, page, range(start, start + length), data_key, spans=False)
+
+    def _download(
+        self, version: Version, page: ContentPage | None, wanted: range, data_key: DataKey | None, spans: bool
+    ) -> ByteStream:
+        """Begin a read within the budget of downloads."""
+        download = DOWNLOADS.begin(min(len(wanted), 2 * _piece_bytes()), version.bucket_id.hex())
+        if download.has_waited:
+            page = None  # garbage collection may have been told meanwhile that no read needs these chunks
+        ranges = self._ranges(version, page, wanted.start, wanted.stop, data_key)
+        return self._pieces(version, ranges, spans, download=download)
 
     def _pieces(
-        self, version: Version | None, ranges: Iterator[StoredRange], spans: bool, *, is_listed: bool = False
+        self,
+        version: Version | None,
+        ranges: Iterator[StoredRange],
+        spans: bool,
+        *,
+        is_listed: bool = False,
+        download: Download = _BACKGROUND,
     ) -> ByteStream:
-        """Begin a read. `is_listed`: look up all ranges at once, because their number is limited."""
+        """Begin a read, which closes `download`. `is_listed`: look up all ranges at once, because their number is
+        limited."""
         read = self.reads.begin()
         try:
             ahead = list(ranges if is_listed else islice(ranges, limits.MANIFEST_PAGE_ENTRIES))
             if version is not None and not is_listed and len(ahead) == limits.MANIFEST_PAGE_ENTRIES:
                 read.ref_id = self._hold_rows(version)
             read.blob_ids = [stored.entry.blob_id for stored in ahead if type(stored) is ChunkRange]
-            pieces = self._read_ahead(read, version, chain(ahead, ranges), spans)
+            download.add_chunks(len(ahead))
+            pieces = self._read_ahead(read, version, chain(ahead, ranges), spans, download)
             return ByteStream(pieces, chunks=len(read.blob_ids))
         except BaseException as error:
             self.reads.end(read)
+            download.close()
             if isinstance(error, Corrupt):
                 self._failed(version, b"")
             raise
@@ -465,31 +498,20 @@ class ObjectReader:
             page = following if offset < end else None
 
     def _read_ahead(
-        self, read: ActiveRead, version: Version | None, ranges: Iterator[StoredRange], spans: bool
+        self, read: ActiveRead, version: Version | None, ranges: Iterator[StoredRange], spans: bool, download: Download
     ) -> Iterator[BodyPiece]:
-        """Open and verify the next chunk while the last pieces of the present one are being sent. Ends `read`."""
+        """The pieces of all ranges. Ends `read` and `download`."""
         upcoming = next(ranges, None)
-        next_opened: AsyncResult[_OpenedRange] | None = None
+        chunks = _ChunkPieces(self._open, download, self._plaintext_memory.lend, spans)
         try:
             while upcoming is not None:
                 current = upcoming
-                if isinstance(current, InlineRange):
-                    yield current.data if current.decryptor is None else current.decryptor.open(current.data)
+                if isinstance(current, ChunkRange):
                     upcoming = next(ranges, None)
-                    continue
-                if isinstance(current, RemoteRange):
-                    yield from current.pieces(None if self._remotes is None else self._remotes())
+                    yield from _timed(chunks.pieces(current, upcoming), download)
+                else:
+                    yield from _timed(self._range_pieces(current, download), download)
                     upcoming = next(ranges, None)
-                    continue
-                opened = next_opened.get() if next_opened is not None else self._open(current, spans)
-                next_opened = None
-                with opened.held:
-                    upcoming = next(ranges, None)
-                    for piece in opened.pieces(self._plaintext_memory.lend):
-                        is_ending = opened.left <= SLICE_BYTES or opened.is_span
-                        if next_opened is None and is_ending and isinstance(upcoming, ChunkRange):
-                            next_opened = run_beside(self._open, upcoming, spans)
-                        yield piece
         except (Missing, Corrupt, DataUnavailable, RemoteUnavailable) as error:
             if isinstance(current, ChunkRange):
                 if self._was_released(current):
@@ -500,8 +522,15 @@ class ObjectReader:
             raise
         finally:
             self.reads.end(read)
-            if next_opened is not None:
-                _release(next_opened)
+            try:
+                chunks.drop_next()
+            finally:
+                download.close()
+
+    def _range_pieces(self, stored: InlineRange | RemoteRange, download: Download) -> Iterable[BodyPiece]:
+        if isinstance(stored, RemoteRange):
+            return stored.pieces(None if self._remotes is None else self._remotes(), download)
+        return (stored.data if stored.decryptor is None else stored.decryptor.open(stored.data),)
 
     def _was_released(self, chunk_range: ChunkRange) -> bool:
         """Whether an unreadable chunk is known to be garbage: the read has lost its hold, and no data is lost."""
@@ -533,13 +562,15 @@ class ObjectReader:
                 return self._open_chunk(entry)
         raise error
 
-    def _open(self, chunk_range: ChunkRange, spans: bool) -> "_OpenedRange":
+    def _open(self, chunk_range: ChunkRange, spans: bool, reads: bool) -> "_OpenedRange | None":
+        """With its first piece: a span if `spans` allows and there is one, otherwise bytes if `reads` allows."""
         try:
             reader = self._open_listed(chunk_range)
             with ExitStack() as held:
                 held.callback(reader.close)
                 opened = _OpenedRange(reader, chunk_range, held)
-                opened.prepare(spans)
+                if not opened.prepare(spans, reads):
+                    return None
                 opened.held = held.pop_all()
         except Missing:
             raise DataUnavailable(f"chunk {chunk_range.entry.chunk_id.hex()} cannot be found on any device") from None
@@ -553,64 +584,222 @@ def _require_readable(attributes: Attributes) -> None:
         raise S3Error("InvalidObjectState", text, fields={"StorageClass": attributes.storage_class})
 
 
+def _piece_bytes() -> int:
+    """The size of a piece at full speed. A download then holds two: one of them is the first of the next chunk."""
+    return _SMALL_PIECE_BYTES if machine_budget().is_small else SLICE_BYTES
+
+
+def _timed(pieces: Iterable[BodyPiece], download: Download) -> Iterator[BodyPiece]:
+    """Tell `download` how long its client takes for each piece."""
+    try:
+        for piece in pieces:
+            begun = monotonic()
+            yield piece
+            download.record(piece.length if isinstance(piece, FileSpan) else len(piece), monotonic() - begun)
+    finally:
+        getattr(pieces, "close", do_nothing)()
+
+
+def read_in_blocks(read: Callable[[int, int], Iterator[bytes]], start: int, length: int) -> ByteStream:
+    """A download from a source that holds a block of about a MiB while it is open. `read` takes a start and a length.
+    Without the memory for that, the source is opened for each piece. Raises Overloaded."""
+    if length <= SMALLEST_PIECE_BYTES:
+        return ByteStream(read(start, length))
+    download = DOWNLOADS.begin(min(length, SLICE_BYTES))
+
+    def pieces() -> Iterator[bytes]:
+        offset = start
+        while offset < start + length:
+            allowed = download.allowance()
+            if allowed < download.wanted:
+                with download.reading():
+                    single = b"".join(read(offset, min(allowed, start + length - offset)))
+                if not single:
+                    return
+                offset += len(single)
+                yield single
+                continue
+            for piece in read(offset, start + length - offset):
+                offset += len(piece)
+                yield piece
+                if download.allowance() < download.wanted:
+                    break
+            else:
+                return
+
+    try:
+        return ByteStream(_timed(pieces(), download), download.close)
+    except BaseException:
+        download.close()
+        raise
+
+
+class _ChunkPieces:
+    """Reads the chunks of one download, in the way that its allowance permits at each piece.
+
+    With all that it wants, a chunk stays open, and the next one is opened and verified while its last pieces are sent.
+    With less, the same is done for chunks that can be sent as spans. Any other chunk is opened for each piece, so that
+    nothing else stays in memory: no readahead, no response of a file host, no decompressed chunk.
+    """
+
+    __slots__ = ("_allocate", "_download", "_next", "_open", "_spans")
+
+    def __init__(
+        self,
+        open_range: Callable[[ChunkRange, bool, bool], "_OpenedRange | None"],
+        download: Download,
+        allocate: Allocate,
+        spans: bool,
+    ) -> None:
+        self._open = open_range
+        self._download = download
+        self._allocate = allocate
+        self._spans = spans
+        self._next: AsyncResult[_OpenedRange | None] | None = None
+
+    def pieces(self, rest: ChunkRange, upcoming: StoredRange | None) -> Iterator[BodyPiece]:
+        """The pieces of one range. `upcoming`: the range that follows."""
+        may_be_span = self._spans
+        while rest.length:
+            allowed = self._download.allowance()
+            is_full = allowed == self._download.wanted
+            left: int | None = None
+            if self._next is not None or is_full or (may_be_span and allowed >= _SPAN_ALLOWANCE_BYTES):
+                left = yield from self._while_open(rest, upcoming, is_full)
+                may_be_span = left is not None and self._spans
+            if left is None:
+                piece, used = self._single_piece(rest, allowed)
+                left = rest.length - used
+                yield piece
+            if not left:
+                return
+            rest = rest._replace(start=rest.start + rest.length - left, length=left)
+
+    def drop_next(self) -> None:
+        """Close the chunk that was opened ahead."""
+        opening = self._next
+        self._next = None
+        if opening is not None:
+            opening.wait()
+            if opening.successful() and opening.value is not None:
+                opening.value.held.close()
+
+    def _while_open(
+        self, chunk_range: ChunkRange, upcoming: StoredRange | None, is_full: bool
+    ) -> Generator[BodyPiece, None, int | None]:
+        """Yield pieces while the allowance lasts. Returns the bytes that are left; None if the range was not opened."""
+        opened = self._open(chunk_range, self._spans, is_full) if self._next is None else self._next.get()
+        self._next = None
+        if opened is None:
+            return None
+        with opened.held:
+            while True:
+                pieces = opened.next_pieces(self._allocate)
+                is_ending = opened.left <= SLICE_BYTES or opened.is_span
+                if self._next is None and is_ending and isinstance(upcoming, ChunkRange):
+                    self._next = run_beside(self._open, upcoming, self._spans, is_full)
+                yield from pieces
+                if not opened.left:
+                    return 0
+                allowed = self._download.allowance()
+                is_full = allowed == self._download.wanted
+                if not is_full and not (opened.is_span and allowed >= _SPAN_ALLOWANCE_BYTES):
+                    self.drop_next()
+                    return opened.left
+
+    def _single_piece(self, rest: ChunkRange, allowed: int) -> tuple[bytes, int]:
+        """The next piece, and the stored bytes that are finished with it. It is a copy, because a view would keep all
+        blocks or frames in memory that were read for it."""
+        gevent.sleep(0)  # for a fast client and cached data, nothing else would yield
+        decryptor = rest.decryptor
+        length = _single_piece_length(rest, allowed)
+        is_tiny = allowed == SMALLEST_PIECE_BYTES and machine_budget().is_small and not self._download.is_fast
+        if is_tiny and decryptor is None:
+            length = min(length, _TINY_PIECE_BYTES)
+        stored = self._stored_bytes(rest._replace(length=length, decryptor=None))
+        if decryptor is None:
+            return b"".join(stored), length
+        if is_tiny and not rest.start % STORED_FRAME_BYTES:
+            plain, is_last = decryptor.open_start(b"".join(stored), _TINY_PIECE_BYTES)
+            return plain, length if is_last else 0
+        return b"".join([plain for sealed in stored for plain in decryptor.feed(sealed, self._allocate)]), length
+
+    def _stored_bytes(self, chunk_range: ChunkRange) -> list[memoryview]:
+        found: list[BodyPiece] = []
+        with self._download.reading():
+            opened = self._open(chunk_range, False, True)
+            assert opened is not None
+            with opened.held:
+                while opened.left:
+                    found += opened.next_pieces(self._allocate)
+        return cast("list[memoryview]", found)
+
+
+def _single_piece_length(rest: ChunkRange, allowed: int) -> int:
+    """The piece ends with a block or frame. It takes one read, because a second one would start readahead."""
+    unit = limits.BLOCK_BYTES if rest.decryptor is None else STORED_FRAME_BYTES
+    most = max(unit, min(allowed, _SINGLE_PIECE_BYTES_MAX, _piece_bytes()) // unit * unit)
+    return rest.length if rest.length <= most else most - rest.start % unit
+
+
 class _OpenedRange:
     """An open chunk and the range to read from it: as verified spans if the store supports it, otherwise in
     pieces. `left`: bytes that follow the last piece. `is_span`: that piece is a span, so the rest is verified too."""
 
-    __slots__ = ("_first", "_range", "_reader", "_rest", "_step", "held", "is_span", "left")
+    __slots__ = ("_range", "_reader", "_ready", "_step", "held", "is_span", "left")
 
     def __init__(self, reader: ChunkReader, chunk_range: ChunkRange, held: ExitStack) -> None:
         self._reader = reader
         self._range = chunk_range
-        step = _SMALL_PIECE_BYTES if machine_budget().is_small else limits.SLICE_BYTES
+        step = _piece_bytes()
         self._step = step if chunk_range.decryptor is None else step // STORED_FRAME_BYTES * STORED_FRAME_BYTES
-        self._first: Span | None = None
-        self._rest: deque[memoryview] = deque()
+        self._ready: deque[Span] = deque()
         self.held = held
         self.is_span = False
         self.left = chunk_range.length
 
-    def prepare(self, spans: bool) -> None:
-        chunk_range = self._range
-        if spans and chunk_range.length > limits.BLOCK_BYTES:
-            self._first = self._reader.span(chunk_range.start, chunk_range.length)
-        self.is_span = self._first is not None
-        if self._first is None:
-            self._first = self._read(chunk_range.start)
+    def prepare(self, spans: bool, reads: bool) -> bool:
+        """Read the first piece; see ObjectReader._open. Returns whether there is one."""
+        self.is_span = spans and self.left > limits.BLOCK_BYTES and self._take_span()
+        if reads and not self.is_span:
+            self._read()
+        return bool(self._ready)
 
-    def pieces(self, allocate: Allocate) -> Iterable[BodyPiece]:
+    def next_pieces(self, allocate: Allocate) -> Iterable[BodyPiece]:
+        """The next stored piece, or its plaintext."""
+        if not self._ready:
+            self.is_span = self.is_span and self._take_span()
+            if not self.is_span:
+                self._read()
+        piece = self._ready.popleft()
+        self.left -= span_length(piece)
         decryptor = self._range.decryptor
-        if decryptor is None:
-            return self._stored()
-        return (plain for sealed in self._stored() for plain in decryptor.feed(sealed, allocate))
+        return (piece,) if decryptor is None else decryptor.feed(piece, allocate)
 
-    def _read(self, offset: int) -> memoryview:
-        """The next piece. Only the fragments of a small range are joined, which costs less than sending each."""
-        if not self._rest:
-            if self.left <= limits.SMALL_RANGE_BYTES_MAX:
-                return self._reader.read(offset, min(self.left, self._step))
-            self._rest += read_pieces(self._reader, offset, min(self.left, self._step))
-        return self._rest.popleft()
+    @property
+    def _offset(self) -> int:
+        return self._range.start + self._range.length - self.left
 
-    def _stored(self) -> Iterator[BodyPiece]:
-        if self._first is None:
-            return
-        piece, self._first = self._first, None
-        while True:
-            self.left -= span_length(piece)
-            yield piece
-            if not self.left:
-                return
-            offset = self._range.start + self._range.length - self.left
-            span = self._reader.span(offset, self.left) if self.is_span else None
-            self.is_span = span is not None
-            piece = span or self._read(offset)
+    def _take_span(self) -> bool:
+        """A large span is divided, so that a slow client does not keep all of it until its end."""
+        span = self._reader.span(self._offset, self.left)
+        if span is None:
+            return False
+        length = span_length(span)
+        for start in range(0, length, SLICE_BYTES):
+            if isinstance(span, FileSpan):
+                self._ready.append(FileSpan(span.fd, span.offset + start, min(SLICE_BYTES, length - start)))
+            else:
+                self._ready.append(span[start : start + SLICE_BYTES])
+        return True
 
-
-def _release(opened: "AsyncResult[_OpenedRange]") -> None:
-    opened.wait()
-    if opened.successful():
-        opened.value.held.close()
+    def _read(self) -> None:
+        """Only the fragments of a small range are joined, which costs less than sending each."""
+        length = min(self.left, self._step)
+        if self.left <= limits.SMALL_RANGE_BYTES_MAX:
+            self._ready.append(self._reader.read(self._offset, length))
+        else:
+            self._ready += read_pieces(self._reader, self._offset, length)
 
 
 # The blob that holds a chunk: the one named in the manifest, or its replacement.

@@ -10,9 +10,11 @@ from app.core.encryption import STORED_FRAME_BYTES
 from app.core.errors import ArchivedAtRemote, Corrupt, Missing, RemoteUnavailable, Unavailable
 from app.core.model import BodyPiece, Checksum, RemoteObject
 from app.ports.remotes import RemoteRefusal, Remotes, RemoteStore
+from app.runtime.download_budget import Download
 
 SEALED_PIECE_BYTES: Final = limits.SLICE_BYTES // STORED_FRAME_BYTES * STORED_FRAME_BYTES
 """Bytes decrypted at once: 31 whole frames, which block the worker's other requests for 0.4 ms."""
+_UNLIMITED: Final = Download(SEALED_PIECE_BYTES)
 
 
 class RemoteRange(NamedTuple):
@@ -25,13 +27,14 @@ class RemoteRange(NamedTuple):
     open: Callable[[BodyPiece], memoryview] | None = None
     checksums: Sequence[tuple[int, Checksum | None]] = ()
 
-    def pieces(self, remotes: Remotes | None) -> Iterator[BodyPiece]:
-        """The bytes. Raises RemoteUnavailable when the remote does not send them, and Corrupt."""
+    def pieces(self, remotes: Remotes | None, download: Download = _UNLIMITED) -> Iterator[BodyPiece]:
+        """The bytes, in pieces that `download` allows. Raises RemoteUnavailable when the remote does not send them, and
+        Corrupt."""
         try:
             with closing(self._body(remotes)) as body:
                 for size, checksum in self.checksums or [(self.length, None)]:
-                    for piece in _verified_pieces(body, size, checksum):
-                        yield piece if self.open is None else self.open(piece)
+                    pieces = _verified_pieces(body, size, checksum, download)
+                    yield from pieces if self.open is None else map(self.open, pieces)
         except RemoteRefusal as refusal:
             if refusal.code == "InvalidObjectState":
                 text = self._failure("which has archived it. Restore it (RestoreObject), then read it")
@@ -87,19 +90,25 @@ def has_versioning(remote: RemoteStore, place: RemoteObject) -> bool:
     return True
 
 
-def _verified_pieces(body: Any, size: int, checksum: Checksum | None) -> Iterator[bytes]:
+def _verified_pieces(body: Any, size: int, checksum: Checksum | None, download: Download) -> Iterator[bytes]:
     """The next `size` bytes. Raises Corrupt in place of the last piece if they do not have the checksum."""
     if checksum and (checksum.kind != "FULL_OBJECT" or "-" in checksum.value):
         checksum = None  # of several parts, which a rename has joined
     hasher = checksums.hasher(checksum.algorithm) if checksum else None
-    while size:
-        piece = _read_exactly(body, min(size, SEALED_PIECE_BYTES))
-        size -= len(piece)
+
+    def read(length: int, *, is_last: bool) -> bytes:
+        piece = _read_exactly(body, length)
         if checksum and hasher:
             hasher.update(piece)
-            if not size and checksum != Checksum.of(checksum.algorithm, hasher.digest()):
+            if is_last and checksum != Checksum.of(checksum.algorithm, hasher.digest()):
                 raise Corrupt("checksum mismatch in the data that the remote returned")
-        yield piece
+        return piece
+
+    while size:
+        allowed = min(download.allowance(), SEALED_PIECE_BYTES)
+        length = size if size <= allowed else min(size, max(1, allowed // STORED_FRAME_BYTES) * STORED_FRAME_BYTES)
+        size -= length
+        yield read(length, is_last=not size)  # no variable keeps it while its plaintext is sent
 
 
 def _read_exactly(body: Any, size: int) -> bytes:

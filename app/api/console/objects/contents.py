@@ -26,7 +26,7 @@ from app.core.limits import KIB, MIB
 from app.ports.nodes import HttpResponse
 
 _ZIP_OBJECTS_MAX: Final = 100_000  # each takes about 1 KB of memory until the archive ends
-_PIECE_BYTES: Final = 256 * KIB
+_PIECE_BYTES: Final = 64 * KIB  # what a slow browser holds in this process
 _TEXT_BYTES: Final = 64 * KIB
 _PICTURE_BYTES_MAX: Final = 32 * MIB  # larger ones are not loaded unasked
 _PASSED: Final = ("range", "if-range", "if-none-match", "if-modified-since")
