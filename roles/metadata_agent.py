@@ -47,7 +47,7 @@ from roles.control.cluster_client import follow_managers
 from roles.control.key_services import background_encryption, build_key_services
 from roles.control.replaced_states import ReplacedStates
 from roles.control.sealing import build_sealer, viewer_seal
-from roles.jobs import agent_components, background, backup_schedules, declared_endpoints
+from roles.jobs import agent_components, background, backup_schedules, declared_endpoints, uploads
 from roles.jobs.replication import remotes_and_own_store
 from roles.jobs.transfers import BackgroundDeps
 from roles.node.components import Component, endpoints_of
@@ -76,7 +76,7 @@ def build(config: InheritedConfig) -> Application:
     running.at_end(store.close)
     guard = outdated_state.guard_agent(running, verified, cluster, mirror)
     opened = cluster_stores.open_cluster_stores(running, cluster.state, cluster.health)
-    database = start_binding(running, verified, cluster, partial(cluster_client.fetch_health, cluster))
+    database = start_binding(running, store, verified, cluster, partial(cluster_client.fetch_health, cluster))
     rate_limits.count_gateways(running, cluster)
     sealer = build_sealer(running)
     deps = _background_deps(running, store, opened.chunks, cluster, sealer)
@@ -91,7 +91,9 @@ def build(config: InheritedConfig) -> Application:
     health = node_health.registry(running, cluster, _readiness(running, deps, sealer, database, guard).conditions)
     meter = savings.start(running, store, opened.chunks)
     gc = background.garbage_collector(running, store, opened.chunks, _track_reads(running, store))
-    space_meter = space.start(running, store, opened.chunks, meter, gc.counting)
+    abandoned = uploads.start_expiry(running, store)
+    space_meter = space.start(running, store, opened.chunks, space.Meters(meter, gc.counting, abandoned))
+    usage = live.start_usage(running, store)
 
     def view() -> ClusterView:
         return ClusterView(cluster.state().placement, frozenset(), cluster.health())
@@ -107,6 +109,8 @@ def build(config: InheritedConfig) -> Application:
         Component("database disks", conditions=heartbeat.database_conditions),
         agent_components.start_collection(running, deps, gc, database, space_meter),
         space.component(space_meter),
+        uploads.component(abandoned),
+        live.usage_component(usage),
         backup_schedules.start_backups(running, backups, source, deps),
         *agent_components.start(running, deps, sealer, meter, partial(is_isolated, store)),
     ]
@@ -115,7 +119,7 @@ def build(config: InheritedConfig) -> Application:
         *buckets.bucket_profile_endpoints(BucketProfiles(store, lambda: cluster.state().placement)),
         *buckets.redundancy_endpoints(BucketRedundancyChecker(store, opened.hosts.device, view)),
         *declared_endpoints.build(settings, deps, sealer, authenticator, cluster.read_barrier, database.require_bound),
-        *live.s3_node_endpoints(running, cluster, store, opened.chunks, *(one.gauges for one in components)),
+        *live.s3_node_endpoints(running, cluster, store, opened.chunks, usage, *(one.gauges for one in components)),
     ]
     api = AdminApi(node_health.publish(running, health, components), endpoints)
     heartbeat.savings = lambda: meter.last

@@ -71,7 +71,7 @@ from roles.control import admission, rate_limits
 from roles.control.identity_providers import build_directory, build_issuers, directory_roles
 from roles.control.key_services import build_key_services
 from roles.control.sealing import build_sealer, viewer_seal
-from roles.jobs import background
+from roles.jobs import background, uploads
 from roles.jobs.read_through import CopierDeps, reading_through
 from roles.jobs.transfers import build_reader, report_reads
 from roles.node.clock import clock_guard
@@ -190,7 +190,7 @@ def _handler_table(
         appends=ObjectAppender(store, blobs, objects, guard, builder),
         renaming=ObjectRenamer(objects, blobs, reading, guard, sealing),
         copying=copying,
-        multipart=MultipartUploads(store, blobs, guard, builder, copying, CLOCK_AND_IDS),
+        multipart=MultipartUploads(blobs, guard, builder, copying, uploads.start_marks(running, store)),
         listing=Listing(store, guard),
         configs=BucketConfigs(store, guard),
         acting=background.rule_config_deps(settings, store, guard, profiles, cluster),

@@ -41,7 +41,7 @@ from roles.admin.readiness import Readiness
 from roles.control import control_plane
 from roles.control.key_services import background_encryption, build_key_services
 from roles.control.sealing import build_sealer
-from roles.jobs import agent_components, background, backup_schedules, declared_endpoints
+from roles.jobs import agent_components, background, backup_schedules, declared_endpoints, uploads
 from roles.jobs.replication import remotes_and_own_store
 from roles.jobs.transfers import BackgroundDeps
 from roles.node import state_files
@@ -84,7 +84,9 @@ def build(config: InheritedConfig) -> Application:
     meter = savings.start(running, store, storage.chunks)
     gc = background.garbage_collector(running, store, storage.chunks, reads)
     disk_paths = storage.disks.known if storage.disks else empty_dict
-    space_meter = space.start(running, store, storage.chunks, meter, gc.counting, disk_paths)
+    abandoned = uploads.start_expiry(running, store)
+    space_meter = space.start(running, store, storage.chunks, space.Meters(meter, gc.counting, abandoned), disk_paths)
+    usage = live.start_usage(running, store)
 
     census = NodeCensus(
         running, CensusStores(deps.store, deps.chunks, cluster, deps.sealing), is_responsible=lambda: True
@@ -97,6 +99,8 @@ def build(config: InheritedConfig) -> Application:
         *(watch_shards(running, binding.shards, store, lambda: True) if binding else ()),
         agent_components.start_collection(running, deps, gc, binding, space_meter),
         space.component(space_meter),
+        uploads.component(abandoned),
+        live.usage_component(usage),
         *agent_components.start(running, deps, sealer, meter, partial(is_isolated, store)),
         backup_schedules.start_checkpoints(running, source, storage.disks),
         backup_schedules.start_backups(running, ServerBackups(source, storage.chunks, remotes), source, deps),
@@ -112,7 +116,7 @@ def build(config: InheritedConfig) -> Application:
         *admin_api.command_endpoints(submitter, sealer, remotes),
         *declared_endpoints.build(settings, deps, sealer, authenticator, *preparations),
         *admin_api.bearer_token_endpoints(cluster, sealer),
-        *live.s3_node_endpoints(running, cluster, store, storage.chunks, *(one.gauges for one in components)),
+        *live.s3_node_endpoints(running, cluster, store, storage.chunks, usage, *(one.gauges for one in components)),
     ]
     api = AdminApi(node_health.publish(running, health, components), endpoints)
     flask = admin_application(authenticator, api, partial(running.log.failure, "admin request failed"))
@@ -164,4 +168,4 @@ def _open_database(running: WorkerProcess, cluster: StateFileWriter) -> tuple[Sq
         return store, None
     store, verified = gateway_database.open_verified(settings, cluster.state)
     running.at_end(store.close)  # first, so that it runs after the binding's last use of the store
-    return store, start_binding(running, verified, cluster)
+    return store, start_binding(running, store, verified, cluster)

@@ -23,6 +23,8 @@ from app.runtime import processors
 
 _LEVELS: Final = ("debug", "info", "warning", "error")
 
+_EXPIRY_SECONDS_MAX = 36_500 * 86_400
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RuntimeSettings(BucketSettings):
@@ -197,6 +199,22 @@ class RuntimeSettings(BucketSettings):
         60,
         "seconds",
         "Interval between checks for lifecycle rules and inventories that are due.",
+        rare=True,
+    )
+    upload_expiry_s: int | None = setting(
+        (TASKS, S3_ROLES),
+        form.whole_number(0, _EXPIRY_SECONDS_MAX),
+        None,
+        "seconds",
+        "Multipart uploads that get no part for this long are aborted. 0 means never. See docs/garbage-collection.md.",
+        shown_default="never, but see `minio_upload_expiry_s`",
+    )
+    minio_upload_expiry_s: int = setting(
+        (TASKS, S3_ROLES),
+        form.whole_number(0, _EXPIRY_SECONDS_MAX),
+        86_400,
+        "seconds",
+        "The default of `upload_expiry_s` in a store that release 0.6.0 or later created with `minio_compatibility`.",
         rare=True,
     )
     lifecycle_transition_bytes_min: int = setting(

@@ -43,6 +43,7 @@ from app.core.model import (
 )
 from app.core.partitions import Shard
 from app.core.placement.savings import ChunkTotals
+from app.core.s3.incomplete_uploads import IncompleteUpload
 from app.core.space.measurements import QueuedBlobs, ReleaseSample
 from app.ports.search import ObjectScans
 from app.ports.snapshots import SnapshotStore
@@ -430,6 +431,16 @@ class MetadataStore(SnapshotStore, Protocol):
     def upload_abort(self, upload_id: RefId) -> None:
         """Remove an upload in progress and release its parts. Raises Missing when it is gone or completed."""
 
+    def uploads_walk(self, after: RefId, limit: int) -> list[IncompleteUpload]:
+        """The uploads of all buckets by id > `after`."""
+
+    def upload_mark(self, upload_id: RefId, mark: Task) -> None:
+        """Put a task into ACTIVE_UPLOADS, in order with `upload_expire`. Raises Missing when the upload is gone."""
+
+    def upload_expire(self, upload: IncompleteUpload) -> bool:
+        """As `upload_abort`, but only if the upload has no mark and its parts are still the same. Returns whether it
+        was aborted."""
+
     # --- intents and chunk references
     def chunks_live(self, chunk_ids: Sequence[ChunkId], ref_id: RefId = b"") -> dict[ChunkId, BlobId]:
         """The blobs of those chunks that are live now. Only a hint: nothing is locked. `ref_id`: of a content of their
@@ -568,6 +579,12 @@ class MetadataStore(SnapshotStore, Protocol):
 
     def quarantine_oldest_ms(self) -> int:
         """Since when the oldest quarantined blob has waited; 0 without one."""
+
+    def objects_count_step(
+        self, bucket_id: BucketId, after: tuple[bytes, int] | None, limit: int
+    ) -> tuple[int, tuple[bytes, int] | None]:
+        """How many of the next `limit` versions are not delete markers, and the position to continue after; None at the
+        start and at the end."""
 
     def buckets_objects(self, after: BucketId, limit: int) -> list[tuple[BucketId, str, int]]:
         """The id, name and number of objects of the buckets behind `after`, in the order of their ids."""

@@ -18,9 +18,11 @@ from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore
 from app.runtime.telemetry.activity import ActivityRecorder, open_activity_history
 from app.runtime.telemetry.audit import AuditFile, AuditFilter, AuditPage, search_audit_file
+from app.runtime.telemetry.metrics import Labels, Readings
 from app.services.background.usage_history import UsageHistory
 from app.services.limits import BucketSummaries
 from roles.control import admission
+from roles.node.components import Component
 from roles.node.process import WorkerProcess
 
 Gauges = Callable[[], Mapping[str, Any]]
@@ -34,6 +36,7 @@ _PAUSE_S: Final = 0.05  # between two pages of buckets
 _ABOUT: Final[Mapping[str, str]] = {
     "gc": "garbage collection: frees the space of deleted objects",
     "lifecycle": "lifecycle rules: expires objects and moves them to other storage classes",
+    "abandoned uploads": "measures incomplete multipart uploads, and aborts those that have expired",
     "notifications": "delivers bucket events to their targets",
     "bucket rules": "checks the permissions of replication, inventory, logging and notification rules",
     "inventory": "writes bucket inventories",
@@ -85,8 +88,36 @@ _COUNTS: Final[Mapping[str, Mapping[str, str]]] = {
 """Task -> name in the response -> the metric that has it."""
 
 
+def start_usage(running: WorkerProcess, store: MetadataStore) -> UsageHistory:
+    """Record the sizes of the buckets."""
+    directory = DataDir(running.config.settings.data_dir).history / "buckets"
+    usage = UsageHistory(directory, store, running.offload, time.time, partial(gevent.sleep, _PAUSE_S))
+    running.run_every("usage", USAGE_SECONDS, usage.run).run_now()
+    return usage
+
+
+def usage_component(usage: UsageHistory) -> Component:
+    """The metrics of the largest buckets."""
+
+    def gauges() -> Readings:
+        sizes = {(("bucket", size.name),): size for size in usage.largest()}
+        objects: dict[Labels, float] = {labels: size.objects for labels, size in sizes.items()}
+        stored: dict[Labels, float] = {labels: size.bytes for labels, size in sizes.items()}
+        return {
+            "zapfs_bucket_objects": ("Versions and delete markers of one of the largest buckets.", objects),
+            "zapfs_bucket_bytes": ("Size of its versions, upload parts and snapshots.", stored),
+        }
+
+    return Component("bucket sizes", gauges=gauges)
+
+
 def s3_node_endpoints(
-    running: WorkerProcess, cluster: Cluster, store: MetadataStore, chunks: ChunkStore, *gauges: Gauges
+    running: WorkerProcess,
+    cluster: Cluster,
+    store: MetadataStore,
+    chunks: ChunkStore,
+    usage: UsageHistory,
+    *gauges: Gauges,
 ) -> list[Endpoint]:
     """For nodes that serve S3: note what the node does and stores, and build the endpoints that show it."""
     settings = running.config.settings
@@ -102,10 +133,6 @@ def s3_node_endpoints(
     task = running.run_every("history", _RETRY_S, record)
     task.run_now()
     running.at_end(lambda: recorder.step(chunks.bytes_free()))
-    usage = UsageHistory(
-        directory.history / "buckets", store, running.offload, time.time, partial(gevent.sleep, _PAUSE_S)
-    )
-    running.run_every("usage", USAGE_SECONDS, usage.run).run_now()
     shown = live.history_endpoints(
         settings.node_id,
         lambda seconds: running.offload.call(history.read, seconds, time.time()),

@@ -78,7 +78,7 @@ def build_copier(running: WorkerProcess, deps: CopierDeps) -> VersionCopier:
     reader = ObjectReader(store, deps.chunks, CLOCK_AND_IDS)
     objects = Objects(store, blobs, reader, guard, builder, settings.inline_bytes)
     copying = ObjectCopier(objects, blobs, reader, guard, builder)
-    uploads = MultipartUploads(store, blobs, guard, builder, copying, CLOCK_AND_IDS)
+    uploads = MultipartUploads(blobs, guard, builder, copying)
     writers = Writers(objects, uploads, builder, lambda name: name in classes or deps.profiles.knows(name))
     return VersionCopier(store, writers, CLOCK_AND_IDS)
 

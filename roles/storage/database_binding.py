@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Callable, Mapping
+from functools import partial
 
 import gevent
 
@@ -14,6 +15,7 @@ from app.operations.storage import stores
 from app.ports.cluster import Cluster
 from app.ports.cluster_database import ClusterDatabase
 from app.ports.metadata import MetadataStore
+from app.services.background.abandoned_uploads import record_minio_store
 from app.services.cluster.database_binding import BindingHooks, DatabaseBinding
 from app.services.cluster.serving_gateways import ServingGateways
 from app.services.cluster.shard_status import shard_conditions, shard_gauges
@@ -24,6 +26,7 @@ from roles.node.process import WorkerProcess
 
 def start_binding(
     running: WorkerProcess,
+    store: MetadataStore,
     database: ClusterDatabase,
     cluster: Cluster,
     fetch_health: Callable[[], Mapping[str, NodeHealth]] | None = None,
@@ -36,6 +39,8 @@ def start_binding(
         time.monotonic,
         gevent.sleep,
     )
+    if running.config.settings.minio_compatibility:
+        hooks = hooks._replace(created=partial(record_minio_store, store, CLOCK_AND_IDS.now_ms()))
     if fetch_health is not None:
         settings = running.config.settings
         address = str(stores.database_address(settings)) if settings.metadata_url else f"SQLite on {settings.node_id}"

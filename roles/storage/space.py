@@ -3,6 +3,7 @@
 from collections.abc import Callable, Mapping
 from functools import partial
 from time import monotonic
+from typing import NamedTuple
 
 from app.adapters.storage.space_scan import SpaceScan
 from app.adapters.storage.system_calls import store_error
@@ -17,6 +18,7 @@ from app.operations.storage.metadata_files import MetadataFiles
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore
 from app.runtime.telemetry.metrics import Labels, Readings
+from app.services.background.abandoned_uploads import AbandonedUploads
 from app.services.background.counting import RowCounter
 from app.services.background.savings import SavingsMeter
 from app.services.space.devices import device_name, measure_devices
@@ -27,12 +29,19 @@ from roles.node.process import WorkerProcess
 from roles.storage.savings import parts_of
 
 
+class Meters(NamedTuple):
+    """The other measurements that the report uses."""
+
+    savings: SavingsMeter
+    rows: RowCounter
+    uploads: AbandonedUploads
+
+
 def start(
     running: WorkerProcess,
     store: MetadataStore,
     chunks: ChunkStore,
-    savings: SavingsMeter,
-    counter: RowCounter,
+    meters: Meters,
     paths: Callable[[], Mapping[str, str]] = empty_dict,
 ) -> SpaceMeter:
     """For a process with the metadata database. `paths()`: the ids of a server's disks, by path."""
@@ -65,8 +74,8 @@ def start(
         return placement().previous is not None
 
     sources = SpaceSources(devices, name_of, metadata, is_rebalancing, settings.gc_grace_s * 1000, now_ms, monotonic)
-    queues = QueueMeter(store, own.stored_lengths if own else None, placed, counter.rows)
-    meter = SpaceMeter(store, savings, queues, sources)
+    queues = QueueMeter(store, own.stored_lengths if own else None, placed, meters.rows.rows)
+    meter = SpaceMeter(store, meters.savings, queues, sources._replace(uploads=meters.uploads.space))
     running.run_job("space", limits.COUNT_SECONDS, meter.run)
     return meter
 
@@ -103,5 +112,13 @@ def gauges(meter: SpaceMeter) -> Readings:
         "zapfs_space_used_bytes": ("Used bytes of the file systems of the reachable devices.", report.used_bytes),
         "zapfs_space_pending_bytes": ("Deleted data that still occupies space, by reason.", sizes),
         "zapfs_space_pending_age_seconds": ("Age of the oldest such data, by reason.", ages),
+        "zapfs_space_incomplete_upload_bytes": (
+            "Size of the parts of incomplete multipart uploads.",
+            meter.uploads.bytes,
+        ),
+        "zapfs_space_abandoned_upload_bytes": (
+            "The same, without a new part for a day.",
+            meter.uploads.abandoned_bytes,
+        ),
         "zapfs_space_unreachable_devices": ("Devices whose space is unknown.", summary.unreachable_devices),
     }

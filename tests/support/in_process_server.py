@@ -29,6 +29,7 @@ from app.services.background.garbage_collection import GarbageCollector, GcSetti
 from app.services.context import Caller, ClockAndIds, ObjectRef, RequestContext, UploadBody
 from app.services.fsck import ConsistencyCheck
 from app.services.kms import Keyring
+from app.services.s3.active_uploads import ActiveUploads
 from app.services.s3.buckets import Buckets, Listing
 from app.services.s3.copy import ObjectAppender, ObjectCopier, ObjectRenamer
 from app.services.s3.multipart import MultipartUploads
@@ -132,7 +133,8 @@ class InProcessServer:
         self.renaming = ObjectRenamer(self.objects, self.blobs, self.reading, self.guard, self.sealing)
         self.deleting = ObjectDeleter(self.store, self.guard, self.sources)
         self.copying = ObjectCopier(self.objects, self.blobs, self.reading, self.guard, self.drafts)
-        self.multipart = MultipartUploads(self.store, self.blobs, self.guard, self.drafts, self.copying, self.sources)
+        self.active_uploads = ActiveUploads(self.store, self.sources, 900)
+        self.multipart = MultipartUploads(self.blobs, self.guard, self.drafts, self.copying, self.active_uploads)
         self.listing = Listing(self.store, self.guard)
         self.clock_error_ms = 0  # the part of `now_ms` that did not really pass
         self.boot_id = "first"

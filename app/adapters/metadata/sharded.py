@@ -28,6 +28,7 @@ from app.adapters.metadata import (
     snapshots,
     space,
     totals,
+    uploads,
     version_reads,
 )
 from app.adapters.metadata.database import SEQ_MAX, BucketResolver, Database, Partitions, ShardResults, SqlSession
@@ -55,6 +56,7 @@ from app.core.model import (
 )
 from app.core.partitions import PARTITIONS, Shard, in_partition, partition_of, shard_column
 from app.core.placement.savings import ChunkTotals
+from app.core.s3.incomplete_uploads import IncompleteUpload
 from app.core.snapshot_model import DataHolder, HolderCursor, Snapshot
 from app.core.space.measurements import QueuedBlobs, ReleaseSample
 from app.ports.metadata import EVERY_ROW, CountCursor
@@ -421,6 +423,9 @@ class ShardedStore(SqlStore):
     def outbox_sample(self, limit: int) -> ReleaseSample:
         objects, chunk_bytes = _sums(self._read_all(space.release_sample, limit))
         return ReleaseSample(min(objects, limit), chunk_bytes * min(objects, limit) // max(1, objects))
+
+    def uploads_walk(self, after: RefId, limit: int) -> list[IncompleteUpload]:
+        return self._merged(None, uploads.walk_uploads, after, limit)
 
     def buckets_objects(self, after: BucketId, limit: int) -> list[tuple[BucketId, str, int]]:
         return self._merged(None, buckets.walk_objects, after, limit)

@@ -63,6 +63,7 @@ from app.core.model import (
 )
 from app.core.partitions import UNSHARDED, Shard, beside
 from app.core.placement.savings import ChunkTotals
+from app.core.s3.incomplete_uploads import IncompleteUpload
 from app.core.s3.listing import ScanBudget
 from app.core.snapshot_model import DataHolder, DiffPage, HolderCursor, Snapshot
 from app.core.space.measurements import QueuedBlobs, ReleaseSample
@@ -397,6 +398,15 @@ class SqlStore:
     def upload_abort(self, upload_id: RefId) -> None:
         self._of(upload_id).change(uploads.abort_upload, upload_id)
 
+    def uploads_walk(self, after: RefId, limit: int) -> list[IncompleteUpload]:
+        return self._database.read_aside(uploads.walk_uploads, after, limit)
+
+    def upload_mark(self, upload_id: RefId, mark: Task) -> None:
+        self._of(upload_id).change(uploads.mark_upload, upload_id, mark)
+
+    def upload_expire(self, upload: IncompleteUpload) -> bool:
+        return self._of(upload.upload_id).change(uploads.expire_upload, upload)
+
     # --- intents and chunk references
     def chunks_live(self, chunk_ids: Sequence[ChunkId], ref_id: RefId = b"") -> dict[ChunkId, BlobId]:
         return self._database.read(references.live_blobs, chunk_ids)
@@ -514,6 +524,11 @@ class SqlStore:
 
     def quarantine_oldest_ms(self) -> int:
         return self._database.read(quarantine.oldest_ms)
+
+    def objects_count_step(
+        self, bucket_id: BucketId, after: tuple[bytes, int] | None, limit: int
+    ) -> tuple[int, tuple[bytes, int] | None]:
+        return self._of(bucket_id).read_aside(version_reads.count_objects, bucket_id, after, limit)
 
     def buckets_objects(self, after: BucketId, limit: int) -> list[tuple[BucketId, str, int]]:
         return self._database.read_aside(buckets.walk_objects, after, limit)

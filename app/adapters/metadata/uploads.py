@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Final
 
-from app.adapters.metadata import buckets, references
+from app.adapters.metadata import background, buckets, references
 from app.adapters.metadata.database import (
     FOR_SHARE,
     FOR_UPDATE,
@@ -24,15 +24,18 @@ from app.core.model import (
     BucketId,
     Part,
     RefId,
+    Task,
     Upload,
     Version,
 )
+from app.core.s3.incomplete_uploads import ACTIVE_UPLOADS, IncompleteUpload
 from app.ports.metadata import (
     Completion,
     PartCommit,
 )
 
 _PARTS_AT_ONCE: Final = 256  # three values each; SQLite before 3.32 accepts 999
+_SUMMARY: Final = "SELECT count(*), coalesce(sum(size), 0), coalesce(max(modified_ms), 0) FROM part WHERE upload_id = ?"
 
 
 def create_upload(db: SqlSession, upload: Upload) -> None:
@@ -146,6 +149,37 @@ def abort_upload(db: SqlSession, upload_id: RefId) -> None:
     buckets.remove_upload_usage(db, bucket_id, upload_id)
     db.execute("DELETE FROM upload WHERE upload_id = ?", (upload_id,))
     references.queue_release(db, upload_id, RELEASED_PARTS)
+
+
+def walk_uploads(db: SqlSession, after: RefId, limit: int) -> list[IncompleteUpload]:
+    """See MetadataStore.uploads_walk."""
+    rows = db.execute(
+        "SELECT upload_id, bucket_id, key, initiator, initiated_ms FROM upload WHERE upload_id > ? "
+        "ORDER BY upload_id LIMIT ?",
+        (after, limit),
+    ).fetchall()
+    results = [db.execute(_SUMMARY, (row[0],)) for row in rows]
+    summaries = [map(int, result.fetchall()[0]) for result in results]
+    return [IncompleteUpload._make((*row, *summary)) for row, summary in zip(rows, summaries, strict=True)]
+
+
+def mark_upload(db: SqlSession, upload_id: RefId, mark: Task) -> None:
+    """See MetadataStore.upload_mark."""
+    _lock_upload(db, upload_id)
+    background.tasks_put(db, ACTIVE_UPLOADS, [mark])
+
+
+def expire_upload(db: SqlSession, upload: IncompleteUpload) -> bool:
+    """See MetadataStore.upload_expire."""
+    upload_id = upload.upload_id
+    _lock_upload(db, upload_id)
+    if any(mark.task_id.startswith(upload_id) for mark in background.tasks_scan(db, ACTIVE_UPLOADS, upload_id, 1)):
+        return False
+    summary = tuple(map(int, db.execute(_SUMMARY, (upload_id,)).fetchall()[0]))
+    if summary != (upload.parts, upload.bytes, upload.last_part_ms):
+        return False
+    abort_upload(db, upload_id)
+    return True
 
 
 def _lock_upload(db: SqlSession, upload_id: RefId) -> tuple[BucketId, bool]:

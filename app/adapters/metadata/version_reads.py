@@ -232,3 +232,15 @@ def parts_id_of(ref_id: RefId) -> RefId:
     It is derived, not random, because a transaction may run more than once.
     """
     return ref_id[:6] + hashlib.blake2b(ref_id, digest_size=10, person=b"append").digest()
+
+
+def count_objects(
+    db: SqlSession, bucket_id: BucketId, after: tuple[bytes, int] | None, limit: int
+) -> tuple[int, tuple[bytes, int] | None]:
+    """See MetadataStore.objects_count_step."""
+    following = "FROM obj_version WHERE bucket_id = ? AND (key, seq_down) > (?, ?) ORDER BY key, seq_down"
+    values = (bucket_id, *(after or (b"", -1)))
+    window = f"SELECT delete_marker {following} LIMIT {int(limit)}"
+    counted = db.execute(f"SELECT count(*) - coalesce(sum(delete_marker), 0) FROM ({window}) AS counted", values)
+    last = db.execute(f"SELECT key, seq_down {following} LIMIT 1 OFFSET {int(limit) - 1}", values).fetchall()
+    return int(counted.fetchall()[0][0]), (bytes(last[0][0]), int(last[0][1])) if last else None

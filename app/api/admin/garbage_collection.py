@@ -80,6 +80,7 @@ def _space_field(meter: SpaceMeter) -> dict[str, Any] | None:
         return None
     return {
         **asdict(report.summary),
+        "incomplete_uploads": meter.uploads._asdict(),
         "other_bytes": report.other_bytes,
         "used_bytes": report.used_bytes,
         "free_bytes": report.free_bytes,

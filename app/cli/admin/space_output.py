@@ -33,12 +33,21 @@ def _space_lines(space: Row) -> Iterator[str]:
     }
     for name, label in _CATEGORIES.items():
         yield _line(f"  {label}", space[f"{name}_bytes"], remarks.get(name, ""))
+        if name == "live" and "incomplete_uploads" in space:  # since 0.6.0
+            yield _uploads_line(space["incomplete_uploads"])
         if name == "pending":
             yield from map(_pending_line, space["pending"])
     if space["file_system_saved_bytes"]:
         yield _line("  saved by the file system", space["file_system_saved_bytes"], "")
     for device in space["unreachable"]:
         yield f"{'  unreachable device':28} {'unknown':>10}  {device}"
+
+
+def _uploads_line(found: Row) -> str:
+    remark = f"{found['uploads']} in all" if found["uploads"] else ""
+    if found["abandoned_uploads"]:
+        remark += f", {found['abandoned_uploads']} with {format_size(found['abandoned_bytes'])} abandoned"
+    return _line("    incomplete uploads", found["bytes"], remark)
 
 
 def _pending_line(part: Row) -> str:

@@ -120,6 +120,11 @@ def _plain_options(values: Mapping[str, str], found: MinioForm) -> None:
         for name in option.names.split() if option.setting else ():
             if name in values:
                 found.settings[option.setting] = parse_setting(option.setting, name, values[name], option.convert)
+    if "API_STALE_UPLOADS_EXPIRY" in values:
+        found.notices.append(
+            "MINIO_API_STALE_UPLOADS_EXPIRY applies to a store that release 0.6.0 or later created in MinIO's place; "
+            "for others, set ZAPFS_UPLOAD_EXPIRY_S"
+        )
     if switch(values, "--anonymous"):
         found.settings["log_level"] = "error"  # the lines of requests have names and addresses
     if found.settings.get("encrypt_by_default"):

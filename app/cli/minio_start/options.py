@@ -1,5 +1,6 @@
 """The table in which each flag and variable of MinIO, and of Bitnami's image, is translated, harmless or refused."""
 
+import math
 import re
 from collections.abc import Callable, Mapping
 from fnmatch import fnmatchcase
@@ -13,6 +14,17 @@ HARMLESS: Final = "harmless"
 REFUSED: Final = "refused"
 _ON: Final = "on|true|yes|1|t|enabled?"
 _OFF: Final = "off|false|no|0|f|disabled?"
+_UNIT_SECONDS: Final = {
+    "ns": 1e-9,
+    "us": 1e-6,
+    "\N{MICRO SIGN}s": 1e-6,
+    "ms": 1e-3,
+    "s": 1,
+    "m": 60,
+    "h": 3_600,
+    "d": 86_400,
+}
+_DURATION_PART: Final = rf"([0-9]{{1,18}}(?:\.[0-9]*)?|\.[0-9]+)({'|'.join(_UNIT_SECONDS)})"
 
 
 def is_on(value: str) -> bool:
@@ -60,6 +72,15 @@ def _domains(text: str) -> str:
     return ",".join(entry.partition(":")[0] for entry in text.split(",") if "://" not in entry)
 
 
+def _seconds(text: str) -> int:
+    """Of a duration as Go writes it, such as 1h30m, rounded up. MinIO replaces 0 by its default."""
+    text = text.strip().removeprefix("+")
+    if text != "0" and not re.fullmatch(f"(?:{_DURATION_PART})+", text):
+        raise ValueError("must be a duration such as 24h or 90m")
+    seconds = sum(float(count) * _UNIT_SECONDS[unit] for count, unit in re.findall(_DURATION_PART, text))
+    return math.ceil(seconds) or int(_UNIT_SECONDS["d"])
+
+
 def _scopes(text: str) -> str:
     return " ".join(dict.fromkeys(["openid", *text.replace(",", " ").split()]))
 
@@ -73,6 +94,7 @@ OPTIONS: Final = (
     Option(TRANSLATED, "REGION_NAME REGION SITE_REGION", "region"),
     Option(TRANSLATED, "DOMAIN", "s3_domain", _domains),
     Option(TRANSLATED, "SERVER_URL", "public_s3_url"),
+    Option(TRANSLATED, "API_STALE_UPLOADS_EXPIRY", "minio_upload_expiry_s", _seconds),
     Option(TRANSLATED, "COMPRESS COMPRESSION_ENABLE", "compression", lambda text: "zstd" if is_on(text) else "none"),
     _refused("CONFIG", "MinIO's YAML file is not read; use arguments and variables"),
     _refused("CERT_PASSWD", "decrypt private.key with `openssl pkey`"),

@@ -35,6 +35,7 @@ from app.core.errors import StoreError, Unavailable
 from app.core.health.database_space import ballast_size
 from app.core.limits import READY_SECONDS_MAX
 from app.core.model import make_id
+from app.core.s3.incomplete_uploads import EXPIRY_NOTE, EXPIRY_NOTE_DOCUMENT
 from app.operations.database import database_run
 from app.operations.database.database_choice import Start, choose_database
 from app.operations.database.database_scrub import DatabaseScrub
@@ -243,6 +244,7 @@ def _prepare_start(settings: Settings, start: Start, sockets: Sockets, *, is_fai
         keys = credentials.master_keys(settings, directory, create=not sealed and settings.restore_from is None)
         sealer = Sealer(keys[0], os.urandom, keys[1:])
         sources = ClockAndIds(_now_ms, lambda: make_id(_now_ms(), os.urandom(10)))
+        is_new = not sealed and not directory.database.exists() and settings.restore_from is None
         if not directory.database.exists():
             control_plane.check_seed(settings, sealer, sources)
         root = control_plane.prepare_control_state(directory, sealer, sources, settings, print_line)
@@ -251,7 +253,8 @@ def _prepare_start(settings: Settings, start: Start, sockets: Sockets, *, is_fai
         if settings.metadata_url:
             stores.migrate_metadata(settings)
         else:
-            database_run.begin_run(start, print_error)
+            notes = [(EXPIRY_NOTE, EXPIRY_NOTE_DOCUMENT)] if is_new and settings.minio_compatibility else []
+            database_run.begin_run(start, print_error, notes)
         if is_failover and descendants():
             abandon_disk_locks(settings)
         record_crashes(directory.root)

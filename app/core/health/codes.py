@@ -468,6 +468,12 @@ SPACE_UNEXPLAINED: Final = ConditionKind(
     "the devices occupy space that no data accounts for",
     'see "Where is my space?" in docs/garbage-collection.md',
 )
+ABANDONED_UPLOADS: Final = ConditionKind(
+    "abandoned_uploads",
+    INFO,
+    "abandoned multipart uploads occupy space",
+    'abort them, or set upload_expiry_s; see "Abandoned uploads" in docs/garbage-collection.md',
+)
 SERVER_ISOLATED: Final = ConditionKind(
     "server_isolated",
     WARNING,

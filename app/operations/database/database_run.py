@@ -5,7 +5,7 @@ Manual: docs/internals/standbys.md.
 
 import os
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
@@ -107,9 +107,9 @@ def _is_unreachable(start: Start, path: Path) -> bool:
     return path in start.rejected and start.rejected[path].is_transient
 
 
-def begin_run(start: Start, say: Say) -> int:
+def begin_run(start: Start, say: Say, notes: Sequence[tuple[str, bytes]] = ()) -> int:
     """Migrate the database, record a new run in it, and bring the standbys to the same state. Returns the number of the
-    last migration. Raises MigrationError, StoreError, OSError, sqlite3.Error."""
+    last migration. `notes`: stored with the run. Raises MigrationError, StoreError, OSError, sqlite3.Error."""
     database = DataDir(start.directory).database
     if start.chosen is None or start.chosen.problem:
         _learn_checksums(start, say)
@@ -120,7 +120,7 @@ def begin_run(start: Start, say: Say) -> int:
     with closing(sqlite.connect(database)) as db:  # keeps SQLite's log until the standbys have it
         try:
             number = migrate_sqlite(database)
-            lineage = _record_run(db, start, corruption)
+            lineage = _record_run(db, start, corruption, notes)
         finally:
             head = record_log(database)
         head = head._replace(run=lineage.witness.run.encode(), position=lineage.position)
@@ -219,13 +219,14 @@ def failover_notice(start: Start) -> str:
     )
 
 
-def _record_run(db: sqlite3.Connection, start: Start, corruption: str) -> Lineage:
+def _record_run(db: sqlite3.Connection, start: Start, corruption: str, notes: Sequence[tuple[str, bytes]]) -> Lineage:
     """On a full disk the last run continues, so that the server can start and objects can be deleted."""
     before = read_lineage(db)
     lineage = before.begin_run(new_run(), new_id())
     try:
         db.execute("BEGIN IMMEDIATE")
         write_lineage(db, lineage)
+        db.executemany("INSERT OR REPLACE INTO note (name, document) VALUES (?, ?)", notes)
         if reason := damage_notice(start) or _doubt(start) or corruption:
             pause_collection(db, reason)
         if start.survey.original is not None:  # a copy must not act on the tiers, replicas and backups of the original

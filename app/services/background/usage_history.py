@@ -18,14 +18,18 @@ from app.runtime.telemetry.history import History, Step
 from app.services.lookups import IdleGate, all_buckets
 
 _NAMES: Final = ("objects", "bytes")
+_FEW_BUCKETS: Final = 100  # each costs a query
 ALL_BUCKETS: Final = BucketId(b"")
 """Stands for all buckets together."""
 
 
-class _BucketSize(NamedTuple):
+class BucketSize(NamedTuple):
+    """`bytes`, `objects`: as they count towards a quota."""
+
     bytes: int
     objects: int
     bucket_id: BucketId
+    name: str = ""
 
 
 class UsageHistory:
@@ -48,18 +52,28 @@ class UsageHistory:
         self._now_s = now_s
         self._pause = pause
         self._gate = IdleGate(store)
-        self._last: Sequence[_BucketSize] = ()
+        self._last: Sequence[BucketSize] = ()
 
     def run(self) -> None:
         """Note the usage of the USAGE_BUCKETS_MAX largest buckets, and of all together. Raises StoreError."""
+        self._refresh()
+        self._offload.call(self._write, self._last)
+
+    def largest(self) -> Sequence[BucketSize]:
+        """The USAGE_BUCKETS_MAX largest buckets: now if there are few, otherwise as of the last `run`. Raises
+        StoreError."""
+        if self._last and len(self._last) - 1 <= _FEW_BUCKETS:
+            self._refresh()
+        return self._last[1:]
+
+    def _refresh(self) -> None:
         if not self._gate.is_idle():
             self._last = self._measure()
             self._gate.rest()
-        self._offload.call(self._write, self._last)
 
-    def _measure(self) -> Sequence[_BucketSize]:
-        total = _BucketSize(0, 0, ALL_BUCKETS)
-        largest: list[_BucketSize] = []
+    def _measure(self) -> Sequence[BucketSize]:
+        total = BucketSize(0, 0, ALL_BUCKETS)
+        largest: list[BucketSize] = []
         for size in self._sizes():
             total = total._replace(bytes=total.bytes + size.bytes, objects=total.objects + size.objects)
             (heapq.heappush if len(largest) < USAGE_BUCKETS_MAX else heapq.heappushpop)(largest, size)
@@ -73,15 +87,15 @@ class UsageHistory:
     def _history(self, bucket_id: BucketId) -> History:
         return History(self._directory / (bucket_id.hex() or "all"), USAGE_STEPS, (), _NAMES)
 
-    def _sizes(self) -> Iterator[_BucketSize]:
+    def _sizes(self) -> Iterator[BucketSize]:
         buckets = all_buckets(self._store)
         while page := list(islice(buckets, BUCKETS_PAGE)):
             for bucket in page:
                 usage = self._store.bucket_usage(bucket.bucket_id)
-                yield _BucketSize(usage.total_bytes, usage.objects, bucket.bucket_id)
+                yield BucketSize(usage.total_bytes, usage.objects, bucket.bucket_id, bucket.name)
             self._pause()
 
-    def _write(self, sizes: Sequence[_BucketSize]) -> None:
+    def _write(self, sizes: Sequence[BucketSize]) -> None:
         """Runs in a native thread."""
         for size in sizes:
             self._history(size.bucket_id).add(self._now_s(), (), (size.objects, size.bytes))

@@ -27,7 +27,8 @@ class BindingHooks(NamedTuple):
     """The callbacks of the database identity check.
 
     `remember(mark)`: stores it durably on this gateway. `log(level, event, reason)`. `monotonic()`: seconds.
-    `other_gateways()`: ServingGateways.observe; a server has none.
+    `other_gateways()`: ServingGateways.observe; a server has none. `created()`: called once, after this process has
+    given the database its first id; a moved or restored database has one already.
     """
 
     remember: Callable[[DatabaseMark], object]
@@ -35,6 +36,7 @@ class BindingHooks(NamedTuple):
     monotonic: Callable[[], float]
     sleep: Callable[[float], object] = do_nothing
     other_gateways: Callable[[], OtherGateways | None] = lambda: OtherGateways((), is_settled=True)
+    created: Callable[[], object] = do_nothing
 
 
 class Acceptance(NamedTuple):
@@ -57,6 +59,7 @@ class DatabaseBinding:
         self._hooks = hooks
         self._shared = SharedDatabaseCheck(database, hooks.other_gateways)
         self._refusal = ""
+        self._proposed_id = ""  # for the database, until `created` has been called
         self._refused_shards: set[str] = set()
         self.shards = ShardWatch(database, hooks.monotonic)
         self._current = DatabaseMark()
@@ -71,7 +74,8 @@ class DatabaseBinding:
             return
         if not state.database_id:  # refused when another gateway was first; the check below reports that
             new_id = self._sources.new_id
-            self._cluster.submit(BindDatabase(new_id().hex(), self._database.ensure_id(new_id().hex())))
+            self._proposed_id = self._proposed_id or new_id().hex()
+            self._cluster.submit(BindDatabase(new_id().hex(), self._database.ensure_id(self._proposed_id)))
         if not self._cluster.state().database_id:
             return
         if self._database.is_acceptance_requested():
@@ -87,6 +91,9 @@ class DatabaseBinding:
         self._end_isolation()
         self._remember(mark)
         self._database.prepare_partitions()
+        if self._proposed_id == mark.database_id and not state.restored:
+            self._hooks.created()
+        self._proposed_id = ""
 
     def check_others(self) -> None:
         """As `check`, for the shards other than the first, whose failure must not delay this. Raises StoreError."""

@@ -6,7 +6,7 @@ https://docs.aws.amazon.com/AmazonS3/latest/API/API_CompleteMultipartUpload.html
 """
 
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import AbstractContextManager, closing, nullcontext
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
@@ -30,12 +30,13 @@ from app.core.s3.multipart import AssembledObject, DeclaredObject, RequestedPart
 from app.core.s3.object_lock import lock_at_commit
 from app.core.s3.versions import least_seq, written_version_id
 from app.core.s3.xml import parse_complete_document
-from app.ports.metadata import Completion, MetadataStore, PartCommit, VersionCheck
+from app.ports.metadata import Completion, PartCommit, VersionCheck
 from app.runtime.tasks import take_turn
 from app.services.auth.acls import flush_visible_changes
 from app.services.auth.authorization import Authorizer
-from app.services.context import ClockAndIds, ObjectRef, RequestContext, UploadBody
+from app.services.context import ObjectRef, RequestContext, UploadBody
 from app.services.events import write_tasks
+from app.services.s3.active_uploads import ActiveUploads
 from app.services.s3.commit_times import dated_at_commit
 from app.services.s3.copy import ObjectCopier, source_keys
 from app.services.s3.objects import (
@@ -71,23 +72,25 @@ class StoredPart(NamedTuple):
 
 
 class MultipartUploads:
-    """Multipart uploads of all buckets. Raises S3Error; StoreError from the stores passes through."""
+    """Multipart uploads of all buckets. Raises S3Error; StoreError from the stores passes through.
+
+    `active`: None in a process that makes only internal uploads, which never expire."""
 
     def __init__(
         self,
-        store: MetadataStore,
         writer: ObjectWriter,
         guard: Authorizer,
         new_objects: NewObjectBuilder,
         copier: ObjectCopier,
-        sources: ClockAndIds,
+        active: ActiveUploads | None = None,
     ) -> None:
-        self._store = store
+        self._store = writer.store
         self._writer = writer
         self._guard = guard
         self._new_objects = new_objects
         self._copier = copier
-        self._sources = sources
+        self._sources = writer.sources
+        self._active = active
 
     def create(
         self, call: RequestContext, target: ObjectRef, options: WriteOptions, algorithm: str, kind: str
@@ -161,6 +164,15 @@ class MultipartUploads:
         bucket, upload = self.authorize_write(call, target, keys)
         if upload is None:
             raise _no_such_upload(target)
+        with self._using(upload):
+            return self._store_part(call, bucket, upload, number, upload_body)
+
+    def _using(self, upload: Upload) -> AbstractContextManager[None]:
+        return nullcontext() if self._active is None else self._active.using(upload)
+
+    def _store_part(
+        self, call: RequestContext, bucket: Bucket, upload: Upload, number: int, upload_body: UploadBody
+    ) -> StoredPart:
         self._new_objects.quotas.check(call, bucket, upload_body.body.length or 0, 1)
         algorithm = part_checksum_algorithm(upload, upload_body.integrity.algorithm)
         object_algorithm = upload.checksum_algorithm or checksums.DEFAULT_ALGORITHM
@@ -176,7 +188,7 @@ class MultipartUploads:
                 pending.ref_id,
                 pending.size,
                 etag(sealed, pending.digests["MD5"]),
-                call.now_ms,
+                max(call.now_ms, self._sources.date().now_ms),  # expiry counts from the end of a slow part
                 Checksum.of(algorithm, pending.digests[algorithm]) if algorithm else None,
                 crc64nvme="" if upload.checksum_algorithm else encode(pending.digests[checksums.DEFAULT_ALGORITHM]),
             )
@@ -189,7 +201,7 @@ class MultipartUploads:
             try:
                 pending.commit(publish)
             except Missing:
-                raise _no_such_upload(target) from None
+                raise S3Error("NoSuchUpload", fields={"UploadId": upload.upload_id.hex()}) from None
         return StoredPart(part, upload.attributes.encryption)
 
     def copy_part(
@@ -235,21 +247,22 @@ class MultipartUploads:
         bucket, upload = self.authorize_write(call, target, write_precondition_keys(check))
         if upload is None:
             return self._confirm_completed(bucket, target, requested)
-        self._new_objects.sealing.check_completion(call, upload)
-        for _ in range(COMPLETE_ATTEMPTS_MAX):
-            stored = self._stored_parts(upload.upload_id)
-            if len(requested) <= limits.COMMIT_PARTS_INLINE_MAX:
-                assembly = assemble(upload, requested, stored, declared)
-            else:
-                assembly = self._writer.offload.call(assemble, upload, requested, stored, declared)
-            try:
-                return self._publish(call, bucket, upload, assembly, check, origin)
-            except PlaceTaken:
-                raise
-            except Conflict:
-                continue  # a part was replaced between reading and completing
-            except Missing:
-                return self._confirm_completed(bucket, target, requested)
+        with self._using(upload):
+            self._new_objects.sealing.check_completion(call, upload)
+            for _ in range(COMPLETE_ATTEMPTS_MAX):
+                stored = self._stored_parts(upload.upload_id)
+                if len(requested) <= limits.COMMIT_PARTS_INLINE_MAX:
+                    assembly = assemble(upload, requested, stored, declared)
+                else:
+                    assembly = self._writer.offload.call(assemble, upload, requested, stored, declared)
+                try:
+                    return self._publish(call, bucket, upload, assembly, check, origin)
+                except PlaceTaken:
+                    raise
+                except Conflict:
+                    continue  # a part was replaced between reading and completing
+                except Missing:
+                    return self._confirm_completed(bucket, target, requested)
         raise S3Error("OperationAborted", reason="parts kept changing while the upload was being completed")
 
     def _publish(

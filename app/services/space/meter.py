@@ -9,6 +9,7 @@ import gevent
 
 from app.core import limits
 from app.core.errors import StoreError
+from app.core.s3.incomplete_uploads import UploadSpace
 from app.core.space.alarms import SpaceAlarms, Workload
 from app.core.space.measurements import (
     BACKLOG,
@@ -46,6 +47,7 @@ class SpaceSources(NamedTuple):
     grace_ms: int
     now_ms: Callable[[], int]
     monotonic: Callable[[], float]
+    uploads: Callable[[], UploadSpace] = UploadSpace
 
 
 class SpaceMeter:
@@ -63,6 +65,7 @@ class SpaceMeter:
         self._backlog_since_ms = 0  # when this process first saw the present backlog
         self.alarms = SpaceAlarms()
         self.last: SpaceReport | None = None
+        self.uploads = UploadSpace()  # a part of the live data
         self.measured_ms = 0
 
     def run(self) -> None:
@@ -112,6 +115,7 @@ class SpaceMeter:
             *held,
             *self._quarantined(),
         ]
+        self.uploads = sources.uploads()
         self.last = account(devices, live, pending, sources.metadata())
         self.measured_ms = now_ms
         workload = Workload(rows.outbox, due.blobs, rows.intents, sources.is_rebalancing(), self._backup_intervals())

@@ -146,6 +146,12 @@ def test_readable_secret_file_overrides_the_variable(tmp_path):
     assert settings.root_secret_key == "from-the-file"
 
 
+@pytest.mark.parametrize(("text", "seconds"), [("1h30m", 5_400), ("1.5h", 5_400), ("500ms", 1), ("0s", 86_400)])
+def test_expiry_of_uploads_replaces_only_the_default_of_a_new_store(text, seconds):
+    settings, _ = start("/data", MINIO_API_STALE_UPLOADS_EXPIRY=text)
+    assert (settings.minio_upload_expiry_s, settings.upload_expiry_s) == (seconds, None)
+
+
 def test_harmless_variables_are_named_without_their_values():
     settings, notices = start("/data --quiet", MINIO_SUBNET_API_KEY="key:c2VjcmV0", MINIO_SITE_REGION="eu-west-3")
     assert "ignored: --quiet, MINIO_SUBNET_API_KEY" in notices
@@ -161,6 +167,7 @@ def test_harmless_variables_are_named_without_their_values():
         ("/data{4...1}", {}, "must ascend"),
         ("/d{1...999}/{1...999}", {}, "at most 1020 disks"),
         ("/data --sftp=address=:22", {}, "--sftp is not supported"),
+        ("/data", {"MINIO_API_STALE_UPLOADS_EXPIRY": "24"}, "must be a duration"),
         ("/data", {"MINIO_API_ROOT_ACCESS": "off"}, "root cannot be turned off"),
         ("/data", {"MINIO_KMS_KES_ENDPOINT": "https://kes.test"}, "encryption-keys.md"),
         ("/data", {"MINIO_POLICY_PLUGIN_URL": "https://opa.test"}, "use IAM policies"),

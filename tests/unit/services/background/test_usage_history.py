@@ -52,6 +52,8 @@ def test_the_largest_buckets_and_all_together_have_a_history(tmp_path, offload, 
     step_s, steps = usage.read(b"b6", 300 * 86_400)
     assert (step_s, [step.values for step in steps]) == (86_400, [(1, 66)])
     assert len(pauses) == 8
+    held["b0"] = 100
+    assert {size.name: size.bytes for size in usage.largest()} == {"b0": 101, "b6": 66, "b5": 51}
 
 
 def test_files_of_buckets_that_are_gone_are_removed_once_there_are_too_many(tmp_path, offload, monkeypatch):

@@ -12,7 +12,8 @@ PASSED_THROUGH = {
     "never decides what is read from the source": "bucket_get_cached",
     "usage counts local data": "bucket_usage owner_usage bucket_recount",
     "a search reports that it covers only local objects": "scans",
-    "multipart uploads are local": "upload_create upload_get part_commit upload_abort",
+    "multipart uploads are local": """upload_create upload_get part_commit upload_abort uploads_walk upload_mark
+        upload_expire""",
     "changes or inspects a version that is already local": """replication_amend tier_change content_return
         content_is_held""",
     "adds a replicated delete marker, whatever the source has": "place_marker",
@@ -24,7 +25,7 @@ PASSED_THROUGH = {
     "only background jobs call it, on the store itself": """delete_many references_scrub_step gc_counts count_step
         chunk_totals totals_count_step totals_reset chunks_sample chunk_references
         shrink_step versions_walk chunks_walk buckets_configured has_tasks prefixes_in_use change_stamp
-        blobs_measure buckets_objects outbox_sample quarantine_oldest_ms database_server_bytes""",
+        objects_count_step blobs_measure buckets_objects outbox_sample quarantine_oldest_ms database_server_bytes""",
     "does not concern objects": """tasks_put tasks_add tasks_due tasks_get tasks_scan tasks_done tasks_finish
         task_amend tasks_count note_get note_put notes_scan lease_take is_disk_full close tasks_update by_shard
         bucket_place""",

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -89,7 +90,8 @@ class Gateway:
         self.managers = managers
         others = ServingGateways("own", path.name, managers.fetch_health, lambda: managers.now_s)
         hooks = BindingHooks(self._remember, lambda *_: None, lambda: managers.now_s, managers.advance, others.observe)
-        self.binding = DatabaseBinding(self.database, managers, SOURCES, hooks)
+        self.created = Mock()
+        self.binding = DatabaseBinding(self.database, managers, SOURCES, hooks._replace(created=self.created))
 
     def _remember(self, mark: DatabaseMark) -> None:
         self.remembered = mark.position
@@ -360,3 +362,11 @@ def test_a_position_is_required_after_a_later_commit(copies: Copies, tmp_path: P
     confirm(gateway := copies.start("new.db"))
     undo_last_change(tmp_path / "new.db")
     assert "older copy" in gateway.binding.unbound_reason()
+
+
+def test_only_a_database_without_an_id_counts_as_created(tmp_path: Path) -> None:
+    """The second cluster takes over a database, as when a server is converted."""
+    for expected in (1, 0):
+        with closing(Gateway(tmp_path / "zapfs.db", Managers())) as gateway:
+            gateway.run(2)
+            assert gateway.created.call_count == expected
