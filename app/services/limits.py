@@ -4,9 +4,10 @@ Rates are counted together by the workers of a gateway, and divided by the numbe
 against usage that may be a second old, so concurrent writes may exceed them slightly.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from math import ceil
+from time import monotonic
 from typing import Final, NamedTuple, Protocol
 
 from app.core.cluster import NO_LIMITS, ClusterState, Limits, SetLimits
@@ -25,6 +26,7 @@ from app.core.s3.buckets import check_bucket_name
 from app.ports.cluster import Cluster, SharedCounters
 from app.ports.metadata import MetadataStore
 from app.services.context import CommandSubmitter, RequestContext
+from app.services.object_counts import ObjectCounts
 
 
 class BucketSummary(NamedTuple):
@@ -45,6 +47,11 @@ class BucketSummaries:
     def __init__(self, store: MetadataStore, cluster: Cluster) -> None:
         self._store = store
         self._cluster = cluster
+        self._counts = ObjectCounts(store, monotonic)
+
+    def count_objects(self, summaries: Sequence[BucketSummary]) -> list[int | None]:
+        """The versions of each bucket that are not delete markers; see ObjectCounts.of."""
+        return self._counts.of([(summary.bucket, summary.usage) for summary in summaries])
 
     def page(self, account: str, prefix: str, after: str, limit: int) -> list[BucketSummary]:
         """Buckets in order of name, beginning after the name `after`. `account`: name of their owner, "" for all."""

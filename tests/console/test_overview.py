@@ -246,3 +246,31 @@ def test_the_overview_shows_replication_and_tiers_whose_remote_is_unreachable(se
 
     wait_until(shows_both, 90, interval_s=1)
     accessible(root)
+
+
+def test_delete_markers_are_not_counted_and_a_bucket_fits_a_phone(server, page: Page, accessible):
+    def objects():
+        return int(re.search(r"Objects: (\d+)", Person(server).get("overview").text)[1])
+
+    before, s3 = objects(), server.client()
+    s3.create_bucket(Bucket="markers")
+    s3.put_bucket_versioning(Bucket="markers", VersioningConfiguration={"Status": "Enabled"})
+    s3.put_object(Bucket="markers", Key="folder/kept", Body=b"x")
+    s3.delete_objects(Bucket="markers", Delete={"Objects": [{"Key": key} for key in "abc"]})
+    wait_until(lambda: "Objects: ≤" not in Person(server).get("overview").text)
+    assert objects() == before + 1
+
+    page.set_viewport_size({"width": 390, "height": 800})
+    page.goto("/storage/")
+    page.get_by_label("Access key").fill(DEVELOPMENT.access_key)
+    page.get_by_role("button", name="Sign in").click()
+    page.get_by_role("link", name="Buckets").click()
+    page.get_by_role("link", name="markers").click()
+    accessible(page)
+    for links in (".top nav a", "#tabs a"):
+        assert len({link.bounding_box()["y"] for link in page.locator(links).all()}) == 1
+    for tab in page.locator("#tabs a").all():
+        expect(tab).to_be_in_viewport(ratio=1)
+    assert page.locator("table.objects").bounding_box()["y"] < 360
+    page.locator(".top nav a").last.click()
+    expect(page.locator(".top nav [aria-current]")).to_be_in_viewport(ratio=0.9)

@@ -207,12 +207,14 @@ class BucketShape(Shape):
     markers. `bytes`: size of all versions. `part_bytes`: size of the parts of incomplete multipart uploads.
     `snapshot_bytes`: size of the data that only snapshots hold. `limits`: the bucket's own limits, without its
     account's. `versioning`: "Enabled", "Suspended" or "". `public`: the policy or the ACL allows public access.
-    `configurations`: the configurations that the bucket has, such as "cors"."""
+    `configurations`: the configurations that the bucket has, such as "cors". `objects_without_markers`: null unless
+    the list was requested with `count=true`, and for a bucket that has not been counted yet or is too large."""
 
     name: str
     owner: str
     created: str
     objects: int
+    objects_without_markers: int | None
     bytes: int
     part_bytes: int
     snapshot_bytes: int
@@ -237,7 +239,11 @@ def bucket_endpoints(overview: BucketSummaries) -> list[Endpoint]:
         prefix, after = request.query.get("prefix", ""), request.query.get("after", "")
         found = overview.page(account_filter(request), prefix, after, limit + 1)  # one more, to see if a page follows
         next_after = found[limit - 1].bucket.name if len(found) > limit else ""
-        return BucketPageShape(buckets=[_bucket_shape(summary) for summary in found[:limit]], next=next_after)
+        found = found[:limit]
+        counts: list[int | None] = [None] * len(found)
+        if request.query.get("count") == "true":
+            counts = overview.count_objects(found)
+        return BucketPageShape(buckets=list(map(_bucket_shape, found, counts)), next=next_after)
 
     def get(request: AdminRequest) -> BucketShape:
         return _bucket_shape(overview.bucket(account_filter(request), request.path_parameters["bucket"]))
@@ -246,6 +252,7 @@ def bucket_endpoints(overview: BucketSummaries) -> list[Endpoint]:
         "limit": f"buckets per page, 1..{BUCKETS_PAGE_MAX}",
         "after": "list buckets after this name: `next` from the previous page",
         "prefix": "only buckets whose names start with this prefix",
+        "count": "true: also count the versions that are not delete markers",
     }
     summary = "List buckets by name, with their usage and limits."
     return [
@@ -272,13 +279,14 @@ def _parse_page_limit(text: str) -> int:
     return int(text)
 
 
-def _bucket_shape(summary: BucketSummary) -> BucketShape:
+def _bucket_shape(summary: BucketSummary, without_markers: int | None = None) -> BucketShape:
     bucket, usage = summary.bucket, summary.usage
     return BucketShape(
         name=bucket.name,
         owner=summary.owner,
         created=iso_time_or_empty(bucket.created_ms),
         objects=usage.objects,
+        objects_without_markers=without_markers,
         bytes=usage.bytes,
         part_bytes=usage.part_bytes,
         snapshot_bytes=usage.snapshot_bytes,

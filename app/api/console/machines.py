@@ -63,7 +63,7 @@ class Headline(NamedTuple):
 
 class Status(NamedTuple):
     """What the overview, the Nodes page and the banner say. `report`: GET /v1/cluster in a cluster, otherwise
-    /v1/disks. `nodes`, `devices`: of a cluster."""
+    /v1/disks. `nodes`, `devices`: of a cluster. `usable_bytes`: for objects, after redundancy; 0 if unknown."""
 
     verdict: Headline
     report: Row
@@ -71,6 +71,8 @@ class Status(NamedTuple):
     bytes_total: int
     nodes: list[Row]
     devices: list[Row]
+    usable_bytes: int = 0
+    usable_free_bytes: int = 0
 
 
 class DiskView(NamedTuple):
@@ -133,14 +135,17 @@ def _server_status(console: ConsoleContext) -> Status:
 
 
 def _show_cluster(console: ConsoleContext) -> Response:
-    shown, summary, *_, nodes, devices = _cluster_status(console)
+    found = _cluster_status(console)
+    summary = found.report
+    nodes = found.nodes
+    devices = found.devices
     hosts = [node for node in nodes if node["role"] == "file" and node["devices"]]
     zones = _zones(hosts, devices)
     has_machines = "machines" in summary and console.may("ListMachines")
     return console.page(
         "machines/cluster.html",
         tabs=tabs(console),
-        verdict=shown,
+        verdict=found.verdict,
         redundancy=summary["redundancy"],
         summary=summary,
         zones=zones,

@@ -10,6 +10,7 @@ import gevent
 
 from app.api.console import live, machines
 from app.api.console.backups.index import with_attempts
+from app.api.console.buckets.index import with_counted_objects
 from app.api.console.charts import usage_charts
 from app.api.console.context import ApiError, ConsoleContext
 from app.api.console.operations.replication import routes_of
@@ -60,6 +61,23 @@ def _load(read: Callable[[ConsoleContext], Any], console: ConsoleContext) -> Ove
         return OverviewPanel(error=str(error) or type(error).__name__)
 
 
+def _status(console: ConsoleContext) -> machines.Status:
+    """With the space for objects, if the user may see it."""
+    status = machines.status(console)
+    summary = status.report
+    if not console.parts.cluster:
+        if not (summary["disks"] and summary["disks"][0]["device_id"]):
+            return status
+        try:
+            summary = console.admin("GET", "/v1/cluster")
+        except (ApiError, StoreError):  # the health is still shown, and the raw space is labeled as such
+            return status
+    devices = summary["devices"]
+    return status._replace(
+        usable_bytes=devices.get("bytes_usable", 0), usable_free_bytes=devices.get("bytes_usable_free", 0)
+    )
+
+
 def _usage(console: ConsoleContext) -> Mapping[str, Any] | None:
     """The trend, None until there are two measurements. `growth`: bytes between the first and the last."""
     response = console.admin("GET", "/v1/usage?last=30d")
@@ -74,11 +92,13 @@ def _usage(console: ConsoleContext) -> Mapping[str, Any] | None:
 
 
 def _buckets(console: ConsoleContext) -> Mapping[str, Any]:
-    response = console.admin_all("/v1/buckets")
-    buckets = response["buckets"]
+    """`is_counted`: `objects` includes no delete markers."""
+    response = console.admin_all("/v1/buckets?count=true")
+    buckets = list(map(with_counted_objects, response["buckets"]))
     return {
         "count": len(buckets),
         "partial": bool(response["next"]),
+        "is_counted": all(bucket["is_counted"] for bucket in buckets),
         "objects": sum(bucket["objects"] for bucket in buckets),
         "bytes": sum(bucket["bytes"] + bucket["part_bytes"] for bucket in buckets),
     }
@@ -115,7 +135,7 @@ def _tiers(console: ConsoleContext) -> Mapping[str, Any] | None:
 
 
 _PANELS: Final[Mapping[str, Callable[[ConsoleContext], Any]]] = {
-    "status": machines.status,
+    "status": _status,
     "buckets": _buckets,
     "usage": _usage,
     "savings": lambda console: console.admin("GET", "/v1/savings")["savings"],

@@ -5,6 +5,7 @@ import shutil
 
 import pytest
 
+from app.api.console.formats import size
 from tests.support.admin_api import ask
 from tests.support.backup.backup_cluster import cluster_at
 from tests.support.console_user import Person
@@ -49,6 +50,9 @@ def test_server_explains_disks_that_share_a_file_system(tmp_path):
         page = Person(server).get("live/storage").text
         assert re.search(r'Live data</th><td class="num">6(\.0)?\sMiB', page)
         assert "Grace period" in page
+        usable, raw = (ask(server, "GET", "/v1/cluster")[1]["devices"][f"bytes_{name}"] for name in ("usable", "total"))
+        assert usable < raw
+        assert f"of {size(usable)} that objects can use" in Person(server).get("overview").text
 
         remove_in_use(tmp_path / "d")
         space = wait_for_space(read, unreachable=[str(tmp_path / "d")], live_bytes=6 * MIB)

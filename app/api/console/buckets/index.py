@@ -68,14 +68,20 @@ def show_buckets(console: ConsoleContext) -> Any:
     )
 
 
+def with_counted_objects(bucket: Mapping[str, Any]) -> Mapping[str, Any]:
+    """A bucket of GET /v1/buckets. `is_counted`: its `objects` do not include delete markers."""
+    counted = bucket.get("objects_without_markers")
+    return {**bucket, "objects": bucket["objects"] if counted is None else counted, "is_counted": counted is not None}
+
+
 def _buckets(console: ConsoleContext, whole: bool) -> tuple[Sequence[Mapping[str, Any]], bool, str]:
     """Buckets by name; whether their usage is known, which is for users who may ask the admin API; and the name after
     which the next page begins. `whole`: all of them, not a page."""
     try:
         if whole:
-            return console.admin_all("/v1/buckets")["buckets"], True, ""
-        found = console.admin("GET", f"/v1/buckets?after={quote(request.args.get('after', ''), safe='')}")
-        return found["buckets"], True, found["next"]
+            return list(map(with_counted_objects, console.admin_all("/v1/buckets?count=true")["buckets"])), True, ""
+        found = console.admin("GET", f"/v1/buckets?count=true&after={quote(request.args.get('after', ''), safe='')}")
+        return list(map(with_counted_objects, found["buckets"])), True, found["next"]
     except ApiError as error:
         if error.status != 403:
             raise

@@ -74,4 +74,10 @@ async function copy(text) {
   area.remove();
 }
 
+const current = document.querySelector(".top nav [aria-current]");
+if (current) { // in a narrow window the menu scrolls
+  const menu = current.closest("ul");
+  menu.scrollLeft = current.offsetLeft - (menu.clientWidth - current.offsetWidth) / 2;
+}
+
 localTimes();
