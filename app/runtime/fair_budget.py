@@ -80,11 +80,13 @@ class FairBudget:
             claim.granted.set()
 
     @contextmanager
-    def taken(self, amount: int, owner: str = "") -> Iterator[None]:
-        """Hold `amount` for a block. Raises as `take`."""
-        self.take(amount, owner)
+    def taken(self, amount: int, owner: str = "") -> Iterator[bool]:
+        """Hold `amount` for a block. Yields whether it had to wait. Raises as `take`."""
+        has_waited = not self.try_take(amount)
+        if has_waited:
+            self.take(amount, owner)
         try:
-            yield
+            yield has_waited
         finally:
             self.give(amount)
 

@@ -10,12 +10,11 @@ import argparse
 import os
 import re
 import resource
-import socket
 import sys
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from itertools import product
 from pathlib import Path
@@ -49,14 +48,16 @@ class SlowDownloads:
     before: int  # anonymous memory
     peak: int  # anonymous memory and sockets
     sockets: int  # at their peak
-    failed: int  # downloads that were refused or cut off
+    refused: int  # downloads
+    cut_off: int
     killed: int  # processes
     rate_alone: float  # MiB/s of one fast download
     rate_beside: float  # the same during the slow ones
 
     @property
     def meets_goal(self) -> bool:
-        return not self.failed and not self.killed and self.peak <= min(self.limit, self.before + self.budget)
+        is_within = self.peak <= min(self.limit, self.before + self.budget)
+        return is_within and not (self.refused or self.cut_off or self.killed)
 
 
 def measure_slow_downloads(root: Path, disks: int, form: str = "plain", clients: int = 600) -> SlowDownloads:
@@ -86,10 +87,13 @@ def _measure(server: Server, group: MemoryGroup, disks: int, form: str, clients:
     before = group.anonymous_bytes()
     sockets = 0
     with sampling(group) as samples, _downloads(server, targets, clients) as connections:
-        working = [each for each in connections if each.sock.recv(12, socket.MSG_WAITALL) == b"HTTP/1.1 200"]
-        for _ in range(SLOW_SECONDS):
+        readers = [_SlowReader(connection) for connection in connections]
+        rounds = 0
+        while rounds < SLOW_SECONDS:
             time.sleep(1)
-            working = [each for each in working if _reads(each)]
+            for reader in readers:
+                reader.read()
+            rounds += all(reader.status or reader.is_cut for reader in readers)
             sockets = max(sockets, _socket_bytes(server))
         rate_beside = _fast_rate(server, targets[0])
         assert server.raw().call("GET", targets[1]).body == marked(data, 1)
@@ -101,7 +105,8 @@ def _measure(server: Server, group: MemoryGroup, disks: int, form: str, clients:
         before=before // MIB,
         peak=(max(samples) + sockets) // MIB,
         sockets=sockets // MIB,
-        failed=clients - len(working),
+        refused=sum(reader.status != b"200" for reader in readers),
+        cut_off=sum(reader.is_cut and reader.status == b"200" for reader in readers),
         killed=group.kills(),
         rate_alone=round(rate_alone),
         rate_beside=round(rate_beside),
@@ -126,10 +131,24 @@ def _downloads(server: Server, targets: Sequence[str], count: int) -> Iterator[l
         yield connections
 
 
-def _reads(connection: Connection) -> bool:
-    with suppress(OSError):  # counted as a failed download
-        return bool(connection.sock.recv(SLOW_READ_BYTES))
-    return False
+class _SlowReader:
+    """Never waits, so that one late response does not make the other clients stall."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._socket = connection.sock
+        self._socket.setblocking(False)
+        self.status = b""
+        self.is_cut = False
+
+    def read(self) -> None:
+        try:
+            data = self._socket.recv(SLOW_READ_BYTES)
+        except BlockingIOError:
+            return
+        except ConnectionError:
+            data = b""
+        self.is_cut = self.is_cut or not data
+        self.status = self.status or data[9:12]
 
 
 def _fast_rate(server: Server, target: str) -> float:

@@ -35,8 +35,8 @@ class BulkDeletions:
         """Those that were refused since the process started."""
         return self.large.refused + self.small.refused
 
-    def places(self, caller: Caller, keys: int) -> AbstractContextManager[None]:
-        """Wait until a request may delete this many keys. Raises Overloaded."""
+    def places(self, caller: Caller, keys: int) -> AbstractContextManager[bool]:
+        """Wait until a request may delete this many keys. Yields whether it had to wait. Raises Overloaded."""
         budget = self.large if keys > DELETES_AT_ONCE else self.small
         return budget.taken(min(keys, DELETES_AT_ONCE), caller.long_term_key or caller.access_key_id)
 

@@ -796,7 +796,9 @@ class ObjectDeleter:
             except StoreError as error:
                 return DeleteResult(request.target, error=s3_error_of(error))
 
-        with BULK_DELETIONS.places(call.caller, len(requests)):
+        with BULK_DELETIONS.places(call.caller, len(requests)) as has_waited:
+            if has_waited and call.has_client_left():
+                raise Overloaded("the client closed its connection while the deletion was waiting")
             results: list[DeleteResult] = Pool(DELETES_AT_ONCE).map(delete_one, requests)
         return results
 

@@ -4,9 +4,11 @@ import gevent
 import pytest
 
 from app.adapters.metadata import sqlite
-from app.core.errors import Overloaded
+from app.core.errors import Overloaded, result_or_error
+from app.services.context import ObjectRef
 from app.services.s3 import objects
 from app.services.s3.bulk_deletions import BulkDeletions
+from app.services.s3.objects import DeleteRequest
 from tests.support.in_process_s3 import InProcessS3
 from tests.support.in_process_server import OWNER
 from tests.support.job_server import JobServer
@@ -59,6 +61,17 @@ def test_refused_request_deletes_nothing_and_small_ones_continue(server, budget)
         assert (reply.status, b"<Code>SlowDown</Code>" in reply.body, budget.refused) == (503, True, 1)
         assert server.versions() == []
         assert delete(server, KEYS[:2]).body.count(b"<Deleted>") == 2
+
+
+def test_request_whose_client_has_left_while_it_waited_deletes_nothing(server, budget):
+    call = server.call()._replace(has_client_left=lambda: True)
+    with budget.small.taken(budget.small.size):
+        request = gevent.spawn(
+            result_or_error, lambda: server.zapfs.deleting.delete_many(call, [DeleteRequest(ObjectRef("bucket", b"k"))])
+        )
+        until(lambda: budget.waiting)
+    assert isinstance(request.get(), Overloaded)
+    assert server.versions() == []
 
 
 def refuse(server, monkeypatch, times):
