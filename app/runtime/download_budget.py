@@ -73,7 +73,7 @@ class Download:
 
 
 class _BudgetedDownload(Download):
-    """`_lead`: the bytes by which its client is ahead of one that reads _FAST_BYTES_PER_S."""
+    """A read with a place. `_lead`: the bytes by which its client is ahead of one that reads _FAST_BYTES_PER_S."""
 
     def __init__(self, budget: "DownloadBudget", wanted: int) -> None:
         self.wanted = wanted

@@ -7,7 +7,6 @@ against usage that may be a second old, so concurrent writes may exceed them sli
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from math import ceil
-from time import monotonic
 from typing import Final, NamedTuple, Protocol
 
 from app.core.cluster import NO_LIMITS, ClusterState, Limits, SetLimits
@@ -47,7 +46,7 @@ class BucketSummaries:
     def __init__(self, store: MetadataStore, cluster: Cluster) -> None:
         self._store = store
         self._cluster = cluster
-        self._counts = ObjectCounts(store, monotonic)
+        self._counts = ObjectCounts(store)
 
     def count_objects(self, summaries: Sequence[BucketSummary]) -> list[int | None]:
         """The versions of each bucket that are not delete markers; see ObjectCounts.of."""

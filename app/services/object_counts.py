@@ -4,6 +4,7 @@ The usage counters include delete markers, and another counter would cost every 
 versioning are read in windows, one bucket at a time, and the result is kept until the bucket changes.
 """
 
+import time
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -32,7 +33,7 @@ class _Count(NamedTuple):
 class ObjectCounts:
     """One per process."""
 
-    def __init__(self, store: MetadataStore, monotonic: Callable[[], float]) -> None:
+    def __init__(self, store: MetadataStore, monotonic: Callable[[], float] = time.monotonic) -> None:
         self._store = store
         self._monotonic = monotonic
         self._counts: dict[BucketId, _Count] = {}

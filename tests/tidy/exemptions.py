@@ -28,7 +28,9 @@ CLOCKS: dict[str, tuple[frozenset[str], str]] = {
     "app/adapters/metadata/mysql_writer.py": (frozenset({"time.monotonic"}), "delays a takeover; it dates nothing"),
     "app/adapters/cluster/local.py": (frozenset({"time.monotonic"}), "limits how often it checks; it dates nothing"),
     "app/services/context.py": (frozenset({"time.perf_counter"}), "measures stages; it dates nothing"),
-    "app/services/s3/objects.py": (frozenset({"time.perf_counter"}), "measures a stage; it dates nothing"),
+    "app/services/s3/objects.py": (frozenset({"time.perf_counter"}), "measures a stage and a wait; it dates nothing"),
+    "app/services/object_counts.py": (frozenset({"time.monotonic"}), "the default of what is handed in"),
+    "app/services/storage/reader.py": (frozenset({"time.monotonic"}), "measures how fast a client reads"),
     "app/services/storage/writer.py": (
         frozenset({"time.monotonic"}),
         "decides when an attempt is too old to commit unpinned",

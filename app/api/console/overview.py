@@ -92,7 +92,7 @@ def _usage(console: ConsoleContext) -> Mapping[str, Any] | None:
 
 
 def _buckets(console: ConsoleContext) -> Mapping[str, Any]:
-    """`is_counted`: `objects` includes no delete markers."""
+    """The totals. `is_counted`: `objects` includes no delete markers."""
     response = console.admin_all("/v1/buckets?count=true")
     buckets = list(map(with_counted_objects, response["buckets"]))
     return {

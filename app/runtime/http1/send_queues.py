@@ -25,7 +25,7 @@ _SIOCOUTQNSD: Final = 0x894B  # the unsent bytes of a socket; linux/sockios.h
 
 
 class SendQueueBudget:
-    """`held`: the bytes by which the queues in `holders` exceed the shortest."""
+    """The longer queues of a process. `held`: the bytes by which the queues in `holders` exceed the shortest."""
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max

@@ -24,7 +24,7 @@ ALL_BUCKETS: Final = BucketId(b"")
 
 
 class BucketSize(NamedTuple):
-    """`bytes`, `objects`: as they count towards a quota."""
+    """The usage of a bucket, as it counts towards a quota."""
 
     bytes: int
     objects: int

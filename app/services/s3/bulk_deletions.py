@@ -19,7 +19,7 @@ _SMALL_WAITING_MAX: Final = 2_048
 
 
 class BulkDeletions:
-    """`large`, `small`: the places of requests with more than DELETES_AT_ONCE keys, and of all others."""
+    """The places: `large` for requests with more than DELETES_AT_ONCE keys, and `small` for all others."""
 
     def __init__(self, wait_seconds_max: float = limits.RESPONSE_SILENCE_SECONDS_MAX) -> None:
         self.large = FairBudget("bulk deletions", _PLACES, _LARGE_WAITING_MAX, wait_seconds_max)

@@ -7,7 +7,7 @@ multipart uploads in multipart.py.
 
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
-from time import monotonic, perf_counter
+from time import perf_counter
 from typing import Final, NamedTuple, NoReturn
 
 import gevent
@@ -804,12 +804,12 @@ class ObjectDeleter:
 
     def _delete_when_accepted(self, call: RequestContext, request: DeleteRequest) -> DeleteResult:
         """Other writes may fill the queue, or take all connections. A refused deletion has changed nothing."""
-        deadline = monotonic() + _OVERLOAD_SECONDS_MAX
+        deadline = perf_counter() + _OVERLOAD_SECONDS_MAX
         while True:
             try:
                 return self.delete(call, request)
             except Overloaded:
-                if monotonic() >= deadline:
+                if perf_counter() >= deadline:
                     raise
             gevent.sleep(_OVERLOAD_PAUSE_SECONDS)
 

@@ -20,7 +20,7 @@ def queue(budget, *claims):
     return greenlets, served
 
 
-def test_owners_alternate():
+def test_waiting_owners_are_served_in_turn():
     budget = FairBudget("requests", 1, 10, 60)
     with budget.taken(1):
         greenlets, served = queue(budget, (1, "a"), (1, "a"), (1, "a"), (1, "b"), (1, "b"))

@@ -46,7 +46,7 @@ def test_client_that_does_not_read_has_little_in_the_kernel(connect):
     assert queued <= 256 * KIB
 
 
-def test_fast_clients_share_the_budget_and_return_what_they_do_not_use(connect, monkeypatch):
+def test_fast_clients_share_the_budget_and_return_unused_bytes(connect, monkeypatch):
     now_s = [100.0]
     monkeypatch.setattr(send_queues, "monotonic", lambda: now_s[0])
     budget = SendQueueBudget(MIB)
