@@ -30,7 +30,7 @@ pytestmark = pytest.mark.cluster
 
 KEY = "Ümläute & <K>/1 +%\n😀.txt"
 HOOK = "arn:aws:sqs:us-east-1:000000000000:hook"
-UNTIL = datetime.now(UTC).replace(microsecond=0) + timedelta(hours=1)
+UNTIL = datetime.now(UTC).replace(microsecond=0) + timedelta(days=1)  # counted from the collection of the tests
 SHAPE = ClusterSize(managers=1, gateways=2, hosts=1, devices=1)
 SETTINGS = {GATEWAY: {"gc_grace_s": GRACE_SECONDS, "gc_interval_s": 1}}
 
