@@ -96,6 +96,7 @@ def _measure(server: Server, group: MemoryGroup, disks: int, form: str, clients:
             rounds += all(reader.status or reader.is_cut for reader in readers)
             sockets = max(sockets, _socket_bytes(server))
         rate_beside = _fast_rate(server, targets[0])
+        sockets = max(sockets, _socket_bytes(server))  # a busy server fills them only once the clients pause
         assert server.raw().call("GET", targets[1]).body == marked(data, 1)
     return SlowDownloads(
         disks=disks,
