@@ -204,8 +204,8 @@ def _change_segments(
 
 
 def _erase(device: DeviceFiles, segment: _LockedSegment) -> bool:
-    exclude_deletions(device, segment.fd)
     """Clients wait until the disk has written all dead headers of one sync, so those are synced in portions."""
+    exclude_deletions(device, segment.fd)
     first: int | None = None  # the offset of the first that is not synced
     for place in _erase_records(segment.fd, segment.head, segment.confirmed):
         if first is None:
