@@ -1,15 +1,15 @@
 """The load of a node's workers, in a file of worker_columns.py.
 
-Format: the first word is the limiting resource. The owner's words are the fields of Window and of Overload, then
-each field of WorkerLoad for all workers, and then their refusals. A reader may see some fields before and some after a
-change, which can delay or admit one more upload.
+Format: the first word is the limiting resource. The owner's words are the fields of Window and of Overload, and then
+for all workers: each field of WorkerLoad, their refusals, and their waiting requests of each other kind. A reader may
+see some fields before and some after a change, which can delay or admit one more upload.
 """
 
 from pathlib import Path
 from typing import Final
 
 from app.adapters.worker_columns import USED, WorkerColumns
-from app.ports.admission import RESOURCES, Overload, Window, WorkerLoad
+from app.ports.admission import FIXED_LIMITS, RESOURCES, Overload, Window, WorkerLoad
 
 _RESOURCE: Final = 0
 _NODE_WORDS: Final = len(Window._fields) + len(Overload._fields)
@@ -20,7 +20,7 @@ class MappedLoad:
 
     def __init__(self, path: Path, columns: int, *, is_worker: bool = True) -> None:
         """As WorkerColumns."""
-        words = _NODE_WORDS + (len(WorkerLoad._fields) + 1) * columns
+        words = _NODE_WORDS + (len(WorkerLoad._fields) + 1 + len(FIXED_LIMITS)) * columns
         self._file = WorkerColumns(path, columns, words, is_worker=is_worker)
         self._words = self._file.words
         self._column = self._file.column or 0
@@ -31,8 +31,11 @@ class MappedLoad:
         self._loads = self._fields[WorkerLoad._fields.index("load")]
         self._waiting = self._fields[WorkerLoad._fields.index("waiting")]
         self._refusals = self._fields[-1] + columns
+        self._kinds = {kind: self._refusals + number * columns for number, kind in enumerate(FIXED_LIMITS, 1)}
         if is_worker:
             self.publish(WorkerLoad(0, 0))  # the previous owner of the column may have been killed
+            for kind in FIXED_LIMITS:
+                self.set_waiting(kind, 0)
 
     def close(self) -> None:
         """See WorkerColumns."""
@@ -76,6 +79,14 @@ class MappedLoad:
         """See SharedLoad."""
         for field, value in zip(self._fields, own, strict=True):
             self._words[field + self._column] = value
+
+    def set_waiting(self, kind: str, count: int) -> None:
+        """See SharedLoad."""
+        self._words[self._kinds[kind] + self._column] = count
+
+    def count_waiting(self, kind: str) -> int:
+        """See SharedLoad."""
+        return sum(self._words[self._kinds[kind] : self._kinds[kind] + self._words[USED]])
 
     def count_refusal(self) -> None:
         """See SharedLoad."""

@@ -10,6 +10,12 @@ MEMORY: Final = "memory"
 RESOURCES: Final = (DISKS, NETWORK, DATABASE, PROCESSORS, MEMORY)
 """What can limit uploads. These are labels of metrics."""
 
+UPLOAD: Final = "upload"
+DOWNLOAD: Final = "download"
+DELETION: Final = "deletion"
+FIXED_LIMITS: Final = {DOWNLOAD: MEMORY, DELETION: DATABASE}
+"""The other kinds of requests that can wait, and the resource that each waits for."""
+
 NO_CLAIM: Final = -1
 
 
@@ -49,6 +55,12 @@ class SharedLoad(Protocol):
 
     def publish(self, own: WorkerLoad) -> None:
         """Replace all fields of this worker."""
+
+    def set_waiting(self, kind: str, count: int) -> None:
+        """Replace this worker's number of waiting requests of a kind in FIXED_LIMITS."""
+
+    def count_waiting(self, kind: str) -> int:
+        """The sum of those numbers."""
 
     def count_refusal(self) -> None:
         """Count an upload that this worker has refused."""

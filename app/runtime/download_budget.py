@@ -134,16 +134,6 @@ class DownloadBudget:
         self.places = FairBudget("downloads", places_bytes, _WAITING_MAX, limits.RESPONSE_SILENCE_SECONDS_MAX)
         self.small_reads = Semaphore(max(1, shared_bytes // _SMALLEST_READ_BYTES))
 
-    @property
-    def waiting(self) -> int:
-        """Downloads that wait for a place now."""
-        return self.places.waiting
-
-    @property
-    def refused(self) -> int:
-        """Downloads that got no place since the process started."""
-        return self.places.refused
-
     def begin(self, wanted: int, owner: str = "") -> Download:
         """Wait for a place; a download of one small piece needs none. `wanted`: as in Download. `owner`: as in
         FairBudget. Raises Overloaded."""

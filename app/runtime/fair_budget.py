@@ -1,12 +1,13 @@
 """A quantity that the requests of one process share, granted to their owners in turn."""
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
 from gevent.event import Event
 
+from app.core.callbacks import do_nothing
 from app.core.errors import Overloaded
 
 
@@ -23,7 +24,7 @@ class FairBudget:
     many requests of one do not delay the others.
 
     `subject`: what waits, in the plural, for errors. `used`: the amount taken. `waiting`: requests that wait now.
-    `refused`: requests that were refused since the process started.
+    `on_waiting` is called after each change of that, and `on_refused` for each refusal.
     """
 
     def __init__(self, subject: str, size: int, waiting_max: int, wait_seconds_max: float) -> None:
@@ -31,7 +32,8 @@ class FairBudget:
         self.wait_seconds_max = wait_seconds_max
         self.used = 0
         self.waiting = 0
-        self.refused = 0
+        self.on_waiting: Callable[[], object] = do_nothing
+        self.on_refused: Callable[[], object] = do_nothing
         self._subject = subject
         self._waiting_max = waiting_max
         self._queues: dict[str, deque[_Claim]] = {}  # by owner, in the order of their turns
@@ -49,11 +51,10 @@ class FairBudget:
         if self.try_take(amount):
             return
         if self.waiting >= self._waiting_max and owner in self._queues:
-            self.refused += 1
-            raise Overloaded(f"too many {self._subject} are waiting")
+            raise self._refusal(f"too many {self._subject} are waiting")
         claim = _Claim(amount, Event())
         self._queues.setdefault(owner, deque()).append(claim)
-        self.waiting += 1
+        self._count_waiting(1)
         try:
             claim.granted.wait(self.wait_seconds_max)
         except BaseException:
@@ -61,8 +62,7 @@ class FairBudget:
             raise
         if not claim.granted.is_set():
             self._withdraw(owner, claim)
-            self.refused += 1
-            raise Overloaded(f"other {self._subject} did not end within {self.wait_seconds_max:g} s")
+            raise self._refusal(f"other {self._subject} did not end within {self.wait_seconds_max:g} s")
 
     def give(self, amount: int) -> None:
         """Return `amount`."""
@@ -76,7 +76,7 @@ class FairBudget:
             if queue:
                 self._queues[owner] = queue
             self.used += claim.amount
-            self.waiting -= 1
+            self._count_waiting(-1)
             claim.granted.set()
 
     @contextmanager
@@ -90,6 +90,14 @@ class FairBudget:
         finally:
             self.give(amount)
 
+    def _count_waiting(self, more: int) -> None:
+        self.waiting += more
+        self.on_waiting()
+
+    def _refusal(self, reason: str) -> Overloaded:
+        self.on_refused()
+        return Overloaded(reason)
+
     def _withdraw(self, owner: str, claim: _Claim) -> None:
         if claim.granted.is_set():
             self.give(claim.amount)
@@ -97,5 +105,5 @@ class FairBudget:
         self._queues[owner].remove(claim)
         if not self._queues[owner]:
             del self._queues[owner]
-        self.waiting -= 1
+        self._count_waiting(-1)
         self.give(0)  # a smaller claim may now be first

@@ -24,7 +24,7 @@ groups:
           (
             sum by (job) (rate(zapfs_requests_total{status="5xx", operation!~"blob .*"}[5m]))
             - sum by (job) (rate(zapfs_requests_limited_total{of="requests"}[5m]))
-            - (sum by (job) (rate(zapfs_uploads_refused_total[5m])) or 0 * sum by (job) (zapfs_requests_total))
+            - (sum by (job) (rate(zapfs_requests_refused_total[5m])) or 0 * sum by (job) (zapfs_requests_total))
           ) / sum by (job) (rate(zapfs_requests_total{operation!~"blob .*"}[5m])) > 0.01
           or on (job) max by (job) (zapfs_condition{code="requests_failing"})
         for: 10m

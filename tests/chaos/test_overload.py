@@ -36,7 +36,9 @@ def test_a_burst_on_slow_disks_waits_and_fails_nothing(tmp_path):
             seen["small upload", client.call("PUT", "/burst/small", b"small").status == 200] += 1
             seen["ready", server.admin_get("/ready")[0] == 200] += 1
             metrics = server.admin_get("/metrics")[1]
-            limits.update(re.findall(r'^zapfs_uploads_waiting\{resource="(\w+)"\} [1-9]', metrics, re.MULTILINE))
+            limits.update(
+                re.findall(r'^zapfs_requests_waiting\{kind="upload",resource="(\w+)"\} [1-9]', metrics, re.MULTILINE)
+            )
 
         assert [upload.result() for upload in uploads] == [200] * PARTS
         assert set(seen) == {("read", True), ("small upload", True), ("ready", True)}, seen

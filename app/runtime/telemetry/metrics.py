@@ -54,7 +54,7 @@ _limited = [
     for name in ("zapfs_requests_limited", "zapfs_limited")  # the second is the name in earlier releases
 ]
 _refused = Counter(
-    "zapfs_uploads_refused", "Uploads refused under overload, by the limiting resource.", ("resource",), registry=_own
+    "zapfs_requests_refused", "Requests refused under overload, by kind and limit.", ("kind", "resource"), registry=_own
 )
 _audit_dropped = Counter("zapfs_audit_dropped", "Audit log entries that were dropped.", ("sink",), registry=_own)
 _committer_requests = Counter(
@@ -197,9 +197,9 @@ def committer_counter(outcomes: Iterable[str]) -> Callable[[str], None]:
     return lambda outcome: counters[outcome].inc()
 
 
-def refusal_counter(resources: Iterable[str]) -> Callable[[str], None]:
-    """Show the uploads that admission control refuses before there are any; returns the function that counts one."""
-    counters = {resource: _refused.labels(resource) for resource in resources}
+def refusal_counter(kind: str, resources: Iterable[str]) -> Callable[[str], None]:
+    """Show the requests of a kind that overload refuses before there are any; returns the function that counts one."""
+    counters = {resource: _refused.labels(kind, resource) for resource in resources}
     return lambda resource: counters[resource].inc()
 
 
@@ -277,7 +277,7 @@ def node_totals() -> tuple[float, float, float]:
                 failed += value * (labels["status"] == "5xx")
             elif name == "zapfs_requests_limited_total":
                 failed -= value * (labels["of"] == "requests")
-            elif name == "zapfs_uploads_refused_total":
+            elif name == "zapfs_requests_refused_total":
                 failed -= value
             elif name == "zapfs_audit_dropped_total":
                 dropped += value

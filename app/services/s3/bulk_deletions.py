@@ -25,16 +25,6 @@ class BulkDeletions:
         self.large = FairBudget("bulk deletions", _PLACES, _LARGE_WAITING_MAX, wait_seconds_max)
         self.small = FairBudget("bulk deletions", _PLACES, _SMALL_WAITING_MAX, wait_seconds_max)
 
-    @property
-    def waiting(self) -> int:
-        """Requests, and keys of jobs, that wait now."""
-        return self.large.waiting + self.small.waiting
-
-    @property
-    def refused(self) -> int:
-        """Those that were refused since the process started."""
-        return self.large.refused + self.small.refused
-
     def places(self, caller: Caller, keys: int) -> AbstractContextManager[bool]:
         """Wait until a request may delete this many keys. Yields whether it had to wait. Raises Overloaded."""
         budget = self.large if keys > DELETES_AT_ONCE else self.small

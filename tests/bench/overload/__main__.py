@@ -21,7 +21,7 @@ from tests.bench.machine import load_average, processor
 from tests.bench.overload import burst, stores, tools
 from tests.bench.overload.burst import MIB, Outcome, Traffic
 from tests.bench.overload.stores import Limit, Store
-from tests.bench.overload_downloads import LIMIT_MIB, measure_slow_downloads
+from tests.bench.overload_downloads import FORMS, LIMIT_MIB, measure_slow_downloads
 from tests.chaos.upgrade.releases import unpack
 
 MACHINES = {"server": 1, "nodes": 3}
@@ -163,7 +163,8 @@ def main() -> None:
                 missed += [f"{layout}, {workers} workers, {goal}" for goal in found if name == "zapfs"]
                 shutil.rmtree(root / f"{name}-{layout}-{workers}")
     for disks in LIMIT_MIB if "downloads" in options.more else ():
-        for result in measure_slow_downloads(root / f"downloads-{disks}", disks):
+        for form in FORMS:
+            result = measure_slow_downloads(root / f"downloads-{disks}-{form}", disks, form)
             print(result, flush=True)
             missed += [] if result.meets_goal else [f"slow downloads, {disks} disks, {result.form}"]
     print("Missed goals:" if missed else "All goals are met.", *missed, sep="\n  ")

@@ -38,6 +38,10 @@ def delete(server, keys):
     return InProcessS3(server).send(OWNER.access_key_id, "POST", "/bucket?delete", None, document)
 
 
+def waiting_in(budget):
+    return budget.large.waiting + budget.small.waiting
+
+
 def test_burst_deletes_every_key_and_leaves_room_for_puts(server, budget, monkeypatch):
     monkeypatch.setattr(sqlite, "COMMIT_QUEUE_MAX", 300)
     monkeypatch.setattr(objects, "_OVERLOAD_SECONDS_MAX", 0)
@@ -46,19 +50,19 @@ def test_burst_deletes_every_key_and_leaves_room_for_puts(server, budget, monkey
     while not all(request.ready() for request in requests):
         server.put("small")
         puts += 1
-        most_waiting = max(most_waiting, budget.waiting)
+        most_waiting = max(most_waiting, waiting_in(budget))
     replies = [request.get() for request in requests]
     assert {(reply.status, reply.body.count(b"<Deleted>")) for reply in replies} == {(200, len(KEYS))}
     assert sum(version.delete_marker for version in server.versions()) == 20 * len(KEYS)
     assert min(puts, most_waiting) > 1
-    assert (budget.waiting, budget.refused, budget.large.used) == (0, 0, 0)
+    assert (waiting_in(budget), budget.large.used) == (0, 0)
 
 
 def test_refused_request_deletes_nothing_and_small_ones_continue(server, budget):
     budget.large.wait_seconds_max = 0.01
     with budget.large.taken(budget.large.size):
         reply = delete(server, KEYS)
-        assert (reply.status, b"<Code>SlowDown</Code>" in reply.body, budget.refused) == (503, True, 1)
+        assert (reply.status, b"<Code>SlowDown</Code>" in reply.body) == (503, True)
         assert server.versions() == []
         assert delete(server, KEYS[:2]).body.count(b"<Deleted>") == 2
 
@@ -69,7 +73,7 @@ def test_request_whose_client_has_left_while_it_waited_deletes_nothing(server, b
         request = gevent.spawn(
             result_or_error, lambda: server.zapfs.deleting.delete_many(call, [DeleteRequest(ObjectRef("bucket", b"k"))])
         )
-        until(lambda: budget.waiting)
+        until(lambda: waiting_in(budget))
     assert isinstance(request.get(), Overloaded)
     assert server.versions() == []
 
@@ -101,7 +105,7 @@ def test_job_waits_with_the_other_bulk_deletions(server, budget):
     server.fill("a", "b")
     with budget.small.taken(budget.small.size):
         job = gevent.spawn(server.run, "delete")
-        until(lambda: budget.waiting == 2)
+        until(lambda: waiting_in(budget) == 2)
         assert len(server.contents()) == 2
     assert job.get().state == "succeeded"
     assert server.contents() == {}

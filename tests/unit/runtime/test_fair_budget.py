@@ -27,17 +27,20 @@ def test_waiting_owners_are_served_in_turn():
         assert budget.waiting == 5
     gevent.joinall(greenlets, raise_error=True)
     assert served == ["a", "b", "a", "b", "a"]
-    assert (budget.used, budget.waiting, budget.refused) == (0, 0, 0)
+    assert (budget.used, budget.waiting) == (0, 0)
 
 
 def test_full_queue_refuses_only_owners_that_are_in_it():
     budget = FairBudget("requests", 1, 2, 60)
+    events = []
+    budget.on_waiting = lambda: events.append(budget.waiting)
+    budget.on_refused = lambda: events.append("refused")
     with budget.taken(1):
         greenlets, served = queue(budget, (1, "a"), (1, "a"), (1, "b"))
         with pytest.raises(Overloaded, match="too many requests"):
             budget.take(1, "a")
     gevent.joinall(greenlets, raise_error=True)
-    assert (served, budget.refused) == (["a", "b", "a"], 1)
+    assert (served, events) == (["a", "b", "a"], [1, 2, 3, "refused", 2, 1, 0])
 
 
 def test_killed_request_lets_the_next_one_in():

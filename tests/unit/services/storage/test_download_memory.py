@@ -164,13 +164,13 @@ def test_download_without_a_place_waits_and_is_then_refused_but_small_ranges_are
         zapfs = server_with_object(stack, tmp_path, "copies")
         with closing(start_read(zapfs, b"k")):
             waiting = gevent.spawn(zapfs.get, b"k")
-            until(lambda: budget.waiting == 1)
+            until(lambda: budget.places.waiting == 1)
             assert zapfs.get(b"k", (5, 64 * KIB)) == DATA[5 : 5 + 64 * KIB]
             budget.places.wait_seconds_max = 0.01
             with pytest.raises(Overloaded):
                 zapfs.get(b"k")
         assert waiting.get() == DATA
-        assert (budget.waiting, budget.refused) == (0, 1)
+        assert budget.places.waiting == 0
 
 
 def test_client_that_slows_down_loses_the_share_of_fast_ones():
