@@ -94,7 +94,7 @@ def content(piece):
 
 
 def check_budget(begin, clock):
-    """`begin(start, length)` starts a download."""
+    """Check the budget for downloads that `begin(start, length)` starts."""
     with ExitStack() as stack:
         tracemalloc.start()
         stack.callback(tracemalloc.stop)
