@@ -55,6 +55,7 @@ def device(tmp_path, gate, monkeypatch):
         patch.setattr(limits, "DEVICE_CALL_SECONDS_MAX", LIMIT_S)
         yield device
     gate.set()
+    until(lambda: not device._hung)  # a device that hangs is not closed
     device.close()
 
 
