@@ -5,7 +5,7 @@ a small object until it is committed. Without room, an upload waits before its b
 Only the first chunk can be refused, so an admitted upload finishes.
 
 A slow client must not keep the window from others. So a chunk that is being received counts only with what its client
-sends in _HORIZON_SECONDS. Clients that together fill a link then still fill the window.
+sends in _HORIZON_SECONDS. Many such clients together can still fill the window.
 
 Manual: docs/internals/admission.md.
 """

@@ -213,7 +213,7 @@ def test_a_crowd_of_slow_clients_is_admitted_in_a_few_rounds_and_blocks_no_other
     assert admitted(node.send(1))
 
 
-def test_clients_that_fill_a_link_also_fill_the_window(node):
+def test_clients_that_share_a_link_fill_the_initial_window(node):
     sent = node.send(48)
     for _ in range(10):
         for upload in admitted(sent):
