@@ -269,7 +269,14 @@ def test_the_commit_probe_waits_for_a_member_that_does_not_respond(galera):
             wait_until(is_late, 4)
         finally:
             galera.signal(2, signal.SIGCONT)
-    wait_until(lambda: galera.sql(2, "SHOW STATUS LIKE 'wsrep_cluster_size'")[0][1] == "3", 120, describe=galera.logs)
+
+        def is_whole() -> bool:
+            """The others may have dropped the member, which still counts three until it learns of that."""
+            is_settled = probe.wait_for_members() is not None
+            sizes = {galera.sql(number, "SHOW STATUS LIKE 'wsrep_cluster_size'")[0][1] for number in range(3)}
+            return is_settled and sizes == {"3"}
+
+        wait_until(is_whole, 120, describe=galera.logs)
     galera.wait_synced()
 
 
