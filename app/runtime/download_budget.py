@@ -4,7 +4,7 @@ A piece cannot be taken back while it is being sent, and a slow client may need 
 each other's pieces, slow clients would therefore stop all others. Instead, each download has a *place*, which pays for
 one piece of SMALLEST_PIECE_BYTES, and never waits once it has begun. Only larger pieces come from the shared memory.
 
-The shared memory is divided equally, anew before each piece. Clients that have not proved to be fast get at most half
+The shared memory is divided equally, again before each piece. Clients that have not proved to be fast get at most half
 of it. With 128 MiB, 16 of them read at full size (4 MiB each), and 600 get 109 KiB each. A fast client beside those
 600 has the other 64 MiB after its first MiB.
 """

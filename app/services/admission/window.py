@@ -1,6 +1,6 @@
 """How many bytes of uploads the workers of a node may have in progress together. Pure.
 
-Nobody knows the capacity of a node: it depends on disks, links, the database and the processors, and changes with a
+The capacity of a node is unknown: it depends on disks, links, the database and the processors, and changes with a
 rebuild. But work beyond the capacity only waits in some queue, so the time to store a chunk grows with the load. The
 window is therefore steered so that this time is about TARGET_SECONDS, which is long enough to keep everything busy.
 

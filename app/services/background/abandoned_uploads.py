@@ -32,7 +32,7 @@ from app.services.context import ClockAndIds
 from app.services.lookups import all_buckets, configured_buckets, read_note
 
 _PAGE_UPLOADS: Final = 50  # each has up to 10,000 parts
-_CHEAP_ROWS: Final = 5_000  # of uploads and parts; up to this many are measured anew for each space report
+_CHEAP_ROWS: Final = 5_000  # of uploads and parts; up to this many are measured again for each space report
 _START_MS_MAX: Final = 300_000  # other processes of a new store may create its declared buckets this much earlier
 _LIFECYCLE: Final = "lifecycle"
 

@@ -52,7 +52,7 @@ class WriteTimes:
 def straggler_seconds(quorum_s: float) -> float:
     """How long a put waits for its remaining writes after a quorum that took `quorum_s`.
 
-    Under load, a device that is a little slower than the others would collect an ever longer queue of writes for which
-    nobody waits. Waiting as long again keeps uploads at the pace of every device that has half the speed of the rest.
+    Under load, a device that is a little slower than the others would collect an ever longer queue of background
+    writes. Waiting as long again keeps uploads at the pace of every device that has half the speed of the rest.
     """
     return quorum_s if quorum_s >= _LOADED_SECONDS else 0.0
