@@ -334,7 +334,14 @@ class S3Application:
         caller, _, auth_type, signature_version, age_ms = state.identity
         facts = RequestFacts(effective.headers, state.remote, secure, auth_type, signature_version, age_ms)
         return RequestContext(
-            caller, state.request_id, state.now_ms, state.stages, facts, has_client_left=effective.body.has_client_left
+            caller,
+            state.request_id,
+            state.now_ms,
+            state.stages,
+            facts,
+            has_client_left=effective.body.has_client_left,
+            arrived_bytes=effective.body.arrived_bytes,
+            target=effective.target,
         )
 
     def _add_cors_headers(self, state: _RequestState, response: Response) -> None:

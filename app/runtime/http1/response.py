@@ -232,6 +232,7 @@ REASONS: Final = {
     431: "Request Header Fields Too Large",
     500: "Internal Server Error",
     501: "Not Implemented",
+    503: "Service Unavailable",
     505: "HTTP Version Not Supported",
 }
 
@@ -242,6 +243,7 @@ ERROR_CODES: Final = {
     431: "RequestHeaderSectionTooLarge",
     500: "InternalError",
     501: "NotImplemented",
+    503: "SlowDown",
     505: "HttpVersionNotSupported",
 }
 

@@ -1,4 +1,4 @@
-"""The gunicorn worker class `LeanWorker`: listeners, connections, and the requests of each connection.
+"""The gunicorn worker class `LeanWorker`: connections, and the requests of each connection.
 
 gunicorn manages the processes: master, prefork, signals, max_requests and systemd sockets. Not supported are HTTP/2,
 the PROXY protocol, gunicorn's access log, and its pre_request and post_request hooks. See
@@ -6,7 +6,6 @@ docs/internals/architecture.md.
 """
 
 import os
-import select
 import socket
 import time
 from collections.abc import Callable, Iterable
@@ -15,9 +14,7 @@ from functools import partial
 from typing import Any, ClassVar, Final, Protocol, cast
 
 import gevent
-from gevent import monkey
 from gevent.event import Event
-from gevent.pool import Pool
 from gevent.ssl import SSLContext
 from gunicorn.http.wsgi import base_environ
 from gunicorn.sock import ssl_context
@@ -28,6 +25,8 @@ from app.core.errors import S3Error
 from app.core.limits import KIB
 from app.core.model import BodyPiece
 from app.runtime.http1.connection import READ, ClientConnection, ClientGone, ClientStalled, WireLimits
+from app.runtime.http1.listener import Listener, native_socket
+from app.runtime.http1.new_uploads import NewUploads
 from app.runtime.http1.request import (
     CONTINUE_RESPONSE,
     EMPTY_BODY,
@@ -44,111 +43,6 @@ from app.runtime.http1.request import (
 from app.runtime.http1.response import ERROR_CODES, BadRequest, ResponseWriter, date_line, render_error
 from app.runtime.http1.tls import TlsConnection
 from app.runtime.tasks import seconds_to_moment
-
-# Workers accept on one shared socket. A worker waits one step longer for each doubling of its connections before it
-# accepts another, so that a worker with fewer is faster and connections spread evenly.
-
-ACCEPT_DELAY_STEP_SECONDS: Final = 0.001  # the resolution of the loop's timers
-ACCEPT_DELAY_STEPS_MAX: Final = 4
-ACCEPTS_PER_DELAY_STEP: Final = 2
-"""Further connections accepted at once after each step of delay, so that those no other worker took do not wait
-again."""
-ACCEPT_BACKOFF_SECONDS: Final = 0.5
-
-_IMPAIRED_CHECKS: Final = 25
-_IMPAIRED_CHECK_SECONDS: Final = 0.01
-
-
-class ListenerLog(Protocol):
-    """The part of gunicorn's logger that Listener uses."""
-
-    def warning(self, message: str, *args: object) -> None: ...
-
-
-class Listener:
-    """Accepts connections on `raw`, a listening, non-blocking socket, and runs `serve(socket, address)` for each in a
-    greenlet of its own.
-
-    `slots`: the most connections at once; no more are accepted until one ends. `siblings`: other workers accept on the
-    same socket. While `is_impaired()`, this worker takes only connections that the others leave waiting.
-    """
-
-    def __init__(
-        self,
-        raw: socket.socket,
-        serve: Callable[[socket.socket, object], None],
-        log: ListenerLog,
-        *,
-        slots: int,
-        siblings: bool,
-    ) -> None:
-        self._raw = raw
-        self._serve = serve
-        self._log = log
-        self._siblings = siblings
-        self.is_impaired: Callable[[], bool] = always_false
-        self._pool = Pool(slots)
-        self._greenlet: Any = gevent.spawn(self._run)
-
-    @property
-    def busy(self) -> bool:
-        """Whether connections are still being served."""
-        return len(self._pool) > 0
-
-    def close(self) -> None:
-        """Stop accepting. Connections that wait to be accepted are left to the other workers."""
-        self._greenlet.kill()
-        self._raw.close()
-
-    def cut(self) -> None:
-        """Close every connection that is still served."""
-        self._pool.kill(timeout=1)
-
-    def _run(self) -> None:
-        hub = gevent.get_hub()
-        watcher = hub.loop.io(self._raw.fileno(), READ)
-        try:
-            while True:
-                self._pool.wait_available()
-                hub.wait(watcher)
-                if self._siblings and self.is_impaired():
-                    self._accept_leftovers()
-                    continue
-                steps = min(len(self._pool).bit_length(), ACCEPT_DELAY_STEPS_MAX) if self._siblings else 0
-                if steps:
-                    gevent.sleep(steps * ACCEPT_DELAY_STEP_SECONDS)
-                self._accept(1 + steps * ACCEPTS_PER_DELAY_STEP)
-        finally:
-            watcher.stop()
-            watcher.close()
-
-    def _accept_leftovers(self) -> None:
-        """If all workers are impaired, clients must still get their errors, listings and inline objects."""
-        for _ in range(_IMPAIRED_CHECKS):
-            gevent.sleep(_IMPAIRED_CHECK_SECONDS)
-            waiting = select.poll()
-            waiting.register(self._raw, select.POLLIN)
-            if not waiting.poll(0):
-                return
-        self._accept(self._pool.free_count())
-
-    def _accept(self, count: int) -> None:
-        for _ in range(count):
-            if self._pool.full():
-                return
-            try:
-                client, address = self._raw.accept()
-            except BlockingIOError:
-                return  # another worker accepted it
-            except ConnectionError:
-                continue  # the client closed it before it was accepted
-            except OSError as error:
-                self._log.warning("cannot accept connections for now: %s", error)
-                gevent.sleep(ACCEPT_BACKOFF_SECONDS)
-                return
-            # As `socket` is patched, accept returns gevent's wrapper, whose methods cost a call each.
-            self._pool.spawn(self._serve, _native_socket(fileno=client.detach()), address)
-
 
 DRAIN_READ_BYTES: Final = 64 * KIB
 
@@ -179,6 +73,7 @@ class WorkerState:
     alive: bool = True
     taken: int = 0
     idle: "dict[HttpSession, None]" = field(default_factory=dict)
+    new_uploads: NewUploads = field(default_factory=NewUploads)
 
     def close_longest_idle(self) -> bool:
         """Close the connection that has been idle longest; False when none is idle."""
@@ -313,6 +208,8 @@ class HttpSession:
         """Serve one request; True when the connection may carry another. Raises ClientGone, ClientStalled,
         _ResponseCutShort."""
         connection, worker = self._connection, self._worker
+        if not self._served and worker.new_uploads.is_active and not self._wait_among_new_uploads(head):
+            raise BadRequest(503, "The client closed its connection while the request was waiting. Try again.")
         connection.begin_exchange()
         worker.served()
         self._served = True
@@ -337,6 +234,13 @@ class HttpSession:
             return False
         self._head, self._body = None, EMPTY_BODY  # idle connections keep no memory of their last request
         return True
+
+    def _wait_among_new_uploads(self, head: RequestHead) -> bool:
+        """False if the client has left. The access key is not verified yet, and only affects the order."""
+        if not (head.length or head.chunked):
+            return True
+        sender = self._prepared["REMOTE_ADDR"], head.headers.get("authorization", "").partition("/")[0]
+        return self._worker.new_uploads.wait(sender, self._connection.has_client_left)
 
     def _make_body(self, head: RequestHead) -> RequestBody:
         if head.chunked:
@@ -428,7 +332,6 @@ class TlsSession(HttpSession):
 
 NOTIFY_SECONDS: Final = 1.0
 STOP_POLL_SECONDS: Final = 0.1
-_native_socket = monkey.get_original("socket", "socket")
 SCRIPT_NAME: Final = os.environ.get("SCRIPT_NAME", "")
 
 
@@ -484,7 +387,7 @@ class LeanWorker(GeventWorker):  # type: ignore[misc]  # gunicorn has no types
 
     def _listen(self, state: WorkerState, prepared: Environ, listener: Any) -> Listener:
         local = listener.getsockname()
-        raw = _native_socket(fileno=listener.detach())
+        raw = native_socket(fileno=listener.detach())
         raw.setblocking(False)
         environ = listener_environ(prepared, local)
         serve = partial(self._serve, state, environ)
@@ -500,6 +403,7 @@ class LeanWorker(GeventWorker):  # type: ignore[misc]  # gunicorn has no types
             siblings=self.cfg.workers > 1,
         )
         accepting.is_impaired = getattr(self.wsgi, "is_impaired", always_false)
+        accepting.new_uploads = state.new_uploads
         return accepting
 
     def _serve(self, state: WorkerState, prepared: Environ, client: socket.socket, remote: object) -> None:

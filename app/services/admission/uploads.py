@@ -5,27 +5,31 @@ a small object until it is committed. Without room, an upload waits before its b
 Only the first chunk can be refused, so an admitted upload finishes.
 
 A slow client must not keep the window from others. So a chunk that is being received counts only with what its client
-sends in _HORIZON_SECONDS. Many such clients together can still fill the window.
+sends in a few seconds. Clients that are slow because they share a full link are limited separately (inflow.py).
 
 Manual: docs/internals/admission.md.
 """
 
+from bisect import insort
 from collections import deque
 from collections.abc import Callable
+from operator import attrgetter
 from typing import Final
 
 import gevent
+import xxhash
 from gevent.event import Event
 
 from app.core import limits
 from app.core.errors import S3Error
 from app.core.limits import MIB
 from app.core.model import Body
-from app.ports.admission import NO_CLAIM, SharedLoad, Window, WorkerLoad
-from app.services.admission import window
+from app.ports.admission import NO_CLAIM, PROCESSORS, SharedLoad, Window, WorkerLoad
+from app.services.admission import inflow, window
 from app.services.admission.bottleneck import Bottleneck
 from app.services.admission.flows import Flow, FlowName, Waiter
 from app.services.admission.overload import LOAD_FRESH_MS, extended_overload
+from app.services.admission.turn import Turn
 from app.services.context import RequestContext
 
 _LARGE_BYTES: Final = MIB
@@ -38,71 +42,12 @@ _CLAIM_FRESH_MS: Final = 250  # a worker that is silent for longer is not waited
 _CLAIM_SLACK_MS: Final = 100  # so that workers need not take turns for each small request
 
 _GRACE_SECONDS: Final = 0.3  # for a client to show its rate
-_RATE_SECONDS: Final = 0.5  # over which that rate is averaged
-_HORIZON_SECONDS: Final = 4.0
-_TRICKLE_BYTES_PER_S: Final = 2 * MIB  # while all clients together send less, no link is full
 _PATIENT_SECONDS: Final = 1.0  # after a longer wait, the client may have left
-
-
-class Turn:
-    """The right to receive and store one chunk. It must be ended."""
-
-    __slots__ = (
-        "_admission",
-        "_body",
-        "_is_ended",
-        "_left",
-        "_measured_s",
-        "begun_s",
-        "charge",
-        "cost",
-        "flow",
-        "rate",
-        "waited",
-    )
-
-    def __init__(self, admission: "UploadAdmission", flow: Flow, cost: int, body: Body, now_s: float) -> None:
-        self._admission = admission
-        self._is_ended = False
-        self._body = body
-        self._left = body.length or 0
-        self._measured_s = now_s
-        self.flow = flow
-        self.cost = cost
-        self.charge = cost  # what it occupies of the window now
-        self.begun_s = now_s  # of receiving, and then of storing
-        self.rate: float | None = None  # bytes per second of its client; None until it is measured
-        self.waited: RequestContext | None = None  # its request, if that may have been given up meanwhile
-
-    def begin_storing(self) -> None:
-        """The chunk is received. Raises SlowDown if the client has left after a wait."""
-        self._admission.begin_storing(self)
-
-    def end(self) -> None:
-        """Idempotent."""
-        if not self._is_ended:
-            self._is_ended = True
-            self._admission.end(self)
-
-    @property
-    def includes_commit(self) -> bool:
-        """Whether the commit is a large part of the work. Otherwise the devices would be idle while it is awaited."""
-        return not self.flow.name.is_large
-
-    def wait_for_next(self, call: RequestContext, size: int) -> "Turn":
-        """The turn of the next chunk of the same body, of `size` bytes. Waits without a limit."""
-        return self._admission.admit_next(call, self._body, size)
-
-    def measure_rate(self, now_s: float) -> float:
-        """Update and return `rate`."""
-        left = self._body.length or 0
-        seconds = now_s - self._measured_s
-        latest = (self._left - left) / seconds
-        weight = min(1.0, seconds / _RATE_SECONDS)
-        self.rate = latest if self.rate is None else self.rate + (latest - self.rate) * weight
-        self._left = left
-        self._measured_s = now_s
-        return self.rate
+# Clients often leave together. Their responses and log lines are spread out, so that they do not delay other requests.
+_DROP_SECONDS: Final = 0.02  # for each upload that still waits
+_DROP_SECONDS_MAX: Final = 15.0
+_PLACE_KEPT_SECONDS: Final = 3_600.0  # from the first attempt of an upload
+_SINCE: Final = attrgetter("since_s")
 
 
 class UploadAdmission:
@@ -122,6 +67,7 @@ class UploadAdmission:
         self._flows: dict[FlowName, Flow] = {}
         self._receiving: set[Turn] = set()
         self._load = 0
+        self._receiving_bytes = 0  # of large chunks
         self._waiting = 0
         self._has_waiters = Event()
         self._is_watching = False
@@ -134,19 +80,22 @@ class UploadAdmission:
         may_pass = not name.is_large and name not in self._flows and len(self._flows) < _QUIET_FLOWS_MAX
         flow = self._join(name, now_s)
         if self._has_room(flow, now_s) or may_pass:
-            self._charge(flow, cost, now_s)
-            return self._begin(flow, cost, body, now_s)
+            self._reserve(flow, cost, now_s)
+            return self._begin(flow, cost, call, body, now_s)
         if len(flow.new) >= _WAITING_MAX - self._waiting:
             self._leave(flow)
             raise self._refusal("too many uploads are waiting")
+        upload = _hash_of(call)
+        waiter = Waiter(cost, self._first_attempt_s(upload, now_s))
         with call.stages.timed("admission"):
-            is_granted = self._wait(flow, flow.new, cost, limits.ADMISSION_SECONDS_MAX)
+            is_granted = self._wait(flow, flow.new, waiter, limits.ADMISSION_SECONDS_MAX)
         if not is_granted:
             self._has_left(call, flow)
+            self._shared.keep_place(upload, int(waiter.since_s * 1000))
             raise self._refusal(f"the upload has waited for {limits.ADMISSION_SECONDS_MAX} s")
-        turn = self._begin(flow, cost, body, self._now_s())
-        turn.waited = call if turn.begun_s - now_s >= _PATIENT_SECONDS else None
-        self._require_client(turn)
+        turn = self._begin(flow, cost, call, body, self._now_s())
+        turn.may_be_given_up = turn.begun_s - now_s >= _PATIENT_SECONDS or now_s < flow.newest_first_until_s
+        self._require_client(turn, min(_DROP_SECONDS_MAX, self._waiting * _DROP_SECONDS))
         return turn
 
     def admit_next(self, call: RequestContext, body: Body, size: int) -> Turn:
@@ -155,29 +104,29 @@ class UploadAdmission:
         cost = window.cost_of(size)
         flow = self._join(FlowName(call.caller.long_term_key, is_large=True), now_s)
         if self._has_room(flow, now_s):
-            self._charge(flow, cost, now_s)
+            self._reserve(flow, cost, now_s)
         else:
             with call.stages.timed("admission"):
-                self._wait(flow, flow.continuing, cost, None)
-        return self._begin(flow, cost, body, self._now_s())
+                self._wait(flow, flow.continuing, Waiter(cost, now_s), None)
+        return self._begin(flow, cost, call, body, self._now_s())
 
     def begin_storing(self, turn: Turn) -> None:
         """See Turn."""
         self._require_client(turn)
-        self._receiving.remove(turn)
+        self._end_receiving(turn)
         self.bottleneck.storing += 1
         turn.begun_s = self._now_s()
-        if turn.charge != turn.cost:
+        if turn.charge != turn.cost or turn.flow.name.is_large:
             self._recharge(turn, turn.cost, turn.begun_s)
 
     def end(self, turn: Turn) -> None:
         """See Turn."""
         now_s = self._now_s()
         if turn in self._receiving:
-            self._receiving.remove(turn)
+            self._end_receiving(turn)
         else:
             self.bottleneck.storing -= 1
-            self._steer(turn.cost, now_s - turn.begun_s)
+            self._steer(turn, now_s - turn.begun_s)
         self._recharge(turn, 0, now_s)
         self._leave(turn.flow)
         if self._waiting:
@@ -200,15 +149,31 @@ class UploadAdmission:
         if not flow.chunks:
             del self._flows[flow.name]
 
-    def _begin(self, flow: Flow, cost: int, body: Body, now_s: float) -> Turn:
-        turn = Turn(self, flow, cost, body, now_s)
+    def _begin(self, flow: Flow, cost: int, call: RequestContext, body: Body, now_s: float) -> Turn:
+        turn = Turn(self, flow, cost, call, body, now_s)
         self._receiving.add(turn)
         return turn
+
+    def _end_receiving(self, turn: Turn) -> None:
+        self._receiving.remove(turn)
+        if turn.flow.name.is_large:
+            self._shared.count_received(turn.take_arrived())
+            self._count_receiving(turn.flow, -turn.cost)
+
+    def _reserve(self, flow: Flow, cost: int, now_s: float) -> None:
+        """Count a chunk whose turn is about to begin; with a negative cost, one whose turn will not."""
+        if flow.name.is_large:
+            self._count_receiving(flow, cost)
+        self._charge(flow, cost, now_s)
+
+    def _count_receiving(self, flow: Flow, more: int) -> None:
+        flow.receiving += more
+        self._receiving_bytes += more
 
     def _charge(self, flow: Flow, more: int, now_s: float) -> None:
         flow.load += more
         self._load += more
-        self._shared.set_load(int(now_s * 1000), self._load)
+        self._shared.set_load(int(now_s * 1000), self._load, self._receiving_bytes)
 
     def _recharge(self, turn: Turn, charge: int, now_s: float) -> None:
         self._charge(turn.flow, charge - turn.charge, now_s)
@@ -224,18 +189,29 @@ class UploadAdmission:
         if not size or now_ms - full_at_ms > window.KEPT_MS:
             size = window.after_rest(size, load)
             self._shared.window = Window(size, now_ms)
-        return load < size and not waiting and not self._lacks_memory(flow)
+        return load < size and not waiting and not self._is_held(flow)
 
-    def _lacks_memory(self, flow: Flow) -> bool:
-        return flow.name.is_large and self.bottleneck.is_memory_short()
+    def _is_held(self, flow: Flow) -> bool:
+        """Whether the flow's next chunk lacks memory or a share of the link.
 
-    def _wait(self, flow: Flow, queue: deque[Waiter], cost: int, seconds: float | None) -> bool:
-        """Wait until `cost` is charged to the flow. Otherwise the chunk has left the flow."""
-        waiter = Waiter(cost, self._now_s())
-        queue.append(waiter)
+        Each flow may receive one chunk in any case, because its clients may use another link than the full one.
+        """
+        if not flow.name.is_large:
+            return False
+        is_link_full = flow.receiving > 0 and inflow.is_link_full(self._shared.inflow, self._shared.receiving())
+        return is_link_full or self.bottleneck.is_memory_short()
+
+    def _first_attempt_s(self, upload: int, now_s: float) -> float:
+        """A retry keeps its place. Otherwise some uploads of a long queue would be refused until their clients fail."""
+        since_ms = self._shared.take_place(upload)
+        return now_s if since_ms is None or now_s - since_ms / 1000 > _PLACE_KEPT_SECONDS else since_ms / 1000
+
+    def _wait(self, flow: Flow, queue: deque[Waiter], waiter: Waiter, seconds: float | None) -> bool:
+        """Wait until the waiter's cost is charged to the flow. Otherwise the chunk has left the flow."""
+        insort(queue, waiter, key=_SINCE)
         self._waiting += 1
         self._has_waiters.set()
-        self._grant(waiter.since_s)
+        self._grant(self._now_s())
         try:
             waiter.granted.wait(seconds)
         except BaseException:
@@ -248,7 +224,7 @@ class UploadAdmission:
 
     def _withdraw(self, flow: Flow, queue: deque[Waiter], waiter: Waiter) -> None:
         if waiter.granted.is_set():
-            self._charge(flow, -waiter.cost, self._now_s())
+            self._reserve(flow, -waiter.cost, self._now_s())
         else:
             queue.remove(waiter)
             self._waiting -= 1
@@ -266,21 +242,22 @@ class UploadAdmission:
             waiter = flow.take_next(now_s)
             flow.served_s = now_s
             self._waiting -= 1
-            self._charge(flow, waiter.cost, now_s)
+            self._reserve(flow, waiter.cost, now_s)
             waiter.granted.set()
             flow = self._next_flow()
-        own = WorkerLoad(now_ms, self._load, self._waiting)
+        own = WorkerLoad(now_ms, self._load, self._waiting, receiving=self._receiving_bytes)
         if flow is not None:
             own = own._replace(claim=flow.load, claim_since_ms=int(flow.served_s * 1000))
         self._shared.publish(own)
 
     def _next_flow(self) -> Flow | None:
-        ready = (flow for flow in self._flows.values() if flow.is_waiting and not self._lacks_memory(flow))
+        ready = (flow for flow in self._flows.values() if flow.is_waiting and not self._is_held(flow))
         return min(ready, key=Flow.claim, default=None)
 
-    def _require_client(self, turn: Turn) -> None:
-        if turn.waited is not None and self._has_left(turn.waited, turn.flow):
+    def _require_client(self, turn: Turn, delay_s: float = 0.0) -> None:
+        if turn.may_be_given_up and self._has_left(turn.call, turn.flow):
             turn.end()
+            gevent.sleep(delay_s)
             raise self._refusal("the client closed its connection while the upload was waiting")
 
     def _has_left(self, call: RequestContext, flow: Flow) -> bool:
@@ -297,12 +274,14 @@ class UploadAdmission:
 
     # Steering the window.
 
-    def _steer(self, cost: int, seconds: float) -> None:
+    def _steer(self, turn: Turn, seconds: float) -> None:
         load, waiting = self._shared.totals()
         if seconds > window.TARGET_SECONDS:
-            self._resize(window.after_slow_chunk(self._shared.window.size, load, cost, seconds))
+            is_busy = not turn.flow.name.is_large and self._shared.resource == PROCESSORS
+            least = window.BYTES_MIN_BUSY if is_busy else window.BYTES_MIN
+            self._resize(window.after_slow_chunk(self._shared.window.size, load, turn.cost, seconds, least))
         elif waiting:
-            self._resize(window.after_fast_chunk(self._shared.window.size, load, cost, seconds))
+            self._resize(window.after_fast_chunk(self._shared.window.size, load, turn.cost, seconds))
 
     def _resize(self, size: int) -> None:
         self._shared.window = Window(size, int(self._now_s() * 1000))
@@ -321,6 +300,7 @@ class UploadAdmission:
                 if now_s - reviewed_s >= _REVIEW_SECONDS:
                     reviewed_s = now_s
                     self._review_clients(now_s)
+                    self._review_inflow(int(now_s * 1000))
                     self._record_waits(now_s)
                 self._grant(now_s)
         finally:
@@ -342,17 +322,24 @@ class UploadAdmission:
         give back therefore enlarges it, or a crowd of them would be admitted only a few at a time.
         """
         load, waiting = self._shared.totals()
-        inflow = 0.0
+        rates = 0.0
         unused = 0
         for turn in self._receiving:
+            if turn.flow.name.is_large:
+                self._shared.count_received(turn.take_arrived())
             if now_s - turn.begun_s >= _GRACE_SECONDS:
                 is_new = turn.rate is None
                 rate = turn.measure_rate(now_s)
-                self._recharge(turn, min(turn.cost, int(rate * _HORIZON_SECONDS)), now_s)
-                inflow += rate
+                self._recharge(turn, min(turn.cost, int(rate * inflow.HORIZON_SECONDS)), now_s)
+                rates += rate
                 unused += turn.cost - turn.charge if is_new else 0
-        if unused and waiting and inflow < _TRICKLE_BYTES_PER_S and not self.bottleneck.storing:
+        if unused and waiting and rates < inflow.TRICKLE_BYTES_PER_S and not self.bottleneck.storing:
             self._resize(window.enlarged(self._shared.window.size, load, unused))
+
+    def _review_inflow(self, now_ms: int) -> None:
+        known = self._shared.inflow
+        if now_ms - known.at_ms >= inflow.ROUND_MS:
+            self._shared.inflow = inflow.after_round(known, now_ms, self._shared.received(), self._shared.receiving())
 
     def _record_waits(self, now_s: float) -> None:
         queues = [queue for flow in self._flows.values() for queue in (flow.new, flow.continuing) if queue]
@@ -360,6 +347,12 @@ class UploadAdmission:
             self._resize(self._shared.window.size)
             waited_s = now_s - min(queue[0].since_s for queue in queues)
             self._shared.overload = extended_overload(self._shared.overload, waited_s, int(now_s * 1000))
+
+
+def _hash_of(call: RequestContext) -> int:
+    """The same for all attempts of an upload. Positive, and below 2**63."""
+    name = f"{call.caller.long_term_key} {call.target}"
+    return xxhash.xxh3_64_intdigest(name.encode(errors="replace")) >> 1 or 1
 
 
 def _goes_first(rival: WorkerLoad, flow: Flow) -> bool:

@@ -14,6 +14,9 @@ from app.core.limits import CHUNK_BYTES_MAX, KIB
 
 TARGET_SECONDS: Final = 1.0
 BYTES_MIN: Final = 3 * CHUNK_BYTES_MAX  # one chunk is received while two are stored
+BYTES_MIN_BUSY: Final = (
+    CHUNK_BYTES_MAX  # for small uploads at busy processors, where each one delays all other requests
+)
 BYTES_INITIAL: Final = 4 * CHUNK_BYTES_MAX
 REQUEST_BYTES: Final = 512 * KIB  # as much work as the fixed part of a request: its signature and its commit
 KEPT_MS: Final = 10_000  # without a waiting upload; then the size says nothing about the next burst
@@ -25,9 +28,9 @@ def cost_of(size: int) -> int:
     return min(size, CHUNK_BYTES_MAX) + REQUEST_BYTES
 
 
-def after_slow_chunk(window: int, load: int, cost: int, seconds: float) -> int:
+def after_slow_chunk(window: int, load: int, cost: int, seconds: float, least: int) -> int:
     """The window after a chunk took longer than TARGET_SECONDS. `load`: what is in progress, with that chunk."""
-    return max(BYTES_MIN, min(window, load) - int(cost * (1 - TARGET_SECONDS / seconds)))
+    return max(least, min(window, load) - int(cost * (1 - TARGET_SECONDS / seconds)))
 
 
 def after_fast_chunk(window: int, load: int, cost: int, seconds: float) -> int:

@@ -39,7 +39,8 @@ from app.ports.storage import BlobName, ChunkStore
 from app.runtime.buffers import Buffer, BufferPool, NoMemory
 from app.runtime.greenlets import run_beside
 from app.runtime.tasks import ThreadJob, ThreadPool
-from app.services.admission.uploads import Turn, UploadAdmission
+from app.services.admission.turn import Turn
+from app.services.admission.uploads import UploadAdmission
 from app.services.context import ClockAndIds, RequestContext
 from app.services.storage.backpressure import when_space_returns
 from app.services.storage.reader import ChunkOpener
@@ -515,7 +516,7 @@ class PendingContent:
                     self._end_storing(storing)
                     storing = None
                 if turn is not None and self._turn is None:
-                    turn = turn.wait_for_next(self._call, length)
+                    turn = turn.wait_for_next(length)
                     self._turn = turn
                 view = self._receive_chunk(hashing, receiver, length)
                 chunk_id = self._chunk_id(hashing.chunk_id())

@@ -135,8 +135,15 @@ def site(root: Path, machine_count: int) -> Iterator[tuple[RoutedLinks, list[Mac
             address = f"10.79.0.{10 + number}"
             machines.append(Machine(address, links.add_machine(address), directory, disks))
             stack.callback(machines[-1].kill)
+        for inside in [(), *(machine.inside for machine in machines)]:
+            _use_cubic(inside)
         stack.callback(subprocess.run, ["ip", "link", "delete", "eth0"], check=True)
         yield links, machines
+
+
+def _use_cubic(inside: Sequence[str]) -> None:
+    """The default of Debian. With BBR, many flows through a short queue send a fifth of their packets twice."""
+    subprocess.run([*inside, "ip", "route", "change", "10.79.0.0/24", "dev", "eth0", "congctl", "cubic"], check=True)
 
 
 def zapfs(links: RoutedLinks, machines: Sequence[Machine], workers: int, program: Sequence[str] = ZAPFS) -> Store:

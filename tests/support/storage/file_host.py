@@ -21,8 +21,9 @@ from app.core import blob_protocol, limits
 from app.core.model import BlobId
 from app.runtime.buffers import BufferPool
 from app.runtime.http1.connection import ClientConnection, WireLimits
+from app.runtime.http1.listener import Listener
 from app.runtime.http1.tls import TlsConnection
-from app.runtime.http1.worker import HttpSession, Listener, TlsSession, WorkerState
+from app.runtime.http1.worker import HttpSession, TlsSession, WorkerState
 from app.runtime.tasks import ThreadPool
 from roles.storage.node_credentials import signing_key, tls_context
 from tests.support.storage.chunk_stores import device_at

@@ -13,7 +13,7 @@ from app.cli.serve import starting, supervisor
 from app.cli.serve.probes import Probe
 from app.config.settings import Settings
 from app.ports.storage import DEVICE_DOWN, DeviceHealth
-from app.runtime.http1.worker import Listener
+from app.runtime.http1.listener import Listener
 from roles.file_agent import FileHost
 from roles.node import tls
 from tests.support.certificates import certificate

@@ -10,7 +10,7 @@ from app.adapters.shared_load import MappedLoad
 from app.core import limits
 from app.core.errors import S3Error
 from app.core.limits import CHUNK_BYTES_MAX, KIB, MIB
-from app.services.admission import uploads, window
+from app.services.admission import inflow, uploads, window
 from app.services.admission.bottleneck import Bottleneck
 from app.services.admission.overload import OverloadReport, extended_overload
 from app.services.admission.uploads import UploadAdmission
@@ -23,11 +23,13 @@ FIRST = 4
 class Upload:
     """A request, and its body."""
 
-    def __init__(self, worker, key, size):
+    def __init__(self, worker, key, size, target):
         self.length = size
         self.has_left = False
         caller = Caller("", "", "", key)
-        self.call = RequestContext(caller, "", 0, RequestTrace(), has_client_left=lambda: self.has_left)
+        self.call = RequestContext(caller, "", 0, RequestTrace())._replace(
+            has_client_left=lambda: self.has_left, arrived_bytes=lambda: size - self.length, target=target
+        )
         self.admitting = gevent.spawn(self._admit, worker)
 
     def _admit(self, worker):
@@ -56,8 +58,9 @@ class Node:
         self.shared = stack.enter_context(closing(MappedLoad(path, 4, is_worker=False)))
         self.report = OverloadReport(self.shared, lambda: self.now_s)
 
-    def send(self, count, *, worker=0, key="a", size=CHUNK_BYTES_MAX):
-        sent = [Upload(self.workers[worker], key, size) for _ in range(count)]
+    def send(self, count, *, worker=0, key="a", size=CHUNK_BYTES_MAX, target=None):
+        targets = [target or f"/{len(self.uploads) + number}" for number in range(count)]
+        sent = [Upload(self.workers[worker], key, size, each) for each in targets]
         self.uploads += sent
         self.settle()
         return sent
@@ -94,6 +97,7 @@ def admitted(sent):
 @pytest.fixture
 def node(tmp_path, monkeypatch):
     monkeypatch.setattr(uploads, "_REVIEW_SECONDS", 0.01)
+    monkeypatch.setattr(uploads, "_DROP_SECONDS", 0)
     with ExitStack() as stack:
         node = Node(tmp_path / "load", stack)
         yield node
@@ -103,6 +107,7 @@ def node(tmp_path, monkeypatch):
             upload.turn.end()
         node.settle()
         assert node.shared.totals() == (0, 0)
+        assert node.shared.receiving() == 0
         assert not any(worker._flows or worker.bottleneck.storing for worker in node.workers)
 
 
@@ -115,7 +120,8 @@ def test_the_workers_of_a_node_share_one_window(node):
     assert len(admitted(second)) == 2
 
 
-def test_the_window_grows_while_chunks_are_stored_quickly_and_shrinks_when_they_are_not(node):
+def test_the_window_grows_while_chunks_are_stored_quickly_and_shrinks_when_they_are_not(node, monkeypatch):
+    monkeypatch.setattr(inflow, "is_link_full", lambda *_: False)
     sent = node.send(60)
     node.store(sent[:FIRST], 0.2)
     running = admitted(sent)[FIRST:]
@@ -153,7 +159,7 @@ def test_a_small_upload_does_not_wait_for_the_large_ones_of_its_key(node):
 def test_an_upload_is_refused_after_the_stated_wait_but_a_further_chunk_is_not(node, monkeypatch):
     monkeypatch.setattr(limits, "ADMISSION_SECONDS_MAX", 0.05)
     running = node.send(FIRST)
-    further = gevent.spawn(running[0].turn.wait_for_next, running[0].call, CHUNK_BYTES_MAX)
+    further = gevent.spawn(running[0].turn.wait_for_next, CHUNK_BYTES_MAX)
     (late,) = node.send(1)
     assert late.admitting.get().code == "SlowDown"
     assert (len(node.refused), node.report.waiting().refused) == (1, 1)
@@ -166,7 +172,7 @@ def test_a_further_chunk_overtakes_new_uploads_after_a_while(node):
     running = node.send(FIRST)
     older = node.send(5)
     node.now_s += 0.1
-    further = gevent.spawn(running[0].turn.wait_for_next, running[0].call, CHUNK_BYTES_MAX)
+    further = gevent.spawn(running[0].turn.wait_for_next, CHUNK_BYTES_MAX)
     node.settle()
     node.store(running[:2], 6)
     assert further.ready()
@@ -207,7 +213,7 @@ def test_a_client_that_leaves_while_its_body_is_read_after_a_wait_has_nothing_st
 
 def test_a_crowd_of_slow_clients_is_admitted_in_a_few_rounds_and_blocks_no_other(node):
     slow = node.send(300)
-    for _ in range(8):
+    for _ in range(20):
         node.advance(0.4)
     assert len(admitted(slow)) == 300
     assert admitted(node.send(1))
@@ -220,6 +226,69 @@ def test_clients_that_share_a_link_fill_the_initial_window(node):
             upload.length -= 12_500_000 // 5 // len(admitted(sent))
         node.advance(0.2)
     assert len(admitted(sent)) == FIRST
+
+
+def receive_for(node, seconds, rate_of_each):
+    """Deliver bodies at `rate_of_each(count)`, and store them at once. Returns the last count."""
+    for _ in range(seconds * 2):
+        running = [upload for upload in admitted(node.uploads) if upload.length]
+        for upload in running:
+            upload.length -= min(upload.length, int(rate_of_each(len(running)) / 2))
+        node.now_s += 0.5
+        for upload in running:
+            if not upload.length:
+                upload.turn.begin_storing()
+                upload.turn.end()
+        node.settle()
+    return len(running)
+
+
+def test_a_node_that_stores_faster_than_its_link_delivers_receives_few_uploads_at_once(node):
+    node.send(50)
+    node.send(50, worker=1)
+    assert receive_for(node, 20, lambda count: 12_500_000 / count) <= 12
+    assert sum(not upload.length for upload in node.uploads) >= 15  # of 29 that the link can deliver
+    assert admitted(node.send(1, key="b"))
+
+
+def test_clients_with_links_of_their_own_are_all_received(node):
+    sent = node.send(200)
+    receive_for(node, 20, lambda count: MIB)
+    assert admitted(sent) == sent
+
+
+def test_a_retry_of_a_refused_upload_keeps_its_place_in_any_worker(node, monkeypatch):
+    running = node.send(FIRST, worker=1)
+    with monkeypatch.context() as patched:
+        patched.setattr(limits, "ADMISSION_SECONDS_MAX", 0.01)
+        assert node.send(1, target="/again")[0].admitting.get().code == "SlowDown"
+    node.now_s += 0.1
+    newer = node.send(3, worker=1)
+    retry = node.send(1, worker=1, target="/again")
+    running[0].turn.end()
+    node.settle()
+    assert admitted(newer + retry) == retry
+
+
+def test_small_uploads_at_busy_processors_shrink_the_window_further(node):
+    sent = node.send(100, size=100 * KIB)
+    with patch.object(Bottleneck, "sample", return_value="processors"):
+        node.store(admitted(sent), 20)
+    assert node.shared.window.size == window.BYTES_MIN_BUSY
+
+
+def test_while_clients_are_leaving_an_upload_is_dropped_even_after_a_short_wait(node):
+    running = node.send(FIRST)
+    gone, *others = node.send(10)
+    gone.has_left = True
+    node.store(running[:1], 2)
+    (late,) = node.send(1)
+    late.has_left = True
+    for upload in running[1:]:
+        upload.turn.end()
+    node.settle()
+    assert "closed its connection" in late.admitting.get().reason
+    assert admitted(others)
 
 
 def test_large_uploads_wait_here_instead_of_in_the_queue_for_memory(node):
