@@ -278,8 +278,7 @@ class UploadAdmission:
         load, waiting = self._shared.totals()
         if seconds > window.TARGET_SECONDS:
             is_busy = not turn.flow.name.is_large and self._shared.resource == PROCESSORS
-            least = window.BYTES_MIN_BUSY if is_busy else window.BYTES_MIN
-            self._resize(window.after_slow_chunk(self._shared.window.size, load, turn.cost, seconds, least))
+            self._resize(window.after_slow_chunk(self._shared.window.size, load, turn.cost, seconds, is_busy=is_busy))
         elif waiting:
             self._resize(window.after_fast_chunk(self._shared.window.size, load, turn.cost, seconds))
 

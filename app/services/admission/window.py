@@ -5,7 +5,7 @@ rebuild. But work beyond the capacity only waits in some queue, so the time to s
 window is therefore steered so that this time is about TARGET_SECONDS, which is long enough to keep everything busy.
 
 Example: the disks store 8 MiB/s, and the window is 64 MiB. Each chunk takes 8 s, and takes 7/8 of its own size off the
-window. After one round the window would be 8 MiB, one second of work; it stops at BYTES_MIN.
+window. After one round the window would be 8 MiB, one second of work; it stops at two or three chunks.
 """
 
 from typing import Final
@@ -14,6 +14,8 @@ from app.core.limits import CHUNK_BYTES_MAX, KIB
 
 TARGET_SECONDS: Final = 1.0
 BYTES_MIN: Final = 3 * CHUNK_BYTES_MAX  # one chunk is received while two are stored
+BYTES_MIN_SLOW: Final = 2 * CHUNK_BYTES_MAX  # once storing takes so long that receiving hardly counts
+SLOW_SECONDS: Final = 4.0
 BYTES_MIN_BUSY: Final = (
     CHUNK_BYTES_MAX  # for small uploads at busy processors, where each one delays all other requests
 )
@@ -28,8 +30,12 @@ def cost_of(size: int) -> int:
     return min(size, CHUNK_BYTES_MAX) + REQUEST_BYTES
 
 
-def after_slow_chunk(window: int, load: int, cost: int, seconds: float, least: int) -> int:
-    """The window after a chunk took longer than TARGET_SECONDS. `load`: what is in progress, with that chunk."""
+def after_slow_chunk(window: int, load: int, cost: int, seconds: float, *, is_busy: bool) -> int:
+    """The window after a chunk took longer than TARGET_SECONDS. `load`: what is in progress, with that chunk.
+
+    `is_busy`: it was a small upload, and the processors are the limit.
+    """
+    least = BYTES_MIN_BUSY if is_busy else BYTES_MIN_SLOW if seconds > SLOW_SECONDS else BYTES_MIN
     return max(least, min(window, load) - int(cost * (1 - TARGET_SECONDS / seconds)))
 
 

@@ -127,8 +127,8 @@ def test_the_window_grows_while_chunks_are_stored_quickly_and_shrinks_when_they_
     running = admitted(sent)[FIRST:]
     assert len(running) >= 2 * FIRST
     node.store(running, 20)
-    assert node.shared.window.size == window.BYTES_MIN
-    assert len(admitted(sent)) == FIRST + len(running) + 3
+    assert node.shared.window.size == window.BYTES_MIN_SLOW
+    assert len(admitted(sent)) == FIRST + len(running) + 2
 
 
 def test_the_window_does_not_grow_without_waiting_uploads(node):
