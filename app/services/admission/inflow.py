@@ -36,6 +36,7 @@ def after_round(known: Inflow, now_ms: int, received: int, receiving: int) -> In
         best = int(best * _BEST_KEPT)
         limit = int(receiving * _AFTER_DECLINE)
     elif receiving >= limit:
+        best = max(best, rate)
         limit = int(receiving * _KEPT)
     return Inflow(now_ms, received, best, max(limit, int(rate * HORIZON_SECONDS)))
 

@@ -25,10 +25,11 @@ class Upload:
 
     def __init__(self, worker, key, size, target):
         self.length = size
+        self.arrived = 0
         self.has_left = False
         caller = Caller("", "", "", key)
         self.call = RequestContext(caller, "", 0, RequestTrace())._replace(
-            has_client_left=lambda: self.has_left, arrived_bytes=lambda: size - self.length, target=target
+            has_client_left=lambda: self.has_left, arrived_bytes=lambda: self.arrived, target=target
         )
         self.admitting = gevent.spawn(self._admit, worker)
 
@@ -67,7 +68,9 @@ class Node:
 
     def settle(self):
         """Let each worker poll twice."""
-        gevent.wait([gevent.spawn_later(0.025, lambda: None)])
+        for _ in range(2):
+            gevent.idle()
+            gevent.wait([gevent.spawn_later(0.012, lambda: None)])
         gevent.idle()
 
     def advance(self, seconds):
@@ -228,13 +231,15 @@ def test_clients_that_share_a_link_fill_the_initial_window(node):
     assert len(admitted(sent)) == FIRST
 
 
-def receive_for(node, seconds, rate_of_each):
+def receive_for(node, steps, step_s, rate_of_each):
     """Deliver bodies at `rate_of_each(count)`, and store them at once. Returns the last count."""
-    for _ in range(seconds * 2):
+    for _ in range(steps):
         running = [upload for upload in admitted(node.uploads) if upload.length]
         for upload in running:
-            upload.length -= min(upload.length, int(rate_of_each(len(running)) / 2))
-        node.now_s += 0.5
+            size = int(rate_of_each(len(running)) * step_s)
+            upload.arrived += size
+            upload.length = max(0, upload.length - size)
+        node.now_s += step_s
         for upload in running:
             if not upload.length:
                 upload.turn.begin_storing()
@@ -246,14 +251,14 @@ def receive_for(node, seconds, rate_of_each):
 def test_a_node_that_stores_faster_than_its_link_delivers_receives_few_uploads_at_once(node):
     node.send(50)
     node.send(50, worker=1)
-    assert receive_for(node, 20, lambda count: 12_500_000 / count) <= 12
-    assert sum(not upload.length for upload in node.uploads) >= 15  # of 29 that the link can deliver
+    assert receive_for(node, 60, 0.1, lambda count: 12_500_000 / count) <= 12
+    assert sum(not upload.length for upload in node.uploads) >= FIRST
     assert admitted(node.send(1, key="b"))
 
 
 def test_clients_with_links_of_their_own_are_all_received(node):
     sent = node.send(200)
-    receive_for(node, 20, lambda count: MIB)
+    receive_for(node, 40, 0.5, lambda count: MIB)
     assert admitted(sent) == sent
 
 
