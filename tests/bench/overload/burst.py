@@ -7,6 +7,7 @@ when a response arrives, and gives up after a minute without progress.
 import asyncio
 import itertools
 import os
+import socket
 import time
 from collections import Counter
 from collections.abc import Sequence
@@ -22,6 +23,7 @@ MIB = 1 << 20
 SILENCE_SECONDS_MAX = 60.0
 CONCURRENT_MAX = 2_000  # further arrivals are left out
 _PIECE_BYTES = 256 * 1024
+_SEND_BUFFER_BYTES = 128 * 1024  # larger ones would exhaust the kernel's memory for TCP, which the store shares
 _PATTERN = memoryview(os.urandom(8 * MIB))
 _OLD_BYTES = 100 * 1024
 _names = itertools.count()
@@ -71,6 +73,7 @@ async def request(traffic: Traffic, number: int, name: str = "download") -> str:
     try:
         async with asyncio.timeout(SILENCE_SECONDS_MAX) as silence:
             reader, writer = await asyncio.open_connection(client.host, client.port)
+            writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER_BYTES)
             try:
                 if traffic.method == "PUT":
                     head = await _upload(client, traffic.size, reader, writer, silence)
