@@ -44,6 +44,7 @@ class Inflow(NamedTuple):
     received: int  # bytes until then
     rate: int  # bytes per second with which the next measurement is compared
     limit: int  # bytes of large chunks that may be received at once
+    probe_at_ms: int  # when the limit is next raised on trial; 0 during such a probe
 
 
 class Overload(NamedTuple):

@@ -42,6 +42,7 @@ _CLAIM_FRESH_MS: Final = 250  # a worker that is silent for longer is not waited
 _CLAIM_SLACK_MS: Final = 100  # so that workers need not take turns for each small request
 
 _GRACE_SECONDS: Final = 0.3  # for a client to show its rate
+_TRICKLE_BYTES_PER_S: Final = 2 * MIB  # clients that send less together complete hardly any chunk
 _PATIENT_SECONDS: Final = 1.0  # after a longer wait, the client may have left
 # Clients often leave together. Their responses and log lines are spread out, so that they do not delay other requests.
 _DROP_SECONDS: Final = 0.02  # for each upload that still waits
@@ -332,13 +333,16 @@ class UploadAdmission:
                 self._recharge(turn, min(turn.cost, int(rate * inflow.HORIZON_SECONDS)), now_s)
                 rates += rate
                 unused += turn.cost - turn.charge if is_new else 0
-        if unused and waiting and rates < inflow.TRICKLE_BYTES_PER_S and not self.bottleneck.storing:
+        if unused and waiting and rates < _TRICKLE_BYTES_PER_S and not self.bottleneck.storing:
             self._resize(window.enlarged(self._shared.window.size, load, unused))
 
     def _review_inflow(self, now_ms: int) -> None:
         known = self._shared.inflow
         if now_ms - known.at_ms >= inflow.ROUND_MS:
-            self._shared.inflow = inflow.after_round(known, now_ms, self._shared.received(), self._shared.receiving())
+            is_behind = self.bottleneck.storing > 0 and self._shared.window.size <= window.BYTES_MIN
+            self._shared.inflow = inflow.after_round(
+                known, now_ms, self._shared.received(), self._shared.receiving(), is_behind=is_behind
+            )
 
     def _record_waits(self, now_s: float) -> None:
         queues = [queue for flow in self._flows.values() for queue in (flow.new, flow.continuing) if queue]
