@@ -20,6 +20,7 @@ from app.runtime.durable_files import sync_directory
 EXT4_MAGIC: Final = 0xEF53
 XFS_MAGIC: Final = 0x58465342
 BTRFS_MAGIC: Final = 0x9123683E
+ZFS_MAGIC: Final = 0x2FC12FC1
 
 _KEEP_SIZE: Final = 1
 _PUNCH_HOLE: Final = 2

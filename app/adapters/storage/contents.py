@@ -14,6 +14,7 @@ import errno
 import os
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
+from functools import cached_property
 from typing import Final
 
 import xxhash
@@ -121,7 +122,7 @@ class ContentsFile:
             # If the write extended the file, XFS would allocate the file's size again beyond its end, and keep it.
             os.ftruncate(self._fd, self._end + len(table) + _TRAILER_BYTES)
             system_calls.write_all(self._fd, [table], self._end)
-            if not self._has_intact_trailer():
+            if not (self._uses_holes and self._has_intact_trailer()):
                 os.ftruncate(self._fd, self._end + len(table))
         except OSError as error:
             if not system_calls.is_full(error):
@@ -131,19 +132,33 @@ class ContentsFile:
     def remove(self, offsets: Iterable[int]) -> bool:
         """Record that records were durably deleted. Returns whether the file must be synced."""
         size = os.fstat(self._fd).st_size
-        is_written = False
-        for offset in offsets:
-            if offset >= self._end or (disk_space.is_hole(self._fd, offset) and self._ensure_trailer()):
-                continue
+        recorded = [offset for offset in offsets if offset < self._end]
+        holes = {offset for offset in recorded if self._uses_holes and disk_space.is_hole(self._fd, offset)}
+        if holes and self._ensure_trailer():
+            recorded = [offset for offset in recorded if offset not in holes]
+        by_sector: dict[int, list[int]] = {}
+        for offset in recorded:
             number, bit = divmod(offset // PAGE, _SECTOR_BITS)
-            at = self._end + number * _SECTOR
-            stored = os.pread(self._fd, _SECTOR, at)
-            bits = bytearray(stored[:-_CHECKSUM_BYTES])
-            if stored == self._with_checksum(number, bytes(bits)):
-                bits[bit // 8] &= ~(1 << bit % 8)
-                system_calls.write_all(self._fd, [self._with_checksum(number, bytes(bits))], at)
-                is_written = True
-        return is_written or os.fstat(self._fd).st_size != size
+            by_sector.setdefault(number, []).append(bit)
+        written = [self._clear_in_sector(number, bits) for number, bits in by_sector.items()]
+        return any(written) or os.fstat(self._fd).st_size != size
+
+    def _clear_in_sector(self, number: int, bits: Iterable[int]) -> bool:
+        """False if the sector is damaged."""
+        at = self._end + number * _SECTOR
+        stored = os.pread(self._fd, _SECTOR, at)
+        body = bytearray(stored[:-_CHECKSUM_BYTES])
+        if stored != self._with_checksum(number, bytes(body)):
+            return False
+        for bit in bits:
+            body[bit // 8] &= ~(1 << bit % 8)
+        system_calls.write_all(self._fd, [self._with_checksum(number, bytes(body))], at)
+        return True
+
+    @cached_property
+    def _uses_holes(self) -> bool:
+        """Not on ZFS, which commits the whole pool before it reports the holes of a changed file."""
+        return disk_space.file_system_magic(self._fd) != disk_space.ZFS_MAGIC
 
     def _ensure_trailer(self) -> bool:
         """Append the trailer to a table of release 0.4.0. False if the table has no intact trailer."""

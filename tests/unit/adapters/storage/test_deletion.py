@@ -6,7 +6,7 @@ import shutil
 from contextlib import closing
 from dataclasses import replace
 from itertools import count
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -201,6 +201,20 @@ def test_table_of_release_0_4_0_has_a_trailer_or_a_cleared_bit_after_a_deletion(
     assert path.stat().st_size % 2 == reports_holes
     monkeypatch.setattr(segments, "decode_record_head", Mock(side_effect=AssertionError("a header was read")))
     assert present_after_rebuild(device) == [0, 2, 3]
+
+
+@pytest.mark.parametrize("has_trailers", [False, True])
+def test_deletions_on_zfs_never_ask_for_holes(tmp_path, monkeypatch, has_trailers):
+    """OpenZFS commits its pool before it responds. Trailers were written by 0.5.0, or on another file system."""
+    device = filled(tmp_path, 8) if has_trailers else None
+    monkeypatch.setattr(disk_space, "file_system_magic", lambda _: disk_space.ZFS_MAGIC)
+    device = device or filled(tmp_path, 8)
+    assert {path.stat().st_size % 2 for path in segment_files(device)} == {has_trailers}
+    with opened(device) as store, patch("os.lseek", wraps=os.lseek) as seek:
+        assert store.delete_many(ids([1, 2, 5])) == [True] * 3
+    assert not [call for call in seek.call_args_list if call.args[2] in (os.SEEK_DATA, os.SEEK_HOLE)]
+    monkeypatch.setattr(segments, "decode_record_head", Mock(side_effect=AssertionError("a header was read")))
+    assert present_after_rebuild(device) == [0, 3, 4, 6, 7]
 
 
 def test_scrub_reports_a_live_record_that_has_become_a_hole(tmp_path):
