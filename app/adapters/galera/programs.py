@@ -9,17 +9,21 @@ from pathlib import Path
 from typing import Final
 
 from app.core.errors import Unavailable
+from app.core.limits import MARIADB_VERSION_MIN
 
 SERVER: Final = "mariadbd"
 _INSTALL: Final = "mariadb-install-db"
 _PRINT_DEFAULTS: Final = "my_print_defaults"
 _PROVIDER_OPTIONS: Final = re.compile(r"^--(?:loose[-_])?wsrep[-_]provider[-_]options=(.*)$", re.MULTILINE)
+_TRANSFER: Final = "wsrep_sst_mariabackup"
+_GALERA_PACKAGE_SINCE: Final = (12, 3)  # the first version whose transfer scripts are a package of their own
+_VERSION: Final = re.compile(r" Ver (\d+)\.(\d+)\.")
 _INSTALL_SECONDS_MAX: Final = 300
 _PROVIDERS: Final = ("/usr/lib/galera", "/usr/lib64/galera-4", "/usr/lib64/galera", "/usr/lib/galera-4")
 _MEMBER_PROGRAMS: Final = {
     SERVER: "mariadb-server",
     _INSTALL: "mariadb-server",
-    "wsrep_sst_mariabackup": "mariadb-server",
+    _TRANSFER: "mariadb-server",
     _PRINT_DEFAULTS: "mariadb-client-core",
     "mariadb-backup": "mariadb-backup",
     "socat": "socat",
@@ -51,11 +55,34 @@ def has_mariadb() -> bool:
 def require_galera() -> Path:
     """Galera's library. Raises Unavailable, naming the packages, unless a member can run on this machine."""
     missing = {package for name, package in _MEMBER_PROGRAMS.items() if not find_program(name)}
+    if find_program(SERVER) and not find_program(_TRANSFER) and server_version() >= _GALERA_PACKAGE_SINCE:
+        missing = missing - {"mariadb-server"} | {"mariadb-server-galera"}
     provider = find_provider()
     if missing or provider is None:
         packages = " ".join(sorted(missing if provider else missing | {"galera-4"}))
         raise Unavailable(f"a replicated database needs programs that are missing. On Debian, install: {packages}")
     return provider
+
+
+def server_version() -> tuple[int, int]:
+    """The major and minor version of the installed server. Raises Unavailable."""
+    command = [find_program(SERVER), "--no-defaults", "--version"]
+    try:
+        done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 -- ours
+    except OSError as error:
+        raise Unavailable(f"{SERVER} cannot be run: {error.strerror}. Install MariaDB again") from error
+    found = _VERSION.search(done.stdout)
+    if found is None:
+        raise Unavailable(f"{SERVER} cannot be run: {first_error(done.stderr or done.stdout)}. Install MariaDB again")
+    return int(found[1]), int(found[2])
+
+
+def require_version() -> None:
+    """Raises Unavailable unless the installed server runs, and gateways would accept its version."""
+    version = server_version()
+    if version < MARIADB_VERSION_MIN:
+        installed, least = (".".join(map(str, each)) for each in (version, MARIADB_VERSION_MIN))
+        raise Unavailable(f"MariaDB {installed} is installed, but {least} or newer is required. Upgrade it")
 
 
 def user_options() -> Sequence[str]:

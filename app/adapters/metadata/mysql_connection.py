@@ -26,6 +26,7 @@ from app.adapters.metadata.mysql_errors import (
 from app.adapters.metadata.vitess import greets_as_vitess, is_vitess, require_unsharded, without_consolidation
 from app.core.errors import Unavailable, WrongDatabase
 from app.core.limits import (
+    MARIADB_VERSION_MIN,
     MIB,
     SQL_ABANDONED_SECONDS,
     SQL_CONNECT_SECONDS_MAX,
@@ -106,7 +107,6 @@ _GALERA_OPTIONS: Final = {
     "pc.ignore_sb": "both sides of a network partition accept writes",
     "pc.ignore_quorum": "a minority of the members accepts writes",
 }
-_MARIADB_MIN: Final = (10, 6)  # the first with SKIP LOCKED
 _MYSQL_MIN: Final = (8, 0)
 
 
@@ -352,7 +352,7 @@ def _check_galera(server: Mapping[str, str]) -> None:
 def _check_server(server: dict[str, str]) -> None:
     """Raise UnsupportedServer for the first setting that could lose or corrupt acknowledged changes."""
     version = tuple(int(part) for part in server["version"].split("-")[0].split(".")[:2])
-    if version < (_MARIADB_MIN if _is_mariadb(server) else _MYSQL_MIN):
+    if version < (MARIADB_VERSION_MIN if _is_mariadb(server) else _MYSQL_MIN):
         raise UnsupportedServer(f"the server is {server['version']}; MariaDB 10.6, MySQL 8.0 or newer is required")
     if server["innodb_flush_log_at_trx_commit"] != "1":
         raise UnsupportedServer("innodb_flush_log_at_trx_commit must be 1, or a crash loses acknowledged changes")

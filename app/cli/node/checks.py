@@ -2,12 +2,9 @@
 
 import ctypes
 import errno
-import fcntl
-import ipaddress
 import os
 import socket
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -18,29 +15,12 @@ from app.cli.serve.role_plan import DATABASE, FILE_HOST, GATEWAY
 from app.config.settings import SETTINGS, Settings
 from app.core.errors import Unavailable
 from app.core.limits import MEMBER_PORTS
-from app.operations.node.data_dir import CannotStart, DataDir, InvalidSetting, inspect_data_dir, read_owner
+from app.operations.node.data_dir import CannotStart, DataDir, inspect_data_dir, read_owner
 from app.runtime import mounts
 from app.runtime.new_directories import is_litter, why_unsuitable
 
-_SIOCGIFADDR: Final = 0x8915  # netdevice(7)
-_IFREQ_BYTES: Final = 40
 _TIME_ERROR: Final = 5  # adjtimex(2)
 _TIMEX_BYTES: Final = 256
-
-
-def only_address() -> str:
-    """The IPv4 address of this machine, if it has only one besides loopback. Raises InvalidSetting."""
-    found = []
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        for _, name in socket.if_nameindex():
-            with suppress(OSError):  # the interface has no IPv4 address
-                reply = fcntl.ioctl(probe, _SIOCGIFADDR, name.encode().ljust(_IFREQ_BYTES, b"\0"))
-                found.append(ipaddress.IPv4Address(reply[20:24]))
-    candidates = [str(address) for address in found if not address.is_loopback]
-    if len(candidates) != 1:
-        choice = f"; this machine has {', '.join(candidates)}" if candidates else ""
-        raise InvalidSetting(f"specify the address at which the other machines reach this one with --address{choice}")
-    return candidates[0]
 
 
 def machine_problems(settings: Settings, address: str, *, is_full: bool, may_have_data: bool) -> list[str]:
@@ -101,6 +81,7 @@ def _unlisted_devices(server: Path, devices: Sequence[str]) -> int:
 def _package_problems() -> Iterator[str]:
     try:
         programs.require_galera()
+        programs.require_version()
     except Unavailable as error:
         yield str(error)
 

@@ -18,6 +18,7 @@ from app.cli.admin.client import AdminClient, RequestRefused, ServerUnavailable,
 from app.cli.admin.node_commands import MACHINES_PATH, format_machines
 from app.cli.node import checks, enrolment, service
 from app.cli.node.arguments import role_file
+from app.cli.node.own_address import only_address
 from app.cli.node.plan import MachinePlan, read_plan
 from app.cli.output import print_error, print_line, print_lines
 from app.cli.serve.role_plan import GATEWAY, MANAGER
@@ -68,7 +69,7 @@ def enrol(given: argparse.Namespace, settings: Settings) -> None:
 
 def _init(given: argparse.Namespace, settings: Settings) -> None:
     name = _name(given)
-    address = _address(given.address) if given.address else checks.only_address()
+    address = _address(given.address) if given.address else only_address()
     server = given.from_server.absolute() if given.from_server else None
     problems = checks.machine_problems(settings, address, is_full=True, may_have_data=server is not None)
     problems += checks.server_problems(server, settings.devices) if server else ()
@@ -89,7 +90,7 @@ def _join(given: argparse.Namespace, settings: Settings) -> None:
     token = _read_token(given)
     name = token.replaces or _name(given)
     hosts = [urlsplit(url).netloc for url in token.urls]
-    address = _address(given.address or outward_address(hosts) or checks.only_address())
+    address = _address(given.address or outward_address(hosts) or only_address())
     problems = checks.machine_problems(settings, address, is_full=token.is_full, may_have_data=bool(token.replaces))
     if given.name not in (None, name):
         problems.append(f"the token replaces {name}, whose name the new machine keeps. Omit --name")

@@ -1,0 +1,56 @@
+"""Finds the address of this machine when `zapfs node init` or `join` is given none."""
+
+import fcntl
+import ipaddress
+import socket
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from app.operations.node.data_dir import InvalidSetting
+
+_SIOCGIFADDR: Final = 0x8915  # netdevice(7)
+_IFREQ_BYTES: Final = 40
+_GLOBAL_SCOPE: Final = "00"
+_UNSTABLE: Final = 0x01 | 0x08 | 0x20  # IFA_F_TEMPORARY, IFA_F_DADFAILED, IFA_F_DEPRECATED
+
+
+def only_address() -> str:
+    """The address of this machine, if it has only one besides loopback. Raises InvalidSetting."""
+    found = candidates(_ipv4_addresses(), _lines("/proc/net/route"), _lines("/proc/net/if_inet6"))
+    if len(found) != 1:
+        choice = f"; this machine has {', '.join(found)}" if found else ""
+        raise InvalidSetting(f"specify the address at which the other machines reach this one with --address{choice}")
+    return found[0]
+
+
+def candidates(ipv4: Mapping[str, str], routes: Sequence[str], ipv6: Sequence[str]) -> list[str]:
+    """`ipv4`: by interface. `routes`, `ipv6`: the lines of /proc/net/route and of /proc/net/if_inet6.
+
+    IPv4 is preferred. But without a default route, it may only be that of a bridge for containers.
+    """
+    found = [address for address in ipv4.values() if not ipaddress.ip_address(address).is_loopback]
+    if found and any(route.split()[1] == "00000000" for route in routes):
+        return found
+    for digits, _, _, scope, flags, interface in map(str.split, ipv6):
+        if scope == _GLOBAL_SCOPE and not int(flags, 16) & _UNSTABLE and interface not in ipv4:
+            found.append(str(ipaddress.IPv6Address(bytes.fromhex(digits))))
+    return found
+
+
+def _ipv4_addresses() -> dict[str, str]:
+    found = {}
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        for _, name in socket.if_nameindex():
+            with suppress(OSError):  # the interface has no IPv4 address
+                reply = fcntl.ioctl(probe, _SIOCGIFADDR, name.encode().ljust(_IFREQ_BYTES, b"\0"))
+                found[name] = str(ipaddress.IPv4Address(reply[20:24]))
+    return found
+
+
+def _lines(path: str) -> list[str]:
+    try:
+        return Path(path).read_text().splitlines()
+    except FileNotFoundError:  # IPv6 is turned off
+        return []
