@@ -130,6 +130,10 @@ class _TlsSocket:
         """As of a socket."""
         self._raw.setsockopt(*option)
 
+    def getsockopt(self, level: int, option: int, size: int) -> bytes:
+        """As of a socket."""
+        return self._raw.getsockopt(level, option, size)
+
     def setblocking(self, flag: bool) -> None:
         """As of a socket."""
         self._raw.setblocking(flag)
