@@ -26,7 +26,9 @@ def build_admission(
     shared = _open_load(running, is_worker=True)
     _export(shared, DOWNLOAD, DOWNLOADS.places)
     _export(shared, DELETION, BULK_DELETIONS.large, BULK_DELETIONS.small)
-    return UploadAdmission(shared, bottleneck, monotonic, metrics.refusal_counter(UPLOAD, RESOURCES))
+    return UploadAdmission(
+        shared, bottleneck, monotonic, metrics.refusal_counter(UPLOAD, RESOURCES), lambda: running.is_stopping()
+    )
 
 
 def _export(shared: SharedLoad, kind: str, *budgets: FairBudget) -> None:

@@ -22,12 +22,24 @@ class FlowName(NamedTuple):
 class Waiter:
     """A chunk that waits for its turn. `since_s` includes earlier attempts that were refused."""
 
-    __slots__ = ("cost", "granted", "since_s")
+    __slots__ = ("cost", "is_granted", "is_refused", "since_s", "woken")
 
     def __init__(self, cost: int, since_s: float) -> None:
         self.cost = cost
         self.since_s = since_s
-        self.granted = Event()
+        self.is_granted = False
+        self.is_refused = False
+        self.woken = Event()
+
+    def grant(self) -> None:
+        """Its cost is charged. This overrides a refusal that it has not seen yet."""
+        self.is_granted = True
+        self.woken.set()
+
+    def refuse(self) -> None:
+        """Let its wait end now."""
+        self.is_refused = True
+        self.woken.set()
 
 
 class Flow:

@@ -21,6 +21,7 @@ import xxhash
 from gevent.event import Event
 
 from app.core import limits
+from app.core.callbacks import always_false
 from app.core.errors import S3Error
 from app.core.limits import MIB
 from app.core.model import Body
@@ -47,12 +48,16 @@ _PATIENT_SECONDS: Final = 1.0  # after a longer wait, the client may have left
 # Clients often leave together. Their responses and log lines are spread out, so that they do not delay other requests.
 _DROP_SECONDS: Final = 0.02  # for each upload that still waits
 _DROP_SECONDS_MAX: Final = 15.0
+_STOPPING_SECONDS: Final = 10.0  # a third of the default time for a graceful stop
 _PLACE_KEPT_SECONDS: Final = 3_600.0  # from the first attempt of an upload
 _SINCE: Final = attrgetter("since_s")
 
 
 class UploadAdmission:
-    """One per S3 worker. `now_s`: the machine's monotonic clock. `on_refused(resource)` is called for each refusal."""
+    """One per S3 worker. `now_s`: the machine's monotonic clock. `on_refused(resource)` is called for each refusal.
+
+    `is_stopping()`: the worker accepts no further requests, and will soon close its connections.
+    """
 
     def __init__(
         self,
@@ -60,11 +65,14 @@ class UploadAdmission:
         bottleneck: Bottleneck,
         now_s: Callable[[], float],
         on_refused: Callable[[str], object],
+        is_stopping: Callable[[], bool] = always_false,
     ) -> None:
         self.bottleneck = bottleneck
         self._shared = shared
         self._now_s = now_s
         self._on_refused = on_refused
+        self._is_stopping = is_stopping
+        self._stopping_since_s: float | None = None
         self._flows: dict[FlowName, Flow] = {}
         self._receiving: set[Turn] = set()
         self._load = 0
@@ -93,7 +101,11 @@ class UploadAdmission:
         if not is_granted:
             self._has_left(call, flow)
             self._shared.keep_place(upload, int(waiter.since_s * 1000))
-            raise self._refusal(f"the upload has waited for {limits.ADMISSION_SECONDS_MAX} s")
+            raise self._refusal(
+                "the worker is stopping"
+                if waiter.is_refused
+                else f"the upload has waited for {limits.ADMISSION_SECONDS_MAX} s"
+            )
         turn = self._begin(flow, cost, call, body, self._now_s())
         turn.may_be_given_up = turn.begun_s - now_s >= _PATIENT_SECONDS or now_s < flow.newest_first_until_s
         self._require_client(turn, min(_DROP_SECONDS_MAX, self._waiting * _DROP_SECONDS))
@@ -151,7 +163,12 @@ class UploadAdmission:
             del self._flows[flow.name]
 
     def _begin(self, flow: Flow, cost: int, call: RequestContext, body: Body, now_s: float) -> Turn:
-        turn = Turn(self, flow, cost, call, body, now_s)
+        try:
+            turn = Turn(self, flow, cost, call, body, now_s)
+        except BaseException:
+            self._reserve(flow, -cost, now_s)
+            self._leave(flow)
+            raise
         self._receiving.add(turn)
         return turn
 
@@ -214,17 +231,17 @@ class UploadAdmission:
         self._has_waiters.set()
         self._grant(self._now_s())
         try:
-            waiter.granted.wait(seconds)
+            waiter.woken.wait(seconds)
         except BaseException:
             self._withdraw(flow, queue, waiter)
             raise
-        if waiter.granted.is_set():
+        if waiter.is_granted:
             return True
         self._withdraw(flow, queue, waiter)
         return False
 
     def _withdraw(self, flow: Flow, queue: deque[Waiter], waiter: Waiter) -> None:
-        if waiter.granted.is_set():
+        if waiter.is_granted:
             self._reserve(flow, -waiter.cost, self._now_s())
         else:
             queue.remove(waiter)
@@ -244,7 +261,7 @@ class UploadAdmission:
             flow.served_s = now_s
             self._waiting -= 1
             self._reserve(flow, waiter.cost, now_s)
-            waiter.granted.set()
+            waiter.grant()
             flow = self._next_flow()
         own = WorkerLoad(now_ms, self._load, self._waiting, receiving=self._receiving_bytes)
         if flow is not None:
@@ -254,6 +271,16 @@ class UploadAdmission:
     def _next_flow(self) -> Flow | None:
         ready = (flow for flow in self._flows.values() if flow.is_waiting and not self._is_held(flow))
         return min(ready, key=Flow.claim, default=None)
+
+    def _refuse_if_stopping(self, now_s: float) -> None:
+        """A short queue is still served. A long one would be cut off together with the admitted uploads."""
+        if not self._is_stopping():
+            return
+        self._stopping_since_s = self._stopping_since_s or now_s
+        if now_s - self._stopping_since_s >= _STOPPING_SECONDS:
+            for flow in self._flows.values():
+                for waiter in flow.new:
+                    waiter.refuse()
 
     def _require_client(self, turn: Turn, delay_s: float = 0.0) -> None:
         if turn.may_be_given_up and self._has_left(turn.call, turn.flow):
@@ -302,6 +329,7 @@ class UploadAdmission:
                     self._review_clients(now_s)
                     self._review_inflow(int(now_s * 1000))
                     self._record_waits(now_s)
+                    self._refuse_if_stopping(now_s)
                 self._grant(now_s)
         finally:
             self._is_watching = False

@@ -49,13 +49,16 @@ class Node:
         self.now_s = 1000.0
         self.refused = []
         self.is_memory_short = False
+        self.is_stopping = False
         self.uploads = []
         self.workers = []
         for pid in (1, 1 << 30):  # the first is alive, so the second takes another column
             with patch("os.getpid", return_value=pid):
                 shared = stack.enter_context(closing(MappedLoad(path, 4)))
             bottleneck = Bottleneck(lambda: self.is_memory_short, lambda: False)
-            self.workers.append(UploadAdmission(shared, bottleneck, lambda: self.now_s, self.refused.append))
+            self.workers.append(
+                UploadAdmission(shared, bottleneck, lambda: self.now_s, self.refused.append, lambda: self.is_stopping)
+            )
         self.shared = stack.enter_context(closing(MappedLoad(path, 4, is_worker=False)))
         self.report = OverloadReport(self.shared, lambda: self.now_s)
 
@@ -169,6 +172,23 @@ def test_an_upload_is_refused_after_the_stated_wait_but_a_further_chunk_is_not(n
     assert not further.ready()
     node.store(running)
     further.get().end()
+
+
+def test_a_stopping_worker_serves_its_queue_for_a_while_and_then_refuses_the_rest(node):
+    running = node.send(FIRST)
+    first, *others = node.send(10)
+    node.is_stopping = True
+    node.store(running[:1])
+    assert first.turn
+    node.store([], 12)
+    assert ["is stopping" in upload.admitting.get().reason for upload in others] == [True] * 9
+
+
+def test_a_failure_at_the_beginning_of_a_turn_leaves_the_window_free(node):
+    (upload,) = node.send(1)
+    with pytest.raises(ZeroDivisionError):
+        node.workers[0].admit(upload.call._replace(arrived_bytes=lambda: 1 // 0), upload, MIB)
+    assert node.shared.totals()[0] == upload.turn.cost
 
 
 def test_a_further_chunk_overtakes_new_uploads_after_a_while(node):
