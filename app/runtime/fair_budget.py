@@ -1,6 +1,6 @@
 """A quantity that the requests of one process share, granted to their owners in turn."""
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -24,11 +24,13 @@ class FairBudget:
     many requests of one do not delay the others.
 
     `subject`: what waits, in the plural, for errors. `used`: the amount taken. `waiting`: requests that wait now.
-    `on_waiting` is called after each change of that, and `on_refused` for each refusal.
+    `on_waiting` is called after each change of that, and `on_refused` for each refusal. `reserve`: beyond `size`, for
+    the first block of `taken` of each owner, because the blocks of another one may outlast the wait.
     """
 
-    def __init__(self, subject: str, size: int, waiting_max: int, wait_seconds_max: float) -> None:
+    def __init__(self, subject: str, size: int, waiting_max: int, wait_seconds_max: float, reserve: int = 0) -> None:
         self.size = size
+        self.reserve = reserve
         self.wait_seconds_max = wait_seconds_max
         self.used = 0
         self.waiting = 0
@@ -37,6 +39,7 @@ class FairBudget:
         self._subject = subject
         self._waiting_max = waiting_max
         self._queues: dict[str, deque[_Claim]] = {}  # by owner, in the order of their turns
+        self._blocks: Counter[str] = Counter()  # of `taken` that run or wait, by owner
 
     def try_take(self, amount: int) -> bool:
         """Take `amount` if it is free and no request waits."""
@@ -82,13 +85,25 @@ class FairBudget:
     @contextmanager
     def taken(self, amount: int, owner: str = "") -> Iterator[bool]:
         """Hold `amount` for a block. Yields whether it had to wait. Raises as `take`."""
-        has_waited = not self.try_take(amount)
-        if has_waited:
-            self.take(amount, owner)
+        has_waited = not (self.try_take(amount) or self._try_reserve(amount, owner))
+        self._blocks[owner] += 1
         try:
-            yield has_waited
+            if has_waited:
+                self.take(amount, owner)
+            try:
+                yield has_waited
+            finally:
+                self.give(amount)
         finally:
-            self.give(amount)
+            self._blocks[owner] -= 1
+            if not self._blocks[owner]:
+                del self._blocks[owner]
+
+    def _try_reserve(self, amount: int, owner: str) -> bool:
+        if not self.reserve or owner in self._blocks or self.used + amount > self.size + self.reserve:
+            return False
+        self.used += amount
+        return True
 
     def _count_waiting(self, more: int) -> None:
         self.waiting += more

@@ -22,7 +22,7 @@ class BulkDeletions:
     """The places: `large` for requests with more than DELETES_AT_ONCE keys, and `small` for all others."""
 
     def __init__(self, wait_seconds_max: float = limits.RESPONSE_SILENCE_SECONDS_MAX) -> None:
-        self.large = FairBudget("bulk deletions", _PLACES, _LARGE_WAITING_MAX, wait_seconds_max)
+        self.large = FairBudget("bulk deletions", _PLACES, _LARGE_WAITING_MAX, wait_seconds_max, DELETES_AT_ONCE)
         self.small = FairBudget("bulk deletions", _PLACES, _SMALL_WAITING_MAX, wait_seconds_max)
 
     def places(self, caller: Caller, keys: int) -> AbstractContextManager[bool]:

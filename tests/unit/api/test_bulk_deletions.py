@@ -58,9 +58,18 @@ def test_burst_deletes_every_key_and_leaves_room_for_puts(server, budget, monkey
     assert (waiting_in(budget), budget.large.used) == (0, 0)
 
 
+def test_an_access_key_that_holds_all_places_does_not_shut_out_another(server, budget):
+    budget.large.wait_seconds_max = 0.01
+    with budget.large.taken(budget.large.size, "other"):
+        assert delete(server, KEYS).body.count(b"<Deleted>") == len(KEYS)
+        with pytest.raises(Overloaded), budget.large.taken(1, "other"):
+            pass
+    assert budget.large.used == 0
+
+
 def test_refused_request_deletes_nothing_and_small_ones_continue(server, budget):
     budget.large.wait_seconds_max = 0.01
-    with budget.large.taken(budget.large.size):
+    with budget.large.taken(budget.large.size), budget.large.taken(budget.large.reserve, "other"):
         reply = delete(server, KEYS)
         assert (reply.status, b"<Code>SlowDown</Code>" in reply.body) == (503, True)
         assert server.versions() == []
