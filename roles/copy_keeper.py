@@ -56,7 +56,8 @@ class _Job:
             if self._call.is_ready:
                 self._finish(self._call)
             elif self._has_stalled():
-                self._log.write("warning", "copy deferred", reason="a disk does not respond")
+                reason = f"no progress in {COPY_STUCK_SECONDS_MAX:g} s, because a disk is very busy or does not respond"
+                self._log.write("warning", "copy deferred", reason=reason)
                 self._abandon(self._call)
             else:
                 return

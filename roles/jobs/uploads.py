@@ -7,11 +7,13 @@ import gevent
 
 from app.config.settings import Settings
 from app.core import limits
+from app.core.model import BucketId
 from app.core.s3.incomplete_uploads import IncompleteUpload
 from app.operations.clock import CLOCK_AND_IDS
 from app.ports.metadata import MetadataStore
 from app.runtime.telemetry.metrics import Readings
 from app.services.background.abandoned_uploads import AbandonedUploads, ExpirySettings
+from app.services.lookups import all_buckets
 from app.services.s3.active_uploads import ActiveUploads
 from roles.node.clock import clock_guard
 from roles.node.components import Component
@@ -34,10 +36,14 @@ def start_expiry(running: WorkerProcess, store: MetadataStore) -> AbandonedUploa
     """For an agent process with the metadata database."""
     settings = running.config.settings
 
+    names: dict[BucketId, str] = {}
+
     def log(upload: IncompleteUpload) -> None:
+        if upload.bucket_id not in names:
+            names.update((bucket.bucket_id, bucket.name) for bucket in all_buckets(store))
         key = upload.key.decode(errors="replace")
         reason = f"upload {upload.upload_id.hex()} of the key {key!r} had {upload.parts} parts of {upload.bytes} bytes"
-        running.log.write("info", "abandoned upload aborted", reason=reason)
+        running.log.write("info", "abandoned upload aborted", bucket=names.get(upload.bucket_id, ""), reason=reason)
 
     options = ExpirySettings(
         expiry_s=settings.upload_expiry_s,
