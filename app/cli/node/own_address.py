@@ -26,9 +26,9 @@ def only_address() -> str:
 
 
 def candidates(ipv4: Mapping[str, str], routes: Sequence[str], ipv6: Sequence[str]) -> list[str]:
-    """`ipv4`: by interface. `routes`, `ipv6`: the lines of /proc/net/route and of /proc/net/if_inet6.
+    """The usable addresses. IPv4 is preferred, but without a default route it may only be a bridge for containers.
 
-    IPv4 is preferred. But without a default route, it may only be that of a bridge for containers.
+    `ipv4`: by interface. `routes`, `ipv6`: the lines of /proc/net/route and of /proc/net/if_inet6.
     """
     found = [address for address in ipv4.values() if not ipaddress.ip_address(address).is_loopback]
     if found and any(route.split()[1] == "00000000" for route in routes):

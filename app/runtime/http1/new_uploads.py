@@ -46,7 +46,7 @@ class NewUploads:
         upload = _Upload(time.monotonic(), has_client_left, AsyncResult())
         self._queues.setdefault(sender, deque()).append(upload)
         self.activate()
-        return upload.may_begin.get()
+        return bool(upload.may_begin.get())
 
     def _pace(self) -> None:
         try:

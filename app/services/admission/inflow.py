@@ -27,8 +27,9 @@ _PAUSE_MS_MAX: Final = 30_000  # less than an upload may wait
 
 
 def after_round(known: Inflow, now_ms: int, received: int, receiving: int, *, is_behind: bool = False) -> Inflow:
-    """`received`: bytes so far. `receiving`: the size of the chunks that are being received now.
+    """The state after a further round.
 
+    `received`: bytes so far. `receiving`: the size of the chunks that are being received now.
     `is_behind`: storing is slow. In a cluster, more inflow may then come at the cost of the copies on the same link.
     """
     rate = (received - known.received) * 1000 // (now_ms - known.at_ms)

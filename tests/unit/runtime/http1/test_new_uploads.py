@@ -16,7 +16,7 @@ UPLOADS = 100
 
 
 class Worker:
-    """`begun`: the targets of the requests that reached the application, in order."""
+    """A listener with sessions. `begun`: the targets of the requests that reached the application, in order."""
 
     def __init__(self, stack):
         self.begun = []
