@@ -1,6 +1,7 @@
 """A file system in a sparse file, with the kernel's I/O counters and real power failures. Needs root."""
 
 import ctypes
+import errno
 import fcntl
 import os
 import random
@@ -111,9 +112,19 @@ class LoopDisk:
             if os.fstat(fd).st_dev != self._device or not self.path.is_mount():
                 raise RuntimeError(f"{self.path} is no longer the file system of this test")
             fcntl.ioctl(fd, _SHUTDOWN, struct.pack("I", _WITHOUT_FLUSH))
+        except OSError as error:
+            if error.errno != errno.ENOTTY:
+                raise
+            self._replace_image_by_copy()  # only some kernels can shut btrfs down
         finally:
             os.close(fd)
         self.remount()
+
+    def _replace_image_by_copy(self):
+        """Whatever the mounted file system writes from now on goes to the deleted file."""
+        copy = self._image.with_name(f"{self._image.name}.copy")
+        _run("cp", "--sparse=always", self._image, copy)
+        copy.replace(self._image)
 
     def close(self):
         _run("umount", "--lazy", self.path)
