@@ -14,6 +14,7 @@ from enum import StrEnum
 from typing import Final, NamedTuple
 
 from app.core.link_traffic import Period
+from app.core.mariadb_versions import can_copy, series, upgrade_advice
 from app.core.sick_members import Vote, describe_symptom
 
 CONTINUE_COMMAND: Final = "zapfs database continue-without"
@@ -74,6 +75,8 @@ class Report:
     - `bad_links`: the symptom of its link to each member that is not excluded, if that link has a fault.
     - `busy`: when its network link was last busy, in seconds relative to this report; None if that is unknown, as in
       release 0.5.0 and older.
+    - `version`: of MariaDB, when its server was last started. `installed_version`: of the programs that a state
+      transfer and its next start use. Release 0.5.0 and older report neither.
     """
 
     name: str
@@ -92,6 +95,8 @@ class Report:
     returning: Mapping[str, int] = field(default_factory=dict)
     bad_links: Mapping[str, str] = field(default_factory=dict)
     busy: Period | None = None
+    version: str = ""
+    installed_version: str = ""
 
 
 Reports = Mapping[str, Report]
@@ -115,6 +120,16 @@ class MemberDecision(NamedTuple):
     lineage: MemberLineage = MemberLineage()
 
 
+class Donors(NamedTuple):
+    """The members to ask first for a state transfer. `is_exclusive`: no other member may be asked."""
+
+    names: tuple[str, ...] = ()
+    is_exclusive: bool = False
+
+
+ANY_DONOR: Final = Donors()
+
+
 def decide(own: Report, earlier: Reports, latest: Reports, without: Collection[str] = ()) -> MemberDecision:
     """The next step of a waiting member. `without`: the members that an operator has given up.
 
@@ -124,9 +139,7 @@ def decide(own: Report, earlier: Reports, latest: Reports, without: Collection[s
     if symptom := exclusions(latest).get(own.name):
         return _wait(f"{_excluded_because(symptom)}. It rejoins when the other members' probes succeed again")
     if synced := [report for report in latest.values() if report.phase is Phase.SYNCED]:
-        if own.data is Data.INTACT and not any(own.name in report.members for report in synced):
-            return _wait("it is not in the database_members of the running members, so it may have been replaced")
-        return _decide_join(own, max(synced, key=lambda report: report.lineage.generation))
+        return _decide_beside_running(own, synced)
     needed = [name for name in own.members if name not in without]
     if missing := [name for name in needed if name not in latest]:
         holders = [report for report in latest.values() if report.data is Data.INTACT]
@@ -179,9 +192,19 @@ def _excluded_because(symptom: str) -> str:
     return f"the other members have excluded it: {describe_symptom(symptom)}"
 
 
-def preferred_donors(latest: Reports) -> list[str]:
-    """The synced members except the writer, whose commits a state transfer would delay."""
-    return [report.name for report in latest.values() if report.phase is Phase.SYNCED and not report.is_writer]
+def choose_donors(own: Report, latest: Reports) -> Donors:
+    """The synced members except the writer, whose commits a state transfer would delay. If a member has a newer
+    MariaDB, only the others are allowed, and the writer comes last."""
+    synced = [report for report in latest.values() if report.phase is Phase.SYNCED]
+    suitable = sorted(_suitable_donors(own, synced), key=lambda report: report.is_writer)
+    is_mixed = any(not can_copy(report.installed_version, own.installed_version) for report in latest.values())
+    if is_mixed and suitable:
+        return Donors(tuple(report.name for report in suitable), is_exclusive=True)
+    return Donors(tuple(report.name for report in synced if not report.is_writer))
+
+
+def _suitable_donors(own: Report, synced: Collection[Report]) -> list[Report]:
+    return [report for report in synced if can_copy(report.installed_version, own.installed_version)]
 
 
 def must_leave(own: Report, disk_blocked_seconds: float, latest: Reports) -> bool:
@@ -190,6 +213,16 @@ def must_leave(own: Report, disk_blocked_seconds: float, latest: Reports) -> boo
     leaving = {own.name, *(name for report in latest.values() if report.vote for name in report.vote.accused)}
     synced = sum(report.phase is Phase.SYNCED for report in latest.values() if report.name not in leaving)
     return disk_blocked_seconds >= DISK_HANG_STOP_SECONDS and 2 * synced > len(own.members)
+
+
+def _decide_beside_running(own: Report, synced: Collection[Report]) -> MemberDecision:
+    if own.data is Data.INTACT and not any(own.name in report.members for report in synced):
+        return _wait("it is not in the database_members of the running members, so it may have been replaced")
+    decision = _decide_join(own, max(synced, key=lambda report: report.lineage.generation))
+    if decision.action is not Action.WAIT and not _suitable_donors(own, synced):  # every attempt would fail
+        versions = [report.installed_version for report in synced]
+        return _wait(upgrade_advice(own.installed_version, versions, "this machine"))
+    return decision
 
 
 def _decide_join(own: Report, donor: Report) -> MemberDecision:
@@ -215,7 +248,7 @@ def _decide_bootstrap(own: Report, reports: Collection[Report], *, is_forced: bo
     if len({report.lineage.database_id or report.name for report in holders}) > 1:
         names = ", ".join(report.name for report in holders)
         return _wait(f"{names} do not have the same database; move the unwanted ones out of database_dir")
-    best = min(holders or reports, key=lambda report: (-report.lineage.generation, -report.position, report.name))
+    best = _most_advanced(holders or reports, compares_versions=all(report.version for report in reports))
     empty = [report.name for report in reports if report.data is Data.EMPTY]
     if empty and best.data is Data.INTACT and not best.lineage.is_alone:
         return _wait(f"the data of {', '.join(empty)} is missing, and may have had the latest writes", empty)
@@ -229,6 +262,17 @@ def _decide_bootstrap(own: Report, reports: Collection[Report], *, is_forced: bo
         lineage = MemberLineage(old.database_id, own.token, old.generation + 1, old.branch, own.position, is_alone=True)
         return MemberDecision(Action.BOOTSTRAP, "an operator continues without other members", lineage)
     return MemberDecision(Action.BOOTSTRAP, "this member is the most advanced", own.lineage)
+
+
+def _most_advanced(reports: Collection[Report], *, compares_versions: bool) -> Report:
+    """Among equals, all members can join the oldest MariaDB. Every member must choose the same, so versions count only
+    if no member has a release that ignores them."""
+
+    def rank(report: Report) -> tuple[int, int, tuple[int, ...], str]:
+        age = series(report.version) if compares_versions else ()
+        return -report.lineage.generation, -report.position, age, report.name
+
+    return min(reports, key=rank)
 
 
 def _wait(reason: str, unknown: Collection[str] = ()) -> MemberDecision:

@@ -1,13 +1,14 @@
 """The configuration of a member's MariaDB server, which is written again before every start."""
 
 import shutil
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from pymysql.converters import escape_string
 
+from app.core.database_members import ANY_DONOR, Donors
 from app.core.health.database_space import MEMBER_DISK_TABLE, MEMBER_ZONE_VIEW
 from app.core.limits import MEMBER_PORTS
 from app.core.memory_budgets import galera_cache, redo_log
@@ -81,12 +82,12 @@ class LocalAccess:
 
 
 def server_options(
-    options: MemberOptions, local: LocalAccess, listen: str, cluster_name: str, donors: Sequence[str] = ()
+    options: MemberOptions, local: LocalAccess, listen: str, cluster_name: str, donors: Donors = ANY_DONOR
 ) -> str:
     """The options file. The operator's file overrides the tuning, but nothing after it. Its options for Galera are
     merged with ours.
 
-    `listen`: an IP address. `donors`: the members to ask first for a state transfer.
+    `listen`: an IP address.
     """
     own, tls = MemberAddress.of(options.name), local.root / "tls"
     bind = MemberAddress(f"[{listen}]" if ":" in listen else listen, own.port)
@@ -104,7 +105,7 @@ def server_options(
     tuning = {
         "innodb_buffer_pool_size": options.memory_bytes,
         "innodb_log_file_size": redo_log(options.memory_bytes, _room_for(local, "ib_logfile0")),
-        "wsrep_sst_donor": "".join(f"{_node_name(options, name)}," for name in donors),  # a last comma allows others
+        "wsrep_sst_donor": _donor_list(options, donors),
         "max_connections": 4000,
         "max_allowed_packet": "64M",
         "wsrep_slave_threads": 4,
@@ -128,6 +129,12 @@ def server_options(
     include = f"!include {options.extra}\n" if options.extra else ""
     head = "# Written by `zapfs database serve` at every start. Put your own options into database_options.\n"
     return head + _group("mysqld", tuning) + include + _group("mysqld", required) + _group("sst", transfer)
+
+
+def _donor_list(options: MemberOptions, donors: Donors) -> str:
+    """A last comma allows other members too."""
+    names = "".join(f"{_node_name(options, name)}," for name in donors.names)
+    return names.removesuffix(",") if donors.is_exclusive else names
 
 
 def _node_name(options: MemberOptions, name: str) -> str:

@@ -61,6 +61,8 @@ def parse_report(line: bytes, name: str) -> Report:
         returning=dict(found.get("returning", {})),
         bad_links=dict(found.get("bad_links", {})),
         busy=None if busy is None else Period(*map(float, busy)),
+        version=str(found.get("version", "")),
+        installed_version=str(found.get("installed_version", "")),
     )
 
 

@@ -5,11 +5,13 @@ import re
 import shutil
 import subprocess
 from collections.abc import Sequence
+from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
 from app.core.errors import Unavailable
 from app.core.limits import MARIADB_VERSION_MIN
+from app.core.mariadb_versions import series
 
 SERVER: Final = "mariadbd"
 _INSTALL: Final = "mariadb-install-db"
@@ -17,7 +19,7 @@ _PRINT_DEFAULTS: Final = "my_print_defaults"
 _PROVIDER_OPTIONS: Final = re.compile(r"^--(?:loose[-_])?wsrep[-_]provider[-_]options=(.*)$", re.MULTILINE)
 _TRANSFER: Final = "wsrep_sst_mariabackup"
 _GALERA_PACKAGE_SINCE: Final = (12, 3)  # the first version whose transfer scripts are a package of their own
-_VERSION: Final = re.compile(r" Ver (\d+)\.(\d+)\.")
+_VERSION: Final = re.compile(r" Ver (\d+\.\d+\.\d+)")
 _INSTALL_SECONDS_MAX: Final = 300
 _PROVIDERS: Final = ("/usr/lib/galera", "/usr/lib64/galera-4", "/usr/lib64/galera", "/usr/lib/galera-4")
 _MEMBER_PROGRAMS: Final = {
@@ -55,7 +57,7 @@ def has_mariadb() -> bool:
 def require_galera() -> Path:
     """Galera's library. Raises Unavailable, naming the packages, unless a member can run on this machine."""
     missing = {package for name, package in _MEMBER_PROGRAMS.items() if not find_program(name)}
-    if find_program(SERVER) and not find_program(_TRANSFER) and server_version() >= _GALERA_PACKAGE_SINCE:
+    if find_program(SERVER) and not find_program(_TRANSFER) and series(server_version()) >= _GALERA_PACKAGE_SINCE:
         missing = missing - {"mariadb-server"} | {"mariadb-server-galera"}
     provider = find_provider()
     if missing or provider is None:
@@ -64,8 +66,22 @@ def require_galera() -> Path:
     return provider
 
 
-def server_version() -> tuple[int, int]:
-    """The major and minor version of the installed server. Raises Unavailable."""
+def installed_version() -> str:
+    """As `server_version`, but "" if there is none. The server is executed only after its file has changed."""
+    try:
+        status = os.stat(find_program(SERVER))
+        return _version_of_file(status.st_ino, status.st_mtime_ns)
+    except (OSError, Unavailable):  # a package is being replaced; a start of the server reports a lasting failure
+        return ""
+
+
+@lru_cache(maxsize=1)
+def _version_of_file(*_signature: int) -> str:
+    return server_version()
+
+
+def server_version() -> str:
+    """The version of the installed server, such as 10.11.19. Raises Unavailable."""
     command = [find_program(SERVER), "--no-defaults", "--version"]
     try:
         done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 -- ours
@@ -74,12 +90,12 @@ def server_version() -> tuple[int, int]:
     found = _VERSION.search(done.stdout)
     if found is None:
         raise Unavailable(f"{SERVER} cannot be run: {first_error(done.stderr or done.stdout)}. Install MariaDB again")
-    return int(found[1]), int(found[2])
+    return found[1]
 
 
 def require_version() -> None:
     """Raises Unavailable unless the installed server runs, and gateways would accept its version."""
-    version = server_version()
+    version = series(server_version())
     if version < MARIADB_VERSION_MIN:
         installed, least = (".".join(map(str, each)) for each in (version, MARIADB_VERSION_MIN))
         raise Unavailable(f"MariaDB {installed} is installed, but {least} or newer is required. Upgrade it")

@@ -26,7 +26,7 @@ from app.adapters.galera.configuration import (
     server_options,
 )
 from app.adapters.node_tls import TlsIdentity
-from app.core.database_members import MemberLineage
+from app.core.database_members import ANY_DONOR, Donors, MemberLineage
 from app.core.errors import Corrupt, Unavailable
 from app.core.health.database_space import MEMBER_DISK_TABLE
 from app.runtime import service_manager
@@ -104,7 +104,7 @@ class MemberServer:
 
     def __init__(self, options: MemberOptions, local: LocalAccess, identity: TlsIdentity) -> None:
         self._options = options
-        self._local = local
+        self.local = local
         self._identity = identity
         self._process: subprocess.Popen[bytes] | None = None
         self._session = AdministratorSession(local)
@@ -113,10 +113,10 @@ class MemberServer:
         """For the next `configure`. A running server accepts new members without it."""
         self._options = replace(self._options, members=members)
 
-    def configure(self, lineage: MemberLineage, donors: Sequence[str] = ()) -> None:
+    def configure(self, lineage: MemberLineage, donors: Donors = ANY_DONOR) -> None:
         """Write the server's files. Members of different branches get different cluster names, so that Galera never
         merges them. Raises StoreError, and OSError if the listen address cannot be resolved."""
-        local, identity = self._local, self._identity
+        local, identity = self.local, self._identity
         listen = str(socket.getaddrinfo(self._options.bind.strip("[]"), None)[0][4][0])
         name = f"zapfs-{lineage.branch}"
         options = self._options
@@ -139,11 +139,11 @@ class MemberServer:
         Raises Corrupt if the data is the cause of a failure. Raises Unavailable if the recovery was interrupted, or if
         the server fails on an empty directory too, as with a wrong option, too little memory or a full disk.
         """
-        log = self._local.root / "recovery.log"
-        if position := self._recover(self._local.data, log, is_stopping):
+        log = self.local.root / "recovery.log"
+        if position := self._recover(self.local.data, log, is_stopping):
             return position
         failure = f"{programs.first_error(log.read_text(errors='replace'))} (see {log})"
-        empty = self._local.root / "empty"
+        empty = self.local.root / "empty"
         shutil.rmtree(empty, ignore_errors=True)
         empty.mkdir()
         try:
@@ -151,7 +151,7 @@ class MemberServer:
                 raise Unavailable(f"MariaDB cannot start; check database_options and database_memory: {failure}")
         finally:
             shutil.rmtree(empty, ignore_errors=True)
-        raise Corrupt(f"MariaDB cannot open {self._local.data}: {failure}")
+        raise Corrupt(f"MariaDB cannot open {self.local.data}: {failure}")
 
     def _recover(self, data: Path, log: Path, is_stopping: Callable[[], bool]) -> GaleraPosition | None:
         with log.open("wb") as output:
@@ -165,10 +165,10 @@ class MemberServer:
         found = _RECOVERED.search(log.read_text(errors="replace"))
         return GaleraPosition(found[1], int(found[2])) if found and code == 0 else None
 
-    def start(self, position: GaleraPosition, *, bootstrap: bool) -> None:
-        """Start the server, which writes its log to this process's standard error. Raises OSError."""
+    def start(self, position: GaleraPosition, *, bootstrap: bool, output: int | None = None) -> None:
+        """Start the server, which writes its log to `output`, or to this process's standard error. Raises OSError."""
         start = f"--wsrep-start-position={position.history}:{position.number}"
-        self._spawn([start, *(["--wsrep-new-cluster"] if bootstrap else [])], None)
+        self._spawn([start, *(["--wsrep-new-cluster"] if bootstrap else [])], output)
 
     def exit_code(self) -> int | None:
         """None while the server runs."""
@@ -189,7 +189,7 @@ class MemberServer:
 
     def publish_space(self) -> int:
         """Show the free bytes of the disk to the gateways, and return them. Raises OSError."""
-        disk = shutil.disk_usage(self._local.data)
+        disk = shutil.disk_usage(self.local.data)
         row = f"1, {disk.free}, {disk.total}, UNIX_TIMESTAMP()"
         with warn_on_error("free space not published", pymysql.MySQLError):  # gateways see the age of the last row
             self._session.query(f"REPLACE INTO {MEMBER_DISK_TABLE} VALUES ({row})")  # noqa: S608 -- numbers only
@@ -238,7 +238,7 @@ class MemberServer:
             for name, value in os.environ.items()
             if not name.startswith("ZAPFS_") and name not in service_manager.VARIABLES
         }
-        defaults = f"--defaults-file={self._local.root / 'server.cnf'}"
+        defaults = f"--defaults-file={self.local.root / 'server.cnf'}"
         self._process = subprocess.Popen(  # noqa: S603 -- found on this machine, with our own arguments
             [programs.find_program(programs.SERVER), defaults, *programs.user_options(), *arguments],
             env=environment | {"PATH": programs.search_path()},

@@ -291,13 +291,19 @@ def _print_members(names: Sequence[str], reports: Reports, peers: Peers) -> None
             rows.append((name, "excluded", "-", _exclusion_detail(name, reports)))
         elif report := reports.get(name):
             links = (describe_link(peer, symptom) for peer, symptom in sorted(report.bad_links.items()))
-            detail = "; ".join(filter(None, (report.detail, *links)))
+            detail = "; ".join(filter(None, (report.detail, *links, _other_installed(report))))
             rows.append((name, report.phase, str(report.position) if report.position >= 0 else "-", detail))
         else:
             rows.append((name, "unreachable", "-", peers.failures[name]))
     width = max(len(row[0]) for row in rows)
-    for name, state, position, detail in rows:
-        print_line(f"{name:{width}}  {state:13}  {position:>10}  {detail}".rstrip())
+    versions = ["VERSION", *((reports[name].version if name in reports else "") or "-" for name in names)]
+    for (name, state, position, detail), version in zip(rows, versions, strict=True):
+        print_line(f"{name:{width}}  {state:13}  {position:>10}  {version:8}  {detail}".rstrip())
+
+
+def _other_installed(report: Report) -> str:
+    is_same = report.installed_version == report.version
+    return "" if is_same else f"its next start uses MariaDB {report.installed_version}"
 
 
 def _exclusion_detail(name: str, reports: Reports) -> str:

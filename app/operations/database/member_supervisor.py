@@ -17,8 +17,10 @@ from app.adapters.galera.directory import MemberDirectory
 from app.adapters.galera.disk_probe import DiskProbe
 from app.adapters.galera.peers import Peers
 from app.adapters.galera.server import NO_HISTORY, GaleraPosition, MemberServer
+from app.adapters.galera.system_tables import upgrade_system_tables
 from app.core.callbacks import empty_dict
 from app.core.database_members import (
+    ANY_DONOR,
     DISK_HANG_SECONDS,
     Action,
     Data,
@@ -27,10 +29,10 @@ from app.core.database_members import (
     Phase,
     Report,
     Reports,
+    choose_donors,
     decide,
     exclusions,
     must_leave,
-    preferred_donors,
     stop_reason,
 )
 from app.core.errors import Corrupt, StoreError
@@ -78,6 +80,7 @@ class MemberSupervisor:
         self._order: tuple[Sequence[str], float] = (), 0.0
         self._position = GaleraPosition()
         self._failed_starts = 0
+        self._upgrade_failure = ""
         self.members: Callable[[], tuple[str, ...]] = lambda: report.members
         """The current list of members. Called in the main thread before each round of reports."""
         self.probed: Callable[[], Reports] = empty_dict
@@ -119,7 +122,7 @@ class MemberSupervisor:
 
     def _check_data(self) -> None:
         free_space_for_start(DataDir(self._directory.root))
-        self._publish(Phase.CHECKING, "reading the position")
+        self._publish(Phase.CHECKING, "reading the position", version=programs.installed_version())
         data, lineage = self._directory.examine()
         self._position, detail = GaleraPosition(), ""
         if data in (Data.INTACT, Data.SINGLE):
@@ -139,12 +142,12 @@ class MemberSupervisor:
         self._publish(Phase.WAITING, f"the data is {data}", data=data, lineage=lineage, position=position, token=token)
 
     def _wait_for_decision(self) -> MemberDecision | None:
-        """None if the data must be checked again, because an operator may have changed it."""
+        """None if the data must be checked again, because an operator may have changed it, or MariaDB."""
         earlier: Reports = {}
         began, files = time.monotonic(), self._directory.examine()
         while not self.stopping.is_set():
             latest = self._collect()
-            if self._directory.examine() != files:
+            if self._directory.examine() != files or programs.installed_version() != self._report.version:
                 return None
             decision = decide(self._report, earlier, latest, self._without())
             if decision.action is not Action.WAIT:
@@ -166,7 +169,7 @@ class MemberSupervisor:
             self._prepare_bootstrap(before, lineage)
         else:
             self._prepare_join(before, decision)
-        self._server.configure(lineage, () if is_bootstrap else preferred_donors(self._collect()))
+        self._server.configure(lineage, ANY_DONOR if is_bootstrap else choose_donors(before, self._collect()))
         self._server.start(self._position, bootstrap=is_bootstrap)
         return lineage
 
@@ -247,10 +250,12 @@ class MemberSupervisor:
             own: dict[str, Any] = {"bytes_free": self._server.publish_space(), "is_writer": self._server.is_writer()}
             if not is_admitted:
                 self._directory.complete(lineage)
+                self._upgrade_failure = self._upgrade_system_tables()
                 self._server.admit_writes()
                 self._failed_starts = 0
             own["is_operational"] = True
-            self._publish(Phase.SYNCED, "", data=Data.INTACT, lineage=lineage, position=status.position, **own)
+            own["position"] = status.position
+            self._publish(Phase.SYNCED, self._upgrade_failure, data=Data.INTACT, lineage=lineage, **own)
             return True
         if status is not None and status.has_majority:
             if is_admitted:
@@ -259,6 +264,16 @@ class MemberSupervisor:
             detail = "it is not part of a majority" if status else "mariadbd does not respond"
             self._publish(Phase.DETACHED, detail, "warning", is_operational=is_admitted and status is not None)
         return is_admitted
+
+    def _upgrade_system_tables(self) -> str:
+        """Returns why that failed. The member serves anyway, because ZapFS's own tables do not depend on it."""
+        try:
+            if upgrade_system_tables(self._server.local):
+                self._log("info", "database system tables upgraded", f"for MariaDB {self._report.version}")
+        except StoreError as error:
+            self._log("error", "database system tables not upgraded", str(error))
+            return f"its system tables are not upgraded; fix this and restart the member: {error}"
+        return ""
 
     def _probed_if_all_synced(self) -> Reports | None:
         """The reports of all members without new connections; None unless all are synced and their list is the same."""
@@ -283,5 +298,6 @@ class MemberSupervisor:
         if (phase, detail) != (self._report.phase, self._report.detail):
             self._log(level, f"database member {phase}", detail)
         changes.setdefault("is_operational", False)
+        changes["installed_version"] = programs.installed_version() or self._report.installed_version
         self._report = replace(self._report, phase=phase, detail=detail, **changes)
         self._reported_at = time.monotonic()

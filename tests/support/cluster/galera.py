@@ -27,10 +27,10 @@ SECONDS_MAX = 240.0
 
 
 class Galera:
-    """Members are numbered from 0, and named HOST:PORT. `prefix`: of the supervisors' command lines."""
+    """Members are numbered from 0, and named HOST:PORT. `prefixes`: of each supervisor's command line."""
 
     def __init__(self, root: Path, count: int = 3, host: str = "127.0.0.1", prefix: Sequence[str] = ()) -> None:
-        self._prefix = prefix
+        self.prefixes = [prefix] * count
         self.root = root
         self.secret = os.urandom(32)
         first = free_ports(own_ports(), set(), count * MEMBER_PORTS)
@@ -61,7 +61,7 @@ class Galera:
         for number in numbers:
             with (self.root / f"member-{number}.log").open("ab") as log:
                 self.processes[number] = subprocess.Popen(
-                    [*self._prefix, *ZAPFS, "database", "serve", "--config", str(self.config(number))],
+                    [*self.prefixes[number], *ZAPFS, "database", "serve", "--config", str(self.config(number))],
                     cwd=ROOT,
                     env=clean_environment(),
                     stdin=subprocess.DEVNULL,

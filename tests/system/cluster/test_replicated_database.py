@@ -22,7 +22,7 @@ from app.adapters.metadata.mysql_connection import connect_server
 from app.adapters.metadata.mysql_errors import ReadOnlyServer, UnsupportedServer, is_read_only
 from app.adapters.metadata.mysql_replicas import DatabaseObserver, observe_database
 from app.config.settings import Settings
-from app.core.database_members import Data, Phase, preferred_donors
+from app.core.database_members import Data, Phase, Report, choose_donors
 from app.core.errors import Missing, Unavailable
 from app.operations.storage import stores
 from tests.support.cluster.galera import PASSWORD, Galera, running_galera
@@ -80,7 +80,10 @@ def test_gateways_see_the_free_space_of_each_member(galera):
 @pytest.mark.cluster
 def test_the_writer_is_not_a_preferred_donor(galera):
     others = set(galera.names) - {galera.names[galera.writer()]}
-    wait_until(lambda: set(preferred_donors(galera.reports())) == others, describe=galera.reports)
+    wait_until(
+        lambda: set(choose_donors(Report("", (), Phase.WAITING), galera.reports()).names) == others,
+        describe=galera.reports,
+    )
 
 
 @pytest.mark.cluster

@@ -5,7 +5,18 @@ from dataclasses import dataclass, field, replace
 
 import pytest
 
-from app.core.database_members import Action, Data, MemberLineage, Phase, Report, decide, must_leave, stop_reason
+from app.core.database_members import (
+    Action,
+    Data,
+    Donors,
+    MemberLineage,
+    Phase,
+    Report,
+    choose_donors,
+    decide,
+    must_leave,
+    stop_reason,
+)
 
 NAMES = ("a:1", "b:1", "c:1")
 FIRST = MemberLineage("db", "first")
@@ -51,6 +62,43 @@ def bootstrappers(*reports, without=()):
 )
 def test_only_the_most_advanced_member_bootstraps_and_only_if_every_position_is_known(reports, expected):
     assert bootstrappers(*reports) == expected
+
+
+def with_version(name, version, **changes):
+    return report(name, version=version, installed_version=version, **changes)
+
+
+@pytest.mark.parametrize(
+    ("versions", "positions", "expected"),
+    [
+        (("11.8.9", "10.11.19", "10.11.4"), (5, 5, 5), "b:1"),
+        (("11.8.9", "10.11.19", "10.11.4"), (6, 5, 5), "a:1"),
+        (("11.8.9", "10.11.19", ""), (5, 5, 5), "a:1"),  # as the member of release 0.5.0 chooses
+    ],
+)
+def test_among_equally_advanced_members_the_oldest_mariadb_bootstraps(versions, positions, expected):
+    members = zip(NAMES, versions, positions, strict=True)
+    assert bootstrappers(*(with_version(name, version, position=at) for name, version, at in members)) == [expected]
+
+
+@pytest.mark.parametrize("data", [Data.INTACT, Data.EMPTY, Data.DAMAGED])
+def test_a_member_waits_while_only_newer_versions_of_mariadb_could_donate(data):
+    own = with_version("a:1", "10.11.19", data=data)
+    newer = with_version("b:1", "11.8.9", phase=Phase.SYNCED)
+    decision = decisions(own, newer)[0]
+    assert decision.action is Action.WAIT
+    assert decision.reason.endswith("Upgrade MariaDB on this machine to 11.8 or newer")
+    for version in ("10.11.20", "10.6.1", ""):
+        assert decisions(own, newer, with_version("c:1", version, phase=Phase.SYNCED))[0].action is not Action.WAIT
+
+
+def test_only_members_whose_installed_mariadb_is_not_newer_donate():
+    own = with_version("a:1", "10.11.19")
+    follower = with_version("b:1", "10.11.19", phase=Phase.SYNCED)
+    writer = with_version("c:1", "10.11.19", phase=Phase.SYNCED, is_writer=True)
+    assert choose_donors(own, {"b:1": follower, "c:1": writer}) == Donors(("b:1",))
+    upgraded = replace(follower, installed_version="11.8.9")
+    assert choose_donors(own, {"b:1": upgraded, "c:1": writer}) == Donors(("c:1",), is_exclusive=True)
 
 
 def test_member_with_a_hanging_disk_leaves_only_a_working_majority():

@@ -3,6 +3,7 @@
 import re
 
 from app.adapters.galera.configuration import LocalAccess, MemberOptions, server_options
+from app.core.database_members import Donors
 from app.core.limits import GIB, MIB
 from app.core.memory_budgets import redo_log
 from app.operations.database.member_supervisor import STOP_SECONDS
@@ -20,7 +21,7 @@ def test_a_small_member_gets_a_larger_redo_log_if_its_disk_has_room():
 
 def test_a_state_transfer_uses_the_preferred_donors_and_the_family_of_the_listen_address(tmp_path):
     options = MemberOptions("a:3306", ("a:3306", "b:3306", "c:3306"), "a", GIB, "", "")
-    text = server_options(options, LocalAccess(*[tmp_path] * 4, ""), "::1", "zapfs", ["c:3306"])
+    text = server_options(options, LocalAccess(*[tmp_path] * 4, ""), "::1", "zapfs", Donors(("c:3306",)))
     assert 'wsrep_sst_donor = "member-3,"' in text
     assert 'sockopt = ",pf=ip6,bind=[::1]"' in text
 
