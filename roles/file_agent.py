@@ -1,7 +1,7 @@
 """Builds the agent process of a file host: registers the host and its devices, sends heartbeats, and repairs data."""
 
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from time import monotonic
@@ -18,6 +18,7 @@ from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.health.verdict import DEVICES, judge
 from app.core.placement.cluster_map import DRAINING, IN, Device, NodeReport, Placement
+from app.core.placement.machine_check import MachineCheck
 from app.operations.clock import new_id, now_ms
 from app.operations.storage import local_devices
 from app.services.cluster.catch_up import CatchUp
@@ -29,7 +30,7 @@ from roles.control.cluster_client import connection_conditions, follow_managers
 from roles.control.replaced_states import ReplacedStates
 from roles.node.components import Component
 from roles.node.inherited_config import InheritedConfig
-from roles.node.process import Application, WorkerProcess
+from roles.node.process import Application, WorkerProcess, Wsgi
 from roles.storage import cluster_stores
 from roles.storage.host_devices import open_devices
 from roles.storage.node_devices import NodeDevices, is_up
@@ -50,7 +51,14 @@ def build(config: InheritedConfig) -> Application:
     probes = probes._replace(catch_up_obstacle=host.catch_up.obstacle)
     access = MetricsAccess(config.settings.metrics_token, config.settings.dev)
     report = partial(running.log.failure, "operations request failed")
-    return Application(ProbeApplication(probes, access, report), running)
+    application: Wsgi = ProbeApplication(probes, access, report)
+    if config.settings.node_dir:
+        from roles.control.machine_checks import MachineChecks  # other installations do not load it
+
+        checks = MachineChecks(running, cluster)
+        host.machine_check = checks.report
+        application = checks.serve_beside(application)
+    return Application(application, running)
 
 
 class FileHost:
@@ -69,6 +77,7 @@ class FileHost:
         self._replaced = ReplacedStates(running, cluster)
         self._steps: list[SuccessionStep] = []
         self._started_s = monotonic()
+        self.machine_check: Callable[[], MachineCheck | None] = lambda: None
         self.catch_up = CatchUp(self._settings.node_id, monotonic)
         self.devices = NodeDevices(running, self._settings.node_id, self._opened, self._placement)
 
@@ -194,7 +203,8 @@ class FileHost:
         conditions = (*conditions, *self._replaced.conditions)
         own = for_heartbeat(judge(node_health.own_conditions(self._running)), self._settings.node_id)
         conditions = (*conditions, *own)[: limits.NODE_CONDITIONS_MAX]
-        return replace(self.devices.report(self._address()), node_tls=self._settings.node_tls, conditions=conditions)
+        report = self.devices.report(self._address())
+        return replace(report, node_tls=self._settings.node_tls, conditions=conditions, machine=self.machine_check())
 
     def _address(self) -> str:
         """The address of this host for other nodes."""

@@ -4,7 +4,7 @@ Gateways share one database. Leases in it let one gateway at a time do each kind
 """
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -53,7 +53,7 @@ from roles.jobs.transfers import BackgroundDeps
 from roles.node.components import Component, endpoints_of
 from roles.node.gateway_heartbeat import GatewayHeartbeat
 from roles.node.inherited_config import InheritedConfig
-from roles.node.process import Application, WorkerProcess
+from roles.node.process import Application, WorkerProcess, Wsgi
 from roles.storage import cluster_stores, conversion, declared_buckets, savings, space
 from roles.storage.census import CensusStores, NodeCensus
 from roles.storage.database_binding import start_binding, watch_shards
@@ -72,6 +72,7 @@ def build(config: InheritedConfig) -> Application:
     cluster = follow_managers(running, mirror=mirror)
     control_plane.serve_commands(running, cluster)
     heartbeat = GatewayHeartbeat(running, cluster, mirror)
+    serve_checks = _start_machine_checks(running, cluster, heartbeat)
     store, verified = gateway_database.open_verified(settings, cluster.state)
     running.at_end(store.close)
     guard = outdated_state.guard_agent(running, verified, cluster, mirror)
@@ -125,7 +126,21 @@ def build(config: InheritedConfig) -> Application:
     heartbeat.savings = lambda: meter.last
     heartbeat.used_space = lambda: space_meter.last.summary if space_meter.last else None
     heartbeat.watch(partial(health.verdict, limits.HEALTH_REUSE_SECONDS))
-    return _application(running, cluster, authenticator, sealer, api, store)
+    application = _application(running, cluster, authenticator, sealer, api, store)
+    return Application(serve_checks(application), running, viewer_seal(sealer))
+
+
+def _start_machine_checks(
+    running: WorkerProcess, cluster: RemoteCluster, heartbeat: GatewayHeartbeat
+) -> Callable[[Wsgi], Wsgi]:
+    """Under `zapfs node`. Returns a function that adds their route to an application."""
+    if not running.config.settings.node_dir:
+        return lambda application: application
+    from roles.control.machine_checks import MachineChecks  # other installations do not load it
+
+    checks = MachineChecks(running, cluster)
+    heartbeat.machine_check = checks.report
+    return checks.serve_beside
 
 
 def _background_deps(
@@ -227,7 +242,7 @@ def _application(
     sealer: Sealer,
     api: AdminApi,
     store: SqlStore,
-) -> Application:
+) -> Wsgi:
     report = partial(running.log.failure, "operations request failed")
     flask = admin_application(authenticator, api, report)
     routing.add(flask, running, cluster, sealer, GATEWAY)
@@ -240,7 +255,7 @@ def _application(
             return cluster_devices(cluster.state().placement, cluster_client.current_health(cluster), settings.node_id)
 
         serve_availability(flask, sealer, api.probed.verdict, devices)
-    return Application(flask.wsgi_app, running, viewer_seal(sealer))
+    return flask.wsgi_app
 
 
 def _track_reads(running: WorkerProcess, store: SqlStore) -> ClusterReadTracker:

@@ -350,6 +350,8 @@ def _member(member: Row, replication: str) -> str:
     facts = [member["state"], *(["writer"] if member["is_writer"] else [])]
     if member["lag"] is not None:
         facts.append(f"lag {member['lag']}")
+    if member.get("version"):
+        facts.append(f"version {member['version']}")
     return f"{member['address']}{f' ({replication})' if replication else ''}: {', '.join(facts)}"
 
 

@@ -196,6 +196,7 @@ SQL_SWITCHOVER_SECONDS_MAX: Final = 10.0  # operations wait for a new primary, f
 SQL_RECONNECT_SECONDS: Final = 60.0  # between two checks that a listed server still accepts new connections
 SQL_READ_ONLY_RETRY_SECONDS: Final = 0.2  # between two connections to a server that is read-only
 MARIADB_VERSION_MIN: Final = (10, 6)  # the first with SKIP LOCKED
+MACHINE_PORTS_MAX: Final = 16  # that one machine of `zapfs node` probes on another; it has 12
 MEMBER_PORTS: Final = 5  # of a database member: SQL, replication, incremental transfer, full transfer, supervisor
 SQL_TRIES_MAX: Final = 20  # of one transaction that conflicts with others
 SQL_RETRY_SECONDS_MAX: Final = 15  # for all tries together

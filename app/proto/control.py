@@ -29,6 +29,7 @@ from app.core.placement.database_report import (
     ShardReport,
     ShardSize,
 )
+from app.core.placement.machine_check import BlockedPorts, MachineCheck
 from app.core.placement.savings import Savings
 from app.core.space.report import SpaceSummary
 from app.proto import control_pb2 as pb
@@ -103,7 +104,13 @@ def report_value(message: pb.NodeReport) -> NodeReport:
         damaged=tuple(message.damaged),
         savings=_savings_value(message.savings) if message.HasField("savings") else None,
         space=_space_value(message.space) if message.HasField("space") else None,
+        machine=_machine_value(message.machine) if message.HasField("machine") else None,
     )
+
+
+def _machine_value(message: pb.MachineCheck) -> MachineCheck:
+    blocked = tuple(BlockedPorts(one.machine, tuple(one.ports)) for one in message.blocked)
+    return MachineCheck(message.mariadb, message.pending_restart, tuple(message.reached), blocked)
 
 
 def _counts_value(counts: pb.LedgerReport) -> RedundancyCounts:
@@ -157,6 +164,7 @@ def _database_value(message: pb.DatabaseReport) -> DatabaseReport:
             zone=one.zone,
             symptom=one.symptom,
             machine=one.machine,
+            version=one.version,
         )
         for one in message.members
     )

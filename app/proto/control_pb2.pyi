@@ -87,7 +87,7 @@ class WorkReport(_message.Message):
     def __init__(self, kind: _Optional[str] = ..., done: _Optional[int] = ..., waiting: _Optional[int] = ..., bytes_per_s: _Optional[int] = ..., errors: _Optional[int] = ...) -> None: ...
 
 class DatabaseMember(_message.Message):
-    __slots__ = ("address", "state", "host", "is_writer", "votes", "lag", "detail", "zone", "symptom", "machine")
+    __slots__ = ("address", "state", "host", "is_writer", "votes", "lag", "detail", "zone", "symptom", "machine", "version")
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     HOST_FIELD_NUMBER: _ClassVar[int]
@@ -98,6 +98,7 @@ class DatabaseMember(_message.Message):
     ZONE_FIELD_NUMBER: _ClassVar[int]
     SYMPTOM_FIELD_NUMBER: _ClassVar[int]
     MACHINE_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
     address: str
     state: str
     host: str
@@ -108,7 +109,8 @@ class DatabaseMember(_message.Message):
     zone: str
     symptom: str
     machine: str
-    def __init__(self, address: _Optional[str] = ..., state: _Optional[str] = ..., host: _Optional[str] = ..., is_writer: _Optional[bool] = ..., votes: _Optional[bool] = ..., lag: _Optional[int] = ..., detail: _Optional[str] = ..., zone: _Optional[str] = ..., symptom: _Optional[str] = ..., machine: _Optional[str] = ...) -> None: ...
+    version: str
+    def __init__(self, address: _Optional[str] = ..., state: _Optional[str] = ..., host: _Optional[str] = ..., is_writer: _Optional[bool] = ..., votes: _Optional[bool] = ..., lag: _Optional[int] = ..., detail: _Optional[str] = ..., zone: _Optional[str] = ..., symptom: _Optional[str] = ..., machine: _Optional[str] = ..., version: _Optional[str] = ...) -> None: ...
 
 class BackupReport(_message.Message):
     __slots__ = ("destination", "interval_s", "last_ms", "error", "host")
@@ -189,7 +191,7 @@ class Savings(_message.Message):
     def __init__(self, object_bytes: _Optional[int] = ..., deduplication_bytes: _Optional[int] = ..., compression_bytes: _Optional[int] = ..., estimated: _Optional[bool] = ..., measured_ms: _Optional[int] = ...) -> None: ...
 
 class NodeReport(_message.Message):
-    __slots__ = ("node_id", "role", "sent_ms", "epoch", "address", "devices", "ledger", "work", "s3_url", "admin_url", "certificate", "directory", "unready", "database", "database_replicas", "database_report", "savings", "snapshot_warning", "conditions", "census", "damaged", "node_tls", "uses_database", "space", "zone", "control_version")
+    __slots__ = ("node_id", "role", "sent_ms", "epoch", "address", "devices", "ledger", "work", "s3_url", "admin_url", "certificate", "directory", "unready", "database", "database_replicas", "database_report", "savings", "snapshot_warning", "conditions", "census", "damaged", "node_tls", "uses_database", "space", "zone", "control_version", "machine")
     class LedgerEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -223,6 +225,7 @@ class NodeReport(_message.Message):
     SPACE_FIELD_NUMBER: _ClassVar[int]
     ZONE_FIELD_NUMBER: _ClassVar[int]
     CONTROL_VERSION_FIELD_NUMBER: _ClassVar[int]
+    MACHINE_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     role: str
     sent_ms: int
@@ -249,7 +252,28 @@ class NodeReport(_message.Message):
     space: SpaceSummary
     zone: str
     control_version: int
-    def __init__(self, node_id: _Optional[str] = ..., role: _Optional[str] = ..., sent_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., address: _Optional[str] = ..., devices: _Optional[_Iterable[_Union[DeviceReport, _Mapping]]] = ..., ledger: _Optional[_Mapping[str, LedgerReport]] = ..., work: _Optional[_Iterable[_Union[WorkReport, _Mapping]]] = ..., s3_url: _Optional[str] = ..., admin_url: _Optional[str] = ..., certificate: _Optional[str] = ..., directory: _Optional[bool] = ..., unready: _Optional[str] = ..., database: _Optional[str] = ..., database_replicas: _Optional[int] = ..., database_report: _Optional[_Union[DatabaseReport, _Mapping]] = ..., savings: _Optional[_Union[Savings, _Mapping]] = ..., snapshot_warning: _Optional[str] = ..., conditions: _Optional[_Iterable[_Union[Condition, _Mapping]]] = ..., census: _Optional[_Union[CensusReport, _Mapping]] = ..., damaged: _Optional[_Iterable[str]] = ..., node_tls: _Optional[str] = ..., uses_database: _Optional[bool] = ..., space: _Optional[_Union[SpaceSummary, _Mapping]] = ..., zone: _Optional[str] = ..., control_version: _Optional[int] = ...) -> None: ...
+    machine: MachineCheck
+    def __init__(self, node_id: _Optional[str] = ..., role: _Optional[str] = ..., sent_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., address: _Optional[str] = ..., devices: _Optional[_Iterable[_Union[DeviceReport, _Mapping]]] = ..., ledger: _Optional[_Mapping[str, LedgerReport]] = ..., work: _Optional[_Iterable[_Union[WorkReport, _Mapping]]] = ..., s3_url: _Optional[str] = ..., admin_url: _Optional[str] = ..., certificate: _Optional[str] = ..., directory: _Optional[bool] = ..., unready: _Optional[str] = ..., database: _Optional[str] = ..., database_replicas: _Optional[int] = ..., database_report: _Optional[_Union[DatabaseReport, _Mapping]] = ..., savings: _Optional[_Union[Savings, _Mapping]] = ..., snapshot_warning: _Optional[str] = ..., conditions: _Optional[_Iterable[_Union[Condition, _Mapping]]] = ..., census: _Optional[_Union[CensusReport, _Mapping]] = ..., damaged: _Optional[_Iterable[str]] = ..., node_tls: _Optional[str] = ..., uses_database: _Optional[bool] = ..., space: _Optional[_Union[SpaceSummary, _Mapping]] = ..., zone: _Optional[str] = ..., control_version: _Optional[int] = ..., machine: _Optional[_Union[MachineCheck, _Mapping]] = ...) -> None: ...
+
+class MachineCheck(_message.Message):
+    __slots__ = ("mariadb", "pending_restart", "reached", "blocked")
+    MARIADB_FIELD_NUMBER: _ClassVar[int]
+    PENDING_RESTART_FIELD_NUMBER: _ClassVar[int]
+    REACHED_FIELD_NUMBER: _ClassVar[int]
+    BLOCKED_FIELD_NUMBER: _ClassVar[int]
+    mariadb: str
+    pending_restart: str
+    reached: _containers.RepeatedScalarFieldContainer[int]
+    blocked: _containers.RepeatedCompositeFieldContainer[BlockedPorts]
+    def __init__(self, mariadb: _Optional[str] = ..., pending_restart: _Optional[str] = ..., reached: _Optional[_Iterable[int]] = ..., blocked: _Optional[_Iterable[_Union[BlockedPorts, _Mapping]]] = ...) -> None: ...
+
+class BlockedPorts(_message.Message):
+    __slots__ = ("machine", "ports")
+    MACHINE_FIELD_NUMBER: _ClassVar[int]
+    PORTS_FIELD_NUMBER: _ClassVar[int]
+    machine: int
+    ports: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, machine: _Optional[int] = ..., ports: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class SpaceSummary(_message.Message):
     __slots__ = ("live_bytes", "overhead_bytes", "pending_bytes", "metadata_bytes", "unexplained_bytes", "estimated", "unreachable_devices")

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
+from functools import partial
 from importlib.metadata import version
 from typing import Final
 
@@ -25,6 +26,7 @@ from app.services.cluster.machines.status import MachineStatus
 from app.services.cluster.machines.view import MachinesView
 from app.services.cluster.rollout import Releases
 from roles.admin.auditing import audit_log
+from roles.control.machine_checks import probe_from
 from roles.control.observed_nodes import ObservedNodes
 from roles.node.components import Component
 from roles.node.process import WorkerProcess
@@ -118,9 +120,9 @@ class ManagedMachines:
         machines = MachineStatus(lambda: replace(self._last_view(), probed=status.probed()), status, now_ms)
         status.machines = machines.summary
         is_node = self._running.config.settings.node_dir is not None
-        admission = Admission(
-            self._commands, self._observe_now, self._nodes.stop_check, version("zapfs") if is_node else ""
-        )
+        release = version("zapfs") if is_node else ""
+        probe = partial(probe_from, self._running.config.settings)
+        admission = Admission(self._commands, self._observe_now, self._nodes.stop_check, release, probe)
         desk = JoinDesk(admission, sealer, self._record_join)
         if is_node:
             joins.desk = desk

@@ -26,6 +26,7 @@ from app.core.placement.database_report import (
     DatabaseReport,
     ShardReport,
 )
+from app.core.placement.machine_check import MachineCheck
 from app.core.placement.savings import Savings
 from app.core.sick_members import describe_link
 from app.core.space.report import SpaceSummary
@@ -70,6 +71,7 @@ class GatewayHeartbeat:
         self.savings: Callable[[], Savings | None] = lambda: None
         self.used_space: Callable[[], SpaceSummary | None] = lambda: None
         self.census: Callable[[], CensusReport] = CensusReport
+        self.machine_check: Callable[[], MachineCheck | None] = lambda: None
         self.shards: Callable[[], Collection[Shard]] = lambda: (UNSHARDED,)
         self.shard_reports: Callable[[], Sequence[ShardReport]] = empty_tuple
         self._by_shard: Mapping[str, Observation] = {}
@@ -164,6 +166,7 @@ class GatewayHeartbeat:
                 savings=self.savings(),
                 space=self.used_space(),
                 census=self.census(),
+                machine=self.machine_check(),
                 control_version=self._mirror.saved().version,
                 snapshot_warning=overdue[: limits.NODE_NAME_CHARS_MAX],  # for managers before 0.4.0
                 conditions=for_heartbeat(verdict, settings.node_id),

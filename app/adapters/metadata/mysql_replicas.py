@@ -36,6 +36,7 @@ from app.core.limits import (
     NODE_NAME_CHARS_MAX,
     SQL_RECONNECT_SECONDS,
 )
+from app.core.mariadb_versions import plain_version
 from app.core.partitions import Shard
 from app.core.placement import database_report as states
 from app.core.placement.database_report import DatabaseMember
@@ -59,6 +60,7 @@ _GROUP_LAG: Final = (
     "FROM performance_schema.replication_group_member_stats"
 )
 _DISK: Final = f"SELECT min(bytes_free), min(bytes_total), UNIX_TIMESTAMP() - min(measured_s) FROM {MEMBER_DISK_TABLE}"
+_IDENTITY: Final = "SELECT @@hostname, @@wsrep_node_incoming_address, @@version"
 _ZONE: Final = f"SELECT name FROM {MEMBER_ZONE_VIEW}"
 _GALERA_STATES: Final = {"2": states.DONOR, "4": states.SYNCED}  # by wsrep_local_state; the others are joining
 _GROUP_STATES: Final = {"ONLINE": states.SYNCED, "RECOVERING": states.JOINING, "UNREACHABLE": states.UNREACHABLE}
@@ -93,6 +95,7 @@ class ServerView(NamedTuple):
     exclusions: tuple[Exclusion, ...] = ()
     bad_links: Mapping[str, str] = {}
     is_vtgate: bool = False
+    version: str = ""
 
     @property
     def is_in_galera_majority(self) -> bool:
@@ -226,9 +229,8 @@ def _galera_members(views: Sequence[ServerView]) -> list[DatabaseMember]:
     voters = newest.status["wsrep_incoming_addresses"].split(",") if newest else []
     members: dict[str, DatabaseMember] = {}
     for view in views:
-        member = replace(
-            _galera_member(view, newest, votes=view.address in voters), zone=view.zone[:NODE_NAME_CHARS_MAX]
-        )
+        member = _galera_member(view, newest, votes=view.address in voters)
+        member = replace(member, zone=view.zone[:NODE_NAME_CHARS_MAX], version=view.version)
         members.setdefault(member.address, member)
     for number, voter in enumerate(voters):
         if voter not in members:
@@ -323,7 +325,7 @@ def _read_view(cursor: Cursor, listed: str, replication: ReplicationKind) -> Ser
     if replication is ReplicationKind.GALERA:
         fence = _optional(cursor, "SELECT writer FROM writer_fence ORDER BY slot LIMIT 1")
         writer = as_text(fence[0][0]) if fence else ""
-        hostname, name = map(as_text, query(cursor, "SELECT @@hostname, @@wsrep_node_incoming_address")[0])
+        hostname, name, version = map(as_text, query(cursor, _IDENTITY)[0])
         zone = "".join(as_text(row[0]) for row in _optional(cursor, _ZONE))
         disks = _read_disk(cursor, name)
         _, exclusions, bad_links = read_peer_view(cursor)
@@ -337,6 +339,7 @@ def _read_view(cursor: Cursor, listed: str, replication: ReplicationKind) -> Ser
             zone=zone,
             exclusions=exclusions,
             bad_links=bad_links,
+            version=plain_version(version),
         )
     status = {name: value for name, value in status.items() if not name.startswith("wsrep_")}
     group = _read_group(cursor) if replication is ReplicationKind.GROUP else ()

@@ -23,6 +23,7 @@ def format_machines(listing: Listing) -> list[str]:
             "zone": machine["zone"],
             "state": machine["state"],
             "release": machine["release"],
+            "mariadb": machine.get("mariadb", ""),
             "devices": ", ".join(_device(device) for device in machine["devices"]),
             "roles": ", ".join(role["role"] + ("" if role["up"] else " (not ready)") for role in machine["roles"]),
         }
@@ -31,6 +32,7 @@ def format_machines(listing: Listing) -> list[str]:
     lines = [*format_table(rows), "", *_outage(listing), listing["summary"], *_problems(listing)]
     if listing.get("waiting_for"):
         lines.append(f"in progress: {listing['waiting_for']}")
+    lines += _pending_restarts(listing)
     if listing.get("restarting"):
         lines.append(f"to be restarted: {', '.join(listing['restarting'])}")
     for name, groups in listing.get("differing_settings", {}).items():
@@ -48,7 +50,17 @@ def _outage(listing: Listing) -> list[str]:
 
 
 def _problems(listing: Listing) -> list[str]:
-    return [f"{machine['name']}: {machine['problem']}" for machine in listing["machines"] if machine["problem"]]
+    lines = [f"{machine['name']}: {machine['problem']}" for machine in listing["machines"] if machine["problem"]]
+    return lines + [f"{blockage['message']}: {blockage['remedy']}" for blockage in listing.get("blocked_ports", ())]
+
+
+def _pending_restarts(listing: Listing) -> list[str]:
+    pending = [machine for machine in listing["machines"] if machine.get("pending_restart")]
+    lines = [f"{machine['name']}: restart pending; replaced: {machine['pending_restart']}" for machine in pending]
+    if pending and not listing.get("restarting"):
+        names = "--all" if pending == listing["machines"] else " ".join(machine["name"] for machine in pending)
+        lines.append(f"to restart them one at a time, run `zapfs admin node restart {names} --wait`")
+    return lines
 
 
 def _device(device: Mapping[str, Any]) -> str:

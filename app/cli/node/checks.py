@@ -1,20 +1,17 @@
 """The checks before `zapfs node init` and `zapfs node join` change anything. Each problem names its fix."""
 
 import ctypes
-import errno
 import os
-import socket
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
 from app.adapters.galera import programs
 from app.adapters.storage.recovery import MARKER as DEVICE_MARKER
-from app.cli.node.plan import PORTS
-from app.cli.serve.role_plan import DATABASE, FILE_HOST, GATEWAY
-from app.config.settings import SETTINGS, Settings
+from app.cli.node import port_check
+from app.cli.output import print_error
+from app.config.settings import Settings
 from app.core.errors import Unavailable
-from app.core.limits import MEMBER_PORTS
 from app.operations.node.data_dir import CannotStart, DataDir, inspect_data_dir, read_owner
 from app.runtime import mounts
 from app.runtime.new_directories import is_litter, why_unsuitable
@@ -27,10 +24,19 @@ def machine_problems(settings: Settings, address: str, *, is_full: bool, may_hav
     """Why this machine cannot run its roles. `may_have_data`: its devices may be those of a predecessor."""
     return [
         *(_package_problems() if is_full else ()),
-        *_port_problems(settings, address, is_full=is_full),
+        *port_check.binding_problems(settings, address, is_full=is_full),
         *directory_problems([settings.data_dir, *map(Path, settings.devices)]),
         *(() if may_have_data else _used_devices(settings.devices)),
     ]
+
+
+def refuse(problems: Iterable[str]) -> None:
+    """Print the problems, and raise CannotStart if there are any."""
+    found = list(problems)
+    for problem in found:
+        print_error(problem)
+    if found:
+        raise CannotStart("nothing was changed; fix the above, and repeat the command")
 
 
 def clock_warning() -> str:
@@ -84,25 +90,6 @@ def _package_problems() -> Iterator[str]:
         programs.require_version()
     except Unavailable as error:
         yield str(error)
-
-
-def _port_problems(settings: Settings, address: str, *, is_full: bool) -> Iterator[str]:
-    """A full machine may become a voting node later, so it needs the ports of all roles."""
-    binds = [(address, port) for kind in (PORTS if is_full else [FILE_HOST]) for port in PORTS[kind].values()]
-    if is_full:
-        binds += [(address, PORTS[DATABASE]["advertise"] + offset) for offset in range(1, MEMBER_PORTS)]
-        if settings.s3_bind != SETTINGS["s3_bind"].default:
-            binds.remove((address, PORTS[GATEWAY]["s3_bind"]))
-            binds.append((settings.s3_bind.host, settings.s3_bind.port))
-    for host, port in binds:
-        try:
-            socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET).close()
-        except OSError as error:
-            if error.errno == errno.EADDRNOTAVAIL:
-                yield f"{host} is not an address of this machine. Pass one from `ip address` as --address"
-                return
-            cause = os.strerror(error.errno or 0)
-            yield f"port {port} cannot be used: {cause}. Stop the program that `ss -ltnp sport = :{port}` shows"
 
 
 def directory_problems(paths: Sequence[Path]) -> Iterator[str]:

@@ -6,13 +6,16 @@ The node's record is written last. Until then, repeating the command starts agai
 import base64
 import os
 from collections.abc import Sequence
+from dataclasses import replace
 from importlib.metadata import version
 from pathlib import Path
 from typing import NamedTuple
 
 from app.adapters.cluster import joining
 from app.adapters.cluster.joining import TokenText
+from app.adapters.galera import programs
 from app.adapters.kms.local import Sealer
+from app.cli.node import checks, port_check
 from app.cli.node.join_client import JoinClient
 from app.config.settings import Settings
 from app.core.cluster.joins import JoinRequest, JoinSecrets, TokenTerms
@@ -97,6 +100,10 @@ def join_cluster(settings: Settings, token: TokenText, name: str, address: str, 
     request = JoinRequest(public_key, name, address, zone, len(settings.devices), release, now_ms())
     client = JoinClient(token, private_key, patience_s)
     client.check(request)
+    mariadb = programs.installed_version() if token.is_full else ""
+    with port_check.listening(settings, address, is_full=token.is_full):
+        peers = client.probe_ports(replace(request, s3_port=port_check.s3_port(settings, address), mariadb=mariadb))
+    checks.refuse(port_check.connection_problems(address, peers))
     directory = _create_directory(settings)
     write_durably(key_file, private_key)
     grant = client.join(request)

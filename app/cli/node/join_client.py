@@ -12,7 +12,8 @@ from urllib.parse import urlsplit
 from app.adapters.cluster import joining
 from app.adapters.cluster.joining import TokenText
 from app.cli.output import print_error
-from app.core.cluster.joins import JoinGrant, JoinRequest
+from app.core.cluster.joins import JoinGrant, JoinPeer, JoinRequest
+from app.core.cluster.machine_ports import DEFAULT_PORTS, describe_ports, firewall_advice
 from app.core.errors import Corrupt
 from app.operations.clock import now_ms
 from app.operations.node.data_dir import CannotStart
@@ -71,6 +72,10 @@ class JoinClient:
             "`ip link set DEVICE mtu SIZE`"
         )
 
+    def probe_ports(self, request: JoinRequest) -> tuple[JoinPeer, ...]:
+        """Let all machines that are up connect to this one, which must listen on its ports. Changes nothing."""
+        return self.join(replace(request, is_dry_run=True, is_listening=True)).peers
+
     def join(self, request: JoinRequest) -> JoinGrant:
         """It may be repeated with the same key."""
         deadline = time.monotonic() + self._patience_s
@@ -85,9 +90,10 @@ class JoinClient:
                 reasons.append(f"{url}: {outcome}")
             reason = "; ".join(reasons)
             if time.monotonic() >= deadline:
+                advice = firewall_advice("each machine of the cluster", [request.address], DEFAULT_PORTS)
                 raise CannotStart(
-                    f"no manager has accepted the request ({reason}). Check that the cluster is running, and that no "
-                    "firewall blocks that port. Then repeat the command with the same token"
+                    f"no manager has accepted the request ({reason}). Check that the cluster is running. This machine "
+                    f"needs {describe_ports(DEFAULT_PORTS)}: {advice}. Then repeat the command with the same token"
                 )
             if reason != shown:
                 shown = reason

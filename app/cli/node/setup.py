@@ -15,8 +15,8 @@ from urllib.parse import urlsplit
 
 from app.adapters.cluster.joining import TokenText
 from app.cli.admin.client import AdminClient, RequestRefused, ServerUnavailable, connect
-from app.cli.admin.node_commands import MACHINES_PATH, format_machines
-from app.cli.node import checks, enrolment, service
+from app.cli.admin.node_commands import MACHINES_PATH, Listing, format_machines
+from app.cli.node import checks, database_trial, enrolment, service
 from app.cli.node.arguments import role_file
 from app.cli.node.own_address import only_address
 from app.cli.node.plan import MachinePlan, read_plan
@@ -83,6 +83,7 @@ def _init(given: argparse.Namespace, settings: Settings) -> None:
             "a token from `zapfs node token --replace MACHINE`, or delete those tokens to create a new cluster"
         )
     _require(given, settings, [*problems, *_foreign_files(settings.data_dir)])
+    checks.refuse(database_trial.trial_problems(settings, address))
     enrolment.found_cluster(settings, name, address, server)
 
 
@@ -95,6 +96,8 @@ def _join(given: argparse.Namespace, settings: Settings) -> None:
     if given.name not in (None, name):
         problems.append(f"the token replaces {name}, whose name the new machine keeps. Omit --name")
     _require(given, settings, [*problems, *_foreign_files(settings.data_dir)])
+    if token.is_full:
+        checks.refuse(database_trial.trial_problems(settings, address))
     patience_s = _READY_SECONDS_MAX if given.foreground else _MANAGER_SECONDS_MAX
     try:
         enrolment.join_cluster(settings, token, name, address, patience_s)
@@ -106,11 +109,7 @@ def _join(given: argparse.Namespace, settings: Settings) -> None:
 
 def _require(given: argparse.Namespace, settings: Settings, problems: Sequence[str]) -> None:
     paths = [settings.data_dir, *map(Path, settings.devices), *filter(None, [given.config])]
-    problems = [*problems, *(() if given.foreground else service.service_problems(paths))]
-    for problem in problems:
-        print_error(problem)
-    if problems:
-        raise CannotStart("nothing was changed; fix the above, and repeat the command")
+    checks.refuse([*problems, *(() if given.foreground else service.service_problems(paths))])
     if warning := checks.clock_warning():
         print_error(f"warning: {warning}")
 
@@ -118,7 +117,8 @@ def _require(given: argparse.Namespace, settings: Settings, problems: Sequence[s
 def _foreign_files(root: Path) -> list[str]:
     """Files of roles without the node's record may be all that is left of a cluster."""
     names = sorted(path.name for path in root.iterdir()) if root.is_dir() else []
-    if found := [name for name in names if not is_litter(name) and not _OWN_FILES.fullmatch(name)]:
+    others = (name for name in names if name != database_trial.DIRECTORY and not _OWN_FILES.fullmatch(name))
+    if found := [name for name in others if not is_litter(name)]:
         return [f"{root} is not empty: it contains {found[0]}. Move its contents away, or choose another --data-dir"]
     return []
 
@@ -199,6 +199,7 @@ def _why_unfinished(settings: Settings) -> str:
         listing = _admin_client(settings).request("GET", MACHINES_PATH)
     except (ServerUnavailable, CannotStart) as error:
         return str(error)
+    _require_open_ports(listing, plan.machine.name)
     machines = listing["machines"]
     others = (machine for machine in machines if machine["name"] != plan.machine.name)
     is_disturbed = any(machine["state"] in ("down", "joining", "leaving") for machine in others)
@@ -210,6 +211,13 @@ def _why_unfinished(settings: Settings) -> str:
         return (_DataMoving if listing["services_redundant"] else str)(listing["summary"])
     is_up = any(machine["name"] == plan.machine.name and machine["state"] == "up" for machine in machines)
     return "" if is_up else "the managers have not heard from all roles yet"
+
+
+def _require_open_ports(listing: Listing, name: str) -> None:
+    """Two machines that join at the same time cannot check each other before."""
+    for blockage in listing.get("blocked_ports", ()):
+        if name == blockage["machine"] or name in blockage["sources"]:
+            raise CannotStart(f"{blockage['message']}: {blockage['remedy']}. The join then finishes by itself")
 
 
 def announce(given: argparse.Namespace, settings: Settings) -> None:

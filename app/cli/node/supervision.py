@@ -20,6 +20,7 @@ from typing import Final
 
 from setproctitle import setproctitle
 
+from app.cli.node.installed_software import InstalledSoftware
 from app.cli.node.plan import ROLE_NAMES, MachinePlan, read_plan
 from app.cli.node.restart import Restart, execute_again
 from app.cli.output import print_error, print_line
@@ -32,6 +33,7 @@ from app.cli.serve.role_start import serve_role
 from app.cli.serve.watchdog import Watchdog
 from app.config.settings import Settings, SettingsError, resolve_settings
 from app.core.cluster.machines import DATABASE_PORT, VOTING_NODES, MachineReport, Roster
+from app.core.placement.machine_check import MachineCheck
 from app.operations.node.data_dir import CannotStart, take_lock, tolerating_full_disk, why_lost
 from app.operations.node.node_directory import read_received_roster, received_roster_file
 from app.runtime import process, service_manager
@@ -42,6 +44,7 @@ _TASK: Final = "preparation"
 _STEP_SECONDS: Final = 1.0
 _BACKOFF_SECONDS_MAX: Final = 5.0  # a gateway exits while the database is down, and is needed as soon as it is up
 _MISTAKE_BACKOFF_SECONDS: Final = 30.0  # after exit code 2, which only an operator can fix
+_SOFTWARE_SECONDS: Final = 5.0
 _STABLE_SECONDS: Final = 60.0
 _STOP_MARGIN_SECONDS: Final = 15.0  # beyond shutdown_timeout_s
 _DATABASE_STOP_SECONDS: Final = 14.5 * 60  # the member allows its server 14 minutes
@@ -124,6 +127,9 @@ class NodeSupervisor:
         self._turn_done = 0
         self._report: MachineReport | None = None
         self._status: str | None = None
+        self._installed = InstalledSoftware(Path(sys.argv[0]))
+        self._software: MachineCheck | None = None
+        self._software_due_s = 0.0
 
     def run(self) -> int:
         """Returns 0 after a signal. Raises CannotStart once the machine has left the cluster, OSError, StoreError."""
@@ -165,6 +171,7 @@ class NodeSupervisor:
             self._follow_roster()
             self._start_due()
             self._publish()
+            self._publish_software()
         except OSError as error:  # such as a full disk, which must not stop the roles that are running
             self._show_status(f"cannot update {self._plan.directory.root}: {error}")
 
@@ -353,6 +360,16 @@ class NodeSupervisor:
         if not waiting and self._announce is not None:
             self._announce()
             self._announce = None
+
+    def _publish_software(self) -> None:
+        if time.monotonic() >= self._software_due_s:
+            software = self._installed.check()
+            if not self._plan.machine.is_full:
+                software = replace(software, mariadb="")
+            if software != self._software:
+                self._plan.directory.write_software(software)
+                self._software = software
+            self._software_due_s = time.monotonic() + _SOFTWARE_SECONDS
 
     def _problem(self) -> str:
         """Every change of this text is a Raft command, so it has no counts or times."""

@@ -3,6 +3,7 @@
 from dataclasses import dataclass, field
 
 from app.core.cluster.machines import NO_ROSTER, Roster
+from app.core.placement.cluster_map import OMITTED_IF_DEFAULT
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +32,7 @@ class TokenTerms:
 
 @dataclass(frozen=True, slots=True)
 class JoinRequest:
-    """The machine that wants to join."""
+    """The machine that wants to join. Its first request omits the last fields, so that any release can refuse it."""
 
     public_key: str
     name: str
@@ -42,11 +43,25 @@ class JoinRequest:
     now_ms: int
     is_dry_run: bool = False  # only check it, and leave the token unused
     is_probe: bool = False  # pad both messages, to detect an MTU mismatch
+    is_listening: bool = field(default=False, metadata=OMITTED_IF_DEFAULT)  # on all its ports, which a dry run probes
+    s3_port: int = field(default=0, metadata=OMITTED_IF_DEFAULT)  # 0 if S3 will not listen at `address`
+    mariadb: str = field(default="", metadata=OMITTED_IF_DEFAULT)  # the installed version
+
+
+@dataclass(frozen=True, slots=True)
+class JoinPeer:
+    """A machine that is up, and has probed the joining one."""
+
+    name: str
+    address: str
+    ports: tuple[int, ...]  # its own, which the joining machine must reach
+    blocked: tuple[int, ...]  # those of the joining machine that it has not reached
 
 
 @dataclass(frozen=True, slots=True)
 class JoinGrant:
-    """The response to a join. It is empty for a dry run."""
+    """The response to a join. For a dry run, it has at most `peers`."""
 
     secrets: JoinSecrets = JoinSecrets()
     roster: Roster = NO_ROSTER
+    peers: tuple[JoinPeer, ...] = field(default=(), metadata=OMITTED_IF_DEFAULT)

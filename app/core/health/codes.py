@@ -318,6 +318,18 @@ SETTINGS_DIFFER: Final = ConditionKind(
     "a setting that must be the same on all machines is not",
     "correct node.toml on those machines, then run `zapfs admin node restart --all`",
 )
+PORTS_BLOCKED: Final = ConditionKind(
+    "ports_blocked",
+    WARNING,
+    "a machine cannot connect to ports of another one",
+    "open the ports in the firewall; `zapfs admin node list` shows the commands",
+)
+MARIADB_OUTDATED: Final = ConditionKind(
+    "mariadb_outdated",
+    WARNING,
+    "a database member cannot rejoin, because the others have a newer MariaDB",
+    "upgrade MariaDB on that machine before it restarts; see docs/installing.md",
+)
 GATEWAY_DOWN: Final = ConditionKind(
     "gateway_down",
     WARNING,
@@ -721,6 +733,12 @@ CLOCK_UNCONFIRMED: Final = ConditionKind(
     INFO,
     "after downtime or a step of the clock, earlier data expires and its locks end late",
     "if the date is correct, run `zapfs admin gc resume --clock`; see docs/garbage-collection.md for ending the delay",
+)
+RESTART_PENDING: Final = ConditionKind(
+    "restart_pending",
+    INFO,
+    "a machine still runs software that was replaced",
+    "run `zapfs admin node restart --all --wait`",
 )
 NO_BACKUP: Final = ConditionKind(
     "no_backup",

@@ -12,6 +12,7 @@ from app.core.health.census_report import CensusReport
 from app.core.health.conditions import Condition
 from app.core.model import BlobId, ChunkId
 from app.core.placement.database_report import DatabaseReport
+from app.core.placement.machine_check import MachineCheck
 from app.core.placement.savings import Savings
 from app.core.space.report import SpaceSummary
 
@@ -436,6 +437,7 @@ class NodeReport:
     space: SpaceSummary | None = None  # of the whole cluster, as the gateway last measured it; since 0.5.0
     zone: str = ""  # of a gateway, if it is set; since 0.5.0
     control_version: int = 0  # of the control state that the workers of a gateway read; since 0.5.0
+    machine: MachineCheck | None = None  # under `zapfs node`; since 0.6.0
 
 
 class NodeRelease(NamedTuple):

@@ -36,6 +36,7 @@ class DatabaseMember:
     zone: str = ""
     symptom: str = ""  # why it is EXCLUDED
     machine: str = ""  # its IP address while it is EXCLUDED, unless another member has that address too
+    version: str = ""  # of a Galera member that has responded; since 0.6.0
 
 
 @dataclass(frozen=True, slots=True)

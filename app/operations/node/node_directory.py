@@ -8,6 +8,7 @@ from typing import Any, Final, TypeVar
 from app.adapters.cluster.state_file import from_json_reader, to_json
 from app.core.cluster.machines import MachineReport, Roster
 from app.core.errors import Corrupt
+from app.core.placement.machine_check import MachineCheck
 from app.operations.node.data_dir import DataDir
 from app.runtime.durable_files import write_durably, write_volatile
 
@@ -83,6 +84,13 @@ class NodeDirectory:
     def write_report(self, report: MachineReport) -> None:
         """The roles send it to the managers. Every start writes it again."""
         write_volatile(self.root / "report.json", _encode(report))
+
+    def read_software(self) -> MachineCheck:
+        return _read(self.root / "software.json", MachineCheck)
+
+    def write_software(self, check: MachineCheck) -> None:
+        """The roles send it in their heartbeats. Every start writes it again."""
+        write_volatile(self.root / "software.json", _encode(check))
 
 
 def received_roster_file(data_dir: Path) -> Path:

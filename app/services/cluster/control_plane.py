@@ -11,6 +11,7 @@ from typing import Final
 
 from app.core.cluster import ClusterState, Command, Outcome
 from app.core.cluster.commands import PutManagerAddress, RemoveManagerAddress, SetDeviceState
+from app.core.cluster.machines import MACHINES_MAX
 from app.core.errors import Conflict, Corrupt, Full, Missing, Unavailable
 from app.core.health import codes
 from app.core.health.census_report import CensusReport
@@ -26,6 +27,7 @@ from app.core.limits import (
     DEVICES_MAX,
     DEVICES_OF_NODE_MAX,
     HEARTBEAT_SECONDS_MAX,
+    MACHINE_PORTS_MAX,
     NODE_CERTIFICATE_CHARS_MAX,
     NODE_CONDITIONS_MAX,
     NODE_NAME_CHARS_MAX,
@@ -45,6 +47,7 @@ from app.core.placement.cluster_map import (
     Placement,
 )
 from app.core.placement.database_report import DatabaseReport
+from app.core.placement.machine_check import MachineCheck
 from app.ports.cluster import CommittedState, ManagerNode, ManagerRegistry, QuorumStatus, ReplicatedLog
 from app.ports.storage import DEVICE_DOWN
 from app.services.cluster.changes import change_effects
@@ -318,7 +321,9 @@ def _check_report_size(report: NodeReport) -> None:
     database = report.database_report or DatabaseReport()
     names += [database.replication, database.backup.destination, database.backup.error, database.backup.host]
     names += [text for one in database.members for text in (one.address, one.state, one.host, one.detail, one.zone)]
-    names += [text for member in database.members for text in (member.symptom, member.machine)]
+    names += [text for member in database.members for text in (member.symptom, member.machine, member.version)]
+    machine = report.machine or MachineCheck()
+    names += [machine.mariadb, machine.pending_restart]
     names += [text for shard in database.shards for text in (shard.name, shard.state, shard.host)]
     largest = [shard.size.largest for shard in database.shards if shard.size]
     names += [bucket.name for buckets in largest for bucket in buckets]
@@ -327,6 +332,8 @@ def _check_report_size(report: NodeReport) -> None:
         or len(database.shards) > PARTITIONS
         or any(len(shard.detail) > CONDITION_CHARS_MAX for shard in database.shards)
         or any(len(buckets) > SHARD_LARGEST_BUCKETS for buckets in largest)
+        or len(machine.reached) + len(machine.blocked) > MACHINES_MAX
+        or any(len(one.ports) > MACHINE_PORTS_MAX for one in machine.blocked)
         or len(report.devices) > DEVICES_OF_NODE_MAX
         or len(report.ledger) > PROFILES_MAX
         or len(report.conditions) > NODE_CONDITIONS_MAX

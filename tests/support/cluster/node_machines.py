@@ -42,6 +42,7 @@ class NodeMachine:
         self.config.write_text(_SETTINGS)
         self.log = self.root / "log"
         self.process: subprocess.Popen[bytes] | None = None
+        self.prefix: Sequence[str] = ()  # of the node's command line
         self._words: Sequence[str] = ()
 
     def enrol(self, *words: str) -> None:
@@ -60,7 +61,8 @@ class NodeMachine:
 
     def _start(self, words: Sequence[str]) -> None:
         named = ("unshare", "--uts", "sh", "-c", f'hostname {self.name} && exec "$@"', "sh")
-        command = [*named, ZAPFS, *words, "--data-dir", str(self.directory.root), "--config", str(self.config)]
+        files = ("--data-dir", str(self.directory.root), "--config", str(self.config))
+        command = [*self.prefix, *named, ZAPFS, *words, *files]
         self.directory.status_file.unlink(missing_ok=True)
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(

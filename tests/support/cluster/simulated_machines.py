@@ -2,6 +2,7 @@
 
 import json
 import os
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from itertools import count
 
@@ -21,15 +22,18 @@ from app.core.cluster.commands import (
     RetireProfiles,
 )
 from app.core.cluster.joins import JoinGrant, JoinRequest, JoinSecrets
+from app.core.cluster.machine_ports import needed_ports
 from app.core.cluster.machines import BLOB_PORT, GRPC_PORT, RESIGNING, S3_PORT, VOTING, Machine, MachineReport, Roster
 from app.core.errors import CommandRefused, Unavailable
 from app.core.placement.cluster_map import DeviceReport, NodeHealth, NodeRelease, NodeReport, RedundancyCounts
 from app.core.placement.database_report import GALERA, SYNCED, UNREACHABLE, DatabaseMember, DatabaseReport
+from app.core.placement.machine_check import BlockedPorts, MachineCheck
 from app.operations.clock import now_ms
 from app.operations.node import credentials
 from app.services.cluster.admin import ClusterStatus
 from app.services.cluster.changes import ClusterChanges
 from app.services.cluster.machines.admission import Admission
+from app.services.cluster.machines.connections import ProbeRequest
 from app.services.cluster.machines.coordinator import CoordinatorDeps, MachineCoordinator
 from app.services.cluster.machines.status import MachineStatus
 from app.services.cluster.machines.view import MachinesView
@@ -58,6 +62,9 @@ class SimulatedMachine:
     restarts: int = 0
     settings: dict | None = None
     problem: str = ""
+    mariadb: str = "10.11.19"
+    pending_restart: str = ""
+    makes_checks: bool = True  # unlike release 0.5.0
 
     @property
     def record(self) -> Machine | None:
@@ -72,6 +79,7 @@ class SimulatedCluster(ZonedState):
         super().__init__(groups=8)
         self.clock_ms = 0
         self.converts = True
+        self.firewalls: dict[tuple[str, str], set[int]] = {}  # the blocked ports, by source and target address
         self.nodes: dict[str, NodeHealth] = {}
         self.messages: list[bytes] = []
         self.sealer = Sealer(MASTER_KEY, os.urandom)
@@ -80,7 +88,7 @@ class SimulatedCluster(ZonedState):
         self.changes = ClusterChanges(commands, self)
         deps = CoordinatorDeps(commands, self.changes, self.view, self.stop_check, self._remove_manager)
         self.coordinator = MachineCoordinator(deps)
-        self.admission = Admission(commands, self.view, self.stop_check, RELEASE)
+        self.admission = Admission(commands, self.view, self.stop_check, RELEASE, self._probe_from)
         self.joins: list[tuple] = []
         self.desk = JoinDesk(self.admission, self.sealer, lambda *record: self.joins.append(record))
         self.cluster_status = ClusterStatus(self, self, self.now_ms, self.managers)
@@ -151,11 +159,21 @@ class SimulatedCluster(ZonedState):
         request = replace(request, **fields)
         client = JoinClient(token or self.token(), key, 0, self.post)
         client.check(request)
+        self.peers = client.probe_ports(request)
         grant = client.join(request)
         if name in self.machines:
             self.machines[f"former {name}"] = self.machines[name]
         self.machines[name] = SimulatedMachine(request.public_key, grant.roster, _device_ids(request.devices))
         return grant
+
+    def _probe_from(self, requests: Sequence[ProbeRequest]) -> list[tuple[int, ...]]:
+        return [self._blocked(request.node[0], request.address, request.ports) for request in requests]
+
+    def _blocked(self, source: str, target: str, ports: Sequence[int]) -> tuple[int, ...]:
+        return tuple(port for port in ports if port in self.firewalls.get((source, target), ()))
+
+    def block(self, source: str, target: str, *ports: int) -> None:
+        self.firewalls[self.roster.named(source).address, self.roster.named(target).address] = set(ports)
 
     def grow(self, names: str = "bc") -> "SimulatedCluster":
         for name in names:
@@ -225,15 +243,15 @@ class SimulatedCluster(ZonedState):
         for machine in self.machines.values():
             if not (machine.is_up and (record := machine.record)):
                 continue
+            check = self._check(machine)
             if machine.gateway_members:
                 members = tuple(
                     DatabaseMember(name, SYNCED if name in synced else UNREACHABLE, name, votes=name in synced)
                     for name in machine.gateway_members
                 )
                 observed = DatabaseReport(GALERA, members)
-                self._beat(
-                    NodeReport(record.gateway, "metadata", 1, address=record.at(S3_PORT), database_report=observed)
-                )
+                report = NodeReport(record.gateway, "metadata", 1, address=record.at(S3_PORT), database_report=observed)
+                self._beat(replace(report, s3_url=f"http://{report.address}", machine=check))
             if record.file_host in self.placement.nodes:
                 devices = tuple(
                     DeviceReport(number, "up", _SIZE, _SIZE, 0)
@@ -242,7 +260,21 @@ class SimulatedCluster(ZonedState):
                 )
                 ledger = {str(number): RedundancyCounts() for number in self.placement.profiles}
                 epoch = self.placement.current.epoch
-                self._beat(NodeReport(record.file_host, "file", 1, epoch, record.at(BLOB_PORT), devices, ledger))
+                report = NodeReport(record.file_host, "file", 1, epoch, record.at(BLOB_PORT), devices, ledger)
+                self._beat(replace(report, machine=check))
+
+    def _check(self, machine: SimulatedMachine) -> MachineCheck | None:
+        if not machine.makes_checks:
+            return None
+        own = machine.record
+        failed = {
+            other.number: self._blocked(own.address, other.address, needed_ports(own, other, S3_PORT))
+            for other in self._running()
+            if other.name != own.name
+        }
+        reached = tuple(number for number, ports in failed.items() if not ports)
+        blocked = tuple(BlockedPorts(number, ports) for number, ports in failed.items() if ports)
+        return MachineCheck(machine.mariadb, machine.pending_restart, reached, blocked)
 
     def _beat(self, report: NodeReport) -> None:
         self.nodes[report.node_id] = NodeHealth(report.node_id, True, self.now_ms(), report, NodeRelease(RELEASE, 8))

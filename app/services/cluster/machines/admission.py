@@ -10,6 +10,7 @@ from app.core.cluster.machines import ANNOUNCED, NAME_PATTERN, JoinToken, Machin
 from app.core.errors import CommandRefused, Unavailable
 from app.core.model import iso_time
 from app.core.placement.cluster_map import IN
+from app.services.cluster.machines.connections import ProbeFrom, check_joiner, why_unable_to_copy
 from app.services.cluster.machines.view import MachinesView, put_roster
 from app.services.cluster.stop_check import StopCheck
 from app.services.context import CommandSubmitter
@@ -28,7 +29,9 @@ class Admission:
         observe: Callable[[], MachinesView],
         stop_check: Callable[[], StopCheck],
         release: str,
+        probe_from: ProbeFrom,
     ) -> None:
+        self._probe_from = probe_from
         self._stop_check = stop_check
         self._commands = commands
         self._observe = observe
@@ -78,12 +81,22 @@ class Admission:
         else:
             _check_kind(known, terms)
         if request.is_dry_run:
-            return JoinGrant()
+            return self._check_connections(view, roster, request) if request.is_listening else JoinGrant()
         if not token.used_by:
             used = replace(token, used_by=request.public_key)
             tokens = tuple(used if other == token else other for other in roster.tokens)
             roster = put_roster(self._commands, replace(roster, tokens=tokens))
         return JoinGrant(terms.secrets, replace(roster, tokens=()))
+
+    def _check_connections(self, view: MachinesView, roster: Roster, request: JoinRequest) -> JoinGrant:
+        """`roster`: as it would be after the join."""
+        joiner = roster.with_key(request.public_key)
+        assert joiner is not None
+        if reason := why_unable_to_copy(view, request.mariadb, joiner.name):
+            raise _invalid(reason)
+        if older := [machine.name for machine in view.running if view.check_of(machine) is None]:
+            raise _invalid(f"{', '.join(older)} must run release {self._release} first; see `zapfs admin node list`")
+        return JoinGrant(peers=tuple(check_joiner(view, joiner, request.s3_port, self._probe_from)))
 
     def _check_token(self, token: JoinToken, terms: TokenTerms, request: JoinRequest, roster: Roster) -> None:
         user = roster.with_key(token.used_by)

@@ -4,7 +4,7 @@ The managers' leader takes the steps. Each is derived from the control state and
 command or can be repeated, so any leader continues after a crash.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import combinations
@@ -19,6 +19,7 @@ from app.core.placement.group_assignment import host_losses_survived
 from app.services.cluster.changes import ClusterChanges, DeviceChanges, DeviceSelection
 from app.services.cluster.last_copies import risk_of_loss, working_devices
 from app.services.cluster.machines.admission import require_machine, require_roster
+from app.services.cluster.machines.connections import why_too_old, why_unconnected
 from app.services.cluster.machines.view import MachinesView, put_roster
 from app.services.cluster.stop_check import StopCheck
 from app.services.context import CommandSubmitter
@@ -136,18 +137,19 @@ class MachineCoordinator:
             if roster.former_managers:
                 return None
             return roster.with_machines(*(replace(machine, vote=VOTING) for machine in announced))
-        if len(roster.voters) == 1 and (chosen := _most_spread(roster.voters, _spares(view), VOTING_NODES - 1)):
+        if len(roster.voters) == 1 and (chosen := _most_spread(view, roster.voters, VOTING_NODES - 1)):
+            _require_able_to_vote(view, chosen)
             return roster.with_machines(*(replace(machine, vote=ANNOUNCED) for machine in chosen))
         return None
 
     def _add_devices(self, view: MachinesView) -> Roster | None:
         """The first machine's devices are added at once, and the others once three machines have some."""
         working = working_devices(view.health)
-        ready = []
-        for machine in view.roster.machines:
-            present = [device for device in view.devices_of(machine) if device.number in working]
-            if machine.is_new and not machine.is_leaving and present and len(present) >= machine.devices:
-                ready.append(machine)
+        new = (machine for machine in view.roster.machines if machine.is_new and not machine.is_leaving)
+        complete = [machine for machine in new if _has_all_devices(view, machine, working)]
+        # The first machine's devices depend on no other.
+        obstacles = {machine: why_unconnected(view, machine) for machine in complete if machine.number > 1}
+        ready = [machine for machine in complete if not obstacles.get(machine)]
         devices = view.state.placement.devices.values()
         hosts = {device.node_id for device in devices if device.state in (IN, DRAINING) or device.silent}
         if not hosts and len(ready) < _HOSTS_FOR_REDUNDANCY:
@@ -155,6 +157,8 @@ class MachineCoordinator:
         elif len(hosts | {machine.file_host for machine in ready}) < _HOSTS_FOR_REDUNDANCY and len(hosts) < 2:
             ready = [machine for machine in ready if machine.file_host in hosts]
         if not ready:
+            for machine in filter(obstacles.get, complete):
+                raise _Waiting(f"the devices of {machine.name} are not added yet: {obstacles[machine]}")
             return None
         waiting = [device.number for machine in ready for device in view.devices_of(machine) if device.state == WAITING]
         if added := tuple(number for number in waiting if number in working):
@@ -241,6 +245,8 @@ class MachineCoordinator:
             machine = require_machine(roster, restarts.queue[0])
             if not view.is_up(machine):
                 raise _Waiting(f"{machine.name} is down, so it cannot restart")
+            if machine.vote and (reason := why_too_old(view, machine)):
+                raise _Waiting(f"{machine.name} would not rejoin the database after a restart: {reason}")
             self._require_stoppable(machine.name, allow_downtime=restarts.allow_downtime)
         elif outdated := view.outdated_gateways():
             machine = outdated[0]
@@ -253,6 +259,11 @@ class MachineCoordinator:
         for obstacle in self._deps.stop_check().obstacles([name]):
             if not (obstacle.is_inherent and allow_downtime):
                 raise _Waiting(f"{name} cannot restart yet: {obstacle.message}")
+
+
+def _has_all_devices(view: MachinesView, machine: Machine, working: Container[int]) -> bool:
+    present = sum(device.number in working for device in view.devices_of(machine))
+    return present >= max(1, machine.devices)
 
 
 def _forget_reused_profiles(view: MachinesView) -> Roster | None:
@@ -286,16 +297,18 @@ def _without_voter(view: MachinesView, machine: Machine) -> Roster | None:
             return view.roster.with_machines(replace(machine, vote=VOTING))
         raise _Waiting(f"{machine.name} can leave once the other voting nodes and a successor are running")
     if machine.vote == VOTING:
+        _require_able_to_vote(view, successors)
         return view.roster.with_machines(replace(machine, vote=RESIGNING))
     if view.member_states(machine) - {UNREACHABLE}:
         raise _Waiting(f"{machine.name} is stopping its database member")
+    _require_able_to_vote(view, successors)
     return view.roster.without(machine).with_machines(replace(successors[0], vote=ANNOUNCED))
 
 
 def _successors(view: MachinesView, machine: Machine) -> Sequence[Machine]:
     """The machine that would take over a vote, if there is one."""
     remaining = [voter for voter in view.roster.voters if voter.name != machine.name]
-    return _most_spread(remaining, _spares(view), 1) if remaining else ()
+    return _most_spread(view, remaining, 1) if remaining else ()
 
 
 def _spares(view: MachinesView) -> list[Machine]:
@@ -303,10 +316,19 @@ def _spares(view: MachinesView) -> list[Machine]:
     return [machine for machine in full if view.is_node_up(machine.gateway)]
 
 
-def _most_spread(voters: Sequence[Machine], spares: Sequence[Machine], count: int) -> Sequence[Machine]:
-    """The `count` spares with which the voters span the most zones; none if there are too few."""
+def _most_spread(view: MachinesView, voters: Sequence[Machine], count: int) -> Sequence[Machine]:
+    """The `count` spares with which the voters span the most zones; none if there are too few. Those that can copy the
+    database are preferred."""
+    spares = _spares(view)
+    suitable = [machine for machine in spares if not why_too_old(view, machine)]
     return max(
-        combinations(spares, count),
+        combinations(suitable if len(suitable) >= count else spares, count),
         key=lambda chosen: len({machine.zone for machine in (*voters, *chosen)}),
         default=(),
     )
+
+
+def _require_able_to_vote(view: MachinesView, machines: Sequence[Machine]) -> None:
+    for machine in machines:
+        if reason := why_unconnected(view, machine) or why_too_old(view, machine):
+            raise _Waiting(f"{machine.name} does not become a voting node yet: {reason}")

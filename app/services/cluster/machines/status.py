@@ -4,13 +4,16 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Any, NamedTuple
 
+from app.core.cluster.machine_ports import SERVING_PORTS
 from app.core.cluster.machines import RESIGNING, VOTING, VOTING_NODES, Machine
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.health.verdict import kind_of
 from app.core.placement.cluster_map import DRAINING, IN
+from app.core.placement.machine_check import MachineCheck
 from app.services.cluster.admin import ClusterStatus
 from app.services.cluster.availability import drives_of
+from app.services.cluster.machines.connections import Blockage, blockages, why_too_old
 from app.services.cluster.machines.view import MachinesView
 
 JsonObject = dict[str, Any]
@@ -52,6 +55,7 @@ class MachineStatus:
             "health": replace(verdict, conditions=outages).as_json(),
             "restarting": list(roster.restarts.queue),
             "differing_settings": differing_settings(view),
+            "blocked_ports": [_blockage_row(blockage) for blockage in blockages(view)],
             "tokens": [
                 {"token_id": token.token_id, "expires_ms": token.expires_ms}
                 for token in tokens
@@ -60,15 +64,22 @@ class MachineStatus:
         }
 
     def conditions(self) -> Iterator[Condition]:
-        """Report each setting that must agree and does not."""
-        for name, groups in differing_settings(self._observe()).items():
+        """Report blocked ports, outdated software, and each setting that must agree and does not."""
+        view = self._observe()
+        yield from (blockage.condition() for blockage in blockages(view))
+        for machine in view.voting:
+            yield from codes.MARIADB_OUTDATED.each([_why_outdated(view, machine)], machine.name)
+        checks = {machine.name: view.check_of(machine) for machine in view.roster.machines}
+        if pending := sorted(name for name, check in checks.items() if check and check.pending_restart):
+            yield codes.RESTART_PENDING(f"software was replaced, but still runs, on {', '.join(pending)}")
+        for name, groups in differing_settings(view).items():
             values = "; ".join(", ".join(group) for group in groups)
             yield codes.SETTINGS_DIFFER(
                 f"the setting {name} has {len(groups)} different values: {values}", subject=name
             )
 
     def _availability(self, view: MachinesView) -> JsonObject:
-        of_services = [*_voting_risks(view), *_gateway_risks(view)]
+        of_services = [*_voting_risks(view), *_gateway_risks(view), *_port_risks(view)]
         risks = [*of_services, *self._data_risks(view)]
         names = sorted({machine.name for risk in risks for machine in risk.machines})
         summary = "any one machine may fail"
@@ -150,6 +161,29 @@ def _gateway_risks(view: MachinesView) -> Iterator[_Risk]:
         yield _Risk(ready, "only one gateway is ready" if ready else "no gateway is ready")
 
 
+def _port_risks(view: MachinesView) -> Iterator[_Risk]:
+    """Connections that are already open keep working, but a failover needs new ones."""
+    for target, _, ports in blockages(view):
+        if ports & SERVING_PORTS and (target.vote or not target.is_new):
+            yield _Risk([], f"new connections to {target.name} are blocked")
+
+
+def _why_outdated(view: MachinesView, machine: Machine) -> str:
+    reason = machine.vote and why_too_old(view, machine)
+    return reason and f"once its database member stops, {machine.name} cannot rejoin: {reason}"
+
+
+def _blockage_row(blockage: Blockage) -> JsonObject:
+    condition = blockage.condition()
+    return {
+        "machine": blockage.target.name,
+        "sources": [source.name for source in blockage.sources],
+        "ports": sorted(blockage.ports),
+        "message": condition.message,
+        "remedy": condition.remedy,
+    }
+
+
 def _row(view: MachinesView, machine: Machine) -> JsonObject:
     devices = view.devices_of(machine)
     failed = view.failed_devices(machine)
@@ -161,6 +195,8 @@ def _row(view: MachinesView, machine: Machine) -> JsonObject:
     if devices or (machine.devices and not machine.is_leaving):
         roles["file host"] = view.is_file_host_up(machine)
     host = view.state.placement.nodes.get(machine.file_host)
+    check = view.check_of(machine) or MachineCheck()
+    problem = view.report_of(machine).problem if view.is_up(machine) else ""
     return {
         "name": machine.name,
         "address": machine.address,
@@ -175,7 +211,9 @@ def _row(view: MachinesView, machine: Machine) -> JsonObject:
             for device in devices
         ],
         "release": view.report_of(machine).release,
-        "problem": view.report_of(machine).problem if view.is_up(machine) else "",
+        "mariadb": check.mariadb,
+        "pending_restart": check.pending_restart,
+        "problem": problem or _why_outdated(view, machine),
     }
 
 

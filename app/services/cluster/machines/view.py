@@ -10,6 +10,7 @@ from app.core.cluster.commands import PutRoster
 from app.core.cluster.machines import VOTING, Machine, MachineReport, Roster
 from app.core.placement.cluster_map import DRAINING, IN, STANDARD, Device, NodeHealth
 from app.core.placement.database_report import DONOR, SYNCED, UNKNOWN
+from app.core.placement.machine_check import MachineCheck
 from app.services.cluster.last_copies import working_devices
 from app.services.cluster.outage import ProbedMachines
 from app.services.cluster.rollout import Releases
@@ -47,6 +48,16 @@ class MachinesView:
     def voting(self) -> list[Machine]:
         """The machines that should be running a manager and a database member."""
         return [machine for machine in self.roster.machines if machine.vote == VOTING]
+
+    @property
+    def running(self) -> list[Machine]:
+        """The machines whose gateway or file host sends heartbeats."""
+        return [one for one in self.roster.machines if self.is_node_up(one.file_host) or self.is_node_up(one.gateway)]
+
+    def check_of(self, machine: Machine) -> MachineCheck | None:
+        """From its newest heartbeats; None if it is down, or runs release 0.5.0."""
+        reports = (self.health[node].report for node in (machine.file_host, machine.gateway) if self.is_node_up(node))
+        return next((report.machine for report in reports if report and report.machine), None)
 
     def report_of(self, machine: Machine) -> MachineReport:
         return self.state.machine_reports.get(machine.name, MachineReport())

@@ -1,0 +1,40 @@
+"""Probes of ports on loopback. tests/system/cluster/test_node_firewalls.py has real firewalls."""
+
+import socket
+
+import pytest
+
+from app.runtime.port_probe import blocked_ports
+
+
+@pytest.fixture
+def listener():
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as server:
+        yield server
+
+
+def test_an_open_port_is_reached_without_a_connection_for_its_listener(listener):
+    """A probe that stalls completes its connection, so one of ten is enough."""
+    listener.setblocking(False)
+    unnoticed = 0
+    for _ in range(10):
+        assert blocked_ports([listener.getsockname()], are_listening=True) == set()
+        try:
+            listener.accept()[0].close()
+        except BlockingIOError:
+            unnoticed += 1
+    assert unnoticed > 0
+
+
+def test_a_reset_counts_as_blocked_only_if_the_port_should_be_listening():
+    with socket.socket() as bound:
+        bound.bind(("127.0.0.1", 0))
+        target = bound.getsockname()
+        assert blocked_ports([target], are_listening=False) == set()
+        assert blocked_ports([target], are_listening=True) == {target}
+
+
+def test_a_port_that_drops_packets_is_blocked(listener):
+    target = listener.getsockname()
+    with socket.create_connection(target):  # fills the listener's queue
+        assert blocked_ports([target], are_listening=False, seconds=0.1) == {target}
