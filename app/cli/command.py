@@ -97,6 +97,10 @@ def _run_command(given: argparse.Namespace) -> int:
         from app.cli.login import command
 
         return command.run(given)
+    if given.command == "install":
+        from app.cli import install
+
+        return install.run()
     if given.command == "cluster":
         from app.cli.serve import local_cluster
 
@@ -320,6 +324,12 @@ def _add_all_commands(commands: "argparse._SubParsersAction[_Parser]") -> None:
     commands.add_parser("version", help="print the version")
     for role in ROLES:
         _add_role(commands, role)
+    commands.add_parser(
+        "install",
+        help="install the user and the systemd units, if ZapFS was installed with pipx or pip",
+        description="Create the user zapfs and its directories, and install systemd units that run this installation. "
+        "It starts no service. Run it as root, and again after each upgrade. The Debian package does not need it.",
+    )
     node_arguments.add_commands(commands, _add_settings)
     add_cluster_arguments(commands.add_parser("cluster", help="run a complete cluster on this machine, for evaluation"))
     migrate = commands.add_parser(

@@ -4,7 +4,7 @@ import argparse
 from typing import Any, Final
 
 _TASKS: Final = {
-    "run a server": ("server", "health"),
+    "run a server": ("server", "install", "health"),
     "administer and sign in": ("admin", "login"),
     "back up, check and upgrade": ("backup", "checkpoint", "fsck", "database", "migrate"),
     "run a cluster": ("node", "cluster", "manager", "metadata", "file"),

@@ -3,6 +3,7 @@
 import pytest
 
 from app.adapters.galera import programs
+from app.cli.node.installed_software import InstalledSoftware
 from app.cli.node.own_address import candidates
 from app.core.errors import Unavailable
 
@@ -69,3 +70,24 @@ def test_missing_transfer_scripts_name_the_package_of_the_installed_version(inst
     install(banner(version), without="wsrep_sst_mariabackup")
     with pytest.raises(Unavailable, match=f"install: {package}$"):
         programs.require_galera()
+
+
+def test_the_installed_version_follows_a_replaced_server(install, tmp_path):
+    install(banner("10.11.19"))
+    assert programs.installed_version() == "10.11.19"
+    (tmp_path / programs.SERVER).rename(tmp_path / "old")
+    assert programs.installed_version() == ""
+    install(banner("11.8.9"))
+    assert programs.installed_version() == "11.8.9"
+
+
+def test_a_restart_is_pending_once_the_launcher_leads_to_another_file(tmp_path):
+    for name in ("old", "new"):
+        (tmp_path / name).write_text(name)
+    launcher = tmp_path / "zapfs"
+    launcher.symlink_to("old")
+    software = InstalledSoftware(launcher)
+    assert software.check().pending_restart == ""
+    launcher.unlink()
+    launcher.symlink_to("new")
+    assert software.check().pending_restart == "ZapFS"
