@@ -33,7 +33,7 @@ SHELL := /bin/bash
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL: # system packages are installed before Python packages
-.PHONY: help install run cluster wheelhouse needs test test-gate test-system repeat lint bench scale chaos operators rollout setups brokers sources providers sdks kubernetes mysql vitess s3-tests clean
+.PHONY: help install run cluster deb wheelhouse needs test test-gate test-system repeat lint bench scale chaos operators rollout setups brokers sources providers sdks kubernetes mysql vitess s3-tests clean
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -45,6 +45,10 @@ run: $(RUN) ## serve S3 on 127.0.0.1:8082 with development credentials, data in 
 
 cluster: $(RUN) ## run a cluster on loopback: managers, gateways, file hosts, and MariaDB if it is installed
 	@exec $(BIN)/zapfs cluster --dir $(DIR)
+
+deb: $(RUN) ## build the Debian packages in build/deb; for the other architecture: make deb ARCH=arm64
+	@$(BIN)/python deploy/needs.py deb $(if $(ARCH),deb-cross)
+	@$(BIN)/python -m deploy.deb $(addprefix --architecture=,$(ARCH))
 
 wheelhouse: $(RUN) ## build wheels of ZapFS and its dependencies in build/wheelhouse, for offline installation
 	@$(BIN)/python deploy/needs.py compiler
@@ -157,7 +161,8 @@ qualify: needs $(TEST) ## run the system tests and all longer suites, resumably,
 	@[ $$(id -u) != 0 ] || $(BIN)/python deploy/needs.py rollout kubernetes brokers providers
 	$(BIN)/python -m tests.qualify --s3-tests $(SUITE) $(if $(FULL),--full) $(ONLY)
 
-dist: $(TEST) ## build the wheel, source archive, chart and images in build/dist; needs Docker or Podman
+dist: $(TEST) ## build the Debian packages, wheel, source archive, chart and images in build/dist; needs Docker or Podman
+	@$(BIN)/python deploy/needs.py deb deb-cross
 	$(BIN)/python -m deploy.dist --helm "$$($(BIN)/python -m tests.support.helm)" $(IMAGE_OPTIONS)
 
 clean: ## remove .venv, build output and lint caches; data is kept

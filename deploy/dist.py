@@ -5,28 +5,19 @@ import hashlib
 import json
 import platform
 import shutil
-import subprocess
 import sys
-import tomllib
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
-ROOT: Final = Path(__file__).resolve().parents[1]
+from deploy.deb import PROCESSORS, ROOT, build_packages, project_version, run
+
 IMAGES: Final = {"zapfs": "zapfs", "minio": "zapfs-minio", "database": "zapfs-database"}
 """By the Dockerfile's target."""
-ARCHITECTURES: Final = {"x86_64": "amd64", "aarch64": "arm64"}
+ARCHITECTURES: Final = {processor: name for name, processor in PROCESSORS.items()}
 """The names of images, by those of the kernel."""
 _LIST_PYTHON: Final = "import importlib.metadata as m; print(*(f'{d.name}=={d.version}' for d in m.distributions()))"
-
-
-def run(*command: str | Path) -> str:
-    """The output of a command. Exits if it fails."""
-    done = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)  # noqa: S603 -- ours
-    if done.returncode:
-        sys.exit(f"{done.stdout}make: `{' '.join(map(str, command))}` failed")
-    return done.stdout
 
 
 def write_bill(out: Path, name: str, version: str, packages: dict[str, Iterable[str]]) -> None:
@@ -51,6 +42,13 @@ def build_package(out: Path, version: str) -> None:
     run(sys.executable, "-m", "hatchling", "build", "--directory", out)
     pins = [line for line in (ROOT / "requirements.txt").read_text().splitlines() if "==" in line]
     write_bill(out, "zapfs", version, {"pypi": pins})
+
+
+def build_debian_packages(out: Path, version: str) -> None:
+    """For both architectures. A bill lists what a package includes, and not what it depends on."""
+    for build, _ in build_packages(out, sorted(PROCESSORS)):
+        included = {"pypi": build.libraries(), "deb/debian": [f"python3.11=={build.python_version}"]}
+        write_bill(out, f"zapfs-deb-{build.architecture}", version, included)
 
 
 def build_images(out: Path, version: str, engine: str, options: list[str], foreign: str = "") -> None:
@@ -94,10 +92,12 @@ def main() -> None:
     options, build_options = parser.parse_known_args()
     if not options.engine:
         sys.exit("make: the images cannot be built without Docker or Podman. Install one of them")
-    version, out = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"], ROOT / "build/dist"
+    version = project_version()
+    out = ROOT / "build/dist"
     shutil.rmtree(out, ignore_errors=True)
     out.mkdir(parents=True)
     build_package(out, version)
+    build_debian_packages(out, version)
     run(options.helm, "package", "deploy/helm/zapfs", "--destination", out)
     if options.also and options.also != ARCHITECTURES.get(platform.machine()):
         build_images(out, version, options.engine, build_options, options.also)  # first, so that the tags stay native

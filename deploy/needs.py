@@ -9,6 +9,7 @@ extracted, into the cache directory of the tests.
 from __future__ import annotations
 
 import os
+import platform
 import shlex
 import shutil
 import subprocess
@@ -92,7 +93,23 @@ SYSTEM_TESTS: Final[Mapping[str, Callable[[], bool]]] = {
     "prometheus": _program("promtool"),
 }
 
+DEB: Final[Mapping[str, Callable[[], bool]]] = {
+    **{package: COMPILER[package] for package in ("gcc", "libc6-dev")},
+    "debhelper": _program("dh"),
+    "debian-archive-keyring": lambda: Path("/usr/share/keyrings/debian-archive-keyring.gpg").exists(),
+}
+_OTHER: Final = ("x86-64", "amd64") if platform.machine() == "aarch64" else ("aarch64", "arm64")
+DEB_CROSS: Final[Mapping[str, Callable[[], bool]]] = {
+    f"gcc-{_OTHER[0]}-linux-gnu": _program(f"{_OTHER[0].replace('-', '_')}-linux-gnu-gcc"),
+    f"libc6-dev-{_OTHER[1]}-cross": lambda: any(Path("/usr").glob("*-linux-gnu/include/stdio.h")),
+}
+
 ROLLOUT: Final[Mapping[str, Callable[[], bool]]] = {
+    **DEB,
+    **DEB_CROSS,
+    "lintian": _program("lintian"),
+    "qemu-user-static": _program("qemu-aarch64-static"),
+    "docker-registry": _program("docker-registry"),
     "systemd-container": _program("systemd-nspawn"),
     "debootstrap": _program("debootstrap"),
     "openssh-client": _program("ssh"),
@@ -196,7 +213,8 @@ def _can_install() -> bool:
 def main(what: list[str]) -> int:
     """Check or install the system packages for a make target.
 
-    `what`: run, compiler, test-system, rollout, kubernetes, brokers, providers. Returns 0 once everything is installed.
+    `what`: run, compiler, deb, deb-cross, test-system, rollout, kubernetes, brokers, providers.
+    Returns 0 once everything is installed.
     """
     if _VERSION not in PYTHONS:
         say(f"{sys.executable} is Python {_VERSION}; ZapFS runs on {', '.join(PYTHONS)}")
@@ -204,6 +222,8 @@ def main(what: list[str]) -> int:
     packages = {
         "run": RUN,
         "compiler": COMPILER,
+        "deb": DEB,
+        "deb-cross": DEB_CROSS,
         "test-system": SYSTEM_TESTS,
         "rollout": ROLLOUT,
         "kubernetes": KUBERNETES,
