@@ -1,5 +1,5 @@
 ---
-# Performs a rolling upgrade to the release in the wheelhouse. If a service does not start, it is rolled back to the
+# Performs a rolling upgrade to the release in zapfs_packages or the wheelhouse. If a service does not start, it is rolled back to the
 # previous release and the run stops. Run the playbook again to continue.
 - name: Installed database
   hosts: database

@@ -27,7 +27,7 @@ def parse_host(lines: Iterable[str]) -> dict[str, str]:
     return {name: value.strip("\"'") for name, separator, value in pairs if separator}
 
 
-def host_problem(host: Mapping[str, str], *, runs_zapfs: bool) -> str | None:
+def host_problem(host: Mapping[str, str], *, runs_zapfs: bool, has_package: bool = False) -> str | None:
     """Why the host is not supported. One that only has a single database or a balancer needs only Debian's packages."""
     if "debian" not in f"{host.get('ID', '')} {host.get('ID_LIKE', '')}".split():
         return f"the operating system is {host.get('PRETTY_NAME') or 'unknown'}. {SUPPORTED}"
@@ -35,6 +35,8 @@ def host_problem(host: Mapping[str, str], *, runs_zapfs: bool) -> str | None:
         return None
     if host.get("PROCESSOR") not in PROCESSORS:
         return f"the CPU architecture is {host.get('PROCESSOR') or 'unknown'}. {SUPPORTED}"
+    if has_package:  # it includes Python
+        return None
     if host.get("PYTHON") not in PYTHONS:
         found = f"is Python {host['PYTHON']}" if host.get("PYTHON") else "cannot be run"
         return f"zapfs_python {found}. {SUPPORTED}. Install such a Python and set zapfs_python to it"
@@ -80,16 +82,16 @@ def _accepted_tags(host: Mapping[str, str]) -> set[tags.Tag]:
 
 
 class ActionModule(ActionBase):  # type: ignore[misc]
-    """Checks that a host's platform is supported. Usage: `zapfs_platform: {host: [LINE], runs_zapfs: BOOLEAN, wheels:
-    [PATH]}`."""
+    """Checks that a host's platform is supported. Usage: `zapfs_platform: {host: [LINE], runs_zapfs: BOOLEAN,
+    has_package: BOOLEAN, wheels: [PATH]}`."""
 
-    _VALID_ARGS = frozenset({"host", "runs_zapfs", "wheels"})
+    _VALID_ARGS = frozenset({"host", "runs_zapfs", "has_package", "wheels"})
 
     def run(self, tmp: str | None = None, task_vars: dict[str, Any] | None = None) -> dict[str, Any]:
         result: dict[str, Any] = super().run(tmp, task_vars)
         arguments = self._task.args
         host = parse_host(arguments["host"])
-        problem = host_problem(host, runs_zapfs=arguments["runs_zapfs"])
+        problem = host_problem(host, runs_zapfs=arguments["runs_zapfs"], has_package=arguments["has_package"])
         if problem is None and arguments["wheels"]:
             problem = wheelhouse_problem(host, arguments["wheels"])
         if problem is not None:

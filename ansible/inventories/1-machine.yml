@@ -2,6 +2,7 @@
 all:
   vars:
     ansible_user: debian
+    zapfs_packages: "{{ playbook_dir }}/../build/deb"
   children:
     servers:
       hosts:

@@ -2,6 +2,7 @@
 all:
   vars:
     ansible_user: debian
+    zapfs_packages: "{{ playbook_dir }}/../build/deb"
     # The S3 address for clients: an unused address in the machines' network.
     zapfs_virtual_address: 10.0.0.100
     # Scheduled backups, to a bucket on another S3 server. Encrypt the secret key with `ansible-vault encrypt_string`.

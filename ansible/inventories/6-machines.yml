@@ -3,6 +3,7 @@
 all:
   vars:
     ansible_user: debian
+    zapfs_packages: "{{ playbook_dir }}/../build/deb"
     zapfs_tls: true
     zapfs_tls_names: [s3.example.com]
     zapfs_virtual_address: 10.0.0.100

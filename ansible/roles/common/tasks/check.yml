@@ -11,4 +11,8 @@
 
 - name: Check that the wheelhouse matches the host
   ansible.builtin.include_tasks: wheelhouse.yml
-  when: common_runs_zapfs and not common_in_use.stat.exists
+  when: common_runs_zapfs and not common_in_use.stat.exists and zapfs_packages | length == 0
+
+- name: Check that a package matches the host
+  ansible.builtin.include_tasks: find_package.yml
+  when: common_runs_zapfs and not common_in_use.stat.exists and zapfs_packages | length > 0

@@ -3,6 +3,7 @@
   ansible.builtin.include_tasks: packages.yml
   vars:
     common_packages: [python3-venv]
+  when: zapfs_packages | length == 0
 
 - name: Find the active release
   ansible.builtin.stat:

@@ -13,6 +13,7 @@
   zapfs_platform:
     host: "{{ common_platform.stdout_lines }}"
     runs_zapfs: "{{ common_runs_zapfs }}"
+    has_package: "{{ zapfs_packages | length > 0 }}"
     wheels: "{{ common_platform_wheels | default([]) }}"
   check_mode: false
   changed_when: false

@@ -1,5 +1,5 @@
 ---
-# Installs the release from the wheelhouse alongside the active one, and sets upgrade_release to its directory.
+# Installs the new release alongside the active one, and sets upgrade_release to its directory.
 - name: Find the active release
   ansible.builtin.stat:
     path: /opt/zapfs/.venv

@@ -18,10 +18,13 @@ zapfs_redundancy: ""
 zapfs_node_tls: "{{ zapfs_vault.zapfs_node_tls | default(false) }}"
 
 # --- release
-# Directory on the control node with the wheels of the release. `make wheelhouse` builds it.
+# Directory on the control node with the Debian packages of the release, such as the build/deb of `make deb`.
+zapfs_packages: ""
+# Used without zapfs_packages: a directory on the control node with the wheels of the release.
+# `make wheelhouse` builds it.
 zapfs_wheelhouse: "{{ playbook_dir }}/../build/wheelhouse"
-# Python interpreter on the hosts, 3.11 to 3.14. The wheelhouse must be built for the same minor
-# version and CPU architecture.
+# Python interpreter for the wheels on the hosts, 3.11 to 3.14. The wheelhouse must be built for the same
+# minor version and CPU architecture.
 zapfs_python: python3
 
 # --- secrets
