@@ -1,5 +1,5 @@
-# Runs .ci/run and all parts of the system tests in parallel, for every change. For a tag vVERSION, it then attaches the
-# files of `make dist` to a release.
+# Runs .ci/run and all parts of the system tests in parallel, for every change. For a tag vVERSION, it then pushes the
+# images and the chart of `make dist` to the owner's container registry, and attaches all its files to a release.
 name: CI
 
 on:
@@ -53,6 +53,7 @@ jobs:
     runs-on: ubuntu-24.04
     permissions:
       contents: write
+      packages: write
     steps:
       - uses: actions/checkout@v5
         with:
@@ -62,7 +63,16 @@ jobs:
       - uses: docker/setup-qemu-action@v3
         with:
           platforms: arm64
+      - run: sudo python3 deploy/needs.py deb deb-cross
       - run: make dist IMAGE_OPTIONS=--also=arm64
+      - name: Push the images and the chart
+        run: |
+          helm=$(.venv/bin/python -m tests.support.helm)
+          podman login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<<"$TOKEN"
+          "$helm" registry login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<<"$TOKEN"
+          .venv/bin/python -m deploy.publish --helm "$helm" "ghcr.io/$GITHUB_REPOSITORY_OWNER"
+        env:
+          TOKEN: ${{ github.token }}
       - run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes "See CHANGELOG.md." build/dist/*
         env:
           GH_TOKEN: ${{ github.token }}
