@@ -15,6 +15,7 @@ from tests.chaos.upgrade import releases
 from tests.support.server import ROOT
 
 PYTHON = shlex.quote(sys.executable)
+_MEMBER_TESTS = "tests/system/cluster/test_replicated_database.py tests/chaos/test_sick_machine.py"
 
 
 class Suite(NamedTuple):
@@ -115,6 +116,7 @@ def all_suites(s3_tests: str) -> list[Suite]:
     }
     # The default output is a page of the manual, and a changed checkout would end the qualification.
     conformance = f"{PYTHON} -m tests.integration.s3_tests {shlex.quote(s3_tests)} --output build/s3-tests.md"
+    with_mariadb_11 = f"{PYTHON} -m tests.support.cluster.debian_13"
     return [
         *_system_parts(),
         *(Suite(f"python/{each}", f"{PYTHON} -m tests.qualify.clean_clone {each}") for each in PYTHONS),
@@ -124,6 +126,7 @@ def all_suites(s3_tests: str) -> list[Suite]:
         Suite("vitess", "make vitess", programs=("go",)),
         Suite("sdks", "make sdks", programs=("npm", "go", "javac", "mvn")),
         Suite("s3-tests", conformance, paths=(s3_tests,)),
+        Suite("mariadb-11", f"SKIPS_FAIL=1 {with_mariadb_11} {PYTHON} -m pytest -n 0 {_MEMBER_TESTS}", needs_root=True),
         Suite("chaos", "make chaos SEEDS=5"),
         *(Suite(target, f"make {target}", needs_root=True) for target in ("brokers", "providers", "setups")),
         *_rollouts(),
@@ -139,8 +142,12 @@ def default_suites(s3_tests: str) -> list[Suite]:
     chosen = {
         f"python/{PYTHONS[-1]}",
         f"mysql/{_make_variable('MYSQL')[-1]}",
+        "rollout/debian_package",
+        "rollout/distribution_upgrade",
         "rollout/installation",
         "rollout/package",
+        "rollout/publish",
+        "rollout/server_package",
         "rollout/systemd",
         "scale/healing",
         "scale/jobs",

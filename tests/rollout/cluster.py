@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.chaos.upgrade import releases
-from tests.rollout.hosts import Host, call
+from tests.rollout.hosts import Host, Run, call
 from tests.rollout.playbooks import PLAYBOOKS, Inventory
 from tests.support.server import ROOT
 
@@ -30,6 +30,12 @@ class Load:
     counts: dict[str, int] = field(default_factory=dict)
     acknowledged: list[float] = field(default_factory=list)
     """The time of each acknowledged write, in seconds since the epoch."""
+    errors: str = ""
+
+    @property
+    def is_complete(self) -> bool:
+        """With --keep: whether every acknowledged object was read at the end."""
+        return self.counts["read at the end"] == self.counts["written"]
 
     def write_pause(self, begin: float, end: float) -> float:
         """The longest time between `begin` and `end` in which no write was acknowledged, in seconds."""
@@ -49,9 +55,17 @@ def clients(inventory: Inventory, endpoint: str, *, outage: bool = False) -> Ite
         "AWS_SECRET_ACCESS_KEY": secrets["zapfs_root_secret_key"],
         "AWS_DEFAULT_REGION": "us-east-1",
     }
-    command = [*inventory.run.inside, sys.executable, "-m", "tests.rollout.load", endpoint, *["--keep"] * outage]
+    with running_load(inventory.run, credentials, endpoint, *["--keep"] * outage) as load:
+        yield load
+    assert load.is_complete if outage else "failed" not in load.counts, load.errors
+
+
+@contextmanager
+def running_load(run: Run, credentials: Mapping[str, str], endpoint: str, *options: str) -> Iterator[Load]:
+    """Runs tests.rollout.load during the block. No object may be wrong or missing."""
+    command = [*run.inside, sys.executable, "-m", "tests.rollout.load", endpoint, *options]
     load, pipe = Load(), subprocess.PIPE
-    with tempfile.NamedTemporaryFile("w+", dir=inventory.folder, prefix="load-", delete=False) as log:
+    with tempfile.NamedTemporaryFile("w+", dir=run.folder, prefix="load-", delete=False) as log:
         with subprocess.Popen(
             command, cwd=ROOT, env=os.environ | credentials, stdin=pipe, stdout=pipe, stderr=log, text=True
         ) as process:
@@ -63,13 +77,12 @@ def clients(inventory: Inventory, endpoint: str, *, outage: bool = False) -> Ite
             finally:
                 end = time.time()
                 output, _ = process.communicate("")
-        errors = Path(log.name).read_text()
+        load.errors = Path(log.name).read_text()
     vars(load).update(json.loads(output))
     print(f"{end - begin:.0f} s, longest write pause {load.write_pause(begin, end):.1f} s: {load.counts}")
     assert load.counts["read at the end"] > 0
     assert "wrong" not in load.counts
-    assert "NoSuchKey" not in errors
-    assert load.counts["read at the end"] == load.counts["written"] if outage else "failed" not in load.counts, errors
+    assert "NoSuchKey" not in load.errors
 
 
 def wheelhouse() -> Path:

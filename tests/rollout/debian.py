@@ -1,4 +1,4 @@
-"""The root file system that all hosts begin with: Debian 12, made once and kept outside the clone."""
+"""The root file systems that hosts begin with. Each is made once, and kept outside the clone."""
 
 import hashlib
 import os
@@ -6,39 +6,55 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
-PACKAGES: Final = (
-    # A host as a provider hands it over: it boots, and ansible reaches it.
-    "systemd,systemd-sysv,dbus,libpam-systemd,openssh-server,sudo,acl,python3,python3-apt,iproute2,ca-certificates,"
-    "procps,kmod,curl,rsync,e2fsprogs,"
-    # What playbooks install, because hosts under test have no way to a registry.
+SUITES: Final = {12: "bookworm", 13: "trixie"}
+_BASE: Final = "systemd,systemd-sysv,dbus,libpam-systemd,openssh-server,sudo,iproute2,ca-certificates,procps,curl"
+
+
+class System(NamedTuple):
+    """An installation of Debian."""
+
+    release: int
+    packages: str  # separated by commas
+    services: tuple[str, ...] = ()  # installed, and not running on a new host
+
+
+FRESH_12: Final = System(12, f"{_BASE},nftables,needrestart", ("nftables",))
+"""Without Python, a compiler or MariaDB. `Host.download` fetches the packages that a test installs."""
+FRESH_13: Final = FRESH_12._replace(release=13)
+PREPARED: Final = System(
+    12,
+    f"{_BASE},acl,python3,python3-apt,kmod,rsync,e2fsprogs,"
     "python3-venv,mariadb-server,python3-pymysql,haproxy,nginx-light,nftables,xfsprogs,"
-    "galera-4,mariadb-backup,socat,openssl,keepalived"
+    "galera-4,mariadb-backup,socat,openssl,keepalived",
+    ("mariadb.service", "mariadb.socket", "haproxy", "keepalived", "nginx", "nftables"),
 )
-SERVICES: Final = ("mariadb.service", "mariadb.socket", "haproxy", "keepalived", "nginx", "nftables")
-"""Installed, and not running on a fresh host."""
+"""With the packages that the playbooks install, because hosts under test have no route to a registry."""
 
 
-def root() -> Path:
-    """ROLLOUT_ROOT names a root that is ready; without it one is made in the user's cache, in about eight minutes."""
+def cache_directory() -> Path:
+    return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "zapfs")
+
+
+def root(system: System = PREPARED) -> Path:
+    """It is made in the user's cache, in up to eight minutes. ROLLOUT_ROOT names a root to use for PREPARED."""
     ready = os.environ.get("ROLLOUT_ROOT")
-    if ready:
+    if ready and system == PREPARED:
         return Path(ready).resolve(strict=True)
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "zapfs")
     # A changed package list gets a new root.
-    made = cache / f"debian-12-{hashlib.sha256(PACKAGES.encode()).hexdigest()[:12]}"
+    made = cache_directory() / f"debian-{system.release}-{hashlib.sha256(system.packages.encode()).hexdigest()[:12]}"
     if not made.exists():
-        _make(made)
+        _make(system, made)
     return made
 
 
-def _make(made: Path) -> None:
+def _make(system: System, made: Path) -> None:
     """An interrupted try is restarted; the root has its name only when it is complete."""
-    sys.stderr.write(f"making {made} with debootstrap, this once: about eight minutes\n")
+    sys.stderr.write(f"making {made} with debootstrap, this once: up to eight minutes\n")
     part = made.with_suffix(f".{os.getpid()}")
     made.parent.mkdir(parents=True, exist_ok=True)
-    command = ["debootstrap", "--variant=minbase", f"--include={PACKAGES}", "bookworm", str(part)]
+    command = ["debootstrap", "--variant=minbase", f"--include={system.packages}", SUITES[system.release], str(part)]
     try:
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         if done.returncode != 0:

@@ -5,6 +5,7 @@ Everything of a run is below one folder and has the run's name, so a run that wa
 
 import contextlib
 import os
+import re
 import shlex
 import shutil
 import signal
@@ -69,18 +70,18 @@ class Host:
         """The root file system, mounted also while the host is down."""
         return self.folder / "root"
 
-    def make(self, disks: int, disk_bytes: int) -> None:
+    def make(self, disks: int, disk_bytes: int, system: debian.System) -> None:
         """What a fresh host has: a name, an address, ssh keys, a user."""
         for part in ("upper", "work", "root"):
             (self.folder / part).mkdir(parents=True)
-        layers = f"lowerdir={debian.root()},upperdir={self.folder / 'upper'},workdir={self.folder / 'work'}"
+        layers = f"lowerdir={debian.root(system)},upperdir={self.folder / 'upper'},workdir={self.folder / 'work'}"
         call("mount", "-t", "overlay", "overlay", "-o", layers, self.root)
         self._write("etc/hostname", f"{self.name}\n")
         self._write("etc/hosts", f"127.0.0.1 localhost\n127.0.1.1 {self.name}\n")
         network = f"[Match]\nName=host0\n[Network]\nAddress={self.address}/24\nLinkLocalAddressing=no\n"
         self._write("etc/systemd/network/10-host0.network", network)
         call("systemctl", f"--root={self.root}", "enable", "systemd-networkd")
-        call("systemctl", f"--root={self.root}", "disable", *debian.SERVICES)
+        call("systemctl", f"--root={self.root}", "disable", *system.services)
         key = self.root / "etc/ssh/ssh_host_ed25519_key"
         call("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key)
         with self.run.known_hosts.open("a") as known:
@@ -178,6 +179,22 @@ class Host:
                     folder.rmdir()
         shutil.rmtree(self.folder)
 
+    def download(self, *words: str) -> None:
+        """Fetch what `apt-get WORDS` needs into the host's cache, from outside, because the host has no route to
+        Debian's archive. The packages are also kept for other hosts."""
+        cached = debian.cache_directory() / "packages"
+        (cached / "partial").mkdir(parents=True, exist_ok=True)
+        archives = self.root / "var/cache/apt/archives"
+        options = {"Dir": self.root, "Dir::Cache::Archives": cached, "APT::Sandbox::User": "root"}
+        configuration = self.folder / "apt.conf"  # read before the directory of this machine's settings
+        configuration.write_text("".join(f'{name} "{value}";\n' for name, value in options.items()))
+        apt = ("env", f"APT_CONFIG={configuration}", "apt-get", "--quiet", "--yes")
+        call(*apt, "update", "--error-on=any")
+        listed = call(*apt, "--print-uris", f"--option=Dir::Cache::Archives={archives}", *words)
+        call(*apt, "--download-only", *words)
+        for name in re.findall(r"^'http\S+' (\S+)", listed, re.MULTILINE):
+            shutil.copy(cached / name, archives)
+
     def ssh(self, command: str, *, check: bool = True) -> str:
         """Output of a shell command that root runs on the host."""
         return self.run.call("ssh", *self.run.ssh_options, f"root@{self.address}", command, check=check)
@@ -242,12 +259,14 @@ class Run:
         ):
             self.call(*command.split())
 
-    def boot(self, count: int, *, disks: int = 0, disk_bytes: int = 4 << 30) -> list[Host]:
+    def boot(
+        self, count: int, *, disks: int = 0, disk_bytes: int = 4 << 30, system: debian.System = debian.PREPARED
+    ) -> list[Host]:
         """Fresh hosts, in addition to those there are. Returns when ssh responds on each."""
         first = max((host.number for host in self.hosts), default=0) + 1
         booted = [Host(self, number) for number in range(first, first + count)]
         for host in booted:
-            host.make(disks, disk_bytes)
+            host.make(disks, disk_bytes, system)
             host.start()
         self.wait(booted)
         return booted

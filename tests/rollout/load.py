@@ -1,7 +1,7 @@
-"""Clients that write and read until their standard input ends: python -m tests.rollout.load ENDPOINT [--keep]
+"""Clients that write and read until their standard input ends: python -m tests.rollout.load ENDPOINT [--keep] [--retry]
 
-They do not retry, so every failed request is counted. At the end they read all objects once more. With --keep, they
-never overwrite an object, so every acknowledged write is verified.
+Every failed request is counted. They do not retry, or with --retry as boto3 does by default. At the end they read all
+objects once more. With --keep, they never overwrite an object, so every acknowledged write is verified.
 """
 
 import collections
@@ -70,7 +70,7 @@ class Client(threading.Thread):
 
 def main() -> None:
     settings = Config(retries={"total_max_attempts": 1}, connect_timeout=3, read_timeout=120)
-    s3 = boto3.client("s3", endpoint_url=sys.argv[1], config=settings)
+    s3 = boto3.client("s3", endpoint_url=sys.argv[1], config=None if "--retry" in sys.argv else settings)
     s3.create_bucket(Bucket=BUCKET)
     stop = threading.Event()
     clients = [Client(s3, number, stop, keep="--keep" in sys.argv) for number in range(3)]

@@ -6,29 +6,33 @@ The tests of the hosts build on each other in their order.
 import json
 import re
 import shlex
-import subprocess
 import sys
+from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
 import pytest
 
+from tests.rollout import debian, packages
 from tests.rollout.engine import DOCKER, Engine, until
 from tests.rollout.hosts import Host, Run
 from tests.support.cluster.node_machines import page_block
-from tests.support.server import ROOT
 
 AWS = str(Path(sys.executable).with_name("aws"))
 CREDENTIALS = "/var/lib/zapfs/node/manager/secrets/root-credentials"
+FIREWALLS = {
+    "ufw": ("ufw allow ssh && ufw logging off && ufw --force enable", "ufw disable"),
+    "firewalld": ("systemctl start firewalld", "systemctl disable --now firewalld"),
+}
+"""The commands that turn each one on, with its default rules, and off."""
 pytestmark = pytest.mark.timeout(3600)
 
 
-def install(run: Run, host: Host) -> None:
-    """As docs/server.md does. The hosts have the Debian packages already, and cannot reach a registry."""
-    script = re.search(r"^```sh server\n(.*?)^```$", (ROOT / "docs/server.md").read_text(), re.M | re.S)[1]
-    run.call("scp", *run.ssh_options, "-r", ROOT / "build/wheelhouse", f"root@{host.address}:")
-    host.ssh(f"set -e\n{script}\n{page_block('sh packages')}")
-    host.ssh("printf 'workers = 1\\ndatabase_memory = \"64MiB\"\\nraft_election_ms = 1000\\n' > /etc/zapfs/node.toml")
+def install(host: Host) -> None:
+    files = sorted(packages.built().glob("*.deb"))
+    packages.copy(host, *files)
+    host.download("install", *map(str, files))
+    host.ssh(page_block("sh packages"))
 
 
 def summary(host: Host) -> str:
@@ -51,16 +55,19 @@ def is_serving(engine: Engine) -> bool:
     return "upload: " in engine.call(AWS, "s3", "cp", "/usr/bin/bash", "s3://first/probe", check=False)
 
 
-@pytest.fixture(scope="module")
-def hosts(run: Run) -> list[Host]:
-    subprocess.run(["make", "wheelhouse"], cwd=ROOT, check=True)
-    booted = run.boot(3)
+@pytest.fixture(scope="module", params=[debian.FRESH_12, debian.FRESH_13], ids=["debian-12", "debian-13"])
+def hosts(run: Run, request: pytest.FixtureRequest) -> Iterator[list[Host]]:
+    booted = run.boot(3, system=request.param)
     for host in booted:
-        install(run, host)
-    return booted
+        install(host)
+    yield booted
+    for host in booted:
+        host.remove()
+    run.known_hosts.write_text("")
 
 
-def test_three_commands_give_a_cluster_that_serves_aws_cli(run: Run, hosts: list[Host]) -> None:
+def test_two_commands_on_each_machine_give_a_cluster_that_serves_aws_cli(run: Run, hosts: list[Host]) -> None:
+    assert hosts[0].ssh("systemctl is-enabled mariadb; pgrep mariadbd", check=False) == "disabled\n"
     printed = hosts[0].ssh(page_block("sh first"))
     assert "h1 must not fail" in printed
     for host, command in zip(hosts[1:], re.findall(r"zapfs node join .*", printed), strict=True):
@@ -72,6 +79,20 @@ def test_three_commands_give_a_cluster_that_serves_aws_cli(run: Run, hosts: list
     assert "unreadable objects: 0" in hosts[2].ssh("zapfs fsck")
     assert hosts[2].ssh("zapfs database members --wait 60").count("synced") == 3
     assert "zapfs1-" not in hosts[0].ssh("journalctl --no-pager")
+
+
+@pytest.mark.parametrize("firewall", ["ufw", "firewalld"])
+def test_a_firewall_is_named_and_the_printed_command_opens_it(run: Run, hosts: list[Host], firewall: str) -> None:
+    host = hosts[2]
+    host.download("install", "--no-install-recommends", firewall)
+    start, stop = FIREWALLS[firewall]
+    host.ssh(f"apt-get install --yes --no-install-recommends {firewall} && {start}")
+    until(lambda: "h1, h2 cannot connect to the ports 8050-8051, " in summary(hosts[0]), "no firewall is named")
+    [command] = re.findall(rf"With {firewall}, run `(.*?)`", summary(hosts[0]))
+    host.ssh(command)
+    until(lambda: "any one machine may fail" in summary(hosts[0]), "the ports are still blocked")
+    assert "cannot connect" not in summary(hosts[0])
+    host.ssh(stop)
 
 
 def test_cluster_survives_the_loss_of_the_first_machine(run: Run, hosts: list[Host]) -> None:
@@ -94,19 +115,27 @@ def test_cluster_is_back_after_a_power_failure_of_all_machines(run: Run, hosts: 
     assert (tmp_path / "copy").read_bytes() == Path("/usr/bin/bash").read_bytes()
 
 
-def test_restart_changes_to_the_linked_release_and_new_settings(hosts: list[Host]) -> None:
+def test_neither_apt_nor_needrestart_restarts_a_node(hosts: list[Host]) -> None:
+    processes = "pgrep --uid zapfs 'zapfs|mariadbd'"
+    before = [host.ssh(processes) for host in hosts]
     for host in hosts:
-        host.ssh(
-            "set -e; cd /opt/zapfs; old=$(readlink -f .venv); cp -a $old releases/next; "
-            'sed -i "1s|$old|/opt/zapfs/releases/next|" releases/next/bin/zapfs; ln -sfT releases/next .venv'
-        )
+        packages.copy(host, packages.with_version("90.1"))
+        assert "keeps running its present release" in host.ssh("apt-get install --yes ./zapfs_90.1_*.deb")
+    library = "/usr/lib/*/libssl.so.3"
+    replace = f"cp --remove-destination $(realpath {library}) /root/copy && mv /root/copy $(realpath {library})"
+    assert "zapfs-node.service" in hosts[0].ssh(f"{replace} && needrestart -r a -l 2>&1")
+    until(lambda: "h1: restart pending; replaced: ZapFS, libssl.so.3\n" in summary(hosts[1]), "nothing is pending")
+    until(lambda: "`zapfs admin node restart --all --wait`" in summary(hosts[1]), "not all machines report it")
+    assert [host.ssh(processes) for host in hosts] == before
+
+
+def test_restart_changes_to_the_new_package_and_new_settings(hosts: list[Host]) -> None:
     hosts[0].ssh("echo 'cors_origins = [\"https://example.com\"]' >> /etc/zapfs/node.toml")
     assert "the setting cors_origins differs: h1 | h2, h3" in hosts[0].ssh("zapfs admin node restart --all --wait")
     for host in hosts:
-        assert "/releases/next/" in host.ssh("cat /proc/$(systemctl show -P MainPID zapfs-node)/cmdline")
+        assert "/releases/90.1-deb-" in host.ssh("cat /proc/$(systemctl show -P MainPID zapfs-node)/cmdline")
         assert host.ssh("systemctl show -P NRestarts zapfs-node").strip() == "0"
-    for host in hosts:
-        host.stop()
+    until(lambda: "restart pending" not in summary(hosts[0]), "a restart is still pending")
 
 
 def test_compose_file_survives_the_loss_of_a_node_and_of_all(run: Run) -> None:

@@ -5,80 +5,24 @@ The tests build on each other in their order: each finds the server that the one
 
 import json
 import re
-import shlex
 import subprocess
-import sys
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Final
 
 import pytest
 
-from tests.rollout.hosts import Host, Run
+from tests.rollout import debian, packages
+from tests.rollout.hosts import Run
+from tests.rollout.manual import UNIT, Reader
 
-ROOT: Final = Path(__file__).parents[2]
-PAGE: Final = ROOT / "docs" / "server.md"
-SECTION: Final = re.compile(r"^### (.+?)\n(.*?)(?=^### |\Z)", re.MULTILINE | re.DOTALL)
-BLOCK: Final = re.compile(r"^```sh (\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-UNIT: Final = "zapfs-server"
 OVERRIDES: Final = f"/run/systemd/system/{UNIT}.service.d"
 pytestmark = pytest.mark.timeout(1800)
-
-
-class Reader:
-    """Copies the page's blocks: to the shell of their own machine, or to root's on the server."""
-
-    def __init__(self, run: Run, host: Host, desk: Path) -> None:
-        """Use `desk`, a writable directory, in place of the source directory."""
-        self.run, self.host, self.desk = run, host, desk
-        for name in ("build", "README.md"):
-            (desk / name).symlink_to(ROOT / name)
-        programs = desk / "bin"
-        programs.mkdir()
-        for name in ("ssh", "scp"):
-            (programs / name).write_text(f'#!/bin/sh\nexec /usr/bin/{name} {shlex.join(run.ssh_options)} "$@"\n')
-            (programs / name).chmod(0o755)
-        self._variables = desk / "variables"
-        self._variables.write_text(f'export PATH="{programs}:{Path(sys.executable).parent}:$PATH"\n')
-        sections = dict(SECTION.findall(PAGE.read_text()))
-        self._blocks = {title: BLOCK.findall(text) for title, text in sections.items()}
-
-    def follow(self, title: str, first: int = 0, last: int | None = None) -> None:
-        """Run the blocks of a section, or some of them."""
-        for where, text in self._blocks[title][first:last]:
-            if where == "build":
-                subprocess.run(["bash", "-ec", text], cwd=ROOT, check=True)
-            elif where == "client":
-                self.client(text)
-            else:
-                self.host.ssh(f"set -e\n{text}")
-
-    def client(self, text: str) -> str:
-        """Output of a script on the own machine, in the server's network. Its variables are there for the next one."""
-        text = text.replace("SERVER=10.0.0.5", f"SERVER={self.host.address}")
-        script = f"set -ea\n. {self._variables}\n{text}\nexport -p > {self._variables}"
-        done = subprocess.run(
-            [*self.run.inside, "bash", "-c", script], cwd=self.desk, capture_output=True, text=True, check=False
-        )
-        assert done.returncode == 0, f"{text}\n{done.stdout}{done.stderr}"
-        return done.stdout
-
-    def until(self, state: str) -> None:
-        """Wait for a state of the server's unit: active, activating, failed."""
-        self.host.ssh(f"timeout 300 sh -c 'until [ $(systemctl is-active {UNIT}) = {state} ]; do sleep 0.2; done'")
-
-    def of_unit(self, name: str) -> str:
-        """A property of the server's unit."""
-        return self.host.ssh(f"systemctl show --property {name} --value {UNIT}").strip()
-
-    def journal(self) -> str:
-        return self.host.ssh(f"journalctl --no-pager --output cat --unit {UNIT}")
 
 
 @pytest.fixture(scope="module")
 def reader(run: Run, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Reader]:
     """After the section on installing."""
-    [host] = run.boot(1, disks=1, disk_bytes=1 << 30)
+    [host] = run.boot(1, disks=1, disk_bytes=1 << 30, system=debian.FRESH_12)
     reader = Reader(run, host, tmp_path_factory.mktemp("desk"))
     reader.follow("Install")
     return reader
@@ -229,8 +173,14 @@ def test_the_rest_of_the_page_works_as_it_stands(reader: Reader) -> None:
     reader.client("AWS_CA_BUNDLE=s3.crt aws --endpoint-url=https://$SERVER:8082 s3 rm s3://first/README.md")
     reader.follow("Back up", first=1)
     reader.client("AWS_CA_BUNDLE=s3.crt aws --endpoint-url=https://$SERVER:8082 s3 ls s3://first/README.md")
-    reader.follow("Install", first=1, last=3)
+    reader.host.ssh("rm zapfs_*.deb")
+    packages.copy(reader.host, packages.with_version("90.1"))
     reader.follow("Upgrade")
     assert reader.of_unit("StatusText") == "serving"
     reader.follow("Remove")
-    assert reader.host.ssh("find / -xdev -name '*zapfs*' -not -path '/proc/*' -not -path '/srv/backup/*'") == ""
+    assert (
+        reader.host.ssh(
+            "find / -xdev -name '*zapfs*' -not -path '/proc/*' -not -path '/srv/backup/*' -not -name '*.deb'"
+        )
+        == ""
+    )
