@@ -53,7 +53,7 @@ def build(config: InheritedConfig) -> Application:
     report = partial(running.log.failure, "operations request failed")
     application: Wsgi = ProbeApplication(probes, access, report)
     if config.settings.node_dir:
-        from roles.control.machine_checks import MachineChecks  # other installations do not load it
+        from roles.admin.machine_checks import MachineChecks  # other installations do not load it
 
         checks = MachineChecks(running, cluster)
         host.machine_check = checks.report

@@ -136,7 +136,7 @@ def _start_machine_checks(
     """Under `zapfs node`. Returns a function that adds their route to an application."""
     if not running.config.settings.node_dir:
         return lambda application: application
-    from roles.control.machine_checks import MachineChecks  # other installations do not load it
+    from roles.admin.machine_checks import MachineChecks  # other installations do not load it
 
     checks = MachineChecks(running, cluster)
     heartbeat.machine_check = checks.report

@@ -26,7 +26,7 @@ from app.services.cluster.machines.status import MachineStatus
 from app.services.cluster.machines.view import MachinesView
 from app.services.cluster.rollout import Releases
 from roles.admin.auditing import audit_log
-from roles.control.machine_checks import probe_from
+from roles.admin.machine_checks import probe_from
 from roles.control.observed_nodes import ObservedNodes
 from roles.node.components import Component
 from roles.node.process import WorkerProcess

@@ -89,7 +89,7 @@ class Admission:
         return JoinGrant(terms.secrets, replace(roster, tokens=()))
 
     def _check_connections(self, view: MachinesView, roster: Roster, request: JoinRequest) -> JoinGrant:
-        """`roster`: as it would be after the join."""
+        """Compare the versions, and probe the ports. `roster`: as it would be after the join."""
         joiner = roster.with_key(request.public_key)
         assert joiner is not None
         if reason := why_unable_to_copy(view, request.mariadb, joiner.name):

@@ -156,9 +156,9 @@ class MachineCoordinator:
             ready = ready[:1]
         elif len(hosts | {machine.file_host for machine in ready}) < _HOSTS_FOR_REDUNDANCY and len(hosts) < 2:
             ready = [machine for machine in ready if machine.file_host in hosts]
+        if not ready and (late := next(filter(obstacles.get, complete), None)):
+            raise _Waiting(f"the devices of {late.name} are not added yet: {obstacles[late]}")
         if not ready:
-            for machine in filter(obstacles.get, complete):
-                raise _Waiting(f"the devices of {machine.name} are not added yet: {obstacles[machine]}")
             return None
         waiting = [device.number for machine in ready for device in view.devices_of(machine) if device.state == WAITING]
         if added := tuple(number for number in waiting if number in working):
