@@ -188,7 +188,7 @@ class Host:
         options = {"Dir": self.root, "Dir::Cache::Archives": cached, "APT::Sandbox::User": "root"}
         configuration = self.folder / "apt.conf"  # read before the directory of this machine's settings
         configuration.write_text("".join(f'{name} "{value}";\n' for name, value in options.items()))
-        apt = ("env", f"APT_CONFIG={configuration}", "apt-get", "--quiet", "--yes")
+        apt = ("flock", cached, "env", f"APT_CONFIG={configuration}", "apt-get", "--quiet", "--yes")
         call(*apt, "update", "--error-on=any")
         listed = call(*apt, "--print-uris", f"--option=Dir::Cache::Archives={archives}", *words)
         call(*apt, "--download-only", *words)

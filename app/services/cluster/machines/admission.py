@@ -94,8 +94,6 @@ class Admission:
         assert joiner is not None
         if reason := why_unable_to_copy(view, request.mariadb, joiner.name):
             raise _invalid(reason)
-        if older := [machine.name for machine in view.running if view.check_of(machine) is None]:
-            raise _invalid(f"{', '.join(older)} must run release {self._release} first; see `zapfs admin node list`")
         return JoinGrant(peers=tuple(check_joiner(view, joiner, request.s3_port, self._probe_from)))
 
     def _check_token(self, token: JoinToken, terms: TokenTerms, request: JoinRequest, roster: Roster) -> None:

@@ -83,17 +83,24 @@ def why_unable_to_copy(view: MachinesView, version: str, name: str) -> str:
 
 
 def check_joiner(view: MachinesView, joiner: Machine, s3_port: int, probe_from: ProbeFrom) -> Iterator[JoinPeer]:
-    """Let every machine that is up connect to a joining one. Raises Unavailable if one does not report."""
+    """Let every machine that is up connect to a joining one. Raises Unavailable if one does not report.
+
+    A machine of release 0.5.0 cannot. It must not prevent a replacement, for which its own restart may be waiting.
+    """
     peers = [machine for machine in view.running if machine.name != joiner.name]
-    requests = [
-        ProbeRequest(
+    requests = {
+        peer.name: ProbeRequest(
             (peer.address, FILE_OPS_PORT if view.is_node_up(peer.file_host) else GATEWAY_OPS_PORT),
             joiner.address,
             needed_ports(peer, joiner, s3_port),
         )
         for peer in peers
-    ]
-    for peer, request, blocked in zip(peers, requests, probe_from(requests), strict=True):
+        if view.check_of(peer) is not None
+    }
+    results = dict(zip(requests, probe_from(list(requests.values())), strict=True))
+    for peer in peers:
+        blocked = results.get(peer.name, ())
         if isinstance(blocked, str):
-            raise Unavailable(f"{peer.name} was asked on port {request.node[1]} to connect to this machine: {blocked}")
+            port = requests[peer.name].node[1]
+            raise Unavailable(f"{peer.name} was asked on port {port} to connect to this machine: {blocked}")
         yield JoinPeer(peer.name, peer.address, needed_ports(joiner, peer, s3_port_of(peer, view.health)), blocked)

@@ -58,15 +58,23 @@ def test_votes_and_devices_wait_until_all_machines_reach_each_other(source, targ
     assert cluster.status.listing()["highly_available"]
 
 
-def test_a_machine_of_the_previous_release_delays_no_vote_but_prevents_a_join():
+def test_a_machine_of_the_previous_release_prevents_neither_a_vote_nor_a_join():
     cluster = SimulatedCluster()
     for name in "bc":
         cluster.join(name)
     cluster.machines["b"].makes_checks = False
     cluster.run()
     assert voters(cluster) == "abc"
-    with pytest.raises(CannotStart, match="b must run release"):
-        cluster.join("d")
+    cluster.firewalls["10.0.0.2", "10.0.0.9"] = {8081}
+    cluster.join("d", address="10.0.0.9")
+    assert [(peer.name, peer.blocked) for peer in cluster.peers] == [("a", ()), ("b", ()), ("c", ())]
+
+
+def test_a_join_waits_for_a_machine_that_does_not_report_its_probes(three):
+    three.admission._probe_from = lambda requests: ["timed out"] * len(requests)
+    with pytest.raises(CannotStart, match="a was asked on port 8086 to connect to this machine: timed out"):
+        three.join("d")
+    assert three.roster.named("d") is None
 
 
 def test_a_vote_does_not_move_to_a_machine_behind_a_firewall(three):
