@@ -102,11 +102,11 @@ def test_mariadb_of_the_user_keeps_running(boot):
     assert host.ssh("systemctl is-enabled --quiet mariadb && systemctl show -P MainPID mariadb") == before
     host.ssh("mariadb mine --execute 'SELECT 1'")
 
-    # The drop-in that the generator writes where MariaDB is confined. Before systemd 255, other options overrode it.
+    # This kernel has no AppArmor, so the generator reads another file for it.
     privileges = "grep NoNewPrivs /proc/$(pgrep --uid zapfs mariadbd)/status"
     assert host.ssh(privileges).split() == ["NoNewPrivs:", "1"]
-    drop_in = "/run/systemd/system/zapfs-node.service.d"
-    host.ssh(f"mkdir {drop_in} && printf '[Service]\\nNoNewPrivileges=no\\n' > {drop_in}/apparmor.conf")
+    host.ssh("sed -i s,/sys/module/apparmor/parameters,/etc, /usr/lib/systemd/system-generators/zapfs-apparmor")
+    host.ssh("echo Y > /etc/enabled && echo 'profile mariadbd /usr/sbin/mariadbd {' > /etc/apparmor.d/mariadbd")
     host.ssh("systemctl daemon-reload && systemctl restart zapfs-node && zapfs database members --wait 300")
     assert host.ssh(privileges).split() == ["NoNewPrivs:", "0"]
 
