@@ -41,16 +41,15 @@ def _architecture(archive: Path) -> str:
 
 def push_image(archives: list[Path], reference: str) -> None:
     """Push one tag for all architectures, and check it in the registry."""
-    verify = f"--tls-verify={'false' if _LOOPBACK.match(reference) else 'true'}"
     manifest = f"localhost/zapfs-manifest-{uuid.uuid4().hex}"
     run("podman", "manifest", "create", manifest)
     try:
         for archive in archives:
             run("podman", "manifest", "add", manifest, f"docker-archive:{archive}")
-        run("podman", "manifest", "push", "--all", "--quiet", verify, manifest, f"docker://{reference}")
+        run("podman", "manifest", "push", "--all", "--quiet", manifest, f"docker://{reference}")
     finally:
         run("podman", "manifest", "rm", manifest)
-    pushed = json.loads(run("podman", "manifest", "inspect", verify, reference))["manifests"]
+    pushed = json.loads(run("podman", "manifest", "inspect", reference))["manifests"]
     if sorted(entry["platform"]["architecture"] for entry in pushed) != sorted(PROCESSORS):
         sys.exit(f"publish: the registry does not list {' and '.join(PROCESSORS)} for {reference}")
 

@@ -52,7 +52,10 @@ def save_image(engine: Engine, out: Path, name: str, architecture: str) -> None:
 def publish(engine: Engine, out: Path) -> str:
     (out / "SHA256SUMS").unlink(missing_ok=True)
     dist.write_checksums(out)
-    program = ("env", "-C", ROOT, f"HOME={engine.folder}", sys.executable, "-m", "deploy.publish")
+    registries = engine.folder / "registries.conf"
+    registries.write_text(f'[[registry]]\nlocation = "{REGISTRY}"\ninsecure = true\n')
+    variables = (f"HOME={engine.folder}", f"CONTAINERS_REGISTRIES_CONF={registries}")
+    program = ("env", "-C", ROOT, *variables, sys.executable, "-m", "deploy.publish")
     return engine.call(*program, f"--helm={helm.program()}", f"--dist={out}", f"{REGISTRY}/Owner", check=False)
 
 
