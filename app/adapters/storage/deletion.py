@@ -22,7 +22,7 @@ from app.adapters.storage.index import Index
 from app.adapters.storage.journal import DELETIONS_MAX, Deletion, DeviceJournal, locked_journal
 from app.adapters.storage.segment_format import PAGE, RecordHead, RecordLocation, SegmentHead
 from app.adapters.storage.segments import SegmentFile, read_end, read_head
-from app.adapters.storage.shared_sync import sync_segments
+from app.adapters.storage.shared_sync import can_share_sync, sync_segments
 from app.core.errors import Corrupt, Full, StoreError
 from app.core.limits import MIB
 from app.core.model import BlobId
@@ -35,6 +35,7 @@ DeleteOutcome = bool | StoreError
 
 _CALL_S: Final = 4.0  # then the rest of a call is deferred, so that a slow disk is not taken for one that hangs
 _BATCH_S: Final = 1.5  # for reading the headers of one batch; the other records are deferred
+_ERASE_S: Final = 2.0  # for changing the segments of one batch; the other segments are deferred
 _BATCH_SEGMENTS_MAX: Final = 64  # each has a descriptor and locks; about one second of a hard disk
 _SEEK_BYTES: Final = MIB  # a hard disk passes over them, to the next header, in about the time of a seek
 
@@ -172,8 +173,8 @@ def _delete_locked(
     journal.is_unfinished = True
     journal.add([entry for segment in locked for entry in segment.entries])
     journal.write()
-    erased = _change_segments(device, locked, _erase, outcomes)
-    erased = _change_segments(device, erased, _update_contents, outcomes)
+    erased, deferred = _erase_in_time(device, locked, outcomes)
+    journal.withdraw(sum(len(segment.entries) for segment in deferred))
     gone = [entry for segment in erased for entry in segment.entries]
     index.remove(gone)
     with suppress(Full):  # the scrub corrects the statistics
@@ -181,6 +182,24 @@ def _delete_locked(
     journal.is_unfinished = was_unfinished or bool(outcomes)
     journal.write(sync=False)
     return outcomes | {blob_id: True for blob_id, _ in gone}
+
+
+def _erase_in_time(
+    device: DeviceFiles, locked: list[_LockedSegment], failures: dict[BlobId, DeleteOutcome]
+) -> tuple[list[_LockedSegment], list[_LockedSegment]]:
+    """The segments whose records are durably deleted, and the last ones, which are unchanged for lack of time.
+
+    Segments that cannot share a sync are finished one by one. That takes no more syncs, and can stop after any of them.
+    """
+    step = len(locked) if can_share_sync(locked[0].fd) else 1
+    deadline_s = device.clock() + _ERASE_S
+    done: list[_LockedSegment] = []
+    for first in range(0, len(locked), step):
+        if first and device.clock() > deadline_s:
+            return done, locked[first:]
+        erased = _change_segments(device, locked[first : first + step], _erase, failures)
+        done += _change_segments(device, erased, _update_contents, failures)
+    return done, []
 
 
 def _change_segments(

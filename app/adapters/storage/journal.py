@@ -79,6 +79,10 @@ class DeviceJournal:
             self._device.sync(self._fd)
         self._entries += entries
 
+    def withdraw(self, count: int) -> None:
+        """Drop the entries that were added last, because their records were left unchanged."""
+        self._entries = self._entries[: (len(self) - count) * _ENTRY.size]
+
     def _extend(self, entries: bytes) -> bool:
         """Store entries durably after the others, before the header counts them. False if there is no room."""
         if self.has_overflowed or len(self) + len(entries) // _ENTRY.size > _EXTENDED_ENTRIES_MAX:

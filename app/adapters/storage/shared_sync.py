@@ -31,6 +31,11 @@ def sync_segments(device: DeviceFiles, fds: Sequence[int]) -> None:
         device.sync(fd)
 
 
+def can_share_sync(fd: int) -> bool:
+    """Whether syncfs is known to make all files on the file system of a descriptor durable."""
+    return disk_space.file_system_magic(fd) in _SYNCED_AS_A_WHOLE
+
+
 def release_freed_space(device: DeviceFiles) -> None:
     """Btrfs reuses freed blocks only after its next commit, up to 30 s later. A sync of one file does not commit."""
     if device.is_btrfs():
@@ -39,7 +44,7 @@ def release_freed_space(device: DeviceFiles) -> None:
 
 def _sync_file_system(device: DeviceFiles, fd: int) -> bool:
     """False if the files must be synced one by one. An error may be that of another program's file."""
-    if disk_space.file_system_magic(fd) not in _SYNCED_AS_A_WHOLE:
+    if not can_share_sync(fd):
         return False
     if _has_much_dirty_data() and not (device.is_btrfs() and device.is_space_low()):
         return False

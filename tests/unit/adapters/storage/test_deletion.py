@@ -19,6 +19,7 @@ from app.adapters.storage.recovery import recover
 from app.adapters.storage.segment_format import PAGE
 from app.adapters.storage.store import SegmentStore
 from app.core.errors import Full, Unavailable
+from app.core.limits import DEVICE_CALL_SECONDS_MAX
 from app.ports.storage import DiskPosition
 from app.runtime import disk_space
 from app.runtime.tasks import ThreadPool
@@ -285,6 +286,29 @@ def test_bulk_deletion_defers_the_remaining_batches_after_its_deadline(tmp_path,
         deleted = device.delete_many(ids(range(36)))
         assert (sum(deleted), [not is_stored for is_stored in device.has_many(ids(range(36)))]) == (24, deleted)
         assert all(device.delete_many(ids(range(36))))
+
+
+@pytest.mark.parametrize("slow_call", ["sync", "search for holes"])
+def test_batch_on_a_slow_file_system_defers_segments_before_the_device_counts_as_down(tmp_path, monkeypatch, slow_call):
+    """FUSE and network file systems hide ZFS, so each search for holes may wait for a commit of its pool."""
+    syncs = Mock()
+    searches = Mock(return_value=False)
+    slow = syncs if slow_call == "sync" else searches
+    device = replace(filled(tmp_path, 256), sync=syncs, clock=lambda: 0.25 * slow.call_count)
+    monkeypatch.setattr(disk_space, "file_system_magic", lambda _: 0)
+    monkeypatch.setattr(disk_space, "is_hole", searches)
+    doomed = ids(range(0, 256, 4))
+    with opened(device) as store:
+        slow.reset_mock()
+        deleted = store.delete_many(doomed)
+        assert device.clock() < DEVICE_CALL_SECONDS_MAX / 2
+        assert store.has_many(doomed) == [not is_gone for is_gone in deleted]
+        with journal.locked_journal(device) as noted:
+            assert (len(noted), noted.is_unfinished) == (sum(deleted), False)
+        for _ in range(16):
+            deleted = store.delete_many(doomed)
+        assert all(deleted)
+    assert present_after_rebuild(device) == [number for number in range(256) if number % 4]
 
 
 def test_failing_batch_does_not_block_later_ones(tmp_path, monkeypatch, batches):
