@@ -29,10 +29,12 @@ from app.core.limits import (
     SLICE_BYTES,
 )
 from app.core.model import BlobId
+from app.runtime import disk_space
 from app.runtime.page_cache import find_cache_probe
 from app.runtime.telemetry.tolerated import warn
 
 _ZEROS_BYTES = 32 * PAGE  # of one readahead; the kernel may shorten a larger one
+_ZERO_PAGE = bytes(PAGE)
 
 
 class SegmentFile:
@@ -212,6 +214,8 @@ def walk_records(
 ) -> Iterator[tuple[int, RecordHead] | Damage]:
     """Every record from `offset` up to `stop`, dead ones included, and the damage between them. Raises OSError."""
     damaged = 0  # start of the current damaged range, 0 outside of one
+    avoids_seeks = disk_space.file_system_magic(fd) == disk_space.ZFS_MAGIC and read_end(fd, segment) is None
+    skip_zeros = _read_past_zeros if avoids_seeks else _next_data
     while offset < stop:
         data = os.pread(fd, HEAD_BYTES, offset)
         head = decode_record_head(segment, offset, data)
@@ -225,7 +229,7 @@ def walk_records(
             damaged = damaged or offset
             offset += PAGE
         else:
-            offset = _next_data(fd, offset, stop)
+            offset = skip_zeros(fd, offset, stop)
     if damaged:
         yield Damage(segment.segment_id, damaged, stop - damaged)
 
@@ -258,3 +262,17 @@ def _next_data(fd: int, offset: int, stop: int) -> int:
             return stop
         raise
     return max(offset + PAGE, data)
+
+
+def _read_past_zeros(fd: int, offset: int, stop: int) -> int:
+    """As `_next_data`, for an open segment on ZFS: after each append, a search for holes would commit the pool."""
+    start = offset + PAGE
+    try:
+        data = os.pread(fd, _ZEROS_BYTES - start % _ZEROS_BYTES, start)
+    except OSError as error:
+        if error.errno != errno.EIO:
+            raise
+        return start  # the bad block may belong to a payload, which the scan does not need
+    if not data:
+        return stop
+    return start + next((at for at in range(0, len(data), PAGE) if not data.startswith(_ZERO_PAGE, at)), len(data))

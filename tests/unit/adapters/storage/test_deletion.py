@@ -218,6 +218,25 @@ def test_deletions_on_zfs_never_ask_for_holes(tmp_path, monkeypatch, has_trailer
     assert present_after_rebuild(device) == [0, 3, 4, 6, 7]
 
 
+@pytest.mark.parametrize("long_reads_fail", [False, True])
+def test_listing_of_an_open_segment_on_zfs_never_asks_for_holes(tmp_path, monkeypatch, long_reads_fail):
+    def read(fd, length, offset):
+        if long_reads_fail and length > PAGE:
+            raise EIO
+        return pread(fd, length, offset)
+
+    pread = os.pread
+    monkeypatch.setattr(disk_space, "file_system_magic", lambda _: disk_space.ZFS_MAGIC)
+    kept = [1, 3, 4, 32, 62]
+    with opened(device_at(tmp_path)) as store:
+        put(store, range(64))
+        assert all(store.delete_many(ids(number for number in range(64) if number not in kept)))
+        with patch("os.lseek", wraps=os.lseek) as seek, patch("os.pread", read):
+            page = store.list_in_disk_order(DiskPosition(), 100)
+    assert [fragment.name for fragment in page.fragments] == [name_of(number) for number in kept]
+    assert not [call for call in seek.call_args_list if call.args[2] in (os.SEEK_DATA, os.SEEK_HOLE)]
+
+
 def test_scrub_reports_a_live_record_that_has_become_a_hole(tmp_path):
     device = filled(tmp_path, 4)
     with opened(device) as store, segment_files(device)[0].open("r+b") as file:
