@@ -1,0 +1,1 @@
+"""ZapFS on real OpenZFS, in a virtual machine: `make zfs`."""
