@@ -127,6 +127,11 @@ brokers: $(TEST) ## test events with RabbitMQ and Kafka, and keys with Vault (do
 	@$(BIN)/python deploy/needs.py brokers
 	$(BIN)/python -m pytest -n 0 tests/brokers
 
+.PHONY: zfs
+zfs: $(TEST) ## test on OpenZFS in an emulated machine (builds the module once); needs root
+	@$(BIN)/python deploy/needs.py zfs
+	$(BIN)/python -m pytest -n 0 -rP tests/zfs
+
 sources: $(TEST) ## test bucket migration from Garage and SeaweedFS, and takeovers of four MinIO releases (downloads them)
 	$(BIN)/python -m pytest -n 0 tests/sources
 
@@ -158,7 +163,7 @@ s3-tests: $(TEST) ## run ceph/s3-tests against a temporary server: make s3-tests
 .PHONY: qualify dist
 # Packages are installed first, because two suites cannot run apt at the same time.
 qualify: needs $(TEST) ## run the system tests and all longer suites, resumably, and print one table: make qualify FULL=1 ONLY=mysql
-	@[ $$(id -u) != 0 ] || $(BIN)/python deploy/needs.py rollout kubernetes brokers providers
+	@[ $$(id -u) != 0 ] || $(BIN)/python deploy/needs.py rollout kubernetes brokers providers zfs
 	$(BIN)/python -m tests.qualify --s3-tests $(SUITE) $(if $(FULL),--full) $(ONLY)
 
 dist: $(TEST) ## build the Debian packages, wheel, source archive, chart and images in build/dist; needs Docker or Podman

@@ -143,6 +143,12 @@ PROVIDERS: Final[Mapping[str, Callable[[], bool]]] = {
     "samba-vfs-modules": _library("samba/vfs/acl_xattr.so"),
 }
 
+ZFS: Final[Mapping[str, Callable[[], bool]]] = {
+    "debootstrap": _program("debootstrap"),
+    "git": _program("git"),
+    "qemu-system-x86": _program("qemu-system-x86_64"),
+}
+
 SERVICES: Final[Mapping[str, tuple[str, ...]]] = {
     "docker-registry": (),
     "mariadb-server": (),
@@ -213,7 +219,7 @@ def _can_install() -> bool:
 def main(what: list[str]) -> int:
     """Check or install the system packages for a make target.
 
-    `what`: run, compiler, deb, deb-cross, test-system, rollout, kubernetes, brokers, providers.
+    `what`: run, compiler, deb, deb-cross, test-system, rollout, kubernetes, brokers, providers, zfs.
     Returns 0 once everything is installed.
     """
     if _VERSION not in PYTHONS:
@@ -229,6 +235,7 @@ def main(what: list[str]) -> int:
         "kubernetes": KUBERNETES,
         "brokers": BROKERS,
         "providers": PROVIDERS,
+        "zfs": ZFS,
     }
     missing = _missing({name: is_here for each in what for name, is_here in packages[each].items()})
     if not missing:

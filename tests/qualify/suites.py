@@ -129,6 +129,7 @@ def all_suites(s3_tests: str) -> list[Suite]:
         Suite("mariadb-11", f"SKIPS_FAIL=1 {with_mariadb_11} {PYTHON} -m pytest -n 0 {_MEMBER_TESTS}", needs_root=True),
         Suite("chaos", "make chaos SEEDS=5"),
         *(Suite(target, f"make {target}", needs_root=True) for target in ("brokers", "providers", "setups")),
+        Suite("zfs", "make zfs", needs_root=True),
         *_rollouts(),
         *_scales(),
         *(_module(name, arguments) for name, arguments in modules.items()),
