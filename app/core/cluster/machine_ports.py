@@ -61,8 +61,8 @@ def firewall_advice(machine: str, sources: Iterable[str], ports: Iterable[int]) 
         "done; done; firewall-cmd --reload"
     )
     return (
-        f"open these TCP ports in the firewall of {machine}, and in any firewall between the machines. With ufw, run "
-        f"`{ufw}`. With firewalld, run `{firewalld}`"
+        f"open these TCP ports in the firewall of {machine}. With ufw, run `{ufw}`. With firewalld, run `{firewalld}`. "
+        "If they are open, check the outgoing rules of the connecting machine, and firewalls in the network"
     )
 
 

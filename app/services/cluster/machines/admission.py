@@ -200,6 +200,8 @@ def _with_replacement(view: MachinesView, terms: TokenTerms, request: JoinReques
 
 def _check_address(roster: Roster, request: JoinRequest) -> None:
     for other in roster.machines:
+        if ipaddress.ip_address(request.address).is_loopback and not ipaddress.ip_address(other.address).is_loopback:
+            raise _invalid(f"the other machines cannot reach {request.address}. Specify another with --address")
         if other.address == request.address:
             raise _invalid(
                 f"{request.address} is the address of {other.name}. Specify another with --address. To replace that "

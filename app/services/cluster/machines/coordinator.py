@@ -238,7 +238,7 @@ class MachineCoordinator:
                     f"{machine.name} is restarting{'' if machine.name in restarts.queue else ' its gateway'}"
                 )
             if machine.name in restarts.queue and machine.vote == VOTING and not view.is_synced(machine):
-                raise _Waiting(f"the database member of {machine.name} is catching up")
+                raise _Waiting(f"the database member of {machine.name} is not synced yet; see `zapfs database members`")
             queue = tuple(name for name in restarts.queue if name != machine.name)
             return replace(roster, restarts=replace(restarts, queue=queue, turn=""))
         if restarts.queue:

@@ -14,6 +14,7 @@ Probe = Callable[[Collection[tuple[str, int]]], set[tuple[str, int]]]
 """(IP address, port) pairs -> those that are blocked."""
 
 CHECK_SECONDS: Final = 30.0
+SPARED_SECONDS: Final = 600.0
 _RECHECK_SECONDS: Final = 3.0
 _CONFIRM_SECONDS: Final = HEARTBEAT_SECONDS_MAX + 5.0  # a machine that has just stopped still counts as up
 
@@ -25,6 +26,7 @@ class _Peer:
     due_s: float = float("-inf")
     failing: frozenset[int] = frozenset()  # the ports that have failed in every round from `since_s` on
     since_s: float = 0.0
+    complete_s: float = 0.0  # of the last round with all ports
     is_reached: bool = False
     is_confirmed: bool = False
 
@@ -50,22 +52,32 @@ class PortWatch:
         self._peers = {machine.number: self._peers.get(machine.number, _Peer()) for machine in running}
         began_s = self._monotonic()
         due = [machine for machine in running if self._peers[machine.number].due_s <= began_s]
-        targets = {(machine.address, port) for machine in due for port in self._ports(view, own, machine)}
+        spared = [machine for machine in due if self._is_spared(view, machine, began_s)]
+        targets = {
+            (machine.address, port)
+            for machine in due
+            for port in needed_ports(own, machine, s3_port_of(machine, view.health))
+            if not (machine in spared and port in TRANSFER_PORTS)
+        }
         blocked = self._probe(targets) if targets else set()
         for machine in due:
             failed = frozenset(port for address, port in blocked if address == machine.address)
-            _record(self._peers[machine.number], failed, began_s)
+            _record(self._peers[machine.number], failed, began_s, is_complete=machine not in spared)
 
-    def _ports(self, view: MachinesView, own: Machine, machine: Machine) -> set[int]:
-        """A member that may be waiting for a transfer is spared, once its ports are known to be open."""
-        ports = set(needed_ports(own, machine, s3_port_of(machine, view.health)))
+    def _is_spared(self, view: MachinesView, machine: Machine, now_s: float) -> bool:
+        """A probe that stalls can end a state transfer, so a member that may be receiving one gets few at its ports."""
         peer = self._peers[machine.number]
-        if machine.vote and peer.is_reached and not view.is_synced(machine):
-            return ports - set(TRANSFER_PORTS)
-        return ports
+        is_known = peer.is_reached and now_s - peer.complete_s < SPARED_SECONDS
+        return is_known and bool(machine.vote) and not view.is_synced(machine)
 
 
-def _record(peer: _Peer, failed: frozenset[int], now_s: float) -> None:
+def _record(peer: _Peer, failed: frozenset[int], now_s: float, *, is_complete: bool) -> None:
+    """Only rounds with all ports are evidence, or the advice would omit some."""
+    if not is_complete:
+        peer.is_reached = not failed
+        peer.due_s = now_s if failed else now_s + CHECK_SECONDS
+        return
+    peer.complete_s = now_s
     if peer.failing & failed:
         peer.failing &= failed
     else:

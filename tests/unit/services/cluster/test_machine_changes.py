@@ -293,7 +293,7 @@ def test_restart_ends_only_when_the_database_member_is_synced(three):
     three.step_machine("b")
     three.stop("b")
     three.step_leader()
-    assert three.status.listing()["waiting_for"] == "the database member of b is catching up"
+    assert three.status.listing()["waiting_for"].startswith("the database member of b is not synced yet")
     three.machines["b"].is_up = True
     three.run()
     assert three.status.listing()["restarting"] == []
