@@ -4,6 +4,7 @@ import os
 import re
 import shutil
 import subprocess
+import tempfile
 from collections.abc import Sequence
 from functools import lru_cache
 from pathlib import Path
@@ -62,7 +63,8 @@ def require_galera() -> Path:
     provider = find_provider()
     if missing or provider is None:
         packages = " ".join(sorted(missing if provider else missing | {"galera-4"}))
-        raise Unavailable(f"a replicated database needs programs that are missing. On Debian, install: {packages}")
+        advice = f"Install the package zapfs-node, or without it, install: {packages}"
+        raise Unavailable(f"a replicated database needs programs that are missing. {advice}")
     return provider
 
 
@@ -136,6 +138,16 @@ def provider_options(file: Path) -> dict[str, str]:
     last = ["", *_PROVIDER_OPTIONS.findall(done.stdout)][-1]
     pairs = (option.partition("=") for option in last.split(";") if option.strip())
     return {name.strip(): value.strip() for name, _, value in pairs}
+
+
+def check_options(file: Path) -> None:
+    """Raises Unavailable if the server would reject an option in this file, and OSError. Opens no database."""
+    with tempfile.TemporaryDirectory(prefix="zapfs-") as empty:
+        options = (f"--defaults-file={file}", *user_options(), f"--datadir={empty}", "--skip-log-error")
+        command = [find_program(SERVER), *options, "--help", "--verbose"]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 -- ours
+    if done.returncode != 0:
+        raise Unavailable(f"database_options: MariaDB rejects {file}: {first_error(done.stderr)}")
 
 
 def first_error(output: str) -> str:

@@ -40,7 +40,9 @@ def add_commands(commands: "argparse._SubParsersAction[Any]", add_settings: AddS
             "--foreground", action="store_true", help="run the roles in this process instead of a systemd service"
         )
         add_settings(verb, ["devices", "zone"])
-    run.add_argument("--check", action="store_true", help="only check the settings, certificates and new devices")
+    run.add_argument(
+        "--check", action="store_true", help="only check the settings, certificates, MariaDB and new devices"
+    )
     token.add_argument(
         "--storage-only", action="store_true", help="the machine only stores data, and gets no master key"
     )

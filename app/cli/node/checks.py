@@ -23,7 +23,7 @@ _TIMEX_BYTES: Final = 256
 def machine_problems(settings: Settings, address: str, *, is_full: bool, may_have_data: bool) -> list[str]:
     """Why this machine cannot run its roles. `may_have_data`: its devices may be those of a predecessor."""
     return [
-        *(_package_problems() if is_full else ()),
+        *(mariadb_problems(settings) if is_full else ()),
         *port_check.binding_problems(settings, address, is_full=is_full),
         *directory_problems([settings.data_dir, *map(Path, settings.devices)]),
         *(() if may_have_data else _used_devices(settings.devices)),
@@ -84,10 +84,13 @@ def _unlisted_devices(server: Path, devices: Sequence[str]) -> int:
     return sum(number in needed and device.device_id not in present for number, device in placement.devices.items())
 
 
-def _package_problems() -> Iterator[str]:
+def mariadb_problems(settings: Settings) -> Iterator[str]:
+    """Why a member could not start, as far as that shows without a start. Raises OSError."""
     try:
         programs.require_galera()
         programs.require_version()
+        if settings.database_options:
+            programs.check_options(settings.database_options)
     except Unavailable as error:
         yield str(error)
 

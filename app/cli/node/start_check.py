@@ -28,6 +28,8 @@ def run(settings: Settings) -> int:
             for warning in tls.check_certificates(resolve_settings({}, {}, copy.config)):
                 print_line(f"warning: {warning}")
     problems = list(_new_device_problems(plan))
+    if plan.machine.vote:
+        problems += checks.mariadb_problems(settings)
     for problem in problems:
         print_error(problem)
     if problems:

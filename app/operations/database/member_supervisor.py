@@ -164,7 +164,10 @@ class MemberSupervisor:
         """Returns the lineage that the member has once it is synced."""
         before, lineage = self._report, decision.lineage
         is_bootstrap = decision.action is Action.BOOTSTRAP
-        self._publish(Phase.BOOTSTRAPPING if is_bootstrap else Phase.JOINING, decision.reason, lineage=lineage)
+        detail = decision.reason
+        if self._failed_starts > 1:
+            detail += f"; this is attempt {self._failed_starts}, and the member's log shows why the others failed"
+        self._publish(Phase.BOOTSTRAPPING if is_bootstrap else Phase.JOINING, detail, lineage=lineage)
         if is_bootstrap:
             self._prepare_bootstrap(before, lineage)
         else:

@@ -69,6 +69,10 @@ def test_join_through_a_firewall_is_refused_and_a_later_firewall_is_reported(tmp
         a.wait_highly_available("a", "b", "c")
         assert a.listing()["blocked_ports"] == []
 
+        (tmp_path / "extra.cnf").write_text("[mysqld]\nmax_conections = 500\n")
+        c.config.write_text(f'database_options = "{tmp_path / "extra.cnf"}"\n')
+        assert "unknown variable 'max_conections=500'" in c.run("node", "run", "--check", "--config", c.config).stderr
+
         with pytest.raises(urllib.error.HTTPError, match="403"):
             urllib.request.urlopen(f"http://{b.address}:8086/internal/probe-ports?address=127.0.0.11&port=8050")
 
@@ -90,8 +94,8 @@ def test_init_is_refused_if_mariadb_does_not_start(tmp_path):
     with node_machines(tmp_path) as create:
         a = create("a", 11)
         options = tmp_path / "extra.cnf"
-        options.write_text("[mysqld]\ninnodb_no_such_option = 1\n")
+        options.write_text("[mysqld]\nmax_conections = 500\n")
         a.config.write_text(f'database_options = "{options}"\n')
-        printed = refusal(a, "node", "init")
-        assert "MariaDB does not start on this machine" in printed
-        assert "unknown variable 'innodb_no_such_option=1'" in printed
+        assert "unknown variable 'max_conections=500'" in refusal(a, "node", "init")
+        options.write_text("[mysqld]\ninnodb_undo_directory = /proc/missing\ninnodb_undo_tablespaces = 3\n")
+        assert "MariaDB does not start on this machine: " in refusal(a, "node", "init")
