@@ -61,6 +61,9 @@ def test_server_is_installed_upgraded_and_purged_without_losing_data(run, boot, 
     install(host, packages.main_package())
     assert reader.of_unit("ActiveState") == "inactive"
     host.ssh("systemctl enable --now zapfs-server")
+    launcher = host.ssh("ls --inode /opt/zapfs/.venv/bin/zapfs")
+    host.ssh("dpkg-reconfigure zapfs")
+    assert host.ssh("ls --inode /opt/zapfs/.venv/bin/zapfs") == launcher
     reader.client(READ)
 
     host.ssh("echo 'nonsense = 1' >> /etc/zapfs/server.toml")

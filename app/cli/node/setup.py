@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 from app.adapters.cluster.joining import TokenText
 from app.cli.admin.client import AdminClient, RequestRefused, ServerUnavailable, connect
 from app.cli.admin.node_commands import MACHINES_PATH, Listing, format_machines
-from app.cli.node import checks, database_trial, enrolment, service
+from app.cli.node import checks, database_trial, enrolment, port_check, service
 from app.cli.node.arguments import role_file
 from app.cli.node.own_address import only_address
 from app.cli.node.plan import MachinePlan, read_plan
@@ -225,7 +225,9 @@ def announce(given: argparse.Namespace, settings: Settings) -> None:
     plan = read_plan(settings)
     lines = [f"{plan.machine.name} is ready."]
     if gateway := plan.roles().get(GATEWAY):
-        lines.append(f"  S3       {tls.scheme(settings, tls.S3)}://{gateway.settings['s3_bind']}")
+        port = port_check.s3_port(settings, plan.machine.address)
+        address = plan.machine.at(port) if port else gateway.settings["s3_bind"]
+        lines.append(f"  S3       {tls.scheme(settings, tls.S3)}://{address}")
         lines.append(f"  console  {tls.scheme(settings, tls.OPERATIONS)}://{gateway.settings['ops_bind']}")
     if given.verb == "init":
         lines += _first_machine_lines(given, plan)

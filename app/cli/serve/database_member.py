@@ -53,7 +53,10 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
     """Returns 0, 1 after a failure, or 2 for a mistake in the settings."""
     try:
         if not settings.cluster_secret or not settings.database_members:
-            raise InvalidSetting("cluster_secret and database_members are required; specify the member's --config")
+            raise InvalidSetting(
+                "cluster_secret and database_members are required; specify the member's --config, or run the command "
+                "as root on a voting node"
+            )
         identity = _identity(settings)
         if given.verb == "serve":
             return _serve(settings, identity)

@@ -108,7 +108,8 @@ def installed_root(settings: NodeOptions, directory: DataDir) -> RootCredentials
     if not directory.cluster.exists():
         raise CannotStart(
             f"no credentials were given, and {directory.root} is not the data directory of a server. Specify "
-            "--data-dir or --profile, or set ZAPFS_ACCESS_KEY and ZAPFS_SECRET_KEY, or ZAPFS_TOKEN"
+            "--data-dir or --profile, or set ZAPFS_ACCESS_KEY and ZAPFS_SECRET_KEY, or ZAPFS_TOKEN. Under systemd, "
+            "run the command as root, and for a server add `--config /etc/zapfs/server.toml`"
         )
     keys = master_keys(settings, directory, create=False)
     sealer = Sealer(keys[0], os.urandom, keys[1:])
