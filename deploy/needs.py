@@ -108,7 +108,6 @@ ROLLOUT: Final[Mapping[str, Callable[[], bool]]] = {
     **DEB,
     **DEB_CROSS,
     "lintian": _program("lintian"),
-    "qemu-user-static": _program("qemu-aarch64-static"),
     "docker-registry": _program("docker-registry"),
     "systemd-container": _program("systemd-nspawn"),
     "debootstrap": _program("debootstrap"),

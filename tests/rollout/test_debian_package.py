@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from deploy.debian_archive import DEBIAN_12, UNSTABLE, DebianArchive
+from deploy.debian_archive import DEBIAN_12, DEBIAN_13, UNSTABLE, DebianArchive
 from tests.rollout import packages
 from tests.rollout.hosts import call
 from tests.support.payloads import MIB, noise
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.timeout(1800)
 # As in /usr/lib/binfmt.d/qemu-aarch64.conf: the ELF header of an arm64 program.
 ARM64 = (
     r":arm64:M::\x7fELF\x02\x01\x01\x00\x00\x00\x00\x00\x00\x00\x00\x00\x02\x00\xb7\x00"
-    r":\xff\xff\xff\xff\xff\xff\xff\x00\xff\xff\xff\xff\xff\xff\xff\xff\xfe\xff\xff\xff:/usr/bin/qemu-aarch64-static:F"
+    r":\xff\xff\xff\xff\xff\xff\xff\x00\xff\xff\xff\xff\xff\xff\xff\xff\xfe\xff\xff\xff:{}:F"
 )
 # Since Linux 6.7, a user namespace has its own table of interpreters.
 EMULATED = 'mount -t binfmt_misc none /proc/sys/fs/binfmt_misc && printf %s "$0" >/proc/sys/fs/binfmt_misc/register'
@@ -34,7 +34,9 @@ def test_arm64_package_serves_aws_cli_under_emulation(tmp_path):
     libraries = [name for name in needed if name.startswith(("lib", "zlib"))]
     DebianArchive(tmp_path / "apt", DEBIAN_12, "arm64").unpack(libraries, root, with_dependencies=True)
     call("dpkg-deb", "--extract", package, root)
-    emulated = ("unshare", "--map-root-user", "--mount", "sh", "-c", f'{EMULATED} && exec "$@"', ARM64)
+    DebianArchive(tmp_path / "apt-13", DEBIAN_13).unpack(["qemu-user"], tmp_path)  # Debian 12's lacks a prctl call
+    interpreter = ARM64.format(tmp_path / "usr/bin/qemu-aarch64")
+    emulated = ("unshare", "--map-root-user", "--mount", "sh", "-c", f'{EMULATED} && exec "$@"', interpreter)
     python = (*emulated, "env", f"QEMU_LD_PREFIX={root}", "PYTHONPATH=", str(root / "usr/lib/zapfs/bin/python3"))
     assert (
         call(*python, "-c", "import platform, gunicorn_h1c, confluent_kafka; print(platform.machine())") == "aarch64\n"
@@ -44,7 +46,7 @@ def test_arm64_package_serves_aws_cli_under_emulation(tmp_path):
     sent.write_bytes(noise(10 * MIB))
     devices = ",".join(str(tmp_path / f"disk-{number}") for number in range(4))
     server = Server(tmp_path / "data", dev=True, zapfs=(*python, "-m", "zapfs"), arguments=["--devices", devices])
-    with server:
+    with server.start(seconds=900):
         aws = (Path(sys.executable).with_name("aws"), f"--endpoint-url={server.endpoint}", "--region=us-east-1", "s3")
         environment = clean_environment(
             AWS_ACCESS_KEY_ID=server.credentials.access_key, AWS_SECRET_ACCESS_KEY=server.credentials.secret_key
