@@ -9,13 +9,13 @@ import sys
 from deploy.debian_archive import DEBIAN_13, DebianArchive
 from tests.support.fetched import fetched_once
 
-_PACKAGES = ("mariadb-server", "mariadb-backup", "galera-4")  # about 70 MB with their dependencies
+_PACKAGES = ("mariadb-server", "mariadb-backup", "galera-4", "iptables")  # ours would crash with the newer libxtables
 _OVERLAY = 'mount -t overlay overlay -o "ro,lowerdir=$0/usr:/usr" /usr && exec "$@"'
 
 
 def with_mariadb_11_8() -> tuple[str, ...]:
     """A command prefix. The command and its children see Debian 13's programs and libraries in /usr."""
-    with fetched_once("mariadb-debian-13") as (place, is_complete):
+    with fetched_once("debian-13-programs") as (place, is_complete):
         if not is_complete:
             DebianArchive(place, DEBIAN_13).unpack(_PACKAGES, place / "root", with_dependencies=True)
     return "unshare", "--mount", "sh", "-c", _OVERLAY, str(place / "root")
