@@ -81,6 +81,7 @@ def test_no_request_fails_from_the_last_release_on_debian_12_to_the_package_on_d
         for host in hosts:
             assert "-deb-" in host.ssh("readlink /proc/$(systemctl show -P MainPID zapfs-node)/exe")
             host.ssh("rm -r /opt/zapfs/releases/0.5.0")
+        assert "system tables" not in first.ssh("zapfs database members")
         for host in hosts[:2]:
             upgrade_distribution(run, host)
         assert "h3 cannot rejoin" in first.ssh("zapfs admin check", check=False)

@@ -15,8 +15,8 @@ from app.core.mariadb_versions import plain_version, series
 
 _UPGRADE: Final = "mariadb-upgrade"
 _VIEW: Final = "zapfs_member.system_tables"
-"""The version for which the system tables are known to be complete. It is not replicated, but a full copy has it."""
-_INSTALLED_BY: Final = ("mariadb_upgrade_info", "mysql_upgrade_info")
+"""From the first upgrade on: the version for which the system tables are complete. Only a full copy passes it on."""
+_FRM_VERSION: Final = slice(51, 55)  # in a table's definition file: 101119 for 10.11.19
 _SECONDS_MAX: Final = 300
 
 
@@ -25,18 +25,17 @@ def upgrade_system_tables(local: LocalAccess) -> bool:
     session = AdministratorSession(local)
     try:
         running = plain_version(session.query("SELECT 'version', @@version")[0][1])
-        recorded = _recorded_version(session)
-        if series(recorded) >= series(running):
+        present = _recorded_version(session) or _creating_version(local)
+        if series(present) >= series(running):
             return False
-        is_outdated = series(recorded or _installing_version(local)) < series(running)
-        if is_outdated:
-            _run_upgrade(local)
-        session.query(f"CREATE OR REPLACE SQL SECURITY INVOKER VIEW {_VIEW} AS SELECT '{running}' AS version")
+        _record(session, present)  # an interrupted upgrade may already have rewritten the table
+        _run_upgrade(local)
+        _record(session, running)
     except (pymysql.MySQLError, OSError) as error:
         raise Unavailable(str(error)) from error
     finally:
         session.close()
-    return is_outdated
+    return True
 
 
 def _recorded_version(session: AdministratorSession) -> str:
@@ -48,10 +47,16 @@ def _recorded_version(session: AdministratorSession) -> str:
         return ""
 
 
-def _installing_version(local: LocalAccess) -> str:
-    """As mariadb-install-db has recorded it."""
-    files = (local.data / name for name in _INSTALLED_BY)
-    return next((plain_version(file.read_text(errors="replace")) for file in files if file.exists()), "")
+def _record(session: AdministratorSession, version: str) -> None:
+    session.query(
+        f"CREATE OR REPLACE SQL SECURITY INVOKER VIEW {_VIEW} AS SELECT '{plain_version(version)}' AS version"
+    )
+
+
+def _creating_version(local: LocalAccess) -> str:
+    """Of the server that has created the system tables. Unlike MariaDB's own record, it survives a state transfer."""
+    number = int.from_bytes((local.data / "mysql/global_priv.frm").read_bytes()[_FRM_VERSION], "little")
+    return f"{number // 10_000}.{number // 100 % 100}.{number % 100}"
 
 
 def _run_upgrade(local: LocalAccess) -> None:
