@@ -160,6 +160,8 @@ def test_device_that_is_named_twice_is_rejected(tmp_path, capsys):
 def test_restart_waits_while_a_role_could_not_start(plan, tmp_path, monkeypatch, text, cause):
     monkeypatch.setattr(sys, "argv", ["__main__.py"])
     (tmp_path / "node.toml").write_text(text)
+    voter = Machine("b", "10.0.0.2", "", "b", vote=VOTING)  # the check of a voting node needs MariaDB
+    plan.directory.write_roster(plan.roster.with_machines(replace(plan.machine, vote=""), voter))
     restart = Restart(plan.directory.root, tmp_path / "node.toml")
     assert restart.is_possible() == (not cause)
     assert cause in restart.obstacle
