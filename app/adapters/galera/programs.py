@@ -110,18 +110,14 @@ def user_options() -> Sequence[str]:
 
 def install_database(data: Path, *options: str) -> None:
     """Create MariaDB's system tables. Raises Unavailable, OSError."""
-    command = [
-        find_program(_INSTALL),
-        "--no-defaults",
-        f"--datadir={data}",
-        *user_options(),
-        "--skip-test-db",
-        *options,
-    ]
+    command = [find_program(_INSTALL), "--no-defaults", f"--datadir={data}", *user_options(), "--skip-test-db"]
     try:
-        done = subprocess.run(  # noqa: S603 -- found on this machine, with our own arguments
-            command, capture_output=True, text=True, timeout=_INSTALL_SECONDS_MAX, check=False
-        )
+        # A starting server deletes all temporary tables in its tmpdir, also those of other servers.
+        with tempfile.TemporaryDirectory(prefix="zapfs-") as temporary:
+            command += [f"--tmpdir={temporary}", *options]
+            done = subprocess.run(  # noqa: S603 -- found on this machine, with our own arguments
+                command, capture_output=True, text=True, timeout=_INSTALL_SECONDS_MAX, check=False
+            )
     except subprocess.TimeoutExpired as error:
         raise Unavailable(f"{_INSTALL} did not finish within {_INSTALL_SECONDS_MAX} s") from error
     if done.returncode != 0:

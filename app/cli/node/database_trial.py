@@ -31,13 +31,13 @@ _APPARMOR_ENABLED: Final = Path("/sys/module/apparmor/parameters/enabled")
 
 
 def trial_problems(settings: Settings, address: str) -> Iterator[str]:
-    """Why MariaDB and Galera do not start with the operator's options."""
+    """Why MariaDB and Galera do not start. `database_options` is not applied, because it can name real files."""
     host = f"[{address}]" if ":" in address else address
     name = f"{host}:{DATABASE_PORT}"
     options = MemberOptions(name, (name,), host, _MEMORY_BYTES, os.urandom(16).hex(), "")
     try:
         with _scratch_directory(settings.data_dir / DIRECTORY) as root:
-            _run_server(replace(options, extra=settings.database_options), root)
+            _run_server(options, root)
     except (StoreError, OSError) as error:
         yield f"MariaDB does not start on this machine: {str(error).rstrip('.')}. {_next_step(settings)}"
 
@@ -48,7 +48,9 @@ def _run_server(options: MemberOptions, root: Path) -> None:
         local = LocalAccess(
             root, root / "mysql", Path(short, "socket"), programs.require_galera(), os.urandom(16).hex()
         )
-        server = MemberServer(options, local, create_identity(os.urandom(32), "database"))
+        extra = root / "trial.cnf"
+        extra.write_text(f'[mysqld]\ntmpdir = "{short}"\n')  # see install_database
+        server = MemberServer(replace(options, extra=extra), local, create_identity(os.urandom(32), "database"))
         programs.install_database(local.data, "--innodb-log-file-size=16M")
         server.configure(MemberLineage(branch="trial"))
         deadline = time.monotonic() + _SECONDS_MAX
@@ -80,10 +82,7 @@ def _scratch_directory(path: Path) -> Iterator[Path]:
 
 
 def _next_step(settings: Settings) -> str:
-    if settings.database_options:
-        step = f"Check {settings.database_options}, the free memory and the free disk space"
-    else:
-        step = "Check the installation of MariaDB, the free memory and the free disk space"
+    step = "Check the installation of MariaDB, the free memory and the free disk space"
     if not (_PROFILE.exists() and _APPARMOR_ENABLED.exists() and _APPARMOR_ENABLED.read_text().startswith("Y")):
         return step
     rule = f'owner "{settings.data_dir}/database{{,.trial}}/{{,**}}" rwk,'

@@ -8,6 +8,7 @@ from itertools import count
 
 import pytest
 
+from app.adapters.galera.programs import find_provider
 from tests.support.cluster.debian_13 import with_mariadb_11_8
 from tests.support.cluster.node_machines import SECONDS_MAX, node_machines
 from tests.support.waiting import wait_until
@@ -97,5 +98,13 @@ def test_init_is_refused_if_mariadb_does_not_start(tmp_path):
         options.write_text("[mysqld]\nmax_conections = 500\n")
         a.config.write_text(f'database_options = "{options}"\n')
         assert "unknown variable 'max_conections=500'" in refusal(a, "node", "init")
-        options.write_text("[mysqld]\ninnodb_undo_directory = /proc/missing\ninnodb_undo_tablespaces = 3\n")
+
+        # The trial touches neither the files that the options name, nor the temporary tables of another server.
+        elsewhere = tmp_path / "elsewhere"
+        elsewhere.mkdir()
+        options.write_text(f"[mysqld]\ninnodb_log_group_home_dir = {elsewhere}\n")
+        (elsewhere / "#sql-temptable-1.MAD").touch()
+        damage = f'mount --bind /dev/null {find_provider()} && TMPDIR={elsewhere} exec "$@"'
+        a.prefix = ("unshare", "--mount", "sh", "-c", damage, "sh")
         assert "MariaDB does not start on this machine: " in refusal(a, "node", "init")
+        assert [path.name for path in elsewhere.iterdir()] == ["#sql-temptable-1.MAD"]
