@@ -30,6 +30,11 @@ def blocked_ports(targets: Collection[Target], *, are_listening: bool, seconds: 
     return {target for batch in batches for target in _probe(batch, are_listening, seconds)}
 
 
+def confirmed_blocked_ports(targets: Collection[Target], *, are_listening: bool) -> set[Target]:
+    """The targets that are blocked in two rounds, because a busy link can lose the packets of one. Raises OSError."""
+    return blocked_ports(blocked_ports(targets, are_listening=are_listening), are_listening=are_listening)
+
+
 def _probe(targets: list[Target], are_listening: bool, seconds: float) -> set[Target]:
     blocked = set(targets)
     deadline = time.monotonic() + seconds

@@ -26,7 +26,7 @@ from app.core.placement.machine_check import MachineCheck
 from app.operations.clock import now_ms
 from app.operations.node.node_directory import NodeDirectory
 from app.runtime.local_http import connect_locally
-from app.runtime.port_probe import PROBE_SECONDS, blocked_ports
+from app.runtime.port_probe import PROBE_SECONDS, blocked_ports, confirmed_blocked_ports
 from app.services.cluster.machines.connections import ProbeRequest
 from app.services.cluster.machines.port_watch import PortWatch
 from app.services.cluster.machines.view import MachinesView
@@ -90,8 +90,7 @@ class MachineChecks:
         given = parse_qs(query)
         address = str(ipaddress.ip_address(given["address"][0]))
         targets = {(address, int(port)) for port in given["port"][:MACHINE_PORTS_MAX]}
-        failed = blocked_ports(targets, are_listening=True)
-        blocked = blocked_ports(failed, are_listening=True)  # a busy link can lose the packets of one round
+        blocked = confirmed_blocked_ports(targets, are_listening=True)
         return HTTPStatus.OK, {"blocked": sorted(port for _, port in blocked)}
 
 

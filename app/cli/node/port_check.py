@@ -12,7 +12,7 @@ from app.config.settings import SETTINGS, Settings
 from app.core.cluster.joins import JoinPeer
 from app.core.cluster.machine_ports import DEFAULT_PORTS, describe_ports, firewall_advice
 from app.core.cluster.machines import S3_PORT
-from app.runtime.port_probe import blocked_ports
+from app.runtime.port_probe import confirmed_blocked_ports
 
 
 def binding_problems(settings: Settings, address: str, *, is_full: bool) -> Iterator[str]:
@@ -52,8 +52,8 @@ def connection_problems(address: str, peers: Sequence[JoinPeer]) -> Iterator[str
         advice = firewall_advice("this machine", (peer.address for peer in sources), ports)
         names = ", ".join(peer.name for peer in sources)
         yield f"{names} cannot connect to {describe_ports(ports)} at {address}. Check --address, and {advice}"
-    failed = blocked_ports([(peer.address, port) for peer in peers for port in peer.ports], are_listening=False)
-    blocked = blocked_ports(failed, are_listening=False)  # a busy link can lose the packets of one round
+    targets = [(peer.address, port) for peer in peers for port in peer.ports]
+    blocked = confirmed_blocked_ports(targets, are_listening=False)
     for peer in peers:
         if ports := {port for host, port in blocked if host == peer.address}:
             advice = firewall_advice(peer.name, [address], ports)
