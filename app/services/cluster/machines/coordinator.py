@@ -301,7 +301,8 @@ def _without_voter(view: MachinesView, machine: Machine) -> Roster | None:
         return view.roster.with_machines(replace(machine, vote=RESIGNING))
     if view.member_states(machine) - {UNREACHABLE}:
         raise _Waiting(f"{machine.name} is stopping its database member")
-    _require_able_to_vote(view, successors)
+    if why_unconnected(view, successors[0]) or why_too_old(view, successors[0]):
+        return view.roster.with_machines(replace(machine, vote=VOTING))  # instead of waiting with two members
     return view.roster.without(machine).with_machines(replace(successors[0], vote=ANNOUNCED))
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from app.cli.admin.node_commands import format_machines
 from app.core.cluster.machine_ports import DATABASE_PORTS, DEFAULT_PORTS, TRANSFER_PORTS, firewall_advice, needed_ports
-from app.core.cluster.machines import VOTING, Machine
+from app.core.cluster.machines import RESIGNING, VOTING, Machine
 from app.core.placement.machine_check import BlockedPorts
 from app.operations.node.data_dir import CannotStart
 from app.proto.control import report_message, report_value
@@ -86,6 +86,15 @@ def test_a_vote_does_not_move_to_a_machine_behind_a_firewall(three):
     three.firewalls.clear()
     three.run(30)
     assert voters(three) == "abd"
+
+
+def test_a_resigning_machine_votes_again_if_a_firewall_hides_its_successor(three):
+    three.grow("d").coordinator.remove("c")
+    while three.roster.named("c").vote != RESIGNING:
+        three.run(1)
+    three.block("b", "d", 8051)
+    three.run()
+    assert voters(three) == "abc"
 
 
 def test_a_later_firewall_is_named_with_its_commands(three):
