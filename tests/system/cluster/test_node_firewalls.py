@@ -91,6 +91,7 @@ def test_machine_with_an_older_mariadb_is_refused(tmp_path):
         assert "Upgrade MariaDB on b to 11.8 or newer" in printed
 
 
+@pytest.mark.cluster
 def test_init_is_refused_if_mariadb_does_not_start(tmp_path):
     with node_machines(tmp_path) as create:
         a = create("a", 11)
