@@ -13,9 +13,10 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final, NamedTuple
 
+from app.core.health.database_space import DatabaseSpace, member_space
 from app.core.link_traffic import Period
 from app.core.mariadb_versions import can_copy, series, upgrade_advice
-from app.core.sick_members import Vote, describe_symptom
+from app.core.sick_members import Symptom, Vote, describe_symptom
 
 CONTINUE_COMMAND: Final = "zapfs database continue-without"
 STALLED_SECONDS: Final = 10.0  # without a majority, before a member stops for a bootstrap
@@ -66,7 +67,8 @@ class Report:
     - `position`: Galera's sequence number of the last applied write; -1 for none.
     - `token`: random; changes whenever the member enters WAITING.
     - `detail`: for operators.
-    - `is_writer`, `bytes_free`: as of the last time that it was synced. Release 0.3.0 reports neither.
+    - `is_writer`: as of the last time that it was synced. Release 0.3.0 does not report it.
+    - `bytes_free`, `bytes_total`: of the disk of its data. Release 0.5.0 and older report no total.
     - `is_operational`: its server has been synced, responds, and has a working disk. It may lack a majority, because a
       sick member can split the cluster.
     - `vote`: on the other members; None from release 0.4.0 and older, which support no probes.
@@ -97,6 +99,14 @@ class Report:
     busy: Period | None = None
     version: str = ""
     installed_version: str = ""
+    bytes_total: int | None = None
+
+    @property
+    def disk(self) -> DatabaseSpace | None:
+        """None if it is unknown."""
+        if self.bytes_free is None or self.bytes_total is None:
+            return None
+        return member_space(self.bytes_free, self.bytes_total)
 
 
 Reports = Mapping[str, Report]
@@ -137,7 +147,8 @@ def decide(own: Report, earlier: Reports, latest: Reports, without: Collection[s
     were waiting. A single round could miss a cluster that moves from one member to another while it is collected.
     """
     if symptom := exclusions(latest).get(own.name):
-        return _wait(f"{_excluded_because(symptom)}. It rejoins when the other members' probes succeed again")
+        cure = "it has free space" if symptom == Symptom.DISK_FULL else "the other members' probes succeed again"
+        return _wait(f"{_excluded_because(symptom)}. It rejoins when {cure}")
     if synced := [report for report in latest.values() if report.phase is Phase.SYNCED]:
         return _decide_beside_running(own, synced)
     needed = [name for name in own.members if name not in without]

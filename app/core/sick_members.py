@@ -9,6 +9,9 @@ A full link looks like a faulty one, and excluding its machine only turns slow r
 therefore begins only while commits wait, and rests only on the bad probes that the peer's traffic does not explain
 (link_traffic.py). Trust, and the end of an accusation, depend on all probes.
 
+Every member also stores every row, so one with a full disk stops all uploads. It is accused in the same way, but only
+by members that have ample space and that trust a majority with ample space (`note_disks`).
+
 Times are seconds of the member's own monotonic clock. Manual: docs/internals/replicated-database.md.
 """
 
@@ -20,6 +23,7 @@ from itertools import combinations, compress, dropwhile, pairwise
 from statistics import fmean, median
 from typing import Final, NamedTuple
 
+from app.core.health.database_space import DatabaseSpace
 from app.core.link_traffic import NEVER, Period
 
 PEER_TABLE: Final = "zapfs_member.peer"
@@ -55,13 +59,15 @@ _ROUND_TRIP_SECONDS_PER_LOSS: Final = 1.0  # the kernel's estimate includes the 
 
 
 class Symptom(StrEnum):
-    """The most likely cause of bad probes. The values are metric labels, and are sent to other members."""
+    """Why a member is accused; usually the most likely cause of bad probes. The values are metric labels, and are sent
+    to other members."""
 
     MTU = "mtu"
     PACKET_LOSS = "packet_loss"
     FLAPPING = "flapping"
     LOW_BANDWIDTH = "low_bandwidth"
     STARVED = "starved"
+    DISK_FULL = "disk_full"
 
 
 _OF_LOAD: Final = (Symptom.PACKET_LOSS, Symptom.LOW_BANDWIDTH, Symptom.STARVED)
@@ -71,6 +77,7 @@ _DESCRIPTIONS: Final[Mapping[str, str]] = {
     Symptom.FLAPPING: "its link is flapping",
     Symptom.LOW_BANDWIDTH: "its link has very low bandwidth or is congested",
     Symptom.STARVED: "it responds slowly although its link works, probably because of CPU starvation",
+    Symptom.DISK_FULL: "its disk is full",
 }
 
 
@@ -130,6 +137,8 @@ class Link:
     excluded_s: float = -math.inf  # when it was last excluded
     first_excluded_s: float = -math.inf  # when that exclusion began
     is_due_to_load: bool = False  # that exclusion has a symptom that load can cause, and that ended with the load
+    lacks_space: bool = False  # the peer's disk is a reason to accuse it
+    is_needed: bool = False  # despite its disk, so that an accusation for a full disk ends without a hold
 
     @property
     def hold_s(self) -> float:
@@ -191,6 +200,34 @@ def record(link: Link, probe: LinkSample | None) -> Link:
     delays = (*link.delays[expired:], late_s + _DELAY_SECONDS_MIN if late_s > 0 else 0.0)
     outage_s = link.outage_s + probe.seconds if probe.is_silent else 0.0
     return _with_probes(replace(link, outage_s=outage_s, distance_s=distance_s, is_known=True), probes, delays)
+
+
+def note_disks(
+    links: Mapping[str, Link],
+    disks: Mapping[str, DatabaseSpace],
+    own: DatabaseSpace | None,
+    operational: Collection[str],
+    in_cluster: Collection[str],
+) -> dict[str, Link]:
+    """Judge the peers' disks, for the next `review`. `disks`: those that are known. `operational`: as in Report.
+
+    A peer that is still in the cluster is accused only beside a healthy majority: it may be needed to evict a sick
+    member. One that has left stays accused until its space is ample, or until this member's disk is full too.
+    """
+    spacious = {name for name in operational if name in disks and disks[name].is_ample}
+    allies = sum(link.is_trusted for name, link in links.items() if name in spacious)
+    has_majority = own is not None and own.is_ample and 2 * (allies + 1) > len(links) + 1
+    is_own_full = own is not None and own.is_full
+    noted = {}
+    for name, link in links.items():
+        is_needed = not has_majority if name in in_cluster else is_own_full
+        disk = disks.get(name)
+        if link.symptom == Symptom.DISK_FULL:
+            lacks_space = disk is None or not disk.is_ample
+        else:
+            lacks_space = has_majority and disk is not None and disk.is_full
+        noted[name] = replace(link, lacks_space=lacks_space and not is_needed, is_needed=is_needed)
+    return noted
 
 
 def review(
@@ -297,10 +334,10 @@ def _with_probes(link: Link, probes: tuple[LinkSample, ...], delays: tuple[float
 
 def _review_link(link: Link, seen: _Situation) -> Link:
     is_suspect = _stands_out(link, seen.links) and (_is_impaired(link, seen.now_s) or link.recent_bad > 1)
-    is_well = link.is_good and not is_suspect
+    is_well = link.is_good and not is_suspect and not link.lacks_space
     if not is_well or link.loss > _LOSS_OF_HEALTHY:
         link = replace(link, unwell_s=seen.now_s)
-    if symptom := _upheld_symptom(link, seen.now_s) or _new_symptom(link, seen):
+    if symptom := _upheld_symptom(link, seen.now_s) or _new_symptom(link, seen) or _disk_symptom(link, seen.now_s):
         return replace(link, symptom=symptom, accused_s=seen.now_s, is_trusted=False)
     if link.is_due_to_load and is_well and seen.now_s - max(link.excluded_s, link.absent_s) >= HOLD_SECONDS:
         link = replace(link, exclusions=link.exclusions - 1, is_due_to_load=False)  # see `note_exclusion`
@@ -318,8 +355,8 @@ def _is_impaired(link: Link, now_s: float) -> bool:
 
 
 def _upheld_symptom(link: Link, now_s: float) -> str:
-    """The symptom of an accusation that continues; "" without one."""
-    if not link.symptom or now_s - link.unwell_s >= link.hold_s:
+    """The symptom of an accusation for bad probes that continues; "" without one."""
+    if link.symptom in ("", Symptom.DISK_FULL) or now_s - link.unwell_s >= link.hold_s:
         return ""
     if _is_impaired(link, now_s) and all(link.delays[-2:]):  # a recovery must not change the diagnosis
         return _diagnose(link)
@@ -339,6 +376,15 @@ def _new_symptom(link: Link, seen: _Situation) -> str:
     if _is_stuck(link, seen.now_s):
         return symptom  # even before commits wait: without its supervisor, the server would not leave if its disk hung
     return symptom if seen.do_commits_wait and _is_beyond_doubt(symptom, link, seen) else ""
+
+
+def _disk_symptom(link: Link, now_s: float) -> str:
+    """The symptom of an accusation for a full disk that begins or continues; "" without one."""
+    if link.symptom == Symptom.DISK_FULL:
+        is_accused = not link.is_needed and now_s - link.unwell_s < link.hold_s
+    else:
+        is_accused = link.lacks_space and now_s - link.trusted_s >= VOTE_CHANGE_SECONDS
+    return Symptom.DISK_FULL if is_accused else ""
 
 
 def _is_beyond_doubt(symptom: Symptom, link: Link, seen: _Situation) -> bool:

@@ -139,7 +139,7 @@ class GatewayHeartbeat:
         replication, members, replicas, disks, self._bad_links = weakest
         self._database, self._replicas = str(address), replicas
         self._observed, self._observed_s = DatabaseReport(replication, members), began_s
-        self.space.record(disks)
+        self.space.record(disks, len(members))
         self._excluded.record(members)
 
     def _beat(self) -> None:

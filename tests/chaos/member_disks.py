@@ -1,6 +1,6 @@
 """Database members with IPv6 host names, on a file system that becomes full.
 
-`python -m tests.chaos.member_disks` needs root, and takes about a minute.
+`python -m tests.chaos.member_disks` needs root, and takes about two minutes.
 """
 
 import os
@@ -14,11 +14,12 @@ from contextlib import closing
 from app.adapters.metadata.mysql_replicas import observe_database
 from app.config.settings import Settings
 from app.core.limits import MIB
+from app.core.sick_members import Symptom
 from app.operations.database.member_space import MemberSpace
 from app.operations.node.data_dir import DataDir
 from app.operations.storage import stores
 from tests.chaos.accidents.sandbox import run_in_sandbox
-from tests.support.cluster.galera import running_galera
+from tests.support.cluster.galera import SECONDS_MAX, running_galera
 from tests.support.server import temporary_directory
 from tests.support.storage.loop_disk import LoopDisk
 from tests.support.waiting import wait_until
@@ -36,32 +37,37 @@ def fill_a_member(directory):
         DataDir(directory).run.mkdir()
         space, store = MemberSpace(DataDir(directory), time.monotonic), stores.open_metadata(settings)
 
-        def expect(*codes, rejects):
-            def observed():
-                space.record(observe_database(stores.database_address(settings)).disks)
-                return [(one.code, one.subject) for one in space.conditions()], store.is_disk_full()
+        def observed():
+            found = observe_database(stores.database_address(settings))
+            space.record(found.disks, len(found.members))
+            conditions = [(one.code, one.subject) for one in space.conditions()]
+            return conditions, store.is_disk_full(), found.members[0].symptom
 
-            wait_until(lambda: observed() == ([(code, galera.names[0]) for code in codes], rejects), describe=observed)
+        def expect(*codes, rejects=False, symptom=""):
+            expected = [(code, galera.names[0]) for code in codes], rejects, symptom
+            wait_until(lambda: observed() == expected, SECONDS_MAX, describe=observed)
 
         store.note_put("test/kept", b"kept")
         store.note_put("test/deleted", b"deleted")
         with (disk.path / "filler").open("wb") as file:
             os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(disk.path).free - 200 * MIB)
-        expect("database_disk_nearly_full", rejects=False)
+        expect("database_disk_nearly_full")
+        galera.kill(2)  # so that no majority can exclude the full member
         galera.processes[0].send_signal(signal.SIGSTOP)
         disk.fill()
         galera.sql(0, "SET SESSION wsrep_on = OFF", "UPDATE zapfs_member.disk SET measured_s = measured_s - 60")
-        expect("database_disk_unknown", rejects=False)
+        expect("database_disk_unknown")
         galera.processes[0].send_signal(signal.SIGCONT)
         expect("database_disk_full", rejects=True)
         store.note_put("test/deleted", None)
         galera.kill(0)
         disk.fill()
-        galera.start(0)
+        galera.start(0, 2)  # a stopped database needs the position of the full member too
+        expect(symptom=Symptom.DISK_FULL)
+        disk.empty()
+        expect()
         galera.wait_synced()
         assert galera.sql(0, "SELECT document FROM note WHERE name LIKE 'test/%'") == ((b"kept",),)
-        disk.empty()
-        expect(rejects=False)
     return "served"
 
 

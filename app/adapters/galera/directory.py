@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from app.core.database_members import Data, MemberLineage
+from app.core.health.database_space import DatabaseSpace, member_space
 from app.runtime.durable_files import sync_directory, sync_file_system, write_shared
 from app.runtime.mounts import missing_mount
 
@@ -59,6 +60,11 @@ class MemberDirectory:
         if (self.data / "ibdata1").exists():
             return Data.SINGLE, MemberLineage()
         return (Data.DAMAGED if self._entries() else Data.EMPTY), MemberLineage()
+
+    def space(self) -> DatabaseSpace:
+        """Of the disk that has the data, or that will receive it."""
+        disk = shutil.disk_usage(next(path for path in (self.data, *self.data.parents) if path.exists()))
+        return member_space(disk.free, disk.total)
 
     def begin_copy(self) -> None:
         """Record that the data may be replaced from now on."""

@@ -37,7 +37,7 @@ class PeerRow(NamedTuple):
     name: str
     is_poor: bool  # the link to it
     symptom: str  # "" unless it is excluded
-    machine: str  # its IP address while it is excluded, unless another member has that address too
+    machine: str  # its IP address while its whole machine is excluded, unless another member has that address too
     link_symptom: str  # "" unless the link to it has a fault, and it is not excluded
 
 

@@ -63,6 +63,7 @@ def parse_report(line: bytes, name: str) -> Report:
         busy=None if busy is None else Period(*map(float, busy)),
         version=str(found.get("version", "")),
         installed_version=str(found.get("installed_version", "")),
+        bytes_total=found.get("bytes_total"),
     )
 
 

@@ -28,7 +28,7 @@ from app.adapters.galera.configuration import (
 from app.adapters.node_tls import TlsIdentity
 from app.core.database_members import ANY_DONOR, Donors, MemberLineage
 from app.core.errors import Corrupt, Unavailable
-from app.core.health.database_space import MEMBER_DISK_TABLE
+from app.core.health.database_space import MEMBER_DISK_TABLE, DatabaseSpace
 from app.runtime import service_manager
 from app.runtime.durable_files import write_shared
 from app.runtime.process import descendants, die_with_parent, reap_orphans
@@ -187,13 +187,11 @@ class MemberServer:
         is_caught_up = has_majority and found["wsrep_ready"] == "ON" and found["wsrep_local_state"] in _CAUGHT_UP
         return ServerStatus(has_majority, is_caught_up, int(found.get("wsrep_last_committed", -1)))
 
-    def publish_space(self) -> int:
-        """Show the free bytes of the disk to the gateways, and return them. Raises OSError."""
-        disk = shutil.disk_usage(self.local.data)
+    def publish_space(self, disk: DatabaseSpace) -> None:
+        """Show the free bytes of the disk to the gateways."""
         row = f"1, {disk.free}, {disk.total}, UNIX_TIMESTAMP()"
         with warn_on_error("free space not published", pymysql.MySQLError):  # gateways see the age of the last row
             self._session.query(f"REPLACE INTO {MEMBER_DISK_TABLE} VALUES ({row})")  # noqa: S608 -- numbers only
-        return disk.free
 
     def is_writer(self) -> bool:
         """Whether gateways use this member. False if that is unknown, as before the first schema migration."""

@@ -17,7 +17,7 @@ class Exclusion(NamedTuple):
 
     name: str
     symptom: str
-    machine: str  # its IP address; "" if another member has that address too
+    machine: str  # its IP address; "" if another member has that address too, or if only its disk is full
 
 
 class PeerView(NamedTuple):

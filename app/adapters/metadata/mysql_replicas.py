@@ -28,7 +28,7 @@ from app.adapters.metadata.mysql_errors import ReadOnlyServer, UnsupportedServer
 from app.adapters.metadata.mysql_peers import Exclusion, read_peer_view
 from app.adapters.metadata.mysql_writer import lists_all_members
 from app.core.errors import Unavailable
-from app.core.health.database_space import MEMBER_DISK_TABLE, MEMBER_ZONE_VIEW, DatabaseSpace, MemberDisks, member_floor
+from app.core.health.database_space import MEMBER_DISK_TABLE, MEMBER_ZONE_VIEW, DatabaseSpace, MemberDisks, member_space
 from app.core.limits import (
     DATABASE_MEMBERS_MAX,
     DATABASE_OBSERVATION_SECONDS_MAX,
@@ -215,8 +215,8 @@ def observation_of(views: Sequence[ServerView]) -> Observation:
     else:
         replication, members = "", [_unreplicated(view, is_first=view is views[0]) for view in views]
     replicas = host_failures_survived(members) if replication else int(_is_semi_synchronous(views[0].status))
-    disks = {address: disk for view in views for address, disk in view.disks.items()}
     excluded = _exclusions(views)
+    disks = {address: disk for view in views for address, disk in view.disks.items() if address not in excluded}
     bad_links = {view.address: view.bad_links for view in views if view.bad_links and view.address not in excluded}
     return Observation(replication, tuple(map(_bounded, members[:DATABASE_MEMBERS_MAX])), replicas, disks, bad_links)
 
@@ -351,7 +351,7 @@ def _read_disk(cursor: Cursor, name: str) -> MemberDisks:
     """Empty for a member without a supervisor, or with one of release 0.3.0."""
     for free, total, age_s in _optional(cursor, _DISK):
         is_recent = age_s is not None and abs(int(age_s)) <= DATABASE_OBSERVATION_SECONDS_MAX
-        return {name: DatabaseSpace(int(free), int(total), member_floor(int(total))) if is_recent else None}
+        return {name: member_space(int(free), int(total)) if is_recent else None}
     return {}
 
 

@@ -31,7 +31,7 @@ from app.config.settings import Settings
 from app.core.cluster.database import ACCEPT_COMMAND
 from app.core.database_members import Data, Phase, Report, Reports, exclusions
 from app.core.errors import StoreError
-from app.core.sick_members import describe_link, describe_symptom
+from app.core.sick_members import Symptom, describe_link, describe_symptom
 from app.operations.database.member_supervisor import MemberSupervisor
 from app.operations.database.member_watch import MemberWatch
 from app.operations.node import data_dir
@@ -312,7 +312,11 @@ def _other_installed(report: Report) -> str:
 def _exclusion_detail(name: str, reports: Reports) -> str:
     symptom = exclusions(reports)[name]
     if holds := [report.returning[name] for report in reports.values() if name in report.returning]:
-        return f"its probes are good again, and it may return in {min(holds)} s; the symptom was {symptom}"
+        cure = "its disk has space" if symptom == Symptom.DISK_FULL else "its probes are good"
+        return f"{cure} again, and it may return in {min(holds)} s; the symptom was {symptom}"
+    disk = reports[name].disk if name in reports else None
+    if symptom == Symptom.DISK_FULL and disk is not None:
+        return f"{describe_symptom(symptom)}: {format_size(disk.free)} free, and it needs {format_size(disk.ample)}"
     return describe_symptom(symptom)
 
 

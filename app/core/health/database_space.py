@@ -40,25 +40,47 @@ class DatabaseSpace(NamedTuple):
     def is_full(self) -> bool:
         return self.free < max(self.floor, MIB)
 
+    @property
+    def ample(self) -> int:
+        """The free space with which a member can start, take its ballast, and still not be full."""
+        return self.floor * 5 // 2
+
+    @property
+    def is_ample(self) -> bool:
+        return self.free >= self.ample
+
     def conditions(self, name: str, subject: str = "") -> Iterator[Condition]:
         """Report a full or nearly full disk. `name`: its directory or database member."""
         if self.is_full:
             message = f"the disk of {name} is full, so uploads are rejected"
             yield codes.DATABASE_DISK_FULL(message, subject=subject, remedy="free some space on it")
-        elif self.free < max(min(self.total // 10, 20 * GIB), self.floor * 5 // 2):
+        elif self.free < max(min(self.total // 10, 20 * GIB), self.ample):
             message = f"the disk of {name} is nearly full, and the database needs space to grow"
             yield codes.DATABASE_DISK_NEARLY_FULL(message, subject=subject)
+
+
+def member_space(free: int, total: int) -> DatabaseSpace:
+    """The disk of a member of the replicated database."""
+    return DatabaseSpace(free, total, member_floor(total))
 
 
 MemberDisks = Mapping[str, DatabaseSpace | None]
 """By the address of each member that publishes its space; None if that is out of date."""
 
 
-def member_conditions(disks: MemberDisks) -> Iterator[Condition]:
+def has_ample_majority(disks: MemberDisks, size: int) -> bool:
+    """Whether enough of `size` members have the space to continue without the others."""
+    return 2 * sum(disk is not None and disk.is_ample for disk in disks.values()) > size
+
+
+def member_conditions(disks: MemberDisks, *, rejects_uploads: bool) -> Iterator[Condition]:
     """Report the members whose disks are full, nearly full or unknown."""
     for address, disk in disks.items():
         if disk is None:
             message = f"the free space of database member {address} is unknown"
             yield codes.DATABASE_DISK_UNKNOWN(message, subject=address)
+        elif disk.is_full and not rejects_uploads:
+            message = f"the disk of database member {address} is full, so the member is about to be excluded"
+            yield codes.DATABASE_MEMBER_FULL(message, subject=address)
         else:
             yield from disk.conditions(f"database member {address}", address)

@@ -36,7 +36,7 @@ from app.core.database_members import (
     stop_reason,
 )
 from app.core.errors import Corrupt, StoreError
-from app.core.health.database_space import MEMBER_BALLAST_BYTES
+from app.core.health.database_space import MEMBER_BALLAST_BYTES, DatabaseSpace
 from app.operations.node.data_dir import DataDir, free_space_for_start
 from app.runtime.ballast import holding_ballast
 
@@ -48,6 +48,7 @@ _SYNCED_COLLECT_SECONDS: Final = 5.0  # each report costs a TLS handshake
 _STALE_SECONDS: Final = 20.0  # a supervisor that hangs for longer no longer reports SYNCED
 _RECHECK_SECONDS: Final = 30.0  # between two recoveries of damaged data
 _RETRY_SECONDS_MAX: Final = 30.0
+_FULL_DISK_RETRY_SECONDS: Final = 10.0
 STOP_SECONDS: Final = 14 * 60.0  # flushing a large buffer pool takes minutes; the systemd unit allows 15
 _UNSYNCED_STOP_SECONDS: Final = 10.0
 _SLOW_DISK_SECONDS: Final = 2.0
@@ -98,6 +99,7 @@ class MemberSupervisor:
     def run(self) -> None:
         """Run the server, and start it again whenever that is safe, until `stopping` is set."""
         while not self.stopping.is_set():
+            has_failed = False
             try:
                 self._check_data()
                 if decision := self._wait_for_decision():
@@ -106,13 +108,28 @@ class MemberSupervisor:
                     with DiskProbe(self._directory.data, time.monotonic) as disk, self._ballast():
                         self._supervise(lineage, disk)
             except (StoreError, OSError) as error:
-                self._failed_starts += 1
+                # A full disk says nothing about the data, so it must not lead to a full copy.
+                if not self._is_disk_full():
+                    self._failed_starts += 1
                 if not self.stopping.is_set():
                     self._publish(Phase.CHECKING, str(error), "error")
+                has_failed = True
             finally:
                 self._server.kill()
             if self._failed_starts:
                 self.stopping.wait(min(2.0 ** min(self._failed_starts - 1, 5), _RETRY_SECONDS_MAX))
+            elif has_failed:
+                self.stopping.wait(_FULL_DISK_RETRY_SECONDS)
+
+    def _is_disk_full(self) -> bool:
+        disk = self._report.disk
+        return disk is not None and disk.is_full
+
+    def _measure_disk(self) -> DatabaseSpace:
+        """Also while the server is stopped, because the others readmit a full member on this report. Raises OSError."""
+        disk = self._directory.space()
+        self._report = replace(self._report, bytes_free=disk.free, bytes_total=disk.total)
+        return disk
 
     def _ballast(self) -> AbstractContextManager[None]:
         """MariaDB aborts if a rollback finds no space."""
@@ -122,6 +139,7 @@ class MemberSupervisor:
 
     def _check_data(self) -> None:
         free_space_for_start(DataDir(self._directory.root))
+        self._measure_disk()
         self._publish(Phase.CHECKING, "reading the position", version=programs.installed_version())
         data, lineage = self._directory.examine()
         self._position, detail = GaleraPosition(), ""
@@ -146,6 +164,7 @@ class MemberSupervisor:
         earlier: Reports = {}
         began, files = time.monotonic(), self._directory.examine()
         while not self.stopping.is_set():
+            self._measure_disk()
             latest = self._collect()
             if self._directory.examine() != files or programs.installed_version() != self._report.version:
                 return None
@@ -248,9 +267,11 @@ class MemberSupervisor:
 
     def _observe(self, lineage: MemberLineage, *, is_admitted: bool) -> bool:
         """Publish the server's state, and admit writes when it is first synced. Returns whether they are admitted."""
+        disk = self._measure_disk()
         status = self._server.status()
         if status is not None and status.is_caught_up:
-            own: dict[str, Any] = {"bytes_free": self._server.publish_space(), "is_writer": self._server.is_writer()}
+            self._server.publish_space(disk)
+            own: dict[str, Any] = {"is_writer": self._server.is_writer()}
             if not is_admitted:
                 self._directory.complete(lineage)
                 self._upgrade_failure = self._upgrade_system_tables()

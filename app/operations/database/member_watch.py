@@ -21,7 +21,7 @@ from app.core import sick_members
 from app.core.database_members import Phase, Report
 from app.core.errors import Unavailable
 from app.core.limits import KIB
-from app.core.sick_members import PROBE_INTERVAL_SECONDS, VOTE_SECONDS_MAX, Link, Vote, describe_symptom
+from app.core.sick_members import PROBE_INTERVAL_SECONDS, VOTE_SECONDS_MAX, Link, Symptom, Vote, describe_symptom
 from app.runtime.telemetry.tolerated import warn_on_error
 
 _SMALL_ECHO_BYTES: Final = 10 * KIB  # more than a jumbo frame
@@ -33,6 +33,7 @@ _RECENT_SECONDS: Final = 1.5 * PROBE_INTERVAL_SECONDS
 _ISOLATION_SECONDS_MAX: Final = 20.0
 _AFTER_JOIN_SECONDS: Final = 15.0  # until the probes of a donor no longer show its work
 _HOLDING_VOTE_SECONDS: Final = 15.0  # a late report must not readmit a sick member
+_LEAVING_SECONDS: Final = 10.0  # for a member with a full disk to stop its server, before it is evicted
 
 
 class _Heard(NamedTuple):
@@ -97,7 +98,12 @@ class MemberWatch:
             joiners = {name for name, at_s in self._joining_s.items() if now_s - at_s < _AFTER_JOIN_SECONDS}
             donors = self._links.keys() - joiners if joiners else set()
             self._links, vote = sick_members.review(
-                self._links, self._in_cluster, now_s, donors, load, do_commits_wait=self._do_commits_wait(now_s)
+                self._with_disks(report),
+                self._in_cluster,
+                now_s,
+                donors,
+                load,
+                do_commits_wait=self._do_commits_wait(now_s),
             )
             busy = self._traffic.busy(now_s)
         excluded = self._excluded
@@ -111,6 +117,13 @@ class MemberWatch:
         oldest_s = time.monotonic() - _RECENT_SECONDS
         with self._lock:
             return {name: heard.report for name, heard in self._heard.items() if heard.asked_s >= oldest_s}
+
+    def _with_disks(self, own: Report) -> dict[str, Link]:
+        """The caller holds the lock."""
+        reports = [heard.report for heard in self._heard.values()]
+        disks = {report.name: disk for report in reports if (disk := report.disk)}
+        operational = {report.name for report in reports if report.is_operational}
+        return sick_members.note_disks(self._links, disks, own.disk, operational, self._in_cluster)
 
     def _bad_links(self) -> dict[str, str]:
         symptoms = {name: sick_members.network_symptom(self._links[name]) for name in self._probes}
@@ -195,7 +208,8 @@ class MemberWatch:
         sick = sick_members.evictable(report.name, self._votes(report, VOTE_SECONDS_MAX), len(report.members))
         self._set_excluded({**sick, **self._excluded})
         stopped = self._stopped()
-        running = [self._uuids[name] for name in sorted(sick) if name in self._uuids and name not in stopped]
+        due = [name for name in sorted(sick) if sick[name] != Symptom.DISK_FULL or self._fails_to_leave(name)]
+        running = [self._uuids[name] for name in due if name in self._uuids and name not in stopped]
         waiting = [uuid for uuid in running if uuid not in cluster.evicted]
         # One at a time: Galera forms a majority without the evicted servers, and two could have one of their own.
         if waiting and cluster.evicted.isdisjoint(cluster.uuids.values()):
@@ -203,6 +217,10 @@ class MemberWatch:
         elif cluster.evicted and cluster.is_primary and stopped.issuperset(report.vote.accused if report.vote else ()):
             self._evictor.forget_evictions()  # they would delay each later change of membership by 5 s
         self._regroup(report, cluster)
+
+    def _fails_to_leave(self, name: str) -> bool:
+        """A member with a full disk reads its exclusion and leaves, which pauses commits less than an eviction."""
+        return name in self._in_cluster and time.monotonic() - self._links[name].first_excluded_s >= _LEAVING_SECONDS
 
     def _regroup(self, own: Report, cluster: GaleraMembership) -> None:
         """A sick member can split the cluster before its eviction. Galera then waits for it, and considers the eviction
@@ -248,20 +266,23 @@ class MemberWatch:
                 self._links[name] = sick_members.note_exclusion(link, time.monotonic(), is_new=name not in before)
         for name in excluded.keys() - before.keys():
             reason = f"{name}: {describe_symptom(excluded[name])}"
-            retry = f"it may return after {self._links[name].hold_s:.0f} s of good probes"
+            cure = "with enough free space" if excluded[name] == Symptom.DISK_FULL else "of good probes"
+            retry = f"it may return after {self._links[name].hold_s:.0f} s {cure}"
             self._log("warning", "database member excluded", f"{reason}; {retry}")
         for name in before.keys() - excluded.keys():
             self._log("info", "database member readmitted", name)
 
     def _publish(self) -> None:
         excluded = self._excluded
+        # The gateway and the file host beside a full member delay nothing, so they keep serving.
+        sick = {name for name, symptom in excluded.items() if symptom != Symptom.DISK_FULL}
         # Members that share an address, as on one test machine, say nothing about the gateways at that address.
-        shared = {probe.address for name, probe in self._probes.items() if name not in excluded}
+        shared = {probe.address for name, probe in self._probes.items() if name not in sick}
         shared |= {probe.local_address for probe in self._probes.values()}
         rows = []
         bad_links = self._bad_links()
         for name, probe in self._probes.items():
-            machine = probe.address if name in excluded and probe.address not in shared else ""
+            machine = probe.address if name in sick and probe.address not in shared else ""
             rows.append(
                 PeerRow(name, self._links[name].is_poor, excluded.get(name, ""), machine, bad_links.get(name, ""))
             )

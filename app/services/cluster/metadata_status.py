@@ -23,6 +23,7 @@ from app.core.placement.database_report import (
     DatabaseReport,
     ShardReport,
 )
+from app.core.sick_members import Symptom
 from app.services.cluster.shard_status import shard_conditions, shard_risk, shards_of_cluster
 
 COMPONENTS: Final = ("database", "gateway", "manager", "backup")
@@ -231,7 +232,10 @@ def _database_conditions(
     members: Sequence[DatabaseMember], backup: BackupReport | None, now_ms: int
 ) -> Iterator[Condition]:
     for member in members:
-        if member.state == EXCLUDED:
+        if member.state == EXCLUDED and member.symptom == Symptom.DISK_FULL:
+            message = f"the disk of database member {member.address} is full, so the member is excluded"
+            yield codes.DATABASE_MEMBER_FULL(message, subject=member.address)
+        elif member.state == EXCLUDED:
             message = f"the machine of database member {member.address} is excluded: {member.detail}"
             yield codes.MACHINE_EXCLUDED(message, subject=member.address)
         elif member.state not in (SYNCED, UNKNOWN):

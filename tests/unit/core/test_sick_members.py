@@ -9,10 +9,15 @@ import pytest
 
 from app.core import sick_members
 from app.core.database_members import Action, Data, MemberLineage, Phase, Report, decide, must_leave, stop_reason
+from app.core.health.database_space import member_space
+from app.core.limits import GIB
 from app.core.sick_members import VOTE_SECONDS_MAX, Link, LinkSample, Reach, Symptom, Vote
 
 Fault = Callable[[float, random.Random], LinkSample | None]
 """The probe that begins at a time."""
+FULL = member_space(0, 100 * GIB)
+LOW = member_space(2 * GIB, 100 * GIB)
+AMPLE = member_space(3 * GIB, 100 * GIB)
 
 
 def probe(began_s, seconds, reach=Reach.TRANSFER, round_trip_s=0.001, *, retransmitted=False):
@@ -85,6 +90,8 @@ class Model:
         self.members = {name: Member({other: Link() for other in names if other != name}) for name in names}
         self.faults: dict[tuple[str, str], Fault] = {}
         self.in_cluster = set(names)
+        self.operational = set(names)
+        self.disks = dict.fromkeys(names, AMPLE)
         self.evictions: list[tuple[float, str]] = []
         self.now_s = 0.0
         self.run(12)
@@ -113,7 +120,9 @@ class Model:
 
     def _vote(self, name):
         member = self.members[name]
-        member.links, vote = sick_members.review(member.links, self.in_cluster, self.now_s)
+        own = self.disks.get(name)
+        links = sick_members.note_disks(member.links, self.disks, own, self.operational, self.in_cluster)
+        member.links, vote = sick_members.review(links, self.in_cluster, self.now_s)
         return vote
 
     def _probe(self, name):
@@ -346,6 +355,81 @@ def test_accusers_that_do_not_trust_each_other_evict_no_member():
     assert not sick_members.still_excluded({"c": "mtu"}, {"a": votes["a"]}, 3), "the cluster needs it now"
 
 
+def with_full_member_excluded():
+    model = Model("abc")
+    model.disks["c"] = FULL
+    assert VOTE_SECONDS_MAX < model.seconds_until(lambda: model.excluded) <= 6
+    assert model.run(2) == {"c": Symptom.DISK_FULL}
+    model.in_cluster.remove("c")
+    model.operational.remove("c")
+    return model
+
+
+@pytest.mark.parametrize(
+    ("disks", "excluded"),
+    [
+        ((AMPLE, AMPLE, FULL), "c"),
+        ((AMPLE, AMPLE, AMPLE, FULL, FULL), "de"),
+        ((AMPLE, AMPLE, LOW), ""),
+        ((AMPLE, FULL, FULL), ""),
+        ((AMPLE, LOW, FULL), ""),  # the database itself fills all disks
+        ((AMPLE, None, FULL), ""),
+        ((AMPLE, AMPLE, None), ""),
+    ],
+)
+def test_full_members_are_excluded_only_by_a_majority_that_is_known_to_have_ample_space(disks, excluded):
+    names = "abcde"[: len(disks)]
+    model = Model(names)
+    model.disks = {name: disk for name, disk in zip(names, disks, strict=True) if disk}
+    assert model.run(30) == dict.fromkeys(excluded, Symptom.DISK_FULL)
+
+
+def test_a_full_member_returns_only_when_its_space_is_known_to_be_ample():
+    model = with_full_member_excluded()
+    model.disks["c"] = LOW
+    assert model.run(30)
+    del model.disks["c"]
+    assert model.run(30)
+    model.disks["c"] = AMPLE
+    assert model.seconds_until(lambda: not model.excluded) == pytest.approx(sick_members.HOLD_SECONDS, abs=2)
+
+
+def test_a_full_member_is_readmitted_at_once_when_no_majority_has_space():
+    model = with_full_member_excluded()
+    model.disks["b"] = LOW
+    assert model.run(30)
+    model.disks["b"] = FULL
+    assert not model.run(2)
+
+
+def test_a_full_member_stays_out_during_a_short_fault_of_another():
+    model = with_full_member_excluded()
+    model.impair("b", dead)
+    assert model.run(4) == {"c": Symptom.DISK_FULL}
+
+
+def test_a_full_member_helps_to_evict_a_sick_one():
+    model = Model("abc")
+    model.impair("b", mtu)
+    model.disks["c"] = FULL
+    assert model.run(30) == {"b": Symptom.MTU}
+
+
+def test_a_full_member_is_not_accused_while_another_has_no_working_server():
+    model = with_full_member_excluded()
+    model.in_cluster.add("c")
+    model.operational = {"a", "c"}
+    model.run(1)
+    assert model.members["a"].links["c"].symptom == ""
+
+
+def test_a_slow_donor_with_a_full_disk_is_not_accused_of_starvation():
+    links = {"b": sick_members.record(Link(), probe(0, 0.01)), "c": Link(symptom=Symptom.DISK_FULL)}
+    for number in range(10):
+        links["c"] = sick_members.record(links["c"], probe(2 * number, 1.4))
+    assert sick_members.review(links, "b", 20, donors="c")[1].accused == {"c": Symptom.DISK_FULL}
+
+
 def report(name, phase=Phase.SYNCED, **changes):
     return replace(Report(name, ("a", "b", "c"), phase, Data.INTACT, MemberLineage("db"), ord(name), name), **changes)
 
@@ -364,3 +448,9 @@ def test_a_member_whose_disk_hangs_stays_if_another_may_be_excluded():
     others = {"b": report("b"), "c": report("c")}
     assert must_leave(own, 60, others)
     assert not must_leave(own, 60, others | {"b": report("b", vote=Vote({"c": Symptom.MTU}))})
+
+
+def test_a_member_that_is_excluded_for_its_disk_waits_for_space():
+    running = {name: report(name, excluded={"c": Symptom.DISK_FULL}) for name in "ab"}
+    reason = decide(report("c", Phase.WAITING), running, running).reason
+    assert reason.endswith("its disk is full. It rejoins when it has free space")

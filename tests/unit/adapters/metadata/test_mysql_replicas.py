@@ -97,6 +97,13 @@ def test_only_the_majority_can_report_a_member_as_excluded():
     assert (member.symptom, member.machine, "MTU mismatch" in member.detail) == ("mtu", "10.0.0.3", True)
 
 
+def test_the_disk_of_an_excluded_member_is_ignored_although_it_still_responds():
+    views = [galera(name)._replace(disks={name: None}) for name in "abc"]
+    assert observation_of(views).disks.keys() == set("abc")
+    views[0] = views[0]._replace(exclusions=(Exclusion("c", "disk_full", ""),))
+    assert observation_of(views).disks.keys() == set("ab")
+
+
 def test_several_vtgates_are_one_database():
     vtgates = [ServerView(name, is_vtgate=True) for name in "bc"]
     assert summary([down("a"), *vtgates]) == ("synced*", 0)
