@@ -251,7 +251,7 @@ class SimulatedCluster(ZonedState):
                 )
                 observed = DatabaseReport(GALERA, members)
                 report = NodeReport(record.gateway, "metadata", 1, address=record.at(S3_PORT), database_report=observed)
-                self._beat(replace(report, s3_url=f"http://{report.address}", machine=check))
+                self._beat(replace(report, s3_url=f"http://{report.address}", database="zapfs", machine=check))
             if record.file_host in self.placement.nodes:
                 devices = tuple(
                     DeviceReport(number, "up", _SIZE, _SIZE, 0)

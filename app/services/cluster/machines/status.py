@@ -2,13 +2,13 @@
 
 from collections.abc import Callable, Iterator
 from dataclasses import replace
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from app.core.cluster.machine_ports import SERVING_PORTS
 from app.core.cluster.machines import RESIGNING, VOTING, VOTING_NODES, Machine
 from app.core.health import codes
-from app.core.health.conditions import Condition
-from app.core.health.verdict import kind_of
+from app.core.health.conditions import CRITICAL, Condition
+from app.core.health.verdict import Verdict, kind_of
 from app.core.placement.cluster_map import DRAINING, IN
 from app.core.placement.machine_check import MachineCheck
 from app.services.cluster.admin import ClusterStatus
@@ -17,6 +17,11 @@ from app.services.cluster.machines.connections import Blockage, blockages, why_t
 from app.services.cluster.machines.view import MachinesView
 
 JsonObject = dict[str, Any]
+_LACKING_REDUNDANCY: Final = (
+    *(codes.DATABASE_MEMBER_DOWN, codes.DATABASE_MEMBER_FULL, codes.DATABASE_DISK_UNKNOWN, codes.DATABASE_LINK_BAD),
+    *(codes.MACHINE_EXCLUDED, codes.MANAGER_DOWN, codes.REDUNDANCY_REDUCED),
+)
+"""With one of these, the next failure may interrupt the service."""
 
 
 class _Risk(NamedTuple):
@@ -37,13 +42,14 @@ class MachineStatus:
     def summary(self) -> JsonObject:
         """The field `machines` of the cluster's status; none in a cluster of separate roles."""
         view = self._observe()
-        return {"machines": self._availability(view)} if view.roster.revision else {}
+        return {"machines": self._availability(view, self._cluster.verdict())} if view.roster.revision else {}
 
     def listing(self) -> JsonObject:
         """Every machine, the tokens that can still be used, the restarts, and the verdict with only the conditions that
-        interrupt the service."""
+        affect clients or that name a full member."""
         verdict = self._cluster.verdict()
-        outages = tuple(condition for condition in verdict.conditions if kind_of(condition).blocks)
+        full = codes.DATABASE_MEMBER_FULL
+        shown = (one for one in verdict.conditions if _affects_clients(one) or kind_of(one) is full)
         view = self._observe()
         roster = view.roster
         if not roster.revision:
@@ -51,8 +57,8 @@ class MachineStatus:
         tokens = (token for token in roster.tokens if token.sealed and not token.used_by)
         return {
             "machines": [_row(view, machine) for machine in sorted(roster.machines, key=lambda machine: machine.name)],
-            **self._availability(view),
-            "health": replace(verdict, conditions=outages).as_json(),
+            **self._availability(view, verdict),
+            "health": replace(verdict, conditions=tuple(shown)).as_json(),
             "restarting": list(roster.restarts.queue),
             "differing_settings": differing_settings(view),
             "blocked_ports": [_blockage_row(blockage) for blockage in blockages(view)],
@@ -78,9 +84,9 @@ class MachineStatus:
                 f"the setting {name} has {len(groups)} different values: {values}", subject=name
             )
 
-    def _availability(self, view: MachinesView) -> JsonObject:
+    def _availability(self, view: MachinesView, verdict: Verdict) -> JsonObject:
         of_services = [*_voting_risks(view), *_gateway_risks(view), *_port_risks(view)]
-        risks = [*of_services, *self._data_risks(view)]
+        risks = [*of_services, *self._data_risks(view)] or _verdict_risks(verdict)
         names = sorted({machine.name for risk in risks for machine in risk.machines})
         summary = "any one machine may fail"
         if risks:
@@ -131,6 +137,18 @@ def differing_settings(view: MachinesView) -> dict[str, list[list[str]]]:
         if len(groups) > 1:
             found[setting] = list(groups.values())
     return found
+
+
+def _affects_clients(condition: Condition) -> bool:
+    return condition.severity == CRITICAL or bool(kind_of(condition).blocks)
+
+
+def _verdict_risks(verdict: Verdict) -> list[_Risk]:
+    """The first condition that contradicts "any one machine may fail", if there is one."""
+    for condition in verdict.conditions:
+        if kind_of(condition) in _LACKING_REDUNDANCY or _affects_clients(condition):
+            return [_Risk([], f"`zapfs admin check` reports {condition.code}")]
+    return []
 
 
 def _voting_risks(view: MachinesView) -> Iterator[_Risk]:
