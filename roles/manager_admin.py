@@ -136,7 +136,7 @@ def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer, j
 def _start_health(
     running: WorkerProcess, cluster: RemoteCluster, nodes: ObservedNodes, status: ClusterStatus
 ) -> HealthRegistry:
-    probes = MachineProbes(cluster, nodes, running.config.settings.node_dir)
+    probes = MachineProbes(cluster, nodes, running.config.settings.node_dir, running.config.settings.node_id)
     running.run_every("machine probes", limits.HEARTBEAT_SECONDS, probes.refresh).run_now()
     health = node_health.registry(running, cluster, partial(_readiness, cluster, probes))
     status.probed = probes.recent

@@ -156,9 +156,9 @@ def decide(own: Report, earlier: Reports, latest: Reports, without: Collection[s
         holders = [report for report in latest.values() if report.data is Data.INTACT]
         waiting = [report for report in latest.values() if report.phase is Phase.WAITING]
         unknown = [*missing, *(report.name for report in waiting if report.data in (Data.EMPTY, Data.DAMAGED))]
-        return _wait(
-            f"{', '.join(missing)} did not respond, and may have the latest writes", unknown if holders else ()
-        )
+        start = f"Start {'them' if len(missing) > 1 else 'it'}"
+        reason = f"{', '.join(missing)} did not respond, and may have the latest writes. {start}"
+        return _wait(reason, unknown if holders else ())
     reports = [latest[name] for name in needed]
     for report in reports:
         if sorted(report.members) != sorted(own.members):

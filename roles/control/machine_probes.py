@@ -34,12 +34,13 @@ _VALID_SECONDS: Final = limits.HEARTBEAT_SECONDS_MAX  # after the end of a round
 
 class MachineProbes:
     """Sends nothing while the manager has a leader and a gateway reports that it serves. `node_dir`: None in a cluster
-    of separate roles, whose addresses are unknown without heartbeats."""
+    of separate roles, whose addresses are unknown without heartbeats. `manager`: its own node ID."""
 
-    def __init__(self, cluster: RemoteCluster, nodes: ObservedNodes, node_dir: Path | None) -> None:
+    def __init__(self, cluster: RemoteCluster, nodes: ObservedNodes, node_dir: Path | None, manager: str) -> None:
         self._cluster = cluster
         self._nodes = nodes
         self._node_dir = node_dir
+        self._manager = manager
         self._last: ProbedMachines | None = None
         self._ended_s = 0.0
 
@@ -65,6 +66,7 @@ class MachineProbes:
             {name: report for name, request in members.items() if (report := request.get())},
             {name: probe for name, request in nodes.items() if (probe := request.get())},
             has_leader,
+            self._manager,
         )
         self._ended_s = monotonic()
 

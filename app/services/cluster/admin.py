@@ -373,7 +373,9 @@ class ClusterStatus:
         now_ms, managers = self._now_ms(), self._managers()
         if probed := self.probed():
             yield from probed.conditions()
-        yield from cluster_metadata_conditions(self.metadata(), now_ms, is_probed=probed is not None)
+            yield from probed.of_gateways(cluster_metadata_conditions(self.metadata(), now_ms, is_probed=True))
+        else:
+            yield from cluster_metadata_conditions(self.metadata(), now_ms)
         if self._zones_warned[0] is not placement:
             self._zones_warned = placement, list(layout_zone_conditions(placement))
         yield from self._zones_warned[1]

@@ -7,11 +7,14 @@ the machines of the roster itself.
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from typing import Final
 
 from app.core.cluster.machines import Machine, Roster
 from app.core.database_members import CONTINUE_COMMAND, Data, Phase, Report, Reports
 from app.core.health import codes
 from app.core.health.conditions import Condition
+
+CONTINUE_ALONE_COMMAND: Final = "zapfs node continue-alone"
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +33,7 @@ class ProbedMachines:
     members: Reports
     nodes: Mapping[str, NodeProbe]  # by node ID
     has_leader: bool
+    manager: str = ""  # the node ID of the one that has probed
 
     def is_ready(self, node_id: str) -> bool:
         return node_id in self.nodes and self.nodes[node_id].is_ready
@@ -39,7 +43,8 @@ class ProbedMachines:
 
     def has_responded(self, machine: Machine) -> bool:
         """Whether any of its roles has."""
-        return machine.database in self.members or machine.gateway in self.nodes or machine.file_host in self.nodes
+        has_node = machine.gateway in self.nodes or machine.file_host in self.nodes
+        return has_node or machine.database in self.members or machine.manager == self.manager
 
     @property
     def is_serving(self) -> bool:
@@ -54,12 +59,10 @@ class ProbedMachines:
 
     def no_leader(self) -> Condition:
         """The condition of a manager without a leader, with the machines that it lacks."""
-        absent = [machine for machine in self._voters if not self.has_responded(machine)]
-        if not absent:
+        if not self._absent:
             return codes.NO_LEADER()
-        return codes.NO_LEADER(
-            remedy=f'start {_machines(absent)}. For a permanent loss, see "Most machines are down" in docs/recovery.md'
-        )
+        see_manual = 'For a permanent loss, see "Most machines are down" in docs/recovery.md'
+        return codes.NO_LEADER(remedy=self._survivor_step() or f"start {_machines(self._absent)}. {see_manual}")
 
     def without_leader(self, of_devices: Iterable[Condition]) -> Iterator[Condition]:
         """The conditions of the devices, which only the return of the leader can end. Until then, nothing finds out
@@ -67,18 +70,27 @@ class ProbedMachines:
         step = self.no_leader().remedy
         yield from (replace(condition, remedy=step) for condition in of_devices)
         if self.is_serving:
+            start = f"start {_machines(self._absent)}. If that is impossible, " if self._absent else ""
             yield codes.CENSUS_INCOMPLETE(
                 "objects that were written while this machine was down may be unreadable",
-                remedy="run `zapfs fsck` to list them, and keep the disks of the missing machines",
+                remedy=f"{start}run `zapfs fsck` to list them, and keep the disks of the missing machines",
             )
+
+    def of_gateways(self, conditions: Iterable[Condition]) -> Iterator[Condition]:
+        """The conditions of the gateways, which cannot serve until the machines of a stopped database are back."""
+        for condition in conditions:
+            is_effect = condition.code in (codes.NO_GATEWAY.code, codes.GATEWAY_UNREADY.code)
+            if is_effect and self._is_database_stopped and self._absent:
+                yield replace(condition, remedy=f"start {_machines(self._absent)}; the gateways need the database")
+            else:
+                yield condition
 
     def conditions(self) -> Iterator[Condition]:
         """Report a database that has stopped."""
-        voters = self._voters
-        if self.is_serving or any(map(self.is_synced, voters)):
+        if not self._is_database_stopped:
             return
         states = ", ".join(
-            f"{machine.name} is {_member_state(self.members.get(machine.database))}" for machine in voters
+            f"{machine.name} is {_member_state(self.members.get(machine.database))}" for machine in self._voters
         )
         yield codes.DATABASE_STOPPED(
             f"{codes.DATABASE_STOPPED.summary} (members: {states})", remedy=self._restart_step()
@@ -87,6 +99,24 @@ class ProbedMachines:
     @property
     def _voters(self) -> list[Machine]:
         return sorted(self.roster.voters, key=lambda machine: machine.name)
+
+    @property
+    def _absent(self) -> list[Machine]:
+        return [machine for machine in self._voters if not self.has_responded(machine)]
+
+    @property
+    def _is_database_stopped(self) -> bool:
+        return not (self.is_serving or any(map(self.is_synced, self._voters)))
+
+    def _survivor_step(self) -> str:
+        """The next step of the only voting machine that responds; "" if there are others, or a leader."""
+        present = [machine for machine in self._voters if self.has_responded(machine)]
+        if self.has_leader or len(present) != 1 or not self._absent:
+            return ""
+        return (
+            f"start {_machines(self._absent)}. If that is impossible, make sure that they will never start again, then "
+            f"run `{CONTINUE_ALONE_COMMAND}` as root on {present[0].name}. That gives up any writes that only they had"
+        )
 
     def _restart_step(self) -> str:
         """Names the members that `continue-without` requires; "" if the database starts without an operator."""
@@ -98,6 +128,8 @@ class ProbedMachines:
             return f"start {_machines(absent)}; no other member has reported a copy of the database" if absent else ""
         if not (absent or emptied):
             return ""
+        if step := self._survivor_step():
+            return step
         repairs = [f"start {_machines(absent)}"] if absent else []
         repairs += [f"mount or repair the database disk of {_machines(emptied)}"] if emptied else []
         they_are = "they are" if len(absent) > 1 else "it is"

@@ -32,8 +32,10 @@ def wait_for_verdict(machine, is_expected):
 
 
 def follow_next_step(machine, keys, start, lost):
-    """Every view must first advise `start`, and then the command that gives up the machines `lost`."""
-    command = f"zapfs database continue-without {' '.join(one.address for one in lost)} --yes"
+    """Every view must first advise `start`, and then the command that gives up the machines `lost`. A single survivor
+    continues only its database here, which restores reads and keeps the others' way back open."""
+    for_database = f"zapfs database continue-without {' '.join(one.address for one in lost)} --yes"
+    command = "zapfs node continue-alone" if len(lost) > 1 else for_database
     verdict = wait_for_verdict(machine, lambda verdict: command in str(verdict))
     assert (verdict["state"], verdict["readable"], verdict["writable"]) == ("critical", False, False)
     assert machine.run("admin", "check").returncode == 2
@@ -48,9 +50,8 @@ def follow_next_step(machine, keys, start, lost):
     for page in "overview", "health", "machines":
         assert f"<code>{command}</code>" in console.get(f"/console/{page}").text, page
 
-    printed, name = re.search("run `(.*?)` on (\\w+)", step).groups()
-    assert name == machine.name
-    machine.output(*shlex.split(printed)[1:])
+    assert re.search("run `(.*?)` (?:as root )?on (\\w+)", step).groups() == (command, machine.name)
+    machine.output(*shlex.split(for_database)[1:])
     wait_for_verdict(machine, lambda verdict: verdict["readable"])
     for key, body in OBJECTS.items():
         assert machine.s3(*keys).get_object(Bucket="kept", Key=key)["Body"].read() == body
@@ -59,6 +60,7 @@ def follow_next_step(machine, keys, start, lost):
 def assert_only_reads_work(survivor, keys):
     verdict = wait_for_verdict(survivor, lambda verdict: verdict["readable"])
     assert (verdict["state"], verdict["writable"]) == ("critical", False)
+    assert "`zapfs node continue-alone`" in survivor.run("admin", "check").stdout
     assert "census_incomplete" in [condition["code"] for condition in verdict["conditions"]]
     losses = survivor.run("admin", "loss", "list")
     assert (losses.returncode, "may be incomplete" in losses.stderr + losses.stdout) == (1, True)

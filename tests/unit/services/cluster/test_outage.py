@@ -18,13 +18,15 @@ def cluster():
     return SimulatedCluster().grow()
 
 
-def probe(cluster, nodes, **members):
-    """As a manager without a leader, which has no heartbeats."""
+def probe(cluster, nodes, has_leader=False, **members):
+    """As the manager of `a`, which has no heartbeats."""
     roster = cluster.roster
     names = {roster.named(name).database: state for name, state in members.items()}
     reports = {name: Report(name, roster.members, *state) for name, state in names.items()}
     cluster.nodes.clear()
-    cluster.cluster_status.probed = lambda: ProbedMachines(roster, reports, nodes, has_leader=False)
+    cluster.cluster_status.probed = lambda: ProbedMachines(
+        roster, reports, nodes, has_leader, roster.named("a").manager
+    )
     return cluster.cluster_status.verdict()
 
 
@@ -32,7 +34,6 @@ def probe(cluster, nodes, **members):
     ("members", "first_step", "given_up"),
     [
         ({"a": WAITING, "b": WAITING}, "start the machine c.", "c"),
-        ({"a": (Phase.DETACHED, Data.INTACT)}, "start the machines b and c.", "bc"),
         ({"a": WAITING, "b": (Phase.WAITING, Data.EMPTY)}, "start the machine c and mount or repair", "cb"),
         ({"a": WAITING, "b": WAITING, "c": (Phase.WAITING, Data.DAMAGED)}, "mount or repair", "c"),
         ({"a": (Phase.WAITING, Data.EMPTY)}, "start the machines b and c; no other member", ""),
@@ -67,6 +68,41 @@ def test_manager_without_a_leader_confirms_reads_only_with_a_gateway_and_the_dat
     assert (verdict.readable, verdict.writable) == (readable, False)
     assert code in verdict.codes
     assert "database_stopped" not in verdict.codes
+
+
+@pytest.mark.parametrize(
+    ("nodes", "members", "has_leader", "is_alone"),
+    [
+        ({"file-a": READY}, {"a": WAITING}, False, True),
+        ({"file-a": READY}, {"a": (Phase.DETACHED, Data.INTACT)}, False, True),
+        ({"gateway-a": READY, "file-a": READY}, {"a": SYNCED}, False, True),  # after `continue-without`
+        ({}, {}, False, True),
+        ({"file-a": READY}, {"a": WAITING}, True, False),
+        ({"file-a": READY, "file-b": READY}, {"a": WAITING}, False, False),
+        ({}, {"b": WAITING}, False, False),
+    ],
+)
+def test_continue_alone_is_the_next_step_only_of_a_single_voting_machine_without_a_majority(
+    cluster, nodes, members, has_leader, is_alone
+):
+    verdict = probe(cluster, nodes, has_leader, **members)
+    command = "run `zapfs node continue-alone` as root on a"
+    steps = [cluster.cluster_status.probed().no_leader().remedy, "\n".join(format_machines(cluster.status.listing()))]
+    assert [command in step for step in steps] == [is_alone, is_alone]
+    assert not (is_alone and "continue-without" in str(verdict))
+
+
+@pytest.mark.parametrize(
+    ("nodes", "members"),
+    [
+        ({"file-a": READY}, {"a": WAITING}),
+        ({"gateway-a": READY, "file-a": READY}, {"a": SYNCED}),
+        ({"file-a": READY, "file-b": READY}, {"a": WAITING, "b": WAITING}),
+    ],
+)
+def test_every_next_step_of_an_outage_first_says_to_start_the_missing_machines(cluster, nodes, members):
+    problems = probe(cluster, nodes, **members).problems
+    assert {problem.remedy[:17] for problem in problems} == {"start the machine"}
 
 
 def test_survivor_warns_that_it_may_have_missed_writes_and_does_not_advise_waiting(cluster):
