@@ -85,14 +85,18 @@ def socket_context(identity: TlsIdentity, *, server: bool, kind: type[ssl.SSLCon
     context.check_hostname = False
     context.verify_mode = ssl.CERT_REQUIRED
     context.load_verify_locations(cadata=identity.authority.decode())
-    # The ssl module loads keys only from files. This one is in memory.
+    load_key_and_certificate(context, identity.key + identity.certificate)
+    return context
+
+
+def load_key_and_certificate(context: ssl.SSLContext, pem: bytes) -> None:
+    """The ssl module loads keys only from files. This uses one in memory. Raises OSError."""
     fd = create_memory_file("zapfs-key")
     try:
-        write_whole(fd, identity.key + identity.certificate)
+        write_whole(fd, pem)
         context.load_cert_chain(f"/proc/self/fd/{fd}")
     finally:
         os.close(fd)
-    return context
 
 
 def _authority_key(secret: bytes) -> ec.EllipticCurvePrivateKey:

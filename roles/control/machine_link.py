@@ -1,18 +1,21 @@
 """Connects `zapfs node` to the managers through the process of a role, so that the node needs no connection itself."""
 
+from app.adapters.cluster.client import RemoteCluster
 from app.config.settings import Settings
+from app.core.cluster import ClusterState
 from app.core.cluster.commands import PutMachineReport, PutRoster
 from app.core.cluster.machines import NO_ROSTER
 from app.core.cluster.state import MACHINES
+from app.core.database_clients import requires_certificate
 from app.operations.clock import new_id
 from app.operations.node.node_directory import NodeDirectory, write_received_roster
-from app.ports.cluster import Cluster
+from app.runtime.durable_files import write_shared
 
 
 class MachineLink:
     """Passes the roster to the node, and the node's report to the managers."""
 
-    def __init__(self, settings: Settings, cluster: Cluster) -> None:
+    def __init__(self, settings: Settings, cluster: RemoteCluster) -> None:
         assert settings.node_dir is not None
         self._settings = settings
         self._cluster = cluster
@@ -34,3 +37,16 @@ class MachineLink:
         report = self._directory.read_report()
         if machine and state.machine_reports.get(machine.name) != report:
             self._cluster.submit(PutMachineReport(new_id().hex(), machine.name, report))
+        if machine and machine.is_full and self._cluster.is_current():  # a saved state may predate an upgrade
+            self._pass_requirement(state)
+
+    def _pass_requirement(self, state: ClusterState) -> None:
+        """To the database member, which may have to start without the managers."""
+        path = self._directory.certificate_required_file
+        is_required = requires_certificate(state.roster, state.machine_reports)
+        if is_required is None or is_required == path.exists():
+            return
+        if is_required:
+            write_shared(path, b"")
+        else:
+            path.unlink(missing_ok=True)

@@ -68,6 +68,7 @@ class MemberOptions:
     extra: Path | None = None
     zone: str = ""
     provider: Mapping[str, str] = field(default_factory=dict)  # the wsrep_provider_options of `extra`
+    requires_certificate: bool = False  # of the clients that connect over the network
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,9 +157,6 @@ def client_options(local: LocalAccess) -> str:
 def accounts_script(options: MemberOptions, local: LocalAccess) -> str:
     """Statements that the server runs at every start. They are not replicated, so each member has the passwords of its
     own settings."""
-    users = {"zapfs": (options.password, _READ_WRITE if options.migration_password else _MIGRATE)}
-    if options.migration_password:
-        users["zapfs_migrate"] = options.migration_password, _MIGRATE
     statements = [
         "SET SESSION wsrep_on = OFF",
         f"CREATE OR REPLACE USER {ADMINISTRATOR}@localhost IDENTIFIED BY '{local.password}'",
@@ -172,13 +170,27 @@ def accounts_script(options: MemberOptions, local: LocalAccess) -> str:
         f"CREATE OR REPLACE TABLE {PEER_TABLE} (name VARBINARY(300) PRIMARY KEY, is_poor BOOL, "
         "symptom VARBINARY(64), machine VARBINARY(64), link_symptom VARBINARY(64), measured_s BIGINT) ENGINE = MEMORY",
     ]
-    for user, (password, privileges) in users.items():
-        statements.append(f"CREATE OR REPLACE USER {user}@'%' IDENTIFIED BY '{escape_string(password)}'")
+    requirement = " REQUIRE X509" if options.requires_certificate else ""
+    for user, (password, privileges) in _users(options).items():
+        statements.append(f"CREATE OR REPLACE USER {user}@'%' IDENTIFIED BY '{escape_string(password)}'{requirement}")
         statements.append(f"GRANT {privileges} ON zapfs.* TO {user}@'%'")
         statements.append(f"GRANT SELECT ON {MEMBER_DISK_TABLE} TO {user}@'%'")
         statements.append(f"GRANT SELECT ON {MEMBER_ZONE_VIEW} TO {user}@'%'")
         statements.append(f"GRANT SELECT ON {PEER_TABLE} TO {user}@'%'")
     return "".join(f"{statement};\n" for statement in statements)
+
+
+def requirement_statement(options: MemberOptions) -> str:
+    """Applies `options.requires_certificate` to a running server. Open connections are not affected."""
+    accounts = ", ".join(f"{user}@'%'" for user in _users(options))
+    return f"ALTER USER {accounts} REQUIRE {'X509' if options.requires_certificate else 'NONE'}"
+
+
+def _users(options: MemberOptions) -> dict[str, tuple[str, str]]:
+    """The password and the privileges of each."""
+    if not options.migration_password:
+        return {"zapfs": (options.password, _MIGRATE)}
+    return {"zapfs": (options.password, _READ_WRITE), "zapfs_migrate": (options.migration_password, _MIGRATE)}
 
 
 def _server_files(local: LocalAccess) -> dict[str, object]:

@@ -23,6 +23,7 @@ from app.adapters.galera.configuration import (
     MemberOptions,
     accounts_script,
     client_options,
+    requirement_statement,
     server_options,
 )
 from app.adapters.node_tls import TlsIdentity
@@ -112,6 +113,20 @@ class MemberServer:
     def set_members(self, members: tuple[str, ...]) -> None:
         """For the next `configure`. A running server accepts new members without it."""
         self._options = replace(self._options, members=members)
+
+    def require_certificate(self, *, is_required: bool) -> bool:
+        """Of new connections to the running server, or else from the next `configure`. Returns whether that is a
+        change. Raises Unavailable, and the next call then tries again."""
+        options = replace(self._options, requires_certificate=is_required)
+        if options == self._options:
+            return False
+        if self._process is not None:
+            try:
+                self._session.query(requirement_statement(options))
+            except (pymysql.MySQLError, OSError) as error:
+                raise Unavailable(f"the local MariaDB: {error}") from error
+        self._options = options
+        return True
 
     def configure(self, lineage: MemberLineage, donors: Donors = ANY_DONOR) -> None:
         """Write the server's files. Members of different branches get different cluster names, so that Galera never

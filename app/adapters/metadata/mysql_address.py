@@ -19,6 +19,7 @@ class MysqlAddress:
     `host`, `port`: the first server. `others`: the other servers of a replicated database.
     `ca`: a PEM file of certificates, one of which must have signed the server's. "" does not verify the server.
     `authority`: replaces `ca` with the cluster's authorities as PEM. Their certificates have no host names.
+    `identity`: the key and the certificate that this client presents, as PEM; "" for none.
     `shard`: the one shard of the database that is addressed, and `partition` its first; see `of_shard`.
     `shards`: the names of all shards, where
     they are databases of one server instead of Vitess's.
@@ -36,6 +37,7 @@ class MysqlAddress:
     shard: str = ""
     shards: tuple[str, ...] = ()
     partition: int = 0
+    identity: str = field(default="", repr=False)
 
     def of_shard(self, shard: Shard) -> "MysqlAddress":
         """The address of one of this database's shards."""

@@ -299,11 +299,13 @@ def _encrypt(connection: Connection, address: MysqlAddress) -> None:
     driver._secure = bool(address.socket)
     verifies = bool(address.ca or address.authority)
     if verifies or not address.socket:
-        driver.ctx, driver.ssl, driver._ssl_required = _context(address.ca, address.authority), True, verifies
+        driver.ctx = _context(address.ca, address.authority, address.identity)
+        driver.ssl = True
+        driver._ssl_required = verifies
 
 
 @cache
-def _context(ca: str, authority: str) -> ssl.SSLContext:
+def _context(ca: str, authority: str, identity: str) -> ssl.SSLContext:
     """A TLS context for gevent sockets. Raises OSError when `ca` cannot be read."""
     context: ssl.SSLContext = green_ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     if authority:
@@ -314,6 +316,10 @@ def _context(ca: str, authority: str) -> ssl.SSLContext:
     else:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
+    if identity:
+        from app.adapters.node_tls import load_key_and_certificate  # other databases do not need its libraries
+
+        load_key_and_certificate(context, identity.encode())
     return context
 
 

@@ -135,6 +135,8 @@ def _serve(settings: Settings, identity: TlsIdentity) -> int:
         members = _WatchedMembers(settings, supervisor, local, identity, write_log)
         supervisor.members = members.current
         supervisor.probed = members.recent_reports
+        if settings.node_dir:
+            supervisor.requires_certificate = NodeDirectory(settings.node_dir).certificate_required_file.exists
         serve_reports(listener, identity, members.respond)
         service_manager.notify("READY=1")
         supervisor.run()

@@ -18,7 +18,7 @@ from app.adapters.galera.disk_probe import DiskProbe
 from app.adapters.galera.peers import Peers
 from app.adapters.galera.server import NO_HISTORY, GaleraPosition, MemberServer
 from app.adapters.galera.system_tables import upgrade_system_tables
-from app.core.callbacks import empty_dict
+from app.core.callbacks import always_false, empty_dict
 from app.core.database_members import (
     ANY_DONOR,
     DISK_HANG_SECONDS,
@@ -35,10 +35,11 @@ from app.core.database_members import (
     must_leave,
     stop_reason,
 )
-from app.core.errors import Corrupt, StoreError
+from app.core.errors import Corrupt, StoreError, Unavailable
 from app.core.health.database_space import MEMBER_BALLAST_BYTES, DatabaseSpace
 from app.operations.node.data_dir import DataDir, free_space_for_start
 from app.runtime.ballast import holding_ballast
+from app.runtime.telemetry.tolerated import warn_on_error
 
 ORDER_SECONDS: Final = 15.0
 """An order to continue without members expires unless the operator's command repeats it."""
@@ -86,6 +87,8 @@ class MemberSupervisor:
         """The current list of members. Called in the main thread before each round of reports."""
         self.probed: Callable[[], Reports] = empty_dict
         """The reports that link probes have just received."""
+        self.requires_certificate: Callable[[], bool] = always_false
+        """Whether clients need one now. Called before each start, and every second while the server is synced."""
 
     def respond(self, without: Sequence[str]) -> Report:
         """The member's report. `without`: an operator's order, if not empty."""
@@ -191,6 +194,7 @@ class MemberSupervisor:
             self._prepare_bootstrap(before, lineage)
         else:
             self._prepare_join(before, decision)
+        self._follow_requirement()
         self._server.configure(lineage, ANY_DONOR if is_bootstrap else choose_donors(before, self._collect()))
         self._server.start(self._position, bootstrap=is_bootstrap)
         return lineage
@@ -271,6 +275,7 @@ class MemberSupervisor:
         status = self._server.status()
         if status is not None and status.is_caught_up:
             self._server.publish_space(disk)
+            self._follow_requirement()
             own: dict[str, Any] = {"is_writer": self._server.is_writer()}
             if not is_admitted:
                 self._directory.complete(lineage)
@@ -288,6 +293,13 @@ class MemberSupervisor:
             detail = "it is not part of a majority" if status else "mariadbd does not respond"
             self._publish(Phase.DETACHED, detail, "warning", is_operational=is_admitted and status is not None)
         return is_admitted
+
+    def _follow_requirement(self) -> None:
+        with warn_on_error("the requirement of client certificates is not applied", Unavailable, OSError):
+            is_required = self.requires_certificate()
+            if self._server.require_certificate(is_required=is_required):
+                reason = "required" if is_required else "not required, because a machine runs release 0.5.0"
+                self._log("info" if is_required else "warning", "database client certificates", reason)
 
     def _upgrade_system_tables(self) -> str:
         """Returns why that failed. The member serves anyway, because ZapFS's own tables do not depend on it."""

@@ -61,6 +61,11 @@ class NodeDirectory:
         return self.root / "database-created"
 
     @property
+    def certificate_required_file(self) -> Path:
+        """Exists while the machine's database member must refuse clients without a certificate."""
+        return self.root / "database-requires-certificate"
+
+    @property
     def status_file(self) -> Path:
         """What the running node waits for; empty once all its roles have been ready."""
         return self.root / "status"

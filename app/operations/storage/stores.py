@@ -61,12 +61,13 @@ def migrate_database(settings: StorageOptions) -> int:
 
 
 def database_address(settings: StorageOptions) -> MysqlAddress:
-    """The database of `metadata_url`, and how its servers are verified."""
+    """The database of `metadata_url`, how its servers are verified, and the certificate for them."""
     address = parse_mysql_url(settings.metadata_url)
     if not settings.metadata_verify_members:
         return address
     if settings.database_secret:
-        return replace(address, authority=_authority(settings.database_secret, b""))
+        secret = settings.database_secret
+        return replace(address, authority=_authority(secret, b""), identity=_client_identity(secret))
     return replace(address, authority=_authority(settings.cluster_secret, settings.cluster_secret_secondary))
 
 
@@ -75,6 +76,14 @@ def _authority(secret: bytes, secondary: bytes) -> str:
     from app.adapters.node_tls import create_identity  # `zapfs server` does not need it
 
     return create_identity(secret, "gateway", secondary).authority.decode()
+
+
+@cache
+def _client_identity(secret: bytes) -> str:
+    from app.adapters.node_tls import create_identity  # see _authority
+
+    identity = create_identity(secret, "gateway")
+    return (identity.key + identity.certificate).decode()
 
 
 def shard_addresses(settings: StorageOptions) -> list[MysqlAddress]:
