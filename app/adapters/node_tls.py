@@ -10,7 +10,6 @@ Manual: docs/internals/cluster.md.
 """
 
 import datetime
-import os
 import ssl
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
@@ -21,8 +20,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 from app.core.blob_protocol import derive_cluster_key
-from app.runtime.durable_files import write_whole
-from app.runtime.memory_file import create_memory_file
+from app.runtime.memory_file import load_key_and_certificate
 
 if TYPE_CHECKING:
     import grpc
@@ -87,16 +85,6 @@ def socket_context(identity: TlsIdentity, *, server: bool, kind: type[ssl.SSLCon
     context.load_verify_locations(cadata=identity.authority.decode())
     load_key_and_certificate(context, identity.key + identity.certificate)
     return context
-
-
-def load_key_and_certificate(context: ssl.SSLContext, pem: bytes) -> None:
-    """The ssl module loads keys only from files. This uses one in memory. Raises OSError."""
-    fd = create_memory_file("zapfs-key")
-    try:
-        write_whole(fd, pem)
-        context.load_cert_chain(f"/proc/self/fd/{fd}")
-    finally:
-        os.close(fd)
 
 
 def _authority_key(secret: bytes) -> ec.EllipticCurvePrivateKey:

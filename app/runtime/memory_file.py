@@ -3,6 +3,12 @@ many of uv."""
 
 import ctypes
 import os
+from typing import TYPE_CHECKING
+
+from app.runtime.durable_files import write_whole
+
+if TYPE_CHECKING:
+    import ssl
 
 _CLOSE_ON_EXEC = 1
 
@@ -18,3 +24,13 @@ def create_memory_file(name: str) -> int:
         error = ctypes.get_errno()
         raise OSError(error, os.strerror(error))
     return fd
+
+
+def load_key_and_certificate(context: "ssl.SSLContext", pem: bytes) -> None:
+    """The ssl module loads keys only from files. This uses one in memory. Raises OSError."""
+    fd = create_memory_file("zapfs-key")
+    try:
+        write_whole(fd, pem)
+        context.load_cert_chain(f"/proc/self/fd/{fd}")
+    finally:
+        os.close(fd)

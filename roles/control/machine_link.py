@@ -4,9 +4,9 @@ from app.adapters.cluster.client import RemoteCluster
 from app.config.settings import Settings
 from app.core.cluster import ClusterState
 from app.core.cluster.commands import PutMachineReport, PutRoster
+from app.core.cluster.database_clients import requires_certificate
 from app.core.cluster.machines import NO_ROSTER
 from app.core.cluster.state import MACHINES
-from app.core.database_clients import requires_certificate
 from app.operations.clock import new_id
 from app.operations.node.node_directory import NodeDirectory, write_received_roster
 from app.runtime.durable_files import write_shared

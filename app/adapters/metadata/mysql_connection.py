@@ -34,6 +34,7 @@ from app.core.limits import (
     SQL_PACKET_BYTES_MIN,
     SQL_RESPONSE_SECONDS_MAX,
 )
+from app.runtime.memory_file import load_key_and_certificate
 from app.runtime.transfer_activity import report_activity
 
 
@@ -317,8 +318,6 @@ def _context(ca: str, authority: str, identity: str) -> ssl.SSLContext:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
     if identity:
-        from app.adapters.node_tls import load_key_and_certificate  # other databases do not need its libraries
-
         load_key_and_certificate(context, identity.encode())
     return context
 
