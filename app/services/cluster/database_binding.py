@@ -16,6 +16,7 @@ from app.core.errors import CommandRefused, StoreError, Unavailable, WrongDataba
 from app.core.garbage_collection import RESTORED_DATABASE, Pause
 from app.ports.cluster import Cluster
 from app.ports.cluster_database import ClusterDatabase
+from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.cluster.serving_gateways import SETTLE_SECONDS, OtherGateways, SharedDatabaseCheck
 from app.services.cluster.shard_watch import ShardWatch
 from app.services.context import ClockAndIds
@@ -89,7 +90,9 @@ class DatabaseBinding:
             return
         self._report("")
         self._end_isolation()
-        self._remember(mark)
+        # As on a full disk. The position still reaches the control state.
+        with warn_on_error("the position of the database is not saved on this node", OSError):
+            self._remember(mark)
         self._database.prepare_partitions()
         if self._proposed_id == mark.database_id and not state.restored:
             self._hooks.created()

@@ -138,6 +138,15 @@ def copies(tmp_path: Path) -> Iterator[Copies]:
         yield Copies(tmp_path, stack)
 
 
+def test_gateway_with_a_full_disk_still_records_the_position_in_the_control_state(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(Gateway, "_remember", Mock(side_effect=OSError("No space left on device")))
+    with closing(Gateway(tmp_path / "one.db", Managers())) as gateway:
+        gateway.step()
+        gateway.write()
+        gateway.run(60)
+        assert gateway.managers.state().database_position
+
+
 def test_first_gateway_binds_its_database_and_the_next_uses_it(copies: Copies) -> None:
     managers = Managers()
     first, second = copies.start("one.db", managers), copies.start("one.db", managers)
