@@ -379,8 +379,8 @@ DATABASE_MEMBER_FULL: Final = ConditionKind(
     "database_member_full",
     WARNING,
     "a database member is excluded because its disk is full",
-    "free space on that disk (with `zapfs node`, the system disk) or enlarge it, and do not stop another machine. The "
-    "member returns automatically; `zapfs database members` shows how much space it needs",
+    "free space on that disk (usually the system disk) or enlarge it, and do not stop another machine. The member "
+    "returns automatically; `zapfs database members` shows how much space it needs",
 )
 DATABASE_LINK_BAD: Final = ConditionKind(
     "database_link_bad",
