@@ -381,7 +381,8 @@ class ClusterStatus:
         yield from self._zones_warned[1]
         yield from component_zone_conditions(placement, self._spreads())
         silent = {name: NodeHealth(name, False, 0) for name in self._silent_hosts(health)}
-        yield from node_conditions(placement, {**silent, **health}, managers, now_ms)
+        of_nodes = node_conditions(placement, {**silent, **health}, managers, now_ms)
+        yield from probed.of_nodes(of_nodes) if probed else of_nodes
         if found := result_of(self._cluster.state(), health):
             yield from found.conditions()
         yield from codes.MIXED_RELEASES.each([describe_mixed(node_releases(placement, health, managers))])

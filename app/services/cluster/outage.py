@@ -85,6 +85,13 @@ class ProbedMachines:
             else:
                 yield condition
 
+    def of_nodes(self, conditions: Iterable[Condition]) -> Iterator[Condition]:
+        """The conditions of single roles. One on a missing machine starts with that machine."""
+        missing = {node: one for one in self._absent for node in (one.manager, one.gateway, one.file_host)}
+        for condition in conditions:
+            machine = missing.get(condition.subject)
+            yield replace(condition, remedy=f"start {_machines([machine])}") if machine else condition
+
     def conditions(self) -> Iterator[Condition]:
         """Report a database that has stopped."""
         if not self._is_database_stopped:

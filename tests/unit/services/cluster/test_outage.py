@@ -101,7 +101,9 @@ def test_continue_alone_is_the_next_step_only_of_a_single_voting_machine_without
     ],
 )
 def test_every_next_step_of_an_outage_first_says_to_start_the_missing_machines(cluster, nodes, members):
+    cluster.stop(*(name for name in "abc" if name not in members))
     problems = probe(cluster, nodes, **members).problems
+    assert "manager_down" in [problem.code for problem in problems]
     assert {problem.remedy[:17] for problem in problems} == {"start the machine"}
 
 
