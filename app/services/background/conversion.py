@@ -106,6 +106,9 @@ class ProfileConverter:
         if down := view.serving - view.up:  # complete chunks must not be replaced by incomplete ones
             self._report(job, position, f"device {min(down)} is down")
             return False
+        if _is_lowered(view.placement, job.storage_class):
+            self._report(job, position, "too few hosts are in service, so objects would lose redundancy")
+            return False
         page = self._page(position)
         if not page:
             return self._end_phase(job, position)
@@ -247,6 +250,14 @@ class ProfileConverter:
         if is_due and now != job:
             self._deps.commands.submit(partial(PutConversion, conversion=now))
             self._reported_s = self._deps.monotonic()
+
+
+def _is_lowered(placement: Placement, storage_class: str) -> bool:
+    """Whether the default profile has become weaker than a former one. No operator has chosen it for old objects."""
+    if not (placement.automatic and storage_class == STANDARD):
+        return False
+    target = placement.profiles[placement.classes[STANDARD]]
+    return any(one.storage_class == STANDARD and one.parity > target.parity for one in placement.profiles_in_use())
 
 
 class ProfileRetirer:

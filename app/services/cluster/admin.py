@@ -54,6 +54,7 @@ from app.services.cluster.conditions import (
 )
 from app.services.cluster.database_gauges import database_gauges
 from app.services.cluster.last_copies import classes_on_silent_devices
+from app.services.cluster.long_outages import weak_object_conditions
 from app.services.cluster.metadata_status import (
     MetadataStatus,
     cluster_metadata_conditions,
@@ -379,6 +380,7 @@ class ClusterStatus:
         if self._zones_warned[0] is not placement:
             self._zones_warned = placement, list(layout_zone_conditions(placement))
         yield from self._zones_warned[1]
+        yield from weak_object_conditions(self._cluster.state(), health)
         yield from component_zone_conditions(placement, self._spreads())
         silent = {name: NodeHealth(name, False, 0) for name in self._silent_hosts(health)}
         of_nodes = node_conditions(placement, {**silent, **health}, managers, now_ms)

@@ -52,6 +52,7 @@ from app.ports.cluster import CommittedState, ManagerNode, ManagerRegistry, Quor
 from app.ports.storage import DEVICE_DOWN
 from app.services.cluster.changes import change_effects
 from app.services.cluster.last_copies import risk_of_loss
+from app.services.cluster.long_outages import stays_in_layout
 
 
 @dataclass(frozen=True, slots=True)
@@ -388,6 +389,7 @@ class SilentNodeMonitor:
         self._new_id = new_id
         self._out_after_s = out_after_s
         self._led = False
+        self._kept: set[str] = set()  # the overdue hosts that have been logged as staying in the layout
 
     def step(self, leads: bool) -> list[str]:
         """Returns a line for each change. `leads`: whether this manager is the leader now."""
@@ -399,24 +401,18 @@ class SilentNodeMonitor:
     def _step(self) -> list[str]:
         lines = []
         placement = self._placement()
-        hosts_in = {one.node_id for one in placement.devices.values() if one.state == IN}
-        # Without any heartbeat this manager itself is probably cut off, and no device would stay in.
-        is_cut_off = not any(
-            self._heartbeats.has_heartbeat_within(node_id, HEARTBEAT_SECONDS_MAX) for node_id in hosts_in
-        )
+        overdue = self._overdue_hosts(placement)
+        self._kept &= overdue
         for node_id in placement.nodes:
-            silent_s = self._heartbeats.silent_s(node_id)
             own = [device for device in placement.devices.values() if device.node_id == node_id]
             inside = [one for one in own if one.state == IN]
             leaving = [one for one in own if one.state == DRAINING]
             outside = [one for one in own if one.state == OUT and one.silent and self._is_reported(one)]
-            too_long = 0 < self._out_after_s <= silent_s and not is_cut_off
-            if leaving and too_long:
+            if leaving and node_id in overdue:
                 # A device that was being drained does not come back in, unless it may have the only copy of some data.
                 self._set(leaving, OUT, silent=self._may_be_needed(placement, leaving))
-            if inside and too_long and self._set(inside, OUT, silent=True):
-                what = f"{node_id} has sent no heartbeat for {silent_s:.0f} s: its devices are marked out"
-                lines.append("; ".join([what, *change_effects(placement, self._placement())]))
+            if inside and node_id in overdue:
+                lines += self._mark_out(node_id, inside, overdue)
             elif (
                 outside
                 and self._heartbeats.has_heartbeat_within(node_id, HEARTBEAT_SECONDS_MAX)
@@ -424,6 +420,24 @@ class SilentNodeMonitor:
             ):
                 lines.append(f"{node_id} is reachable again: its devices are marked in")
         return lines
+
+    def _overdue_hosts(self, placement: Placement) -> set[str]:
+        hosts_in = {one.node_id for one in placement.devices.values() if one.state == IN}
+        # Without any heartbeat this manager itself is probably cut off, and no device would stay in.
+        if not any(self._heartbeats.has_heartbeat_within(node_id, HEARTBEAT_SECONDS_MAX) for node_id in hosts_in):
+            return set()
+        return {node_id for node_id in placement.nodes if 0 < self._out_after_s <= self._heartbeats.silent_s(node_id)}
+
+    def _mark_out(self, node_id: str, inside: list[Device], overdue: set[str]) -> list[str]:
+        before = self._placement()
+        cause = f"{node_id} has sent no heartbeat for {self._heartbeats.silent_s(node_id):.0f} s"
+        if stays_in_layout(before, node_id, overdue):
+            is_logged = node_id in self._kept
+            self._kept.add(node_id)
+            return [] if is_logged else [f"{cause}: its devices stay in, because no other host can take their copies"]
+        if not self._set(inside, OUT, silent=True):
+            return []
+        return ["; ".join([f"{cause}: its devices are marked out", *change_effects(before, self._placement())])]
 
     def _is_reported(self, device: Device) -> bool:
         """A host may return with other disks."""

@@ -10,7 +10,7 @@ from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.limits import CHUNK_BYTES_MAX
 from app.core.placement.capacity import Capacity, Fill
-from app.core.placement.cluster_map import DRAINING, IN, Device, DeviceReport, Placement
+from app.core.placement.cluster_map import DRAINING, IN, Device, DeviceReport, Placement, Profile
 from app.core.placement.group_assignment import next_epoch, with_default_profile, with_missing_maps
 from app.ports.storage import DEVICE_DOWN
 from app.services.cluster.last_copies import Health
@@ -104,18 +104,23 @@ def _remedy_if_space_is_needed(placement: Placement, health: Health, number: int
     return f"run `zapfs admin cluster cancel-change`, {remedy}" if can_cancel else remedy
 
 
+def conversion_command(profile: Profile) -> str:
+    """The command that converts the objects of a storage class to this profile of it."""
+    redundancy = f"{profile.data}+{profile.parity}" if profile.erasure else profile.width
+    options = f"--compression {profile.compression} --inline {profile.inline_bytes} --convert"
+    return f"zapfs admin cluster profile {profile.storage_class} {redundancy} {options}"
+
+
 def conversion_conditions(placement: Placement) -> Iterator[Condition]:
     """Report the conversions that have left objects behind, or that cannot continue."""
     for one in placement.conversions:
         profile = placement.profiles[placement.classes[one.storage_class]]
         if one.failed and one.finished:
-            redundancy = f"{profile.data}+{profile.parity}" if profile.erasure else profile.width
-            options = f"--compression {profile.compression} --inline {profile.inline_bytes} --convert"
             yield codes.CONVERSION_INCOMPLETE(
                 f"{one.failed} objects of {one.storage_class} were not converted: {inert(one.problem)}",
                 subject=one.storage_class,
                 remedy="restore or delete the objects that `zapfs fsck` lists, then run "
-                f"`zapfs admin cluster profile {one.storage_class} {redundancy} {options}`",
+                f"`{conversion_command(profile)}`",
             )
         elif one.problem and not one.finished:
             message = f"the conversion of {one.storage_class} has a problem: {inert(one.problem)}"

@@ -18,6 +18,7 @@ from app.core.placement.database_report import UNREACHABLE
 from app.core.placement.group_assignment import host_losses_survived
 from app.services.cluster.changes import ClusterChanges, DeviceChanges, DeviceSelection
 from app.services.cluster.last_copies import risk_of_loss, working_devices
+from app.services.cluster.long_outages import weak_objects
 from app.services.cluster.machines.admission import require_machine, require_roster
 from app.services.cluster.machines.connections import why_too_old, why_unconnected
 from app.services.cluster.machines.view import MachinesView, put_roster
@@ -101,7 +102,8 @@ class MachineCoordinator:
         reasons = []
         steps = (
             *(self._remove_managers, self._change_votes, self._add_devices, self._spread, _forget_reused_profiles),
-            *(_explain_replacements, self._remove_former_devices, self._leave, self._restart),
+            *(self._convert_weak_objects, _explain_replacements, self._remove_former_devices),
+            *(self._leave, self._restart),
         )
         for step in steps if roster.revision else ():
             try:
@@ -186,6 +188,18 @@ class MachineCoordinator:
         in_force = self._deps.commands.cluster.state().placement.classes.values()
         numbers = tuple(profile.number for profile in former if profile.number not in in_force)
         return replace(view.roster, is_spread=True, former_profiles=numbers)
+
+    def _convert_weak_objects(self, view: MachinesView) -> Roster | None:
+        """Once the hosts have returned, convert the objects from an outage that lowered the default profile."""
+        placement = view.state.placement
+        weak = weak_objects(view.state, view.health)
+        scheduled = view.roster.former_profiles
+        numbers = tuple(profile.number for profile in weak.profiles if profile.number not in scheduled)
+        if not (numbers and weak.is_convertible) or placement.previous is not None:
+            return None
+        number = max([self._deps.commands.now_ms(), *(one.number + 1 for one in placement.conversions)])
+        self._deps.commands.submit(partial(PutConversion, conversion=Conversion(STANDARD, number)))
+        return replace(view.roster, former_profiles=(*scheduled, *numbers))
 
     def _remove_former_devices(self, view: MachinesView) -> Roster | None:
         """A file host keeps absent devices, which may only be unmounted. Those of a replaced machine do not return, so

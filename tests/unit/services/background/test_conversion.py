@@ -21,7 +21,9 @@ from app.core.placement.cluster_map import (
     NodeReport,
     RedundancyCounts,
     fragment_id,
+    replicated_profile,
 )
+from app.core.placement.group_assignment import with_missing_maps, with_profile
 from app.operations.node.credentials import command_submitter
 from app.ports.storage import ChunkStoreStats
 from app.runtime.tasks import Throttle
@@ -155,6 +157,16 @@ def test_conversion_waits_for_hosts_and_for_space(rig):
     assert "the devices are full" in next(conversion_conditions(rig.env.placement)).message
     for device in rig.env.devices.values():
         device.refuses_puts = None
+    assert rig.run() == Conversion("STANDARD", 1, True, 3, 3 * LENGTH)
+
+
+def test_conversion_waits_while_an_outage_has_lowered_the_default_profile(rig):
+    before = rig.env.placement
+    lowered = with_profile(before, replicated_profile(0, "STANDARD", 2))
+    rig.env.placement = with_missing_maps(replace(lowered, automatic=True))
+    assert "objects would lose redundancy" in rig.run().problem
+    assert rig.profiles_of_objects() == [1, 1, 1]
+    rig.env.placement = replace(rig.env.placement, classes=before.classes)
     assert rig.run() == Conversion("STANDARD", 1, True, 3, 3 * LENGTH)
 
 
