@@ -38,7 +38,7 @@ def build(config: InheritedConfig) -> Application:
     limit_reads(config.settings.worker_budget)
     settings = config.settings
     opened: dict[str, IsolatedDevice] = {}
-    state = _ClusterStateWaiter(running, lambda cluster_id: opened.update(open_devices(running, cluster_id)))
+    state = _ClusterStateWaiter(running, lambda cluster_id: open_devices(running, cluster_id, opened))
     state.step()
     # A worker that accepted connections before its devices are open would fail requests that the others could serve.
     gevent.wait([device.checked for device in opened.values()], limits.BLOB_STALL_SECONDS_MAX)

@@ -32,6 +32,7 @@ from roles.node.components import Component
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess, Wsgi
 from roles.storage import cluster_stores
+from roles.storage.down_disks import down_disk_conditions
 from roles.storage.host_devices import open_devices
 from roles.storage.node_devices import NodeDevices, is_up
 
@@ -76,6 +77,7 @@ class FileHost:
         self._refused = "this host is not registered yet"
         self._replaced = ReplacedStates(running, cluster)
         self._steps: list[SuccessionStep] = []
+        self._down_disks: Mapping[str, Condition] = {}  # by device ID; only under `zapfs node`
         self._started_s = monotonic()
         self.machine_check: Callable[[], MachineCheck | None] = lambda: None
         self.catch_up = CatchUp(self._settings.node_id, monotonic)
@@ -88,7 +90,7 @@ class FileHost:
         if not cluster_id:
             return
         if not self._healing:
-            self._opened.update(open_devices(self._running, cluster_id))
+            open_devices(self._running, cluster_id, self._opened)
             self._start_healing()
         placement = self._placement()
         up = {device_id for device_id, one in self._opened.items() if is_up(one)}
@@ -111,6 +113,8 @@ class FileHost:
         """Report why this host is not ready."""
         if not self._cluster.state().cluster_id:
             yield codes.NOT_JOINED("no manager has responded yet")
+        elif not (self._has_joined or self._serves_as_before) and (down := self._down_conditions()):
+            yield codes.NOT_JOINED(down[0].message, remedy=down[0].remedy)
         elif not (self._has_joined or self._serves_as_before):
             yield codes.NOT_JOINED(
                 next((why for one in self._opened.values() if (why := one.health().why)), self._refused)
@@ -126,13 +130,26 @@ class FileHost:
         yield from self._replaced.conditions
         for device in list(self._opened.values()):
             if not is_up(device):
-                yield disk_down(str(device.root), device.health().status, device.health().why)
+                plain = disk_down(str(device.root), device.health().status, device.health().why)
+                yield replace(self._down_disks.get(device.device_id, plain), subject=plain.subject)
         for one in self._placement().devices.values():
             is_own = one.node_id == self._settings.node_id and one.state in (IN, DRAINING)
             if is_own and self._healing and one.device_id not in self._opened:
                 yield disk_down(f"{one.node_id}/device-{one.number}", "missing")
 
     # --- within
+
+    def _examine_down_disks(self) -> None:
+        devices = list(self._opened.values())
+        if all(map(is_up, devices)):
+            self._down_disks = {}
+        else:
+            state = self._cluster.state()
+            self._down_disks = self._running.offload.call(down_disk_conditions, self._settings, state, devices)
+
+    def _down_conditions(self) -> list[Condition]:
+        down = (device_id for device_id, device in self._opened.items() if not is_up(device))
+        return [self._down_disks[device_id] for device_id in down if device_id in self._down_disks]
 
     def _foreign_devices(self) -> list[Device]:
         """Disks of other hosts. Only an operator can tell whether they were moved or copied."""
@@ -165,12 +182,17 @@ class FileHost:
         running.run_every("heartbeat", limits.HEARTBEAT_SECONDS, self._beat).run_now()
         if self._settings.replace_devices:
             running.run_every("replace devices", _REPLACE_SECONDS, self._replace_devices)
+        if self._settings.node_dir:
+            running.run_every("down disks", limits.HEARTBEAT_SECONDS, self._examine_down_disks)
         self._healing = True
 
     def _beat(self) -> None:
-        """A host registers with its first working device. Until then, a recovery keeps it from being marked out."""
+        """A host registers with its first working device. Until then, a recovery keeps it from being marked out, and
+        under `zapfs node` it reports why its disks are down."""
+        known = self._placement().nodes.get(self._settings.node_id)
         is_recovering = any(one.health().recovering for one in self._opened.values())
-        if self._has_joined or (is_recovering and self._settings.node_id in self._placement().nodes):
+        is_diskless = bool(self._down_conditions()) and not self.devices.is_any_up()
+        if self._has_joined or (known and (is_recovering or (is_diskless and known.address == self._address()))):
             reopened = self.devices.reopened()
             self._cluster.send_heartbeat(self._report())
             if self.devices.reopened() != reopened:  # the response shows that the reported counts are out of date
@@ -202,7 +224,7 @@ class FileHost:
         conditions = (*self.devices.conditions(self._settings.node_id), *self._foreign_conditions())
         conditions = (*conditions, *self._replaced.conditions)
         own = for_heartbeat(judge(node_health.own_conditions(self._running)), self._settings.node_id)
-        conditions = (*conditions, *own)[: limits.NODE_CONDITIONS_MAX]
+        conditions = (*conditions, *own, *self._down_conditions())[: limits.NODE_CONDITIONS_MAX]
         report = self.devices.report(self._address())
         return replace(report, node_tls=self._settings.node_tls, conditions=conditions, machine=self.machine_check())
 

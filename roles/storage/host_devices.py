@@ -2,29 +2,79 @@
 
 import time
 
+import gevent
+
 from app.adapters.storage import recovery
 from app.adapters.storage.device import IsolatedDevice
+from app.adapters.storage.device_files import DeviceFiles
 from app.core import limits
 from app.operations.node.data_dir import DataDir
 from app.operations.storage.known_devices import KnownDevices, follow_moved
 from app.operations.storage.local_devices import host_devices
+from app.runtime.tasks import PeriodicTask
 from roles.node.process import WorkerProcess
 
 
-def open_devices(running: WorkerProcess, cluster_id: str) -> dict[str, IsolatedDevice]:
-    """The prepared devices by id. Each is opened in the background as soon as possible, and checked regularly."""
-    settings = running.config.settings
-    known = KnownDevices(DataDir(settings.data_dir).root).read()
-    opened: dict[str, IsolatedDevice] = {}
-    for device in host_devices(settings):
-        found = None if str(device.root) in known else recovery.read_marker(device)
-        device_id = known.get(str(device.root), "" if found is None else found.device_id)
-        if not device_id:
-            running.log.write("error", f"device {device.root} was never prepared")
-            continue
-        guarded = IsolatedDevice(device_id, device, (cluster_id, settings.node_id), time.monotonic)
-        running.run_every(f"device {device_id}", limits.DEVICE_CHECK_SECONDS, guarded.check_health).run_now()
-        running.at_end(guarded.close)
-        opened[device_id] = guarded
-    running.run_every("moved devices", limits.DEVICE_CHECK_SECONDS, lambda: follow_moved(opened.values()))
-    return opened
+def open_devices(running: WorkerProcess, cluster_id: str, opened: dict[str, IsolatedDevice]) -> None:
+    """Keep the prepared devices in `opened`, by id. Each is opened in the background as soon as possible, and checked
+    regularly. Raises StoreError."""
+    devices = _HostDevices(running, cluster_id, opened)
+    devices.open_all()
+    running.at_end(devices.close)
+    running.run_every("moved devices", limits.DEVICE_CHECK_SECONDS, devices.follow)
+
+
+class _HostDevices:
+    """The devices of one process."""
+
+    def __init__(self, running: WorkerProcess, cluster_id: str, opened: dict[str, IsolatedDevice]) -> None:
+        self._running = running
+        self._settings = running.config.settings
+        self._cluster_id = cluster_id
+        self._opened = opened
+        self._known = KnownDevices(DataDir(self._settings.data_dir).root)
+        self._checks: dict[str, PeriodicTask] = {}
+
+    def open_all(self) -> None:
+        known = self._known.read()
+        found = []
+        for device in host_devices(self._settings):
+            marker = None if str(device.root) in known else recovery.read_marker(device)
+            found.append((known.get(str(device.root), "" if marker is None else marker.device_id), device))
+        for device_id, device in found:
+            if device_id:
+                self._open(device_id, device)
+            else:
+                self._running.log.write("error", f"device {device.root} was never prepared")
+
+    def follow(self) -> None:
+        """Follow disks that were moved, or that `zapfs node replace-disk` has accepted. Raises StoreError."""
+        follow_moved(self._opened.values())
+        if self._settings.node_dir and self._known.has_changed():
+            self._follow_replaced()
+
+    def close(self) -> None:
+        for device in list(self._opened.values()):
+            device.close()
+
+    def _follow_replaced(self) -> None:
+        known = self._known.read()
+        for device in list(self._opened.values()):
+            if str(device.root) in known and device.device_id not in known.values():
+                del self._opened[device.device_id]
+                gevent.spawn(self._release, device)  # its disk may hang
+        for files in host_devices(self._settings):
+            device_id = known.get(str(files.root))
+            if device_id and device_id not in self._opened:
+                self._open(device_id, files)
+
+    def _open(self, device_id: str, files: DeviceFiles) -> None:
+        device = IsolatedDevice(device_id, files, (self._cluster_id, self._settings.node_id), time.monotonic)
+        check = self._running.run_every(f"device {device_id}", limits.DEVICE_CHECK_SECONDS, device.check_health)
+        check.run_now()
+        self._checks[device_id] = check
+        self._opened[device_id] = device
+
+    def _release(self, device: IsolatedDevice) -> None:
+        self._checks.pop(device.device_id).stop()
+        device.close()

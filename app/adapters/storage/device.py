@@ -200,17 +200,23 @@ class _Inspection(NamedTuple):
     index_problem: MustReopen | None = None  # only if the open device is still there
 
 
+class _Absent(Unavailable):
+    """The directory responds, but the device is not in it."""
+
+
 class IsolatedDevice:
     """app.ports.storage.LocalDevice on a directory. Down until the first `check_health` has opened it.
 
     `owner`: the cluster id and node id the device is claimed for. `clock`: monotonic seconds. `found_id`: the
     device that the last check found at `root`, "" for none. `checked`: set once the first check has ended.
+    `is_absent`: the last check found another device there, or none, rather than an error.
     """
 
     def __init__(self, device_id: str, device: DeviceFiles, owner: tuple[str, str], clock: Callable[[], float]) -> None:
         self.device_id = device_id
         self.root = device.root
         self.found_id = ""
+        self.is_absent = False
         self.times_opened = 0
         self.backing: Backing | None = None
         self.checked = Event()
@@ -377,10 +383,13 @@ class IsolatedDevice:
         try:
             self.call_in_time(self._check_and_open, writes=True)
         except StillRecovering as progress:
+            self.is_absent = False
             self._health = DeviceHealth(DEVICE_DOWN, self._health.errors, str(progress), recovering=True)
         except (OSError, StoreError) as error:
+            self.is_absent = isinstance(error, _Absent)
             self._set_down(DEVICE_DOWN, str(error))
         else:
+            self.is_absent = False
             self._error_times.clear()
             self._health = DeviceHealth(DEVICE_UP, self._health.errors)
         finally:
@@ -462,7 +471,7 @@ class IsolatedDevice:
         self.found_id = "" if marker is None else marker.device_id
         if marker is None or marker.device_id != self.device_id:
             present = f"device {marker.device_id}" if marker else "no device"
-            raise Unavailable(f"{self._device.root} has {present}, expected device {self.device_id}; check the mount")
+            raise _Absent(f"{self._device.root} has {present}, expected device {self.device_id}; check the mount")
         if self._opened is not None:
             if identity == self._identity:
                 self._watch_index(self._opened, problem)

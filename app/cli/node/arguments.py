@@ -48,11 +48,14 @@ def add_commands(commands: "argparse._SubParsersAction[Any]", add_settings: AddS
     )
     token.add_argument("--replace", default="", metavar="MACHINE", help="the machine takes the place of this lost one")
     token.add_argument("--seconds", type=int, metavar="N", help="how long it is valid (default: 3600; at most 86400)")
-    for verb in (init, join, run, token):
+    disk = _add_verb(verbs, "replace-disk", "use an empty disk that is mounted in place of a failed one")
+    disk.add_argument("path", metavar="PATH", help="the directory of the failed device, as in --devices")
+    disk.add_argument("--lost", action="store_true", help="give up the old disk even if it may have the only copy")
+    for verb in (init, join, run, token, disk):
         verb.add_argument(
             "--data-dir", metavar="PATH", help=f"directory of the node and its roles (default: {DEFAULT_DIRECTORY})"
         )
-    for verb in (run, token):
+    for verb in (run, token, disk):
         add_settings(verb, [])
 
 

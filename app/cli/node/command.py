@@ -45,6 +45,10 @@ def _settings(given: argparse.Namespace, flags: Mapping[str, str]) -> Settings:
 
 
 def _run_verb(given: argparse.Namespace, settings: Settings) -> int:
+    if given.verb == "replace-disk":
+        from app.cli.node import disk_replacement
+
+        return disk_replacement.run(given, settings)
     announce = do_nothing
     if given.verb != "run":
         from app.cli.node import setup  # the service would keep its modules in memory

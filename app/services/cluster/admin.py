@@ -47,6 +47,7 @@ from app.services.cluster.availability import drives_of, probed_quorum_condition
 from app.services.cluster.census_exchange import result_of
 from app.services.cluster.conditions import (
     disk_down,
+    is_reported_by,
     node_conditions,
     redundancy_conditions,
     repair_conditions,
@@ -394,7 +395,9 @@ class ClusterStatus:
         for device in _down_devices(placement, health, set()):
             if health[device.node_id].up:
                 report = reports[device.number]
-                yield disk_down(f"{device.node_id}/device-{device.number}", report.status, report.recovery)
+                down = disk_down(f"{device.node_id}/device-{device.number}", report.status, report.recovery)
+                if not is_reported_by(health[device.node_id], down):
+                    yield down
         for drive in drives_of(placement, health).values():
             yield from space_conditions(drive.name, drive.bytes_total, drive.bytes_free)
 

@@ -96,6 +96,11 @@ def node_conditions(
             yield codes.MANAGER_DOWN(f"manager {name} is unreachable", subject=name)
 
 
+def is_reported_by(node: NodeHealth, condition: Condition) -> bool:
+    """Whether the node has sent its own condition of this code and subject, with details that only it knows."""
+    return any((one.code, one.subject) == (condition.code, condition.subject) for one in _reported(node))
+
+
 def _reported(node: NodeHealth) -> Iterable[Condition]:
     """Gateways before 0.4.0 send only a line about snapshots, and managers before 0.4.0 pass on only that line."""
     if node.report is None:

@@ -226,12 +226,14 @@ class HeartbeatRegistry:
         self._monotonic = monotonic
         self._turn = threading.Lock()
         self._last: dict[str, tuple[float, NodeHealth]] = {}
+        self._serving_s: dict[str, float] = {}  # the time of each node's last heartbeat that was not `_is_diskless`
         self._begun = monotonic()
 
     def clear(self) -> None:
         """Forget all heartbeats. Called when the leader changes, since another manager received those in between."""
         with self._turn:
             self._last.clear()
+            self._serving_s.clear()
             self._rivals.clear()
             self._begun = self._monotonic()
 
@@ -249,6 +251,8 @@ class HeartbeatRegistry:
             elif at >= now - HEARTBEAT_SECONDS_MAX:
                 _check_same_node(last.report or report, report)
             self._last[report.node_id] = now, health
+            if not _is_diskless(report):
+                self._serving_s[report.node_id] = now
 
     def _check_address(self, report: NodeReport, now: float) -> None:
         """A file host may change its address, but one that ran at the same time as the registered host is a copy of it.
@@ -282,15 +286,16 @@ class HeartbeatRegistry:
         return replace(health, report=replace(report, conditions=(*report.conditions, condition)))
 
     def silent_s(self, node_id: str) -> float:
-        """Seconds since the node's last heartbeat; without one, since the start or the last `clear`."""
+        """Seconds since the node's last heartbeat; without one, since the start or the last `clear`. Those of a
+        machine without a working disk do not count, so that its data is rebuilt like that of one that is down."""
         with self._turn:
-            last, _ = self._last.get(node_id, (self._begun, None))
+            last = self._serving_s.get(node_id, self._begun)
         return self._monotonic() - last
 
     def has_heartbeat_within(self, node_id: str, seconds: float) -> bool:
-        """Whether the node's last heartbeat is at most `seconds` old."""
+        """Whether the node's last heartbeat that counts for `silent_s` is at most `seconds` old."""
         with self._turn:
-            return node_id in self._last and self._last[node_id][0] >= self._monotonic() - seconds
+            return node_id in self._serving_s and self._serving_s[node_id] >= self._monotonic() - seconds
 
     def health(self) -> list[NodeHealth]:
         """Every node with a heartbeat since the start or the last `clear`."""
@@ -309,6 +314,13 @@ class HeartbeatRegistry:
         if self._last[oldest][0] >= now - HEARTBEAT_SECONDS_MAX:
             raise Full(f"a cluster has at most {CONTROL_NODES_MAX} nodes that are up")
         del self._last[oldest]
+        self._serving_s.pop(oldest, None)
+
+
+def _is_diskless(report: NodeReport) -> bool:
+    """Whether a file host of `zapfs node` sends its heartbeats only to tell why all its disks are down."""
+    is_usable = any(device.status != DEVICE_DOWN or device.recovery for device in report.devices)
+    return report.role == "file" and report.machine is not None and not is_usable
 
 
 def _check_report_size(report: NodeReport) -> None:
@@ -430,7 +442,9 @@ class SilentNodeMonitor:
 
     def _mark_out(self, node_id: str, inside: list[Device], overdue: set[str]) -> list[str]:
         before = self._placement()
-        cause = f"{node_id} has sent no heartbeat for {self._heartbeats.silent_s(node_id):.0f} s"
+        is_up = any(node.up and node.node_id == node_id for node in self._heartbeats.health())
+        symptom = "has had no working disk" if is_up else "has sent no heartbeat"
+        cause = f"{node_id} {symptom} for {self._heartbeats.silent_s(node_id):.0f} s"
         if stays_in_layout(before, node_id, overdue):
             is_logged = node_id in self._kept
             self._kept.add(node_id)

@@ -59,7 +59,7 @@ def test_a_child_makes_progress_until_it_blocks(monkeypatch):
 @pytest.mark.parametrize("recovering", [False, True])
 def test_a_host_without_working_devices_sends_heartbeats_while_it_recovers(recovering):
     cluster = Mock(is_current=lambda: False)
-    cluster.state().placement = Mock(nodes={"one": None}, devices={1: Mock(device_id="disk", node_id="one")})
+    cluster.state().placement = Mock(nodes={"one": Mock()}, devices={1: Mock(device_id="disk", node_id="one")})
     config = Mock(settings=Settings(node_id="one", advertise="one:1"))
     host = FileHost(Mock(config=config, conditions=[], tasks={}, unfinished_tasks=dict), cluster)
     host._opened["disk"] = Mock(health=lambda: DeviceHealth(DEVICE_DOWN, 0, "40 %", recovering), backing=None)
