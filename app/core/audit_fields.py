@@ -50,7 +50,7 @@ WITHHELD: Final = _names(
     "WebIdentityAccessToken login_client_secret "
     "ContextProvider IdentityCenterInstanceArn MaxSigninSessionDuration ResetMaxSigninSessionDuration "  # unused
     "authorities "  # certificates, with which a private key is easily pasted
-    "sealed token_id "  # of a join token
+    "sealed token_id "  # of a join token; its ID is recorded as `id` once it is known to be one
     "state"  # a declaration can contain keys; each of its changes has a record of its own
 )
 _URLS: Final = _names("url destination issuer")

@@ -135,13 +135,24 @@ class AuditLog:
         entry = AuditEntry("admin", now_ms(), change_id, "admin:UpdateExternalUser", user_arn, "", "", "", "", 200, "")
         self._put(entry, ANONYMOUS_CALLER, trace)
 
-    def record_join(self, parameters: Mapping[str, object], remote: str, refusal: CommandRefused | None) -> None:
-        """Record the use of a join token. The token authenticates the request, so it has no caller."""
+    def record_token(
+        self,
+        action: str,
+        parameters: Mapping[str, object],
+        remote: str = "",
+        refusal: CommandRefused | None = None,
+        *,
+        is_kept: bool = False,
+    ) -> None:
+        """Record the use of a join token, or its creation by `zapfs node init`. Neither has a caller. `is_kept`: a
+        refusal is recorded even without an audit file."""
         trace = RequestTrace()
         trace.parameters = parameters
-        status, code = (refusal.status, refusal.code) if refusal else (200, "")
-        request = now_ms(), CLOCK_AND_IDS.new_id().hex(), "admin:JoinMachine", "arn:aws:zapfs:::cluster/machines"
-        self._put(AuditEntry("admin", *request, "", "", "", remote, status, code), ANONYMOUS_CALLER, trace)
+        request = now_ms(), CLOCK_AND_IDS.new_id().hex(), f"admin:{action}", "arn:aws:zapfs:::cluster/machines"
+        entry = AuditEntry("admin", *request, "", "", "", remote, 200, "")
+        if refusal:
+            entry = entry._replace(status=refusal.status, code=refusal.code, reason=refusal.message)
+        self._put(entry, ANONYMOUS_CALLER, trace, is_kept=is_kept)
 
     def record_request(self, record: RequestRecord) -> None:
         """Record a finished request of the S3 port: IAM and STS requests and the console's changes always, other S3
@@ -169,8 +180,11 @@ class AuditLog:
         )
         self._put(entry, caller, record.marks, of_console=of_console)
 
-    def _put(self, entry: AuditEntry, caller: Caller, trace: RequestTrace, *, of_console: bool = False) -> None:
-        changes = [self._changes] if self._changes is not None and is_change(entry, of_console=of_console) else []
+    def _put(
+        self, entry: AuditEntry, caller: Caller, trace: RequestTrace, *, of_console: bool = False, is_kept: bool = False
+    ) -> None:
+        is_kept = is_kept or is_change(entry, of_console=of_console)
+        changes = [self._changes] if self._changes is not None and is_kept else []
         if not self._queues and not changes:
             return
         provider, subject, name = trace.person or origin_of(caller, self._state())

@@ -4,6 +4,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
 from importlib.metadata import version
+from time import monotonic
 from typing import Final
 
 from flask import Flask, Response, request
@@ -12,12 +13,13 @@ from app.adapters.cluster import joining
 from app.adapters.cluster.client import RemoteCluster
 from app.adapters.kms.local import Sealer
 from app.api.admin.machines import join_token_endpoints, machine_endpoints
-from app.core.cluster.joins import TokenTerms
+from app.core.cluster.joins import JoinRequest, TokenTerms
 from app.core.cluster.machines import JoinToken
 from app.core.errors import CommandRefused, Corrupt, Unavailable
 from app.core.limits import HEARTBEAT_SECONDS
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node import credentials
+from app.operations.node.node_directory import NodeDirectory
 from app.services.cluster.admin import ClusterStatus
 from app.services.cluster.changes import ClusterChanges
 from app.services.cluster.machines.admission import RENEWAL_ADVICE, Admission
@@ -26,6 +28,7 @@ from app.services.cluster.machines.status import MachineStatus
 from app.services.cluster.machines.view import MachinesView
 from app.services.cluster.rollout import Releases
 from roles.admin.auditing import audit_log
+from roles.admin.join_audit import JoinAudit, token_parameters
 from roles.admin.machine_checks import probe_from
 from roles.control.observed_nodes import ObservedNodes
 from roles.node.components import Component
@@ -34,7 +37,7 @@ from roles.node.process import WorkerProcess
 _JOIN_BYTES_MAX: Final = 2 * joining.PROBE_BYTES
 
 RecordJoin = Callable[[Mapping[str, str], CommandRefused | None], object]
-"""Records a join or its refusal, with the machine's name and address and the token's ID."""
+"""Records a join or its refusal, with what is known of the token and the machine."""
 
 
 class JoinDesk:
@@ -45,22 +48,25 @@ class JoinDesk:
         self._sealer = sealer
         self._record = record
 
-    def add_token(self, token_id: str, sealed: bytes) -> None:
-        """Raises CommandRefused, Unavailable."""
+    def add_token(self, token_id: str, sealed: bytes) -> dict[str, str]:
+        """Returns what the audit log records of it. Raises CommandRefused, Unavailable."""
         token = JoinToken(token_id, sealed, 0)
         terms = self._terms(token)
         self._admission.add_token(replace(token, expires_ms=terms.expires_ms), terms)
+        return token_parameters(token_id, terms)
+
+    def describe(self, token: JoinToken) -> dict[str, str]:
+        """What the audit log records of a token; only the ID of one that cannot be used."""
+        try:
+            return token_parameters(token.token_id, self._terms(token) if token.sealed else None)
+        except CommandRefused:
+            return token_parameters(token.token_id)
 
     def respond(self, message: bytes) -> bytes:
         """The response to a request of `zapfs node join`. Raises CommandRefused, Unavailable."""
+        parameters: dict[str, str] = {}
         try:
-            token = self._admission.find_token(joining.token_id_of(message))
-            terms = self._terms(token)
-            joiner = joining.decode_request(terms.secret, message)
-        except Corrupt as error:
-            raise CommandRefused("InvalidToken", str(error)) from error
-        parameters = {"name": terms.replaces or joiner.name, "address": joiner.address, "id": token.token_id}
-        try:
+            token, terms, joiner = self._open(message, parameters)
             grant = self._admission.join(token, terms, joiner)
         except CommandRefused as refusal:
             if refusal.code == "ConcurrentModification":
@@ -70,6 +76,20 @@ class JoinDesk:
         if not joiner.is_dry_run:
             self._record(parameters, None)
         return joining.encode_grant(terms.secret, joiner, grant, self._sealer.random)
+
+    def _open(self, message: bytes, parameters: dict[str, str]) -> tuple[JoinToken, TokenTerms, JoinRequest]:
+        """Authenticate a request. Each step adds to `parameters`, so that a refusal has all that is known."""
+        try:
+            token_id = joining.token_id_of(message)
+            parameters.update(token_parameters(token_id))
+            token = self._admission.find_token(token_id)
+            terms = self._terms(token)
+            parameters.update(token_parameters(token_id, terms))
+            joiner = joining.decode_request(terms.secret, message)
+        except Corrupt as error:
+            raise CommandRefused("InvalidToken", str(error)) from error
+        parameters.update(name=terms.replaces or joiner.name, address=joiner.address)
+        return token, terms, joiner
 
     def _terms(self, token: JoinToken) -> TokenTerms:
         try:
@@ -108,6 +128,7 @@ class ManagedMachines:
         self._nodes = nodes
         self._managers = managers
         self._commands = credentials.command_submitter(cluster, CLOCK_AND_IDS)
+        self._audit = JoinAudit(audit_log(running, cluster), running.log, lambda: cluster.state().roster, monotonic)
 
     def start(self, status: ClusterStatus, sealer: Sealer, leads: Callable[[], bool], joins: JoinRoute) -> Component:
         """Start the coordinator, and add the machines to the status."""
@@ -126,6 +147,7 @@ class ManagedMachines:
         desk = JoinDesk(admission, sealer, self._record_join)
         if is_node:
             joins.desk = desk
+            self._record_first_tokens(desk)
             self._running.run_every("machines", HEARTBEAT_SECONDS, lambda: self._coordinate(coordinator, leads))
         tokens = join_token_endpoints(desk.add_token, admission.revoke_token)
         return Component(
@@ -141,12 +163,14 @@ class ManagedMachines:
                     raise
 
     def _record_join(self, parameters: Mapping[str, str], refusal: CommandRefused | None) -> None:
-        subject = "{name} at {address}, with the token {id}".format_map(parameters)
-        if refusal:
-            self._running.log.write("warning", "machine refused", reason=f"{subject}: {refusal.message}")
-        else:
-            self._running.log.write("warning", "machine joined", reason=subject)
-        audit_log(self._running, self._cluster).record_join(parameters, request.remote_addr or "", refusal)
+        self._audit.record(parameters, request.remote_addr or "", refusal)
+
+    def _record_first_tokens(self, desk: JoinDesk) -> None:
+        """`zapfs node init` saves its tokens in the first roster, so no request records them."""
+        settings = self._running.config.settings
+        if settings.bootstrap and settings.node_dir:
+            for token in NodeDirectory(settings.node_dir).read_roster().tokens:
+                audit_log(self._running, self._cluster).record_token("AddJoinToken", desk.describe(token))
 
     def _last_view(self) -> MachinesView:
         health = self._nodes.health()

@@ -1,6 +1,6 @@
 """Endpoints for the machines that `zapfs node` runs. Managers serve them. Manual: docs/cluster.md"""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Annotated
 
 from pydantic import Field
@@ -65,13 +65,18 @@ def machine_endpoints(status: MachineStatus, coordinator: MachineCoordinator) ->
     )
 
 
-def join_token_endpoints(add: Callable[[str, bytes], object], revoke: Callable[[str], object]) -> list[Endpoint]:
-    """No request can create a token by itself, because a token can grant the master key."""
+def join_token_endpoints(
+    add: Callable[[str, bytes], Mapping[str, str]], revoke: Callable[[str], object]
+) -> list[Endpoint]:
+    """No request can create a token by itself, because a token can grant the master key. `add` returns the token's
+    terms for the audit log."""
 
     def put(request: AdminRequest) -> None:
-        add(request.body.token_id, bytes.fromhex(request.body.sealed))
+        request.context.stages.parameters = {"id": request.body.token_id}  # in case it is refused
+        request.context.stages.parameters = add(request.body.token_id, bytes.fromhex(request.body.sealed))
 
     def delete(request: AdminRequest) -> None:
+        request.context.stages.parameters = {"id": request.body.token_id}
         revoke(request.body.token_id)
 
     added = "Record a join token that `zapfs node token` has created."

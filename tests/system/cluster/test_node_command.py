@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from app.adapters.cluster.joining import TokenText
 from app.cli.serve.role_processes import is_ready
 from tests.support.cluster.node_machines import SECONDS_MAX, node_machines, page_block
 from tests.support.preloaded import install_aws
@@ -73,8 +74,11 @@ def test_three_commands_give_a_highly_available_cluster(tmp_path):
         assert "the token was already used by b at 127.0.0.12" in late.log.read_text()
         assert not late.directory.root.exists()
 
-        audited = a.output("admin", "audit", "search", "--action", "admin:JoinMachine")
-        assert audited.count("admin:JoinMachine") == 2, audited
+        def audited():
+            text = a.output("admin", "audit", "search", "--resource", TokenText.decode(tokens[0]).token_id)
+            return text.count("admin:AddJoinToken"), text.count("admin:JoinMachine")
+
+        wait_until(lambda: audited() == (1, 2), SECONDS_MAX, describe=audited, interval_s=1)  # one join was refused
 
         b.config.write_text(f"{b.config.read_text()}regio = 1\n")
         b.output("admin", "node", "restart", "b")
