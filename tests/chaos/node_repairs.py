@@ -57,6 +57,14 @@ class _Cluster(NamedTuple):
         say(f"{code}: {found['message']}; next step: {found['remedy']}")
         return found
 
+    def await_comparison(self) -> None:
+        """Until then, the guards refuse to give up a disk."""
+
+        def is_compared() -> bool:
+            return not any(profile["unswept"] for profile in self.status().get("profiles", [{"unswept": 1}]))
+
+        wait_until(is_compared, SECONDS_MAX, describe=self.status, interval_s=2)
+
     def await_three_copies(self) -> None:
         def is_full() -> bool:
             status = self.status()
@@ -189,6 +197,7 @@ def _replace_while_running(cluster: _Cluster, machine: NodeMachine) -> None:
     (machine.device / "photos").unlink()
     machine.device.rmdir()
     words = _printed_command(cluster.await_condition("disk_down", "was replaced"))
+    cluster.await_comparison()
     known = machine.directory.root / "file/devices.json"
     before = known.read_bytes()
     for step in (machine.device.exists, (machine.device / "device.json").exists, lambda: known.read_bytes() != before):
@@ -217,5 +226,6 @@ def _replace_while_off(cluster: _Cluster, machine: NodeMachine) -> None:
     replaced = cluster.await_condition("disk_down", "was replaced")
     assert [one for one in cluster.conditions() if one["code"] in ("disk_down", "host_down")] == [replaced]
     assert replaced["remedy"].endswith(f"as root on {machine.name}")
+    cluster.await_comparison()
     say(machine.output(*_printed_command(replaced)).strip())
     cluster.await_three_copies()

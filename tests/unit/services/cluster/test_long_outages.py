@@ -16,6 +16,7 @@ from app.core.placement.cluster_map import (
     erasure_coded_profile,
     replicated_profile,
 )
+from app.core.placement.machine_check import MachineCheck
 from app.services.cluster.control_plane import HeartbeatRegistry, SilentNodeMonitor
 from tests.support.cluster.simulated_machines import SimulatedCluster
 from tests.support.cluster.zones import ZonedState
@@ -30,6 +31,7 @@ class Hosts(ZonedState):
         super().__init__()
         self.add(zones, devices)
         self.now_s = 0.0
+        self.reports: dict[str, NodeReport] = {}  # of the hosts whose devices are not all up
         self.heartbeats = HeartbeatRegistry(int, lambda: self.now_s)
         self.monitor = SilentNodeMonitor(
             self.heartbeats, lambda: self.placement, self.submit, lambda: os.urandom(16), OUT_AFTER_S
@@ -43,7 +45,7 @@ class Hosts(ZonedState):
             self.now_s += OUT_AFTER_S
             for host in self.placement.nodes.keys() - down:
                 devices = tuple(DeviceReport(number, "up", 1, 1, 1) for number in self.numbers_of(host))
-                self.heartbeats.record(NodeReport(host, "file", 0, devices=devices))
+                self.heartbeats.record(self.reports.get(host) or NodeReport(host, "file", 0, devices=devices))
             lines += self.monitor.step(leads=True)
         return lines
 
@@ -112,6 +114,22 @@ def test_host_is_marked_out_if_it_blocks_a_transition():
     hosts.apply(SetDeviceState, (1,), OUT)
     hosts.outage("a3")
     assert hosts.marked_out() == {"a1", "a3"}
+
+
+@pytest.mark.parametrize(
+    ("machine", "recovery", "marked_out"),
+    [(MachineCheck(), "", {"a4"}), (MachineCheck(), "40 %", set()), (None, "", set())],
+)
+def test_machine_without_a_working_disk_is_marked_out_despite_its_heartbeats(machine, recovery, marked_out):
+    hosts = Hosts("aaaa")
+    hosts.reports["a4"] = NodeReport("a4", "file", 0, devices=(DeviceReport(4, "down", 0, 0, 0, 0, recovery),))
+    hosts.reports["a4"] = replace(hosts.reports["a4"], machine=machine)
+    lines = hosts.outage()
+    assert hosts.marked_out() == marked_out
+    assert [line.startswith("a4 has had no working disk for 60 s") for line in lines] == [True] * len(marked_out)
+    hosts.reports.clear()
+    hosts.outage()
+    assert hosts.marked_out() == set()
 
 
 class Machines(SimulatedCluster):
