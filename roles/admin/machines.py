@@ -166,7 +166,7 @@ class ManagedMachines:
         self._audit.record(parameters, request.remote_addr or "", refusal)
 
     def _record_first_tokens(self, desk: JoinDesk) -> None:
-        """`zapfs node init` saves its tokens in the first roster, so no request records them."""
+        """Record the tokens of `zapfs node init`, which are in the first roster without any request."""
         settings = self._running.config.settings
         if settings.bootstrap and settings.node_dir:
             for token in NodeDirectory(settings.node_dir).read_roster().tokens:

@@ -1,4 +1,4 @@
-"""`zapfs node replace-disk`: accepts an empty disk at the path of a device that has failed. Manual: docs/disks.md.
+"""Accepts an empty disk at the path of a device that has failed: `zapfs node replace-disk`. Manual: docs/disks.md.
 
 Each step finds out whether it is done, so the command can be repeated. The new device is prepared here, the running
 file host registers it, and the guards of `replace-devices` then decide whether it takes the place of the old one.
@@ -59,7 +59,7 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
 
 
 class DiskReplacement:
-    """`host`: the settings of the file host. `wait` pauses, and fetches new heartbeats."""
+    """The steps of the command. `host`: the settings of the file host. `wait` pauses, and fetches new heartbeats."""
 
     def __init__(self, host: Settings, cluster: Cluster, nodes: HeartbeatClient, wait: Callable[[], object]) -> None:
         self._host = host

@@ -133,7 +133,7 @@ def test_machine_without_a_working_disk_is_marked_out_despite_its_heartbeats(mac
 
 
 class Machines(SimulatedCluster):
-    """`stored`: the numbers of the profiles that have chunks."""
+    """Three machines, whose devices have chunks of the profiles with the numbers in `stored`."""
 
     def __init__(self) -> None:
         self.stored: set[int] = set()
