@@ -72,11 +72,11 @@ def join_token_endpoints(
     terms for the audit log."""
 
     def put(request: AdminRequest) -> None:
-        request.context.stages.parameters = {"id": request.body.token_id}  # in case it is refused
-        request.context.stages.parameters = add(request.body.token_id, bytes.fromhex(request.body.sealed))
+        request.call.stages.parameters = {"id": request.body.token_id}  # in case it is refused
+        request.call.stages.parameters = add(request.body.token_id, bytes.fromhex(request.body.sealed))
 
     def delete(request: AdminRequest) -> None:
-        request.context.stages.parameters = {"id": request.body.token_id}
+        request.call.stages.parameters = {"id": request.body.token_id}
         revoke(request.body.token_id)
 
     added = "Record a join token that `zapfs node token` has created."

@@ -6,6 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from app.api.admin.endpoints import AdminRequest
 from app.api.admin.machines import join_token_endpoints
 from app.cli.node import enrolment
 from app.config.settings import Settings
@@ -56,7 +57,7 @@ def call(endpoint, **body) -> dict:
     """Returns the parameters for the audit log."""
     trace = RequestTrace()
     try:
-        endpoint.handler(Mock(context=Mock(stages=trace), body=Mock(**body)))
+        endpoint.handler(AdminRequest(Mock(stages=trace), "", {}, {}, Mock(**body)))
     except CommandRefused:
         return {"refused": True, **trace.parameters}
     return trace.parameters
