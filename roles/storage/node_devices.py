@@ -30,6 +30,7 @@ from roles.node.process import WorkerProcess
 
 _TURN_SECONDS: Final = {"suspects": 0.5, "compare": 1.0, "repair": 1.0, "strays": 1.0, "scrub": 5.0}
 _UPKEEP_SECONDS: Final = 10.0
+_YIELD_SECONDS: Final = 0.005  # while no device is open or reachable, every call fails at once, and a turn never waits
 CLOCKS: Final = TimeDeps(CLOCK_AND_IDS, monotonic, gevent.sleep)
 
 
@@ -159,6 +160,7 @@ def run_without_pause(running: WorkerProcess, name: str, turn: Callable[[], int]
 
     def step() -> None:
         if turn() == limits.HEAL_PAGES_MAX:
+            gevent.sleep(_YIELD_SECONDS)
             periodic.run_now()
 
     periodic = running.run_every(name, _TURN_SECONDS[name], step)
