@@ -758,11 +758,24 @@ class SweepQueue:
         self._repairing: _RunningWalk | None = None
         self._led_by: tuple[Placement, frozenset[int], frozenset[int]] | None = None
         self._moves: dict[str, int] = {}
+        self._changed: list[GroupKey] = []  # the last one is compared next
         self.ledger = RedundancyReport()
 
     def compare(self) -> bool:
         """Compare one page of blobs; False when no group is due."""
-        return self._step(next_to_compare, repairs=False)
+        return self._step(self._next_to_compare, repairs=False)
+
+    def _next_to_compare(self, view: ClusterView, ledger: RedundancyReport, at_ms: int) -> GroupKey | None:
+        """First the groups whose signature changed, then the one that has been due longest. After a start, all have
+        changed, so they are listed once instead of searched for each."""
+        while self._changed:
+            key = self._changed.pop()
+            if key in ledger.groups and not ledger.is_current(view, key):
+                return key
+        due = _due_for_comparison(view, ledger, at_ms)
+        ordered = sorted(due, key=lambda key: (due[key].due_ms, key), reverse=True)
+        self._changed = [key for key in ordered if not ledger.is_current(view, key)]
+        return next(reversed(self._changed or ordered), None)
 
     def repair(self, reserved: Container[GroupKey]) -> bool:
         """Repair one page of blobs, not in the `reserved` groups; False when no group is due."""
@@ -838,12 +851,6 @@ class SweepQueue:
 
 
 _END = object()
-
-
-def next_to_compare(view: ClusterView, ledger: RedundancyReport, at_ms: int) -> GroupKey | None:
-    """The group to compare next: first those whose signature changed, then the one that has been due longest."""
-    due = _due_for_comparison(view, ledger, at_ms)
-    return min(due, key=lambda key: (ledger.is_current(view, key), due[key].due_ms, key), default=None)
 
 
 def _due_for_comparison(view: ClusterView, ledger: RedundancyReport, at_ms: int) -> dict[GroupKey, GroupState]:

@@ -252,3 +252,15 @@ def test_next_turn_begins_at_once_only_while_pages_are_left():
     for _ in range(3):
         steps[0]()
         assert hurried == ["repair"]
+
+
+def test_first_comparison_searches_the_groups_once(monkeypatch):
+    node, searches = Node(COPIES), []
+    node.write([100])
+    node.placement = placement_of(COPIES, 5, groups=64)
+    search = sweep._due_for_comparison
+    monkeypatch.setattr(sweep, "_due_for_comparison", lambda *given: searches.append(1) or search(*given))
+    while node.healing.compare_turn():
+        pass
+    assert node.healing.ledger()["1"].unswept == 0
+    assert len(searches) < 8
