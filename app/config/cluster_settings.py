@@ -57,6 +57,15 @@ class ClusterSettings(ListenerSettings):
         secret=True,
         rare=True,
     )
+    database_secret_secondary: bytes = setting(
+        (CLUSTER, (GATEWAY, DATABASE_MEMBER)),
+        form.optional_key32,
+        b"",
+        "BASE64",
+        "A second database_secret that is accepted but not used. `zapfs node rotate` sets it during a rotation.",
+        secret=True,
+        rare=True,
+    )
     node_dir: Path | None = setting(
         (CLUSTER, (*CLUSTER_ROLES, DATABASE_MEMBER)),
         form.path,

@@ -40,6 +40,15 @@ class MemberSettings(BackupSettings):
     database_password: str = setting(
         _OF_MEMBER, form.secret, "", "text", "Password of the gateways' database user, `zapfs`. Required.", secret=True
     )
+    database_password_secondary: str = setting(
+        _OF_MEMBER,
+        form.secret,
+        "",
+        "text",
+        "A second password that `zapfs` may use. `zapfs node rotate` sets it during a rotation.",
+        secret=True,
+        rare=True,
+    )
     database_migration_password: str = setting(
         _OF_MEMBER,
         form.secret,

@@ -68,6 +68,7 @@ class MemberOptions:
     extra: Path | None = None
     zone: str = ""
     provider: Mapping[str, str] = field(default_factory=dict)  # the wsrep_provider_options of `extra`
+    secondary_password: str = field(default="", repr=False)  # also accepted instead of `password`
     requires_certificate: bool = False  # of the clients that connect over the network
 
 
@@ -177,6 +178,10 @@ def accounts_script(options: MemberOptions, local: LocalAccess) -> str:
         statements.append(f"GRANT SELECT ON {MEMBER_DISK_TABLE} TO {user}@'%'")
         statements.append(f"GRANT SELECT ON {MEMBER_ZONE_VIEW} TO {user}@'%'")
         statements.append(f"GRANT SELECT ON {PEER_TABLE} TO {user}@'%'")
+    if options.secondary_password:
+        both = (escape_string(password) for password in (options.password, options.secondary_password))
+        methods = " OR ".join(f"mysql_native_password USING PASSWORD('{password}')" for password in both)
+        statements.append(f"ALTER USER zapfs@'%' IDENTIFIED VIA {methods}")
     return "".join(f"{statement};\n" for statement in statements)
 
 

@@ -12,6 +12,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -81,7 +82,7 @@ def synced_check(settings: Settings) -> Callable[[], bool]:
 
 def _identity(settings: Settings) -> TlsIdentity:
     if settings.database_secret:
-        return create_identity(settings.database_secret, "database")
+        return create_identity(settings.database_secret, "database", settings.database_secret_secondary)
     return create_identity(settings.cluster_secret, "database", settings.cluster_secret_secondary)
 
 
@@ -233,9 +234,10 @@ def _member_options(settings: Settings) -> MemberOptions:
         raise InvalidSetting(f"database_options: {extra} is not a readable file")
     bind = settings.database_bind or MemberAddress.of(name).host
     passwords = settings.database_password, settings.database_migration_password
-    return MemberOptions(
+    options = MemberOptions(
         name, settings.database_members, bind, settings.database_memory, *passwords, extra, settings.zone
     )
+    return replace(options, secondary_password=settings.database_password_secondary)
 
 
 def _listen(options: MemberOptions) -> socket.socket:

@@ -67,7 +67,8 @@ def database_address(settings: StorageOptions) -> MysqlAddress:
         return address
     if settings.database_secret:
         secret = settings.database_secret
-        return replace(address, authority=_authority(secret, b""), identity=_client_identity(secret))
+        authority = _authority(secret, settings.database_secret_secondary)
+        return replace(address, authority=authority, identity=_client_identity(secret))
     return replace(address, authority=_authority(settings.cluster_secret, settings.cluster_secret_secondary))
 
 

@@ -8,7 +8,9 @@ service_secret_settings:
   - cluster_secret_secondary
   - database_migration_password
   - database_password
+  - database_password_secondary
   - database_secret
+  - database_secret_secondary
   - iam_master_key
   - iam_master_keys_decrypt_only
   - iam_master_keys_more

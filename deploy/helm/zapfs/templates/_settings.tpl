@@ -9,7 +9,9 @@ file: [cluster_secret]
 {{/* Secret settings that are not in the main Secret, with the components that read them. */}}
 {{- define "zapfs.optionalSecrets" -}}
 backup_secret_key: [server, manager, gateway]
+database_password_secondary: [database]
 database_secret: [gateway, database]
+database_secret_secondary: [gateway, database]
 iam_master_keys_decrypt_only: [server, manager, gateway]
 ldap_bind_password: [server, gateway]
 oidc_client_secret: [server, manager]
