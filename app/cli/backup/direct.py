@@ -28,7 +28,7 @@ from app.core.s3.versions import parse_version_id, version_text
 from app.operations.backup import master_keys
 from app.operations.backup.direct_reading import DirectBackups, open_directly
 from app.operations.backup.extraction import FAILED, UNCHANGED, WRITTEN, Extraction
-from app.operations.backup.restore_source import sealer_of
+from app.operations.node.credentials import sealer_of
 from app.ports.backups import StoredBackup
 from app.runtime.tasks import ThreadPool
 from app.services.jobs.backup_access import ContentsQuery, bucket_page, object_page

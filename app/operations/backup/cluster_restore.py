@@ -30,7 +30,6 @@ from app.operations.backup.restore_source import (
     RestoreRequest,
     open_backup,
     profile_command,
-    sealer_of,
     without_object_data,
 )
 from app.operations.backup.revived_keys import KEYS_FILE, active_secrets, report_keys
@@ -39,7 +38,7 @@ from app.operations.backup.target_database import TargetDatabase
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.database.gateway_database import RememberedMark
 from app.operations.node import credentials, data_dir
-from app.operations.node.credentials import root_account
+from app.operations.node.credentials import root_account, sealer_of
 from app.operations.node.data_dir import RESTORING, CannotStart, DataDir
 from app.operations.options import NodeOptions
 from app.ports.cluster import Cluster

@@ -32,13 +32,13 @@ from app.operations.backup.restore_source import (
     RestoreRequest,
     open_backup,
     profile_command,
-    sealer_of,
     without_object_data,
 )
 from app.operations.backup.revived_keys import KEYS_FILE, active_secrets, report_keys, with_root_key
 from app.operations.backup.target_database import TargetDatabase
 from app.operations.clock import CLOCK_AND_IDS, new_id, now_ms
 from app.operations.node import credentials, data_dir
+from app.operations.node.credentials import sealer_of
 from app.operations.node.data_dir import RESTORING, CannotStart, DataDir
 from app.operations.node.root_history import RootKeyHistory
 from app.operations.options import NodeOptions

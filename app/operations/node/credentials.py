@@ -209,6 +209,12 @@ def undecryptable(state: ClusterState, keys: Sequence[bytes]) -> str:
     return unopenable_reason(state, sealer.unseal, sealer.open_material)
 
 
+def sealer_of(keys: Sequence[bytes]) -> Sealer:
+    """For master keys or cluster secrets. The first one encrypts, and empty ones are ignored."""
+    first, *others = filter(None, keys)
+    return Sealer(first, os.urandom, others)
+
+
 def read_master_keys(path: Path) -> tuple[bytes, ...]:
     """The keys of a file. Raises FileNotFoundError and ValueError; the message never quotes a key."""
     return parse_master_keys(read_secret_file(path, private=True, name="iam_master_key"), path)
