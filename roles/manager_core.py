@@ -16,6 +16,7 @@ from typing import Final, NoReturn
 
 from app.adapters import node_tls
 from app.adapters.cluster import state_file, state_machine
+from app.adapters.cluster.listed_managers import encode_roster
 from app.adapters.cluster.state_machine import ControlStateMachine, RaftLog
 from app.adapters.raft import NotBootstrapped, RaftCorrupt, RaftError, RaftNode
 from app.api.internal.control import ControlService, ControlServiceDeps, start_server
@@ -81,7 +82,7 @@ class ManagerCore:
         settings = self.config.settings
         admin_url = manager_admin_url(self.config, self.member.grpc_address)
         deps = ControlServiceDeps(
-            self.member.node_id, self.authority, self.heartbeats, self.machine, settings.zone, admin_url
+            self.member.node_id, self.authority, self.heartbeats, self.machine, settings.zone, admin_url, encode_roster
         )
         service = ControlService(deps)
         self.machine.watch(service.on_state_changed)

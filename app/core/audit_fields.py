@@ -51,6 +51,7 @@ WITHHELD: Final = _names(
     "ContextProvider IdentityCenterInstanceArn MaxSigninSessionDuration ResetMaxSigninSessionDuration "  # unused
     "authorities "  # certificates, with which a private key is easily pasted
     "sealed token_id "  # of a join token; its ID is recorded as `id` once it is known to be one
+    "sealed_storage "  # shared settings
     "state"  # a declaration can contain keys; each of its changes has a record of its own
 )
 _URLS: Final = _names("url destination issuer")

@@ -456,10 +456,12 @@ class BarrierReply(_message.Message):
     def __init__(self, header: _Optional[_Union[Header, _Mapping]] = ..., version: _Optional[int] = ...) -> None: ...
 
 class StatusRequest(_message.Message):
-    __slots__ = ("header",)
+    __slots__ = ("header", "wants_roster")
     HEADER_FIELD_NUMBER: _ClassVar[int]
+    WANTS_ROSTER_FIELD_NUMBER: _ClassVar[int]
     header: Header
-    def __init__(self, header: _Optional[_Union[Header, _Mapping]] = ...) -> None: ...
+    wants_roster: bool
+    def __init__(self, header: _Optional[_Union[Header, _Mapping]] = ..., wants_roster: _Optional[bool] = ...) -> None: ...
 
 class Member(_message.Message):
     __slots__ = ("node_id", "grpc_address", "raft_address")
@@ -472,7 +474,7 @@ class Member(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., grpc_address: _Optional[str] = ..., raft_address: _Optional[str] = ...) -> None: ...
 
 class StatusReply(_message.Message):
-    __slots__ = ("header", "leader", "version", "term", "behind", "members", "admin_url")
+    __slots__ = ("header", "leader", "version", "term", "behind", "members", "admin_url", "roster")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -480,6 +482,7 @@ class StatusReply(_message.Message):
     BEHIND_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     ADMIN_URL_FIELD_NUMBER: _ClassVar[int]
+    ROSTER_FIELD_NUMBER: _ClassVar[int]
     header: Header
     leader: str
     version: int
@@ -487,7 +490,8 @@ class StatusReply(_message.Message):
     behind: int
     members: _containers.RepeatedCompositeFieldContainer[Member]
     admin_url: str
-    def __init__(self, header: _Optional[_Union[Header, _Mapping]] = ..., leader: _Optional[str] = ..., version: _Optional[int] = ..., term: _Optional[int] = ..., behind: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., admin_url: _Optional[str] = ...) -> None: ...
+    roster: bytes
+    def __init__(self, header: _Optional[_Union[Header, _Mapping]] = ..., leader: _Optional[str] = ..., version: _Optional[int] = ..., term: _Optional[int] = ..., behind: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., admin_url: _Optional[str] = ..., roster: _Optional[bytes] = ...) -> None: ...
 
 class ChangeRequest(_message.Message):
     __slots__ = ("header", "add", "remove")

@@ -12,7 +12,7 @@ from flask import Flask, Response, request
 from app.adapters.cluster import joining
 from app.adapters.cluster.client import RemoteCluster
 from app.adapters.kms.local import Sealer
-from app.api.admin.machines import join_token_endpoints, machine_endpoints
+from app.api.admin.machines import join_token_endpoints, machine_endpoints, settings_endpoints
 from app.core.cluster.joins import JoinRequest, TokenTerms
 from app.core.cluster.machines import JoinToken
 from app.core.errors import CommandRefused, Corrupt, Unavailable
@@ -30,6 +30,7 @@ from app.services.cluster.rollout import Releases
 from roles.admin.auditing import audit_log
 from roles.admin.join_audit import JoinAudit, token_parameters
 from roles.admin.machine_checks import probe_from
+from roles.admin.shared_settings import SettingsDesk
 from roles.control.observed_nodes import ObservedNodes
 from roles.node.components import Component
 from roles.node.process import WorkerProcess
@@ -135,7 +136,12 @@ class ManagedMachines:
         changes = ClusterChanges(self._commands, self._nodes)
         coordinator = MachineCoordinator(
             CoordinatorDeps(
-                self._commands, changes, self._observe, self._nodes.stop_check, self._cluster.remove_manager
+                self._commands,
+                changes,
+                self._observe,
+                self._nodes.stop_check,
+                self._cluster.remove_manager,
+                self._cluster.add_manager,
             )
         )
         machines = MachineStatus(lambda: replace(self._last_view(), probed=status.probed()), status, now_ms)
@@ -150,9 +156,9 @@ class ManagedMachines:
             self._record_first_tokens(desk)
             self._running.run_every("machines", HEARTBEAT_SECONDS, lambda: self._coordinate(coordinator, leads))
         tokens = join_token_endpoints(desk.add_token, admission.revoke_token)
-        return Component(
-            "machines", [*machine_endpoints(machines, coordinator), *tokens], conditions=machines.conditions
-        )
+        settings = SettingsDesk(self._commands, self._observe_now, sealer, self._running.config.settings)
+        endpoints = [*machine_endpoints(machines, coordinator), *tokens, *settings_endpoints(settings.publish)]
+        return Component("machines", endpoints, conditions=machines.conditions)
 
     def _coordinate(self, coordinator: MachineCoordinator, leads: Callable[[], bool]) -> None:
         if self._nodes.is_current() and leads():

@@ -1,5 +1,7 @@
 """Connects `zapfs node` to the managers through the process of a role, so that the node needs no connection itself."""
 
+from dataclasses import replace
+
 from app.adapters.cluster.client import RemoteCluster
 from app.config.settings import Settings
 from app.core.cluster import ClusterState
@@ -13,7 +15,7 @@ from app.runtime.durable_files import write_shared
 
 
 class MachineLink:
-    """Passes the roster to the node, and the node's report to the managers."""
+    """Passes the roster to the node, and the node's report and new addresses to the managers."""
 
     def __init__(self, settings: Settings, cluster: RemoteCluster) -> None:
         assert settings.node_dir is not None
@@ -29,6 +31,9 @@ class MachineLink:
         is_founded = state.cluster_id and state.kms_keys and state.all_nodes_read(MACHINES)
         if self._settings.bootstrap and is_founded and not state.roster.revision:
             self._cluster.submit(PutRoster(new_id().hex(), self._directory.read_roster()))
+            state = self._cluster.state()
+        if (moved := state.roster.moved(self._directory.read_moves())) != state.roster:
+            self._cluster.submit(PutRoster(new_id().hex(), replace(moved, revision=moved.revision + 1)))
             state = self._cluster.state()
         if state.roster.revision != self._passed.revision:
             write_received_roster(self._settings.data_dir, state.roster)

@@ -82,8 +82,9 @@ class MachineProbes:
     @cached_property
     def _member_context(self) -> ssl.SSLContext:
         assert self._node_dir is not None
-        secret = values.key32(NodeDirectory(self._node_dir).read_record().database_secret)
-        identity = node_tls.create_identity(secret, "database")
+        record = NodeDirectory(self._node_dir).read_record()
+        secondary = values.optional_key32("".join(record.shared.secrets.database_secret[1:]))
+        identity = node_tls.create_identity(values.key32(record.database_secret), "database", secondary)
         return node_tls.socket_context(identity, server=False, kind=gevent.ssl.SSLContext)
 
 

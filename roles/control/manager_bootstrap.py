@@ -6,6 +6,7 @@ Every step can be repeated after a crash; a marker file beside the log says that
 import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from time import monotonic, sleep
 from typing import Final
@@ -21,6 +22,7 @@ from app.adapters.raft.log import LOG_NAME
 from app.config.settings import Settings
 from app.core.cluster import ClusterState, Command, Outcome
 from app.core.cluster.commands import FoundCluster, RaiseFormats
+from app.core.cluster.machines import RAFT_PORT
 from app.core.cluster.state import FORMATS
 from app.core.errors import Corrupt, Missing, Unavailable
 from app.core.limits import CONTROL_TRY_SECONDS_MAX
@@ -28,6 +30,7 @@ from app.core.placement.cluster_map import DEFAULT_GROUP_COUNT
 from app.operations.clock import CLOCK_AND_IDS, new_id
 from app.operations.node import credentials
 from app.operations.node.data_dir import CannotStart, DataDir, InvalidSetting
+from app.operations.node.node_directory import NodeDirectory
 from app.ports.cluster import Cluster
 from app.proto import control
 from app.proto import control_pb2 as pb
@@ -85,7 +88,18 @@ def raft_config(settings: Settings, member: ManagerMember) -> RaftConfig:
         advertise=member.raft_address,
         start=start,
         election_ms=settings.raft_election_ms,
+        locate=partial(_address_in_roster, settings.node_dir),
     )
+
+
+def _address_in_roster(node_dir: Path | None, node_id: str) -> str | None:
+    """After a move of most machines, the log can get their addresses only once they have reached each other. Raises
+    OSError and ValueError."""
+    try:
+        machines = NodeDirectory(node_dir).read_roster().machines if node_dir else ()
+    except Corrupt as error:
+        raise ValueError(str(error)) from error
+    return next((machine.at(RAFT_PORT) for machine in machines if machine.manager == node_id), None)
 
 
 def _check_listed_managers(settings: Settings) -> None:

@@ -17,11 +17,13 @@ from typing import Any, Final
 import zstandard
 
 from app.adapters.cluster import state_file
+from app.adapters.cluster.sealed_settings import open_settings
 from app.adapters.cluster.state_file import to_json
 from app.adapters.kms.local import Sealer
 from app.core.cluster import ClusterState
-from app.core.cluster.machines import NO_ROSTER
+from app.core.cluster.machines import NO_ROSTER, Roster
 from app.core.cluster.origin import NO_ORIGIN
+from app.core.cluster.shared_settings import NOTHING_SHARED, SharedSettings
 from app.core.errors import Corrupt
 from app.core.limits import (
     BACKUP_HEAD_BYTES_MAX,
@@ -44,7 +46,10 @@ class BackupFormat:
     def encode(self, state: ClusterState, now_ms: int) -> bytes:
         """The backup of a state."""
         contents = replace(state, outcomes={}, managers={}, staged=None, restored="", imported="", origin=NO_ORIGIN)
-        contents = replace(contents, roster=NO_ROSTER, machine_reports={})  # like the managers, they are not restored
+        shared = state.roster.settings  # the machines, like the managers, are not restored
+        contents = replace(
+            contents, roster=Roster(1, settings=shared) if shared.version else NO_ROSTER, machine_reports={}
+        )
         body = zstandard.ZstdCompressor(level=3, write_checksum=True).compress(state_file.StateCodec().encode(contents))
         head = {
             "key": self._sealer.key_ids[0],
@@ -68,6 +73,14 @@ class BackupFormat:
 
         The text says whether the backup is incomplete, changed, of a later release or under another master key.
         """
+        return replace(self._contents(document), roster=NO_ROSTER)
+
+    def shared_settings(self, document: bytes) -> SharedSettings:
+        """Those of a `zapfs node` cluster, which a restore does not apply. Raises Corrupt as `decode` does."""
+        sealed = self._contents(document).roster.settings
+        return open_settings(self._sealer, sealed.full) if sealed.version else NOTHING_SHARED
+
+    def _contents(self, document: bytes) -> ClusterState:
         line, head = _head(document)
         if head.get("key") not in self._sealer.key_ids:
             present = ", ".join(self._sealer.key_ids)

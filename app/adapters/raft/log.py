@@ -17,7 +17,7 @@ import json
 import os
 import struct
 import zlib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
@@ -159,6 +159,7 @@ def decode_snapshot(data: bytes) -> RaftSnapshot:
 _OWN = "incarnation"
 _SEEN = "incarnations"
 _BYTES = 16
+_LOST = "lost"  # no directory has this id
 
 
 class Incarnations:
@@ -191,7 +192,13 @@ class Incarnations:
         """Store the incarnation of a member that is not known yet. Durable on return. Raises OSError."""
         if node_id in self._seen or len(self._seen) >= limits.RAFT_INCARNATIONS_MAX:
             return
-        seen = {**self._seen, node_id: incarnation}
+        self._store({**self._seen, node_id: incarnation})
+
+    def refuse(self, node_ids: Iterable[str]) -> None:
+        """Never accept these members again, whatever their directories. Durable on return. Raises OSError."""
+        self._store({**self._seen, **dict.fromkeys(node_ids, _LOST)})
+
+    def _store(self, seen: dict[str, str]) -> None:
         self._disk.replace(_SEEN, json.dumps(seen).encode())
         self._seen = seen
 

@@ -234,10 +234,12 @@ def _transport_settings(config: RaftConfig, incarnations: Incarnations) -> Trans
             raise StartRefused(
                 f"without a cluster secret, Raft can listen only on a loopback address, not on {config.bind}"
             )
-        return TransportSettings(config.node_id, config.address, config.bind, None, None, incarnations)
+        return TransportSettings(config.node_id, config.address, config.bind, None, None, incarnations, config.locate)
     identity = create_identity(config.secret, config.node_id, config.secondary_secret)
     listening, dialing = socket_context(identity, server=True), socket_context(identity, server=False)
-    return TransportSettings(config.node_id, config.address, config.bind, listening, dialing, incarnations)
+    return TransportSettings(
+        config.node_id, config.address, config.bind, listening, dialing, incarnations, config.locate
+    )
 
 
 class StatusReporter:

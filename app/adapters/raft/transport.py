@@ -188,6 +188,7 @@ class TransportSettings:
     listening: ssl.SSLContext | None
     dialing: ssl.SSLContext | None
     incarnations: Incarnations
+    locate: Callable[[str], str | None] = lambda _: None  # as in RaftConfig
 
 
 class Transport(LibraryTransport):  # type: ignore[misc]
@@ -291,7 +292,9 @@ class Transport(LibraryTransport):  # type: ignore[misc]
             # In another thread, because a slow name server would cause an election; one thread for each address.
             if address not in self._resolving:
                 self._resolving.add(address)
-                threading.Thread(target=self._resolve, args=(address,), daemon=True, name="raft-resolve").start()
+                threading.Thread(
+                    target=self._resolve, args=(node_id, address), daemon=True, name="raft-resolve"
+                ).start()
             self._dial_at[node_id] = now() + self._retry_s / 4
             return
         sock = socket.socket(target[0], socket.SOCK_STREAM | socket.SOCK_CLOEXEC)
@@ -304,9 +307,9 @@ class Transport(LibraryTransport):  # type: ignore[misc]
         connection.on_close = functools.partial(self._dialed_closed, node_id)
         self._dialed[node_id] = connection
 
-    def _resolve(self, address: str) -> None:
-        host, _, port = address.rpartition(":")
+    def _resolve(self, node_id: str, address: str) -> None:
         try:
+            host, _, port = (self._settings.locate(node_id) or address).rpartition(":")
             family, _, _, _, target = socket.getaddrinfo(host.strip("[]"), int(port), type=socket.SOCK_STREAM)[0]
         except (OSError, ValueError, OverflowError) as error:
             self._log_once(address, f"the address of a member, {address[:255]!a}, cannot be resolved: {error}")

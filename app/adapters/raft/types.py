@@ -53,6 +53,7 @@ class RaftConfig:
     secondary_secret: bytes = field(default=b"", repr=False)  # also accepted from members, during a rotation
     election_ms: int = limits.RAFT_ELECTION_MS  # an election begins after one to two times this without a leader
     compact_entries: int = limits.RAFT_COMPACT_ENTRIES
+    locate: Callable[[str], str | None] = lambda _: None  # an address of a node id that overrides the log's; may block
 
     @property
     def address(self) -> str:

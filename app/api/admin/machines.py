@@ -6,7 +6,7 @@ from typing import Annotated
 from pydantic import Field
 
 from app.api.admin.endpoints import SYSTEM_FIELDS, AdminRequest, Endpoint, Shape, UntypedResponse, build_endpoints
-from app.core.cluster.machines import MACHINES_MAX
+from app.core.cluster.machines import MACHINES_MAX, SealedSettings
 from app.services.cluster.machines.coordinator import MachineCoordinator
 from app.services.cluster.machines.status import MachineStatus
 
@@ -21,6 +21,15 @@ class JoinTokenShape(JoinTokenIdShape):
     """A join token from `zapfs node token`. `sealed`: its terms, encrypted under the master key, in hex."""
 
     sealed: Annotated[str, Field(pattern=r"^([0-9a-f]{2})+$", max_length=8_192)]
+
+
+class SharedSettingsShape(Shape):
+    """A version of the shared settings from `zapfs node configure`, in hex. `sealed`: encrypted under the master key.
+    `sealed_storage`: the part for storage-only machines, under the cluster secret."""
+
+    sealed: Annotated[str, Field(pattern=r"^([0-9a-f]{2})+$")]
+    sealed_storage: Annotated[str, Field(pattern=r"^([0-9a-f]{2})+$")]
+    allow_downtime: bool = False
 
 
 class MachineNameShape(Shape):
@@ -86,3 +95,16 @@ def join_token_endpoints(
         ("POST", f"{path}/add-token", "AddJoinToken", added, put, JoinTokenShape, None),
         ("POST", f"{path}/revoke-token", "RevokeJoinToken", "Revoke a join token.", delete, JoinTokenIdShape, None),
     )
+
+
+def settings_endpoints(publish: Callable[[SealedSettings], object]) -> list[Endpoint]:
+    """No request can change a setting by itself, because a stolen key could then redirect or prune the backups."""
+
+    def put(request: AdminRequest) -> None:
+        full = bytes.fromhex(request.body.sealed)
+        storage = bytes.fromhex(request.body.sealed_storage)
+        publish(SealedSettings(full=full, storage=storage, allow_downtime=request.body.allow_downtime))
+
+    text = "Record the shared settings that `zapfs node configure` or `rotate` has encrypted."
+    path = "/cluster/machines/settings"
+    return build_endpoints(SYSTEM_FIELDS, ("POST", path, "PutSharedSettings", text, put, SharedSettingsShape, None))

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import grpc
 
+from app.core.cluster.machines import Roster
 from app.core.cluster.restore_transitions import why_not_empty
 from app.core.errors import Conflict, Corrupt, StoreError
 from app.core.limits import (
@@ -49,6 +50,7 @@ class ControlServiceDeps:
     book: CommittedState
     zone: str = ""
     admin_url: str = ""
+    encode_roster: Callable[[Roster], bytes] = lambda _: b""
 
 
 class ControlService:
@@ -126,6 +128,8 @@ class ControlService:
         await self._check_header(request.header, context)
         reply = _status_reply(self._header(), self._deps.authority.status())
         reply.admin_url = self._deps.admin_url
+        if request.wants_roster:
+            reply.roster = self._deps.encode_roster(self._deps.book.state().roster)
         return reply
 
     async def _change(self, request: pb.ChangeRequest, context: GrpcContext) -> pb.StatusReply:

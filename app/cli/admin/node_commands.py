@@ -37,6 +37,7 @@ def format_machines(listing: Listing) -> list[str]:
         lines.append(f"to be restarted: {', '.join(listing['restarting'])}")
     for name, groups in listing.get("differing_settings", {}).items():
         lines.append(f"the setting {name} differs: {' | '.join(', '.join(group) for group in groups)}")
+    lines += _shared_settings(listing)
     lines += [
         f"token {token['token_id']} can be used until {iso_time(token['expires_ms'])}"
         for token in listing.get("tokens", ())
@@ -52,6 +53,17 @@ def _outage(listing: Listing) -> list[str]:
 def _problems(listing: Listing) -> list[str]:
     lines = [f"{machine['name']}: {machine['problem']}" for machine in listing["machines"] if machine["problem"]]
     return lines + [f"{blockage['message']}: {blockage['remedy']}" for blockage in listing.get("blocked_ports", ())]
+
+
+def _shared_settings(listing: Listing) -> list[str]:
+    version = listing.get("settings_version", 0)
+    late = [machine["name"] for machine in listing["machines"] if machine.get("settings_version", 0) != version]
+    lines = [f"version {version} of the shared settings is not in use yet on {', '.join(late)}"] if late else []
+    return lines + [
+        f"{machine['name']}: its own settings override the shared {', '.join(machine['overrides'])}"
+        for machine in listing["machines"]
+        if machine.get("overrides")
+    ]
 
 
 def _pending_restarts(listing: Listing) -> list[str]:

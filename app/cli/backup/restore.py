@@ -15,6 +15,7 @@ from app.cli.backup import checkpoints
 from app.cli.backup.reports import object_lines, shown_progress, tier_lines
 from app.cli.output import format_harm, format_time, print_error, print_line, print_lines
 from app.config.settings import Settings
+from app.core.cluster.shared_settings import SettingValues
 from app.core.errors import WrongDatabase
 from app.core.harm import UNREADABLE
 from app.operations.backup import offline, restore
@@ -23,7 +24,7 @@ from app.operations.backup.cluster_restore import RestoreSite, restore_into
 from app.operations.backup.offline import ObjectList
 from app.operations.backup.restore_source import RestoreRequest
 from app.operations.clock import now_ms
-from app.operations.node import data_dir
+from app.operations.node import data_dir, shared_files
 from app.operations.node.data_dir import CannotStart, DataDir, DataDirInUse
 from app.operations.storage import stores
 from app.operations.storage.disk_preparation import recover_storage
@@ -58,6 +59,8 @@ def run(given: argparse.Namespace, settings: Settings, request: RestoreRequest, 
         raise ValueError("--dry-run and --allow need --bucket; a whole backup is restored only into an empty database")
     request = request._replace(declared_buckets=settings.buckets, disables_keys=given.disable_keys, show=print_line)
     key_lines: list[str] = []
+    if settings.node_dir:
+        request = request._replace(found_settings=lambda shared: key_lines.append(_export_settings(settings, shared)))
     with shown_progress("restore") as progress:
         request = request._replace(progress=progress, report=key_lines.extend)
         if owner or settings.cluster_secret or (settings.metadata_url and owner is not None):
@@ -65,6 +68,12 @@ def run(given: argparse.Namespace, settings: Settings, request: RestoreRequest, 
         lost = restore.restore_backup(settings, request, offload)
     start = f"Start the server with data_dir {settings.data_dir}{' and these devices' if settings.devices else ''}."
     return _report(request, lost, [*key_lines, start, _PAUSED, *_COPY])
+
+
+def _export_settings(settings: Settings, shared: SettingValues) -> str:
+    """They are not applied, because a copy must not write to the backups and targets of its original."""
+    file = shared_files.export(shared, settings.data_dir / "restored-settings")
+    return f"After a promotion, apply the shared settings of the original with `zapfs node configure {file}`."
 
 
 def _restore_into_installation(

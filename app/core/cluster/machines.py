@@ -4,9 +4,11 @@ Names of classes and fields are part of stored formats.
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
+
+from app.core.placement.cluster_map import OMITTED_IF_DEFAULT
 
 GRPC_PORT: Final = 8050
 RAFT_PORT: Final = 8051
@@ -24,6 +26,7 @@ TOKENS_MAX: Final = 512  # used ones included, which are kept for a day after th
 _FORMER_NODES_MAX: Final = 128
 TOKEN_SECONDS: Final = 3_600
 TOKEN_SECONDS_MAX: Final = 86_400
+LOST_KEY: Final = "lost-"
 
 ANNOUNCED: Final = "announced"
 """In the list of database members, but not started before all running members have saved that list."""
@@ -55,6 +58,11 @@ class Machine:
         return f"manager-{self.name}-{self.number}"
 
     @property
+    def is_lost(self) -> bool:
+        """Whether the cluster has continued without it. It then has no key, and can only be replaced or removed."""
+        return self.public_key.startswith(LOST_KEY)
+
+    @property
     def gateway(self) -> str:
         return f"gateway-{self.name}"
 
@@ -66,6 +74,15 @@ class Machine:
     def at(self, port: int) -> str:
         """HOST:PORT."""
         return f"[{self.address}]:{port}" if ":" in self.address else f"{self.address}:{port}"
+
+
+@dataclass(frozen=True, slots=True)
+class Move:
+    """A new address that an operator has given to a machine."""
+
+    public_key: str
+    old: str
+    new: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +106,20 @@ class Restarts:
 
 
 @dataclass(frozen=True, slots=True)
+class SealedSettings:
+    """One version of the shared settings. Only the sealed parts are authentic; the rest orders the restarts."""
+
+    version: int = 0
+    base: int = 0  # the newest version that needed a restart
+    full: bytes = b""  # SharedSettings, under the master key
+    storage: bytes = b""  # those of storage-only machines, under the cluster secret
+    allow_downtime: bool = False
+
+
+NO_SETTINGS: Final = SealedSettings()
+
+
+@dataclass(frozen=True, slots=True)
 class Roster:
     """The machines of a cluster. Revision 0 means that `zapfs node` does not run this cluster."""
 
@@ -101,6 +132,16 @@ class Roster:
     is_spread: bool = False  # the objects from before the third file host have been scheduled for conversion
     former_profiles: tuple[int, ...] = ()  # the numbers of those objects' profiles
     waiting_for: str = ""  # why the next step cannot be taken
+    settings: SealedSettings = field(default=NO_SETTINGS, metadata=OMITTED_IF_DEFAULT)  # in force
+    proposed: SealedSettings = field(default=NO_SETTINGS, metadata=OMITTED_IF_DEFAULT)  # until one machine has served
+
+    @property
+    def newest_settings(self) -> SealedSettings:
+        return self.proposed if self.proposed.version else self.settings
+
+    def settings_for(self, name: str) -> SealedSettings:
+        """Those with which a machine starts now. A proposal is only for the machine whose turn it is."""
+        return self.newest_settings if self.restarts.turn == name else self.settings
 
     @property
     def voters(self) -> list[Machine]:
@@ -118,12 +159,23 @@ class Roster:
     def with_key(self, public_key: str) -> Machine | None:
         return next((machine for machine in self.machines if machine.public_key == public_key), None)
 
+    def address_of(self, public_key: str) -> str:
+        """Empty for an unknown machine."""
+        machine = self.with_key(public_key)
+        return machine.address if machine else ""
+
     def with_machines(self, *changed: Machine) -> "Roster":
         """With machines added, or in place of those of the same names."""
         by_name = {machine.name: machine for machine in (*self.machines, *changed)}
         nodes = {name for machine in changed for name in (machine.gateway, machine.file_host)}
         former = tuple(name for name in self.former_nodes if name not in nodes)
         return replace(self, machines=tuple(by_name.values()), former_nodes=former)
+
+    def moved(self, moves: Iterable[Move]) -> "Roster":
+        """With the new address of each machine that still has its old one."""
+        new = {(move.public_key, move.old): move.new for move in moves}
+        machines = (replace(one, address=new.get((one.public_key, one.address), one.address)) for one in self.machines)
+        return replace(self, machines=tuple(machines))
 
     def without(self, machine: Machine) -> "Roster":
         """Without a machine, whose manager is then removed and whose restart is cancelled."""
@@ -155,3 +207,8 @@ class MachineReport:
     turn_number: int = 0  # of its last finished restart
     settings: Mapping[str, str] = field(default_factory=dict)  # digests of those that must agree, unless default
     problem: str = ""  # why a role is not running, or a requested restart does not begin
+    settings_version: int = field(default=0, metadata=OMITTED_IF_DEFAULT)  # of the shared settings in use
+    settings_base: int = field(default=0, metadata=OMITTED_IF_DEFAULT)  # as in SealedSettings
+    overrides: tuple[str, ...] = field(
+        default=(), metadata=OMITTED_IF_DEFAULT
+    )  # shared settings that it sets otherwise

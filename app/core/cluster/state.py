@@ -521,10 +521,12 @@ SIGN_IN_RULES: Final = 8
 """Level of formats: the field `sign_in` of OIDC providers, and the command SetSignInRules."""
 MINIO_VERSION_IDS: Final = 8
 """Level of formats: a migration from MinIO numbers versions so that they are shown with MinIO's ids."""
+SHARED_SETTINGS: Final = 9
+"""Level of formats: the shared settings in the roster and in the machines' reports. Managers follow new addresses."""
 SERVER_FORMATS: Final = 7
 """The level that a server with devices records; a higher one would prevent a rollback at the first start. It selects
 the rules of the layout, but limits no feature: see `ClusterState.all_nodes_read`."""
-FORMATS: Final = ZONES
+FORMATS: Final = SHARED_SETTINGS
 """The newest level of formats that this release reads. A form that the release before cannot read gets the next level,
 and is written only if `ClusterState.all_nodes_read` it. 0: what commit 4eb2e79 reads."""
 

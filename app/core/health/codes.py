@@ -316,7 +316,7 @@ SETTINGS_DIFFER: Final = ConditionKind(
     "settings_differ",
     WARNING,
     "a setting that must be the same on all machines is not",
-    "correct node.toml on those machines, then run `zapfs admin node restart --all`",
+    "share it with `zapfs node configure`, remove it from each node.toml, and restart those machines",
 )
 PORTS_BLOCKED: Final = ConditionKind(
     "ports_blocked",

@@ -15,6 +15,7 @@ from app.adapters.backup.chunk_map import count_tier_deletions, finish_database
 from app.adapters.backup.heartbeat import read_signs
 from app.adapters.backup.repository import Repository
 from app.adapters.backup.snapshot import SqliteSnapshot, file_digest
+from app.adapters.cluster.backups import BackupFormat
 from app.adapters.kms.local import Sealer
 from app.core.backup.manifests import BackupManifest
 from app.core.backup.progress import Progress
@@ -22,6 +23,7 @@ from app.core.backup.signs_of_life import Observations
 from app.core.callbacks import do_nothing
 from app.core.cluster import ClusterState
 from app.core.cluster.commands import PutProfile
+from app.core.cluster.shared_settings import SettingValues
 from app.core.errors import Corrupt
 from app.core.garbage_collection import PAUSE_NOTE, Pause
 from app.core.placement.cluster_map import Profile
@@ -32,6 +34,7 @@ from app.operations.backup.history import OWNER_NOTE
 from app.operations.backup.restore_record import RESTORE_NOTE, RestoreRecord
 from app.operations.backup.revived_keys import active_secrets, with_disabled_keys
 from app.operations.clock import now_ms
+from app.operations.node.credentials import sealer_of
 from app.operations.node.data_dir import CannotStart
 from app.operations.options import NodeOptions
 from app.runtime.durable_files import sync_file
@@ -49,7 +52,8 @@ class RestoreRequest(NamedTuple):
     `keys`: master keys that the operator gave besides those of the settings. `say` gets lines for the operator.
     `declared_buckets`: those that a node creates at its start; the target may have them if they are empty.
     `login`: with which `repository` was opened, if it is a URL. `disables_keys`: no access key of the backup may work.
-    `show` gets lines about new credentials at once. `report` gets lines for the final report.
+    `show` gets lines about new credentials at once. `report` gets lines for the final report. `found_settings` gets the
+    shared settings of a `zapfs node` cluster.
     """
 
     repository: Repository
@@ -62,6 +66,7 @@ class RestoreRequest(NamedTuple):
     disables_keys: bool = False
     show: Callable[[str], object] = do_nothing
     report: Callable[[Sequence[str]], object] = do_nothing
+    found_settings: Callable[[SettingValues], object] = do_nothing
 
 
 class OpenBackup(NamedTuple):
@@ -139,7 +144,18 @@ def open_backup(
         document = contents.read_small_file(blocks, request.manifest.control_blocks)
         keys = [*request.keys, *master_keys.available_keys(settings)]
         state, keys = master_keys.decrypt_state(document, keys, request.manifest.master_keys)
+        _pass_shared_settings(request, document, [*keys, *request.keys])
         yield OpenBackup(request, blocks, state, keys, work / "zapfs.db", _observe_original(request))
+
+
+def _pass_shared_settings(request: RestoreRequest, document: bytes, keys: Sequence[bytes]) -> None:
+    try:
+        shared = BackupFormat(sealer_of(keys)).shared_settings(document).current
+    except Corrupt as error:  # the objects are restored without them
+        request.say(f"warning: {error}")
+    else:
+        if shared.values:
+            request.found_settings(shared)
 
 
 def _observe_original(request: RestoreRequest) -> RestoreRecord:
@@ -158,11 +174,6 @@ def without_object_data(manifest: BackupManifest) -> CannotStart:
         f"backup {manifest.name} has only metadata, so it needs the devices of the original. Use the original's "
         "settings, or choose a backup with object data with --name"
     )
-
-
-def sealer_of(keys: Sequence[bytes]) -> Sealer:
-    """The first key encrypts."""
-    return Sealer(keys[0], os.urandom, keys[1:])
 
 
 def profile_command(

@@ -6,14 +6,17 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from app.adapters.cluster.state_file import from_json_reader, to_json
-from app.core.cluster.machines import MachineReport, Roster
+from app.core.cluster.machines import MachineReport, Move, Roster
+from app.core.cluster.shared_settings import NOTHING_SHARED, SharedSettings
 from app.core.errors import Corrupt
+from app.core.placement.cluster_map import OMITTED_IF_DEFAULT
 from app.core.placement.machine_check import MachineCheck
 from app.operations.node.data_dir import DataDir
-from app.runtime.durable_files import write_durably, write_volatile
+from app.runtime.durable_files import sync_directory, write_durably, write_volatile
 
 _Record = TypeVar("_Record")
 _RECEIVED: Final = "roster.json"
+_MOVES: Final = "moves.json"
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +31,15 @@ class NodeRecord:
     is_founding: bool = False  # `init` has asked for a new cluster, and its manager has not confirmed it yet
     server: str = ""  # the data directory of a server that has not been taken over completely
     migrated_by: str = ""  # the release for which the schema is known to be current
+    shared: SharedSettings = field(default=NOTHING_SHARED, metadata=OMITTED_IF_DEFAULT)  # the version in use
+    needs_pause: bool = field(
+        default=False, metadata=OMITTED_IF_DEFAULT
+    )  # of garbage collection, before a gateway starts
+
+
+@dataclass(frozen=True, slots=True)
+class _Moves:
+    moves: tuple[Move, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +82,21 @@ class NodeDirectory:
         """What the running node waits for; empty once all its roles have been ready."""
         return self.root / "status"
 
+    @property
+    def shared_files(self) -> Path:
+        """The directory of the certificates and other files that the shared settings name."""
+        return self.root / "shared"
+
+    @property
+    def retired_keys_file(self) -> Path:
+        """The master keys that a rotation has removed. Only older backups need them."""
+        return self.root / "retired-master.key"
+
+    @property
+    def alone_file(self) -> Path:
+        """Exists from the confirmation of `continue-alone` until the node has carried it out."""
+        return self.root / "continue-alone"
+
     def read_record(self) -> NodeRecord:
         return _read(self.record_file, NodeRecord)
 
@@ -77,11 +104,28 @@ class NodeDirectory:
         write_durably(self.record_file, _encode(record).encode())
 
     def read_roster(self) -> Roster:
-        """The database restarts from this copy, without the managers."""
+        """The database restarts from this copy, without the managers. It has the addresses of all moves."""
+        moves = self.read_moves()  # first, because `write_roster` removes them last
+        return self.read_committed_roster().moved(moves)
+
+    def read_committed_roster(self) -> Roster:
         return _read(self.root / "roster.json", Roster)
 
     def write_roster(self, roster: Roster) -> None:
         write_durably(self.root / "roster.json", _encode(roster).encode())
+        if (moves := self.read_moves()) and roster.moved(moves) == roster:
+            (self.root / _MOVES).unlink()
+            sync_directory(self.root)
+
+    def read_moves(self) -> tuple[Move, ...]:
+        """The new addresses that the managers have not committed yet, as far as this machine knows."""
+        try:
+            return _read(self.root / _MOVES, _Moves).moves
+        except FileNotFoundError:
+            return ()
+
+    def write_moves(self, moves: tuple[Move, ...]) -> None:
+        write_durably(self.root / _MOVES, _encode(_Moves(moves)).encode())
 
     def read_report(self) -> MachineReport:
         return _read(self.root / "report.json", MachineReport)

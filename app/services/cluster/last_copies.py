@@ -107,8 +107,12 @@ def may_hold_quorum(placement: Placement, health: Health, leaving: Sequence[Devi
 
 def classes_on_silent_devices(placement: Placement) -> list[str]:
     """The storage classes whose objects may need devices that were marked out automatically."""
-    silent = {number for number, device in placement.devices.items() if device.silent}
-    missed = _absent_by_profile(placement, silent, silent) if silent else {}
+    return classes_on_devices(placement, {number for number, device in placement.devices.items() if device.silent})
+
+
+def classes_on_devices(placement: Placement, numbers: Set[int]) -> list[str]:
+    """The storage classes whose objects may be unreadable without these devices."""
+    missed = _absent_by_profile(placement, numbers, numbers) if numbers else {}
     return sorted({one.storage_class for one, count in missed.items() if one.width - count < one.needed})
 
 

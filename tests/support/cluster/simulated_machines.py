@@ -23,7 +23,19 @@ from app.core.cluster.commands import (
 )
 from app.core.cluster.joins import JoinGrant, JoinRequest, JoinSecrets
 from app.core.cluster.machine_ports import needed_ports
-from app.core.cluster.machines import BLOB_PORT, GRPC_PORT, RESIGNING, S3_PORT, VOTING, Machine, MachineReport, Roster
+from app.core.cluster.machines import (
+    BLOB_PORT,
+    GRPC_PORT,
+    NO_SETTINGS,
+    RESIGNING,
+    S3_PORT,
+    VOTING,
+    Machine,
+    MachineReport,
+    Roster,
+    SealedSettings,
+)
+from app.core.cluster.state import SHARED_SETTINGS
 from app.core.errors import CommandRefused, Unavailable
 from app.core.placement.cluster_map import DeviceReport, NodeHealth, NodeRelease, NodeReport, RedundancyCounts
 from app.core.placement.database_report import GALERA, SYNCED, UNREACHABLE, DatabaseMember, DatabaseReport
@@ -65,6 +77,9 @@ class SimulatedMachine:
     mariadb: str = "10.11.19"
     pending_restart: str = ""
     makes_checks: bool = True  # unlike release 0.5.0
+    shared: SealedSettings = NO_SETTINGS
+    failing_version: int = -1  # of the shared settings, with which a role does not become ready
+    turn_done: int = 0
 
     @property
     def record(self) -> Machine | None:
@@ -76,7 +91,7 @@ class SimulatedCluster(ZonedState):
 
     def __init__(self, devices: int = 1) -> None:
         self.commands_left: int | None = None
-        super().__init__(groups=8)
+        super().__init__(SHARED_SETTINGS, groups=8)
         self.clock_ms = 0
         self.converts = True
         self.firewalls: dict[tuple[str, str], set[int]] = {}  # the blocked ports, by source and target address
@@ -86,7 +101,9 @@ class SimulatedCluster(ZonedState):
         self._addresses = count(2)
         commands = credentials.command_submitter(self, ClockAndIds(self.now_ms, lambda: os.urandom(16)))
         self.changes = ClusterChanges(commands, self)
-        deps = CoordinatorDeps(commands, self.changes, self.view, self.stop_check, self._remove_manager)
+        deps = CoordinatorDeps(
+            commands, self.changes, self.view, self.stop_check, self._remove_manager, self._put_manager
+        )
         self.coordinator = MachineCoordinator(deps)
         self.admission = Admission(commands, self.view, self.stop_check, RELEASE, self._probe_from)
         self.joins: list[tuple] = []
@@ -107,6 +124,10 @@ class SimulatedCluster(ZonedState):
                 self.commands_left = None
                 raise Unavailable("the leader has crashed after the command")
         return outcome
+
+    def replace_state(self, state) -> None:
+        """As the rewritten log of a last survivor."""
+        self._state = state
 
     def now_ms(self) -> int:
         return now_ms() + self.clock_ms
@@ -134,6 +155,9 @@ class SimulatedCluster(ZonedState):
 
     def _remove_manager(self, node_id: str) -> None:
         self.submit(RemoveManagerAddress(os.urandom(8).hex(), node_id))
+
+    def _put_manager(self, node) -> None:
+        self.submit(PutManagerAddress(os.urandom(8).hex(), node.node_id, node.grpc_address))
 
     # --- operators
 
@@ -210,6 +234,11 @@ class SimulatedCluster(ZonedState):
             machine.turn_number = restarts.turn_number
             machine.restarts += record.name in restarts.queue
             machine.gateway_members = ()
+            machine.shared = self.roster.settings_for(record.name)
+        if machine.shared.base == self.roster.settings.base:
+            machine.shared = self.roster.settings
+        if machine.shared.version != machine.failing_version:
+            machine.turn_done = machine.turn_number
         if record.is_full:
             machine.gateway_members = machine.gateway_members or self.roster.members
         if record.vote == VOTING:
@@ -218,8 +247,9 @@ class SimulatedCluster(ZonedState):
             self._run_file_host(machine, record)
         members = self.roster.members, machine.gateway_members
         report = MachineReport(
-            record.number, RELEASE, *members, machine.turn_number, machine.settings or {}, machine.problem
+            record.number, RELEASE, *members, machine.turn_done, machine.settings or {}, machine.problem
         )
+        report = replace(report, settings_version=machine.shared.version, settings_base=machine.shared.base)
         self.apply(PutMachineReport, record.name, report)
         self.settle()
         for conversion in self.placement.conversions:

@@ -11,16 +11,28 @@ from itertools import combinations
 from typing import Final
 
 from app.core.cluster.commands import PutConversion
-from app.core.cluster.machines import ANNOUNCED, RESIGNING, VOTING, VOTING_NODES, Machine, Restarts, Roster
+from app.core.cluster.machines import (
+    ANNOUNCED,
+    GRPC_PORT,
+    RAFT_PORT,
+    RESIGNING,
+    VOTING,
+    VOTING_NODES,
+    Machine,
+    Restarts,
+    Roster,
+)
 from app.core.errors import CommandRefused, Conflict
 from app.core.placement.cluster_map import DRAINING, IN, OUT, STANDARD, WAITING, Conversion
 from app.core.placement.database_report import UNREACHABLE
 from app.core.placement.group_assignment import host_losses_survived
+from app.ports.cluster import ManagerNode
 from app.services.cluster.changes import ClusterChanges, DeviceChanges, DeviceSelection
 from app.services.cluster.last_copies import risk_of_loss, working_devices
 from app.services.cluster.long_outages import weak_objects
 from app.services.cluster.machines.admission import require_machine, require_roster
 from app.services.cluster.machines.connections import why_too_old, why_unconnected
+from app.services.cluster.machines.settings_rollout import roll_out_settings
 from app.services.cluster.machines.view import MachinesView, put_roster
 from app.services.cluster.stop_check import StopCheck
 from app.services.context import CommandSubmitter
@@ -30,13 +42,14 @@ _HOSTS_FOR_REDUNDANCY: Final = 3  # two copies on two hosts would make every wri
 
 @dataclass(frozen=True, slots=True)
 class CoordinatorDeps:
-    """What the coordinator uses. `stop_check` waits for new heartbeats. `remove_manager` may be repeated."""
+    """What the coordinator uses. `stop_check` waits for new heartbeats. Changes of managers may be repeated."""
 
     commands: CommandSubmitter
     changes: ClusterChanges
     observe: Callable[[], MachinesView]
     stop_check: Callable[[], StopCheck]
     remove_manager: Callable[[str], object]
+    put_manager: Callable[[ManagerNode], object]
 
 
 class _Waiting(Exception):
@@ -101,9 +114,10 @@ class MachineCoordinator:
         roster = view.roster
         reasons = []
         steps = (
-            *(self._remove_managers, self._change_votes, self._add_devices, self._spread, _forget_reused_profiles),
+            *(self._remove_managers, self._move_managers),
+            *(self._change_votes, self._add_devices, self._spread, _forget_reused_profiles),
             *(self._convert_weak_objects, _explain_replacements, self._remove_former_devices),
-            *(self._leave, self._restart),
+            *(self._leave, roll_out_settings, self._restart),
         )
         for step in steps if roster.revision else ():
             try:
@@ -127,6 +141,16 @@ class MachineCoordinator:
         except Conflict as error:
             raise _Waiting(str(error)) from error
         return replace(view.roster, former_managers=view.roster.former_managers[1:])
+
+    def _move_managers(self, view: MachinesView) -> Roster | None:
+        """Give Raft and the other nodes the new address of a machine."""
+        for machine in view.roster.voters:
+            if view.state.managers.get(machine.manager) not in (None, machine.at(GRPC_PORT)):
+                try:
+                    self._deps.put_manager(ManagerNode(machine.manager, machine.at(GRPC_PORT), machine.at(RAFT_PORT)))
+                except Conflict as error:
+                    raise _Waiting(str(error)) from error
+        return None
 
     def _change_votes(self, view: MachinesView) -> Roster | None:
         """Two voters are less available than one, so the second and the third are announced together."""
@@ -219,7 +243,11 @@ class MachineCoordinator:
                 try:
                     self._deps.changes.remove(DeviceSelection(absent))
                 except CommandRefused as refusal:
-                    raise _Waiting(f"the former devices of {machine.name} are kept: {refusal.message}") from refusal
+                    command = f"zapfs admin cluster remove-devices {' '.join(map(str, absent))} --lost"
+                    raise _Waiting(
+                        f"the former devices of {machine.name} are kept: {refusal.message}. If that persists and they "
+                        f"cannot return, run `{command}`"
+                    ) from refusal
         return None
 
     def _leave(self, view: MachinesView) -> Roster | None:

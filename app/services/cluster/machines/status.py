@@ -60,6 +60,7 @@ class MachineStatus:
             **self._availability(view, verdict),
             "health": replace(verdict, conditions=tuple(shown)).as_json(),
             "restarting": list(roster.restarts.queue),
+            "settings_version": roster.newest_settings.version,
             "differing_settings": differing_settings(view),
             "blocked_ports": [_blockage_row(blockage) for blockage in blockages(view)],
             "tokens": [
@@ -123,12 +124,15 @@ class MachineStatus:
 
 
 def differing_settings(view: MachinesView) -> dict[str, list[list[str]]]:
-    """For each setting that differs between full machines, the machines grouped by its value."""
+    """For each setting that differs between full machines, the machines grouped by its value. Those that have not
+    applied the shared settings yet are left out."""
     reports = {
-        machine.name: view.report_of(machine).settings
+        machine.name: report.settings
         for machine in view.roster.machines
-        if machine.is_full and machine.name in view.state.machine_reports
+        if machine.is_full and (report := view.state.machine_reports.get(machine.name))
+        if report.settings_base == view.roster.settings.base
     }
+    releases = {report.release for report in view.state.machine_reports.values()}
     found = {}
     for setting in sorted({name for settings in reports.values() for name in settings}):
         groups: dict[str, list[str]] = {}
@@ -136,7 +140,7 @@ def differing_settings(view: MachinesView) -> dict[str, list[list[str]]]:
             groups.setdefault(settings.get(setting, ""), []).append(name)
         if len(groups) > 1:
             found[setting] = list(groups.values())
-    return found
+    return found if len(releases) == 1 else {}  # each release compares other settings
 
 
 def _affects_clients(condition: Condition) -> bool:
@@ -231,6 +235,8 @@ def _row(view: MachinesView, machine: Machine) -> JsonObject:
         "release": view.report_of(machine).release,
         "mariadb": check.mariadb,
         "pending_restart": check.pending_restart,
+        "settings_version": view.report_of(machine).settings_version,
+        "overrides": list(view.report_of(machine).overrides),
         "problem": problem or _why_outdated(view, machine),
     }
 

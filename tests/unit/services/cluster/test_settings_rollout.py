@@ -1,0 +1,131 @@
+"""Shared settings, new addresses and the last survivor, as the managers see them."""
+
+import os
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from app.adapters.cluster.sealed_settings import seal_settings
+from app.core.cluster.commands import PutRoster
+from app.core.cluster.lone_survivor import with_only_voter
+from app.core.cluster.machines import Move, SealedSettings
+from app.core.cluster.shared_settings import ClusterSecrets, SharedSettings
+from app.core.errors import CommandRefused
+from app.core.placement.cluster_map import STANDARD
+from app.operations.node import credentials
+from app.operations.node.credentials import sealer_of
+from app.operations.node.data_dir import CannotStart
+from app.services.context import ClockAndIds
+from roles.admin.shared_settings import SettingsDesk
+from tests.support.cluster.simulated_machines import MASTER_KEY, SimulatedCluster
+
+CLUSTER_SECRET = b"c" * 32
+
+
+@pytest.fixture
+def three():
+    return SimulatedCluster().grow()
+
+
+def publish(cluster, shared, key=MASTER_KEY):
+    commands = credentials.command_submitter(cluster, ClockAndIds(cluster.now_ms, lambda: os.urandom(16)))
+    settings = SimpleNamespace(cluster_secret=CLUSTER_SECRET, cluster_secret_secondary=b"")
+    full, storage = (seal_settings(sealer_of([one]), shared) for one in (key, CLUSTER_SECRET))
+    SettingsDesk(commands, cluster.view, cluster.sealer, settings).publish(SealedSettings(full=full, storage=storage))
+
+
+def versions(cluster):
+    return [machine.shared.version for machine in cluster.machines.values()]
+
+
+def restarts(cluster):
+    return [machine.restarts for machine in cluster.machines.values()]
+
+
+def test_machines_apply_a_change_one_at_a_time(three):
+    publish(three, SharedSettings(1, 1))
+    seen = []
+    for _ in range(20):
+        three.run(1)
+        seen.append((sum(versions(three)), three.roster.settings.version))
+    assert list(dict.fromkeys(seen)) == [(0, 0), (1, 0), (1, 1), (2, 1), (3, 1)]
+    assert restarts(three) == [1, 1, 1]
+
+
+def test_renewed_certificate_is_in_force_at_once(three):
+    publish(three, SharedSettings(1, 1))
+    three.run(20)
+    publish(three, SharedSettings(2, 1))
+    three.run(1)
+    assert (versions(three), restarts(three)) == ([2, 2, 2], [1, 1, 1])
+
+
+def test_bad_change_stops_at_the_first_machine_and_an_undo_restarts_only_that_one(three):
+    three.machines["a"].failing_version = 1
+    publish(three, SharedSettings(1, 1))
+    three.run(20)
+    assert (versions(three), three.roster.settings_for("b").version) == ([1, 0, 0], 0)
+    publish(three, SharedSettings(2, 0))
+    three.run(20)
+    assert (versions(three), restarts(three), three.roster.restarts.queue) == ([2, 2, 2], [2, 0, 0], ())
+
+
+def test_voting_nodes_do_not_restart_while_one_is_down(three):
+    three.stop("c")
+    publish(three, SharedSettings(1, 1))
+    three.run(20)
+    assert versions(three) == [0, 0, 0]
+    assert "a cannot restart yet" in three.roster.waiting_for
+
+
+def test_request_without_the_master_key_and_a_repeated_request_are_refused(three):
+    with pytest.raises(CommandRefused, match="Only `zapfs node configure`"):
+        publish(three, SharedSettings(1, 1), CLUSTER_SECRET)
+    publish(three, SharedSettings(1, 1))
+    publish(three, SharedSettings(2, 2))
+    with pytest.raises(CommandRefused, match="have just been changed"):
+        publish(three, SharedSettings(1, 1))
+
+
+def test_rotation_revokes_the_tokens(three):
+    token = three.token()
+    publish(three, SharedSettings(1, 1, secrets=ClusterSecrets(rotating=("cluster_secret",))))
+    with pytest.raises(CannotStart, match="revoked"):
+        three.join("d", token)
+
+
+def test_managers_and_gateways_follow_a_new_address(three):
+    machine = three.roster.named("c")
+    moved = three.roster.moved([Move(machine.public_key, machine.address, "fd00::3")])
+    three.stop("c")
+    three.apply(PutRoster, replace(moved, revision=moved.revision + 1))
+    three.run(1)
+    assert three.state().managers[machine.manager] == "[fd00::3]:8050"
+    three.machines["c"].is_up = True
+    three.run(20)
+    assert three.status.listing()["highly_available"]
+    assert all("[fd00::3]:8306" in machine.gateway_members for machine in three.machines.values())
+
+
+@pytest.mark.parametrize("is_automatic", [True, False])
+def test_last_survivor_accepts_uploads_and_two_replacements(three, is_automatic):
+    if not is_automatic:
+        three.changes.put_profile(STANDARD, {"copies": 3})
+    before = three.state()
+    three.stop("b", "c")
+    three.replace_state(with_only_voter(before, three.roster.named("a")))
+    assert three.state().version > before.version + 1_000_000
+    assert [machine.name for machine in three.roster.machines if machine.is_lost] == ["b", "c"]
+    assert three.roster.with_key(three.machines["b"].public_key) is None
+    assert three.placement.profile_for(STANDARD).quorum == 1
+    assert [device.silent for device in three.placement.devices.values()] == [False, True, True]
+    three.run()
+    steps = {one.subject: one.remedy for one in three.cluster_status.verdict().conditions if one.code == "host_down"}
+    assert "`zapfs node token --replace b`" in steps["file-b"]
+    for name in "bc":
+        three.join(name, three.token(replaces=name))
+        three.run()
+    three.run(30)
+    assert three.status.listing()["summary"] == "any one machine may fail", three.roster.waiting_for
+    assert three.placement.profile_for(STANDARD).width == 3
