@@ -43,11 +43,15 @@ _SHARED: Final = (
 def shared_settings(settings: Settings) -> dict[str, object]:
     """The settings that must be the same on all managers and gateways, unless they have their defaults."""
     names = (name for name in SETTINGS if name in _SHARED or name.startswith(_SHARED_PREFIXES))
-    return {
+    defaults = {"block_public_access": not settings.minio_compatibility}
+    found = {
         name: plain_value(getattr(settings, name))
         for name in names
-        if getattr(settings, name) != SETTINGS[name].default
+        if getattr(settings, name) != defaults.get(name, SETTINGS[name].default)
     }
+    if settings.tls_certificates:  # each machine may have its own, so only their use counts
+        found["tls_certificates"] = sorted(settings.tls_listeners)
+    return found
 
 
 def recorded_settings(settings: Settings) -> dict[str, object]:

@@ -120,9 +120,11 @@ def resolve_settings(
     parsed: Mapping[str, Any] | None = None,
     *,
     is_server: bool = False,
+    shared: Mapping[str, object] | None = None,
 ) -> Settings:
     """The settings from all sources. `flags`: given flags by setting name. `config`: the TOML file, else ZAPFS_CONFIG
-    names it. `parsed`: values that only flags override. Raises SettingsError with every mistake of every source."""
+    names it. `parsed`: values that only flags override. `shared`: those of a cluster, which every other source
+    overrides. Raises SettingsError with every mistake of every source."""
     mistakes: list[str] = []
     secrets = [name for name in ACCEPTED_NAMES if OLD_NAMES.get(name, name) in _SECRETS]
     credentials = read_systemd_credentials(environ, [*secrets, "root_access_key"], mistakes)  # beside its secret
@@ -136,12 +138,8 @@ def resolve_settings(
         _with_new_names(given, mistakes),
     ]
     values: dict[str, Any] = {"data_dir": DEFAULT_DATA_DIR.absolute(), "raft_dir": Path("data/raft").absolute()}
-    for layer in layers:
-        for name, (source, raw) in layer.items():
-            try:
-                values[name] = SETTINGS[name].metadata["parse"](raw)
-            except ValueError as error:
-                mistakes.append(f"{source}: {error}")
+    layers.insert(0, _shared_layer(shared or {}, layers))
+    values |= _parse(layers, mistakes)
     values |= {name: value for name, value in (parsed or {}).items() if name not in layers[-1]}
     settings = Settings(**_dependent_defaults(values, is_server=is_server) | values)
     # A setting that was rejected has its default here, so a contradiction that names it would be a false report.
@@ -151,6 +149,40 @@ def resolve_settings(
     if mistakes:
         raise SettingsError(mistakes)
     return settings
+
+
+def parse_given(config: Path | None, assigned: Mapping[str, str]) -> dict[str, Any]:
+    """Only the values in a file and in `assigned`, without a check of how they go together. Raises SettingsError."""
+    mistakes = [_unknown(name, name, list(_NAMES)) for name in assigned if name not in ACCEPTED_NAMES]
+    secrets = (name for name in assigned if OLD_NAMES.get(name, name) in _SECRETS)
+    mistakes += [f"{name}: other users can see a command's arguments; put this secret into a file" for name in secrets]
+    given: SettingsLayer = {name: (name, value) for name, value in assigned.items() if name in ACCEPTED_NAMES}
+    layers = (_file_layer(config, {}, mistakes), given)
+    values = _parse(
+        [read_secret_files(_with_new_names(one, mistakes), _IN_FILES, mistakes) for one in layers], mistakes
+    )
+    if mistakes:
+        raise SettingsError(mistakes)
+    return values
+
+
+def _parse(layers: list[SettingsLayer], mistakes: list[str]) -> dict[str, Any]:
+    """Later layers override earlier ones."""
+    values = {}
+    for layer in layers:
+        for name, (source, raw) in layer.items():
+            try:
+                values[name] = SETTINGS[name].metadata["parse"](raw)
+            except ValueError as error:
+                mistakes.append(f"{source}: {error}")
+    return values
+
+
+def _shared_layer(shared: Mapping[str, object], local: list[SettingsLayer]) -> SettingsLayer:
+    """The shared keys do not fit a machine's own certificates."""
+    has_certificates = any("tls_certificates" in layer for layer in local)
+    names = (name for name in shared if not (has_certificates and name == "tls_keys"))
+    return {name: (f"the shared setting {name}", shared[name]) for name in names}
 
 
 def _dependent_defaults(values: Mapping[str, Any], *, is_server: bool) -> dict[str, Any]:

@@ -12,7 +12,7 @@ import resource
 import signal
 import sys
 import time
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -165,6 +165,23 @@ def act_as_owner(file: Path) -> None:
             os.setgroups([])
             os.setgid(found.st_gid)
             os.setuid(found.st_uid)
+
+
+@contextlib.contextmanager
+def owner_rights(file: Path) -> Iterator[None]:
+    """As `act_as_owner`, but only within the block. Raises OSError."""
+    found = file.stat()
+    if os.geteuid() != 0:
+        yield
+        return
+    group = os.getegid()
+    os.setegid(found.st_gid)
+    os.seteuid(found.st_uid)
+    try:
+        yield
+    finally:
+        os.seteuid(0)
+        os.setegid(group)
 
 
 def silence_grpc() -> None:

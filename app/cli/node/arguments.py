@@ -35,7 +35,7 @@ def add_commands(commands: "argparse._SubParsersAction[Any]", add_settings: AddS
     )
     for verb in (init, join):
         verb.add_argument("--name", help="permanent name of this machine (default: its host name)")
-        verb.add_argument("--address", metavar="IP", help="address at which the other machines reach this one")
+        verb.add_argument("--address", help="IP address or host name at which the other machines reach this one")
         verb.add_argument(
             "--foreground", action="store_true", help="run the roles in this process instead of a systemd service"
         )
@@ -48,15 +48,47 @@ def add_commands(commands: "argparse._SubParsersAction[Any]", add_settings: AddS
     )
     token.add_argument("--replace", default="", metavar="MACHINE", help="the machine takes the place of this lost one")
     token.add_argument("--seconds", type=int, metavar="N", help="how long it is valid (default: 3600; at most 86400)")
-    disk = _add_verb(verbs, "replace-disk", "use an empty disk that is mounted in place of a failed one")
-    disk.add_argument("path", metavar="PATH", help="the directory of the failed device, as in --devices")
-    disk.add_argument("--lost", action="store_true", help="give up the old disk even if it may have the only copy")
-    for verb in (init, join, run, token, disk):
+    changes = _add_changes(verbs)
+    for verb in (init, join, run, token, *changes):
         verb.add_argument(
             "--data-dir", metavar="PATH", help=f"directory of the node and its roles (default: {DEFAULT_DIRECTORY})"
         )
-    for verb in (run, token, disk):
+    for verb in (run, token, *changes):
         add_settings(verb, [])
+
+
+def _add_changes(verbs: "argparse._SubParsersAction[Any]") -> list[argparse.ArgumentParser]:
+    configure = _add_verb(verbs, "configure", "show or change the settings and certificates that all machines share")
+    rotate = _add_verb(verbs, "rotate", "replace the master key, the cluster secret and the secrets of the database")
+    move = _add_verb(verbs, "move", "give this machine or all machines new addresses, without copying data")
+    alone = _add_verb(
+        verbs, "continue-alone", "make this machine a cluster again after the loss of the other voting nodes"
+    )
+    configure.add_argument("file", nargs="?", type=Path, metavar="FILE", help="TOML file with the settings to change")
+    configure.add_argument("--set", action="append", default=[], metavar="NAME=VALUE", help="change one setting")
+    configure.add_argument("--unset", action="append", default=[], metavar="NAME", help="stop sharing one setting")
+    configure.add_argument("--undo", action="store_true", help="return to the settings before the last change")
+    rotate.add_argument(
+        "secrets", nargs="*", metavar="SECRET", help="master-key, cluster-secret or database (default: all)"
+    )
+    for verb in (configure, rotate):
+        verb.add_argument("--allow-downtime", action="store_true", help="accept the restart of the only voting node")
+    move.add_argument(
+        "addresses",
+        nargs="+",
+        metavar="[NAME=]ADDRESS",
+        help="new IP address or host name of this or the named machine",
+    )
+    move.add_argument(
+        "--not-a-copy", action="store_true", help="confirm that the cluster no longer runs at its old addresses"
+    )
+    alone.add_argument(
+        "--never-restart", nargs="+", metavar="NAME", help="confirm that these machines will never start again"
+    )
+    disk = _add_verb(verbs, "replace-disk", "use an empty disk that is mounted in place of a failed one")
+    disk.add_argument("path", metavar="PATH", help="the directory of the failed device, as in --devices")
+    disk.add_argument("--lost", action="store_true", help="give up the old disk even if it may have the only copy")
+    return [configure, rotate, move, alone, disk]
 
 
 def _add_verb(verbs: "argparse._SubParsersAction[Any]", name: str, text: str) -> argparse.ArgumentParser:

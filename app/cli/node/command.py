@@ -3,66 +3,66 @@
 import argparse
 import os
 from collections.abc import Mapping
-from dataclasses import replace
 from functools import partial
+from importlib import import_module
+from typing import Final
 
-from app.cli.node.arguments import DEFAULT_CONFIG, DEFAULT_DIRECTORY
-from app.cli.node.plan import check_settings
+from app.cli.admin.spec import RequestRefused
+from app.cli.node.plan import check_settings, read_plan
+from app.cli.node.shared import SettingsSource
 from app.cli.output import print_error
-from app.config.settings import CONFIG_VARIABLE, Settings, resolve_settings
 from app.core.callbacks import do_nothing
 from app.core.errors import Corrupt, StoreError
 from app.operations.node.data_dir import CannotStart, InvalidSetting
 from app.runtime import process, service_manager
 
+_CHANGES: Final = {
+    "configure": "configure",
+    "rotate": "rotation",
+    "move": "move",
+    "continue-alone": "survivor",
+    "replace-disk": "disk_replacement",
+}
+"""The module of each verb that changes a running cluster. The service would keep all of them in memory."""
+
 
 def run(given: argparse.Namespace, flags: Mapping[str, str]) -> int:
     """Returns the exit code: 2 if repeating the command cannot help, 1 after another failure. Raises SettingsError."""
     os.umask(0o077)
-    settings = _settings(given, flags)
-    if given.verb == "run" and given.check:  # with the rights of the service
-        process.act_as_owner(settings.data_dir)
-        settings = _settings(given, flags)
+    source = SettingsSource(flags, given.config and given.config.absolute())
+    given.config = source.config
     try:
+        settings = source.read()
         check_settings(settings)
         if sum(bool(word.strip()) for word in flags.get("devices", "").split(",")) > len(settings.devices):
             raise InvalidSetting("--devices names a directory twice; list one directory on each disk")
-        return _run_verb(given, settings)
-    except (CannotStart, StoreError, OSError) as error:
+        return _run_verb(given, source)
+    except (CannotStart, StoreError, RequestRefused, OSError) as error:
         is_denied = isinstance(error, PermissionError) and os.geteuid() != 0
         print_error(f"{error}{'; run this command as root' if is_denied else ''}")
         service_manager.show_status(str(error))
         return InvalidSetting.code if isinstance(error, InvalidSetting | Corrupt) else CannotStart.code
 
 
-def _settings(given: argparse.Namespace, flags: Mapping[str, str]) -> Settings:
-    if given.config:
-        given.config = given.config.absolute()
-    has_default = not os.environ.get(CONFIG_VARIABLE) and DEFAULT_CONFIG.exists()
-    settings = resolve_settings(flags, os.environ, given.config or (DEFAULT_CONFIG if has_default else None))
-    is_default = settings.data_dir == resolve_settings({}, {}).data_dir and "data_dir" not in flags
-    return replace(settings, data_dir=DEFAULT_DIRECTORY) if is_default else settings
-
-
-def _run_verb(given: argparse.Namespace, settings: Settings) -> int:
-    if given.verb == "replace-disk":
-        from app.cli.node import disk_replacement
-
-        return disk_replacement.run(given, settings)
+def _run_verb(given: argparse.Namespace, source: SettingsSource) -> int:
     announce = do_nothing
+    if given.verb in _CHANGES:
+        code: int = import_module(f"app.cli.node.{_CHANGES[given.verb]}").run(given, read_plan(source.read()))
+        return code
     if given.verb != "run":
         from app.cli.node import setup  # the service would keep its modules in memory
 
         if given.verb == "token":
-            return setup.print_token(given, settings)
-        setup.enrol(given, settings)
+            return setup.print_token(given, source.read())
+        setup.enrol(given, source.read())
         if not given.foreground:
-            return setup.start_service(given, settings)
-        announce = partial(setup.announce, given, settings)
+            return setup.start_service(given, source)
+        announce = partial(setup.announce, given, source)
     elif given.check:
         from app.cli.node import start_check
 
-        return start_check.run(settings)
+        process.act_as_owner(source.read().data_dir)  # with the rights of the service
+        return start_check.run(source)
     from app.cli.node.supervision import run_node
 
-    return run_node(settings, given.config, announce)
+    return run_node(source, announce)

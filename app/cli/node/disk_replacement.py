@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from app.adapters.cluster.client import RemoteCluster
-from app.cli.node.plan import read_plan
+from app.cli.node.plan import MachinePlan
 from app.cli.node.service import UNIT
 from app.cli.output import print_line
 from app.cli.serve.role_plan import FILE_HOST
@@ -36,9 +36,8 @@ _POLL_SECONDS: Final = 0.5
 _POLLS_MAX: Final = 120  # a file host opens and reports a new device within a few seconds
 
 
-def run(given: argparse.Namespace, settings: Settings) -> int:
+def run(given: argparse.Namespace, plan: MachinePlan) -> int:
     """Returns the exit code. Raises CannotStart, OSError, StoreError."""
-    plan = read_plan(settings)
     if FILE_HOST not in plan.roles():
         raise InvalidSetting("this machine has no devices; run the command on the machine that the status names")
     host = resolve_settings({}, {}, plan.config(FILE_HOST))

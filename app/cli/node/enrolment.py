@@ -112,11 +112,17 @@ def join_cluster(settings: Settings, token: TokenText, name: str, address: str, 
 
 
 def _record(
-    settings: Settings, public_key: str, secrets: JoinSecrets, *, is_founding: bool = False, **more: str
+    settings: Settings,
+    public_key: str,
+    secrets: JoinSecrets,
+    *,
+    is_founding: bool = False,
+    server: str = "",
+    migrated_by: str = "",
 ) -> NodeRecord:
     devices = tuple(map(str, settings.devices))
     database = secrets.database_password, secrets.database_secret
-    return NodeRecord(public_key, devices, secrets.cluster_secret, *database, is_founding=is_founding, **more)
+    return NodeRecord(public_key, devices, secrets.cluster_secret, *database, is_founding, server, migrated_by)
 
 
 def _create_directory(settings: Settings) -> NodeDirectory:

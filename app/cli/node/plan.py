@@ -2,17 +2,21 @@
 
 import hmac
 import json
+from base64 import b64decode
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
+from app.cli.node.shared import open_version
 from app.cli.serve.role_plan import DATABASE, FILE_HOST, GATEWAY, MANAGER, ClusterWiring, Member
-from app.config.declaration import DATABASE_MEMBER
+from app.config.declaration import DATABASE_MEMBER, SERVER
 from app.config.recorded import shared_settings
 from app.config.settings import SETTINGS, Settings, plain_value
 from app.core.cluster import machines
-from app.core.cluster.machines import RESIGNING, VOTING, Machine, Roster
+from app.core.cluster.machines import RESIGNING, VOTING, Machine, Roster, SealedSettings
+from app.core.cluster.shared_settings import SharedSettings
+from app.operations.node.credentials import node_master_keys
 from app.operations.node.data_dir import InvalidSetting
 from app.operations.node.node_directory import NodeDirectory, NodeRecord
 
@@ -29,6 +33,24 @@ _FORBIDDEN: Final = (
     *("admin_bind", "advertise", "bootstrap", "database_bind", "database_members", "database_migration_password"),
     *("dev", "join_manager", "managers", "metadata_url", "node_dir", "node_id", "ops_bind"),
 )
+_OF_MACHINE: Final = (
+    *("blob_bind", "data_dir", "database_dir", "devices", "grpc_bind", "index_dir", "initialize"),
+    *("metadata_verify_members", "node_tls", "raft_bind", "raft_dir", "replace_devices", "zone"),
+)
+_ROTATED: Final = ("cluster_secret", "database_password", "database_secret", "iam_master_key")  # prefixes
+
+
+def why_not_shared(name: str, value: Any) -> str:
+    """Empty if all machines can have this parsed value."""
+    if name in _FORBIDDEN:
+        return "`zapfs node` determines this setting itself"
+    if name.startswith(_ROTATED):
+        return "change this secret with `zapfs node rotate`"
+    if name in _OF_MACHINE or (name == "s3_bind" and value.host not in ("0.0.0.0", "::")):  # noqa: S104 -- compared
+        return "this setting belongs to one machine; put it into its node.toml"
+    if set(SETTINGS[name].metadata["roles"]) == {SERVER}:
+        return "only a single server has this setting"
+    return ""
 
 
 def check_settings(settings: Settings) -> None:
@@ -72,6 +94,37 @@ class MachinePlan:
             if is_planned[kind]
         }
 
+    def master_keys(self) -> tuple[bytes, ...]:
+        """Of a full machine. Raises CannotStart."""
+        has_key = self.settings.iam_master_key or self.settings.iam_master_key_file
+        file = self.directory.master_key_file
+        return node_master_keys(self.settings if has_key else replace(self.settings, iam_master_key_file=file))
+
+    def cluster_secrets(self) -> tuple[bytes, bytes]:
+        """The one in use, and the secondary one, which is empty outside a rotation."""
+        rotated = b64decode("".join(self.record.shared.secrets.cluster_secret[1:]))
+        secret = self.settings.cluster_secret or b64decode(self.record.cluster_secret)
+        return secret, self.settings.cluster_secret_secondary or rotated
+
+    def open_settings(self, sealed: SealedSettings) -> SharedSettings:
+        """Raises CannotStart, Corrupt."""
+        return open_version(self.record, sealed, self.master_keys() if self.machine.is_full else self.cluster_secrets())
+
+    @property
+    def pending_version(self) -> int:
+        """That of the shared settings which a start would adopt now; 0 for none. It is never an older one."""
+        version = self.roster.settings_for(self.machine.name).version
+        return version if version > self.record.shared.version else 0
+
+    @property
+    def lacks_settings(self) -> bool:
+        """Whether it has missed a change of the settings in force, other than a renewal of certificates."""
+        return self.roster.settings.base > self.record.shared.version
+
+    def pending_settings(self) -> SharedSettings | None:
+        """Raises CannotStart, Corrupt."""
+        return self.open_settings(self.roster.settings_for(self.machine.name)) if self.pending_version else None
+
     def setting_digests(self) -> dict[str, str]:
         """Of the settings that must agree. Their values may contain passwords, and file hosts can read the report."""
         if not self.machine.is_full:
@@ -99,8 +152,18 @@ class MachinePlan:
             "node_dir": str(self.directory.root),
             "zone": self.machine.zone,
             **self._role_settings(kind),
+            **self._secondary_secrets(kind),
             **{name: value for name, value in own.items() if name in _OVERRIDABLE},
         }
+
+    def _secondary_secrets(self, kind: str) -> dict[str, str]:
+        secrets = self.record.shared.secrets
+        pairs = {"cluster_secret_secondary": secrets.cluster_secret}
+        if kind in (DATABASE, GATEWAY):
+            pairs["database_secret_secondary"] = secrets.database_secret
+        if kind == DATABASE:
+            pairs["database_password_secondary"] = secrets.database_password
+        return {name: pair[1] for name, pair in pairs.items() if len(pair) > 1}
 
     def _operator_settings(self, kind: str) -> dict[str, Any]:
         role = DATABASE_MEMBER if kind == DATABASE else kind

@@ -1,10 +1,12 @@
-"""What must succeed before the gateway of a machine starts: a server's takeover, and the schema migration.
+"""What must succeed before the gateway of a machine starts: a server's takeover, the schema migration, and the
+pause of garbage collection after `continue-alone`.
 
 The node runs `python -m app.cli.node.preparation DIR` until it succeeds. Each step finds out whether it is done.
 """
 
 import argparse
 import sys
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -15,11 +17,15 @@ from app.cli.backup.database import move_from_sqlite
 from app.cli.output import print_error
 from app.config.settings import Settings, resolve_settings
 from app.core.errors import StoreError
+from app.core.garbage_collection import Pause
 from app.operations.backup.sql_loading import SqlTarget
+from app.operations.clock import now_ms
 from app.operations.database.gateway_database import saved_state
 from app.operations.node.credentials import SHOWN_FILE
 from app.operations.node.data_dir import CannotStart, DataDir, inspect_data_dir
 from app.operations.node.node_directory import NodeDirectory
+from app.operations.storage import stores
+from app.services.background.pauses import add_pause
 
 
 def main(root: Path) -> int:
@@ -38,7 +44,20 @@ def main(root: Path) -> int:
     except (CannotStart, RequestRefused, StoreError, OSError, ValueError) as error:
         print_error(f"the server cannot be taken over yet: {error}")
         return 1
-    return maintenance.migrate(gateway)
+    return maintenance.migrate(gateway) or (_pause_collection(gateway) if record.needs_pause else 0)
+
+
+def _pause_collection(gateway: Settings) -> int:
+    """The database may lack the newest objects, whose data would look like garbage."""
+    try:
+        with closing(stores.open_metadata(gateway)) as store:
+            add_pause(
+                store, Pause("the cluster has continued without its other voting nodes", now_ms(), lifecycle=True)
+            )
+    except StoreError as error:
+        print_error(f"garbage collection cannot be paused yet: {error}")
+        return 1
+    return 0
 
 
 def _restore_control_state(manager: Settings, server: Path) -> None:

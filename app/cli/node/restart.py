@@ -23,12 +23,13 @@ class Restart:
         self._due_s = 0.0
         self.obstacle = ""
 
-    def is_possible(self) -> bool:
-        """Run the check, unless it has just failed."""
+    def is_possible(self, settings_version: int = 0) -> bool:
+        """Run the check, unless it has just failed. `settings_version`: of the shared settings, if they are new."""
         if time.monotonic() < self._due_s:
             return False
         reason = self._check()
-        obstacle = reason and f"cannot restart until this is fixed: {reason}"[:_OBSTACLE_CHARS_MAX]
+        prefix = settings_obstacle(settings_version) if settings_version else "cannot restart until this is fixed"
+        obstacle = reason and f"{prefix}: {reason}"[:_OBSTACLE_CHARS_MAX]
         if obstacle not in ("", self.obstacle):
             print_error(obstacle)
         self.obstacle = obstacle
@@ -56,10 +57,15 @@ class Restart:
         return "" if done.returncode == 0 else "; ".join(mistakes) or f"the check exited with code {done.returncode}"
 
 
-def execute_again() -> None:
+def settings_obstacle(version: int) -> str:
+    """How the problem of a machine begins that cannot adopt this version."""
+    return f"cannot apply version {version} of the shared settings"
+
+
+def execute_again(reason: str) -> None:
     """Replace this process."""
     program = _program()
-    print_line("restarting, as `zapfs admin node restart` has requested")
+    print_line(f"restarting, as {reason}")
     os.execv(program[0], [*program, *sys.argv[1:]])  # noqa: S606 -- this program
 
 

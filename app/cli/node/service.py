@@ -14,6 +14,7 @@ from app.operations.node.data_dir import CannotStart
 from app.runtime.durable_files import sync_file_system, write_durably
 
 UNIT: Final = "zapfs-node.service"
+_DROP_IN: Final = UNITS / f"{UNIT}.d" / "paths.conf"
 _USER: Final = "zapfs"
 _FOREGROUND: Final = "add --foreground to run the node in this process"
 
@@ -53,8 +54,8 @@ def start_service(root: Path, config: Path | None, devices: Sequence[Path], writ
         ]
         paths = " ".join(_quoted(f"-{path}") for path in (root, *devices, *writable))
         drop_in = f"[Service]\nExecStart=\nExecStart={' '.join(map(_quoted, command))}\nReadWritePaths={paths}\n"
-        (UNITS / f"{UNIT}.d").mkdir(exist_ok=True)
-        write_durably(UNITS / f"{UNIT}.d" / "paths.conf", drop_in.encode(), mode=0o644)
+        _DROP_IN.parent.mkdir(exist_ok=True)
+        write_durably(_DROP_IN, drop_in.encode(), mode=0o644)
         if not system_files.is_packaged():
             system_files.install_units([UNIT])
     finally:
@@ -63,6 +64,23 @@ def start_service(root: Path, config: Path | None, devices: Sequence[Path], writ
     run_program("systemctl", "enable", "--quiet", UNIT)
     for path in (root, UNITS):  # the owners and the link that starts the service at boot
         sync_file_system(path)
+    _start()
+
+
+def is_installed(root: Path) -> bool:
+    """Whether the service runs the node of this directory."""
+    return os.access(_DROP_IN, os.R_OK) and _quoted(str(root)) in _DROP_IN.read_text()
+
+
+def start_installed(root: Path) -> bool:
+    """Start the service of this directory; False if there is none. Raises CannotStart."""
+    if not is_installed(root):
+        return False
+    _start()
+    return True
+
+
+def _start() -> None:
     try:
         run_program("systemctl", "start", UNIT)
     except CannotStart as error:

@@ -2,24 +2,23 @@
 
 import argparse
 import getpass
-import ipaddress
 import re
 import socket
 import sys
 import time
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
 from app.adapters.cluster.joining import TokenText
-from app.cli.admin.client import AdminClient, RequestRefused, ServerUnavailable, connect
+from app.cli.admin.client import RequestRefused, ServerUnavailable
 from app.cli.admin.node_commands import MACHINES_PATH, Listing, format_machines
-from app.cli.node import checks, database_trial, enrolment, port_check, service
-from app.cli.node.arguments import role_file
-from app.cli.node.own_address import only_address
+from app.cli.node import checks, database_trial, enrolment, port_check, running_node, service
+from app.cli.node.own_address import only_address, resolve_address
 from app.cli.node.plan import MachinePlan, read_plan
+from app.cli.node.publication import require_full_machine
+from app.cli.node.shared import SettingsSource
 from app.cli.output import print_error, print_line, print_lines
 from app.cli.serve.role_plan import GATEWAY, MANAGER
 from app.config.settings import Settings, resolve_settings
@@ -40,7 +39,6 @@ _POLL_SECONDS: Final = 1.0
 _MANAGER_SECONDS_MAX: Final = 60.0
 _READY_SECONDS_MAX: Final = 900.0  # a replacement or the third machine copies the database
 _DATA_SECONDS_MAX: Final = 90.0  # enough for a cluster that is still empty
-_TOKEN_ATTEMPTS: Final = 5  # the roster can change between the manager's read and its command
 _OWN_FILES: Final = re.compile(r"(join\.key|join-tokens|master\.key|roster\.json|node\.json)(\.tmp)?|lock")
 
 
@@ -55,6 +53,11 @@ def enrol(given: argparse.Namespace, settings: Settings) -> None:
     directory = NodeDirectory(settings.data_dir)
     if directory.record_file.exists():
         plan = read_plan(settings)
+        if given.address and resolve_address(given.address) != plan.machine.address:
+            raise InvalidSetting(
+                f"this machine is already {plan.machine.name} at {plan.machine.address}. To change its address, run "
+                f"`zapfs node move {given.address}`"
+            )
         print_error(f"this machine is already {plan.machine.name} at {plan.machine.address}; continuing with its start")
         _require(given, settings, [])
     elif given.verb == "init":
@@ -69,7 +72,7 @@ def enrol(given: argparse.Namespace, settings: Settings) -> None:
 
 def _init(given: argparse.Namespace, settings: Settings) -> None:
     name = _name(given)
-    address = _address(given.address) if given.address else only_address()
+    address = resolve_address(given.address) if given.address else only_address()
     server = given.from_server.absolute() if given.from_server else None
     problems = checks.machine_problems(settings, address, is_full=True, may_have_data=server is not None)
     problems += checks.server_problems(server, settings.devices) if server else ()
@@ -91,7 +94,7 @@ def _join(given: argparse.Namespace, settings: Settings) -> None:
     token = _read_token(given)
     name = token.replaces or _name(given)
     hosts = [urlsplit(url).netloc for url in token.urls]
-    address = _address(given.address or outward_address(hosts) or only_address())
+    address = resolve_address(given.address or outward_address(hosts) or only_address())
     problems = checks.machine_problems(settings, address, is_full=token.is_full, may_have_data=bool(token.replaces))
     if given.name not in (None, name):
         problems.append(f"the token replaces {name}, whose name the new machine keeps. Omit --name")
@@ -132,14 +135,6 @@ def _name(given: argparse.Namespace) -> str:
     return name
 
 
-def _address(text: str) -> str:
-    with suppress(ValueError):
-        address = ipaddress.ip_address(text.strip("[]"))
-        if not (address.is_unspecified or address.is_multicast or "%" in text):
-            return str(address)
-    raise InvalidSetting(f"--address must be the IP address at which the other machines reach this one, not {text}")
-
-
 def _read_token(given: argparse.Namespace) -> TokenText:
     if given.token and given.token_file:
         raise InvalidSetting("specify either TOKEN or --token-file")
@@ -160,8 +155,9 @@ def _read_token(given: argparse.Namespace) -> TokenText:
         raise InvalidSetting(str(error)) from None
 
 
-def start_service(given: argparse.Namespace, settings: Settings) -> int:
+def start_service(given: argparse.Namespace, source: SettingsSource) -> int:
     """Start the service, wait for it, and print the next steps. Raises CannotStart, OSError, StoreError."""
+    settings = source.read()
     plan = read_plan(settings)
     devices = [Path(device) for device in settings.devices or plan.record.devices]
     writable = [Path(plan.record.server)] if plan.record.server else []
@@ -183,8 +179,8 @@ def start_service(given: argparse.Namespace, settings: Settings) -> int:
             print_error(f"waiting: {waiting}")
         time.sleep(_POLL_SECONDS)
     if plan.machine.is_full:
-        print_lines([*format_machines(_admin_client(settings).request("GET", MACHINES_PATH)), ""])
-    announce(given, settings)
+        print_lines([*format_machines(running_node.admin_client(settings.data_dir).request("GET", MACHINES_PATH)), ""])
+    announce(given, source)
     return 0
 
 
@@ -196,7 +192,7 @@ def _why_unfinished(settings: Settings) -> str:
     if not plan.machine.is_full:
         return ""
     try:
-        listing = _admin_client(settings).request("GET", MACHINES_PATH)
+        listing = running_node.admin_client(settings.data_dir).request("GET", MACHINES_PATH)
     except (ServerUnavailable, CannotStart) as error:
         return str(error)
     _require_open_ports(listing, plan.machine.name)
@@ -220,8 +216,9 @@ def _require_open_ports(listing: Listing, name: str) -> None:
             raise CannotStart(f"{blockage['message']}: {blockage['remedy']}. The join then finishes by itself")
 
 
-def announce(given: argparse.Namespace, settings: Settings) -> None:
+def announce(given: argparse.Namespace, source: SettingsSource) -> None:
     """Print the addresses of a ready machine, and on the first one its secrets' files and the tokens."""
+    settings = source.read()
     plan = read_plan(settings)
     lines = [f"{plan.machine.name} is ready."]
     if gateway := plan.roles().get(GATEWAY):
@@ -253,8 +250,10 @@ def print_token(given: argparse.Namespace, settings: Settings) -> int:
     if not 0 < seconds <= TOKEN_SECONDS_MAX:
         raise InvalidSetting(f"--seconds must be from 1 to {TOKEN_SECONDS_MAX}")
     plan = read_plan(settings)
-    if not plan.machine.is_full:
-        raise CannotStart("this machine is storage-only and has no master key; run the command on another machine")
+    require_full_machine(plan)
+    secrets_now = plan.open_settings(plan.roster.newest_settings).secrets
+    if secrets_now.rotating or secrets_now != plan.record.shared.secrets:
+        raise CannotStart("a rotation has not ended. Finish it with `zapfs node rotate`, then repeat this command")
     gateway = resolve_settings({}, {}, plan.config(GATEWAY))
     keys = credentials.node_master_keys(gateway)
     replaced = plan.roster.named(given.replace)
@@ -266,25 +265,11 @@ def print_token(given: argparse.Namespace, settings: Settings) -> int:
     if not urls:
         raise CannotStart(f"{given.replace} is the only voting node, so no cluster would remain for its replacement")
     token = enrolment.create_token(secrets, keys, urls, seconds, given.replace)
-    _record_token(_admin_client(settings), token)
+    content = {"token_id": token.stored.token_id, "sealed": token.stored.sealed.hex()}
+    try:
+        running_node.change_roster(settings.data_dir, "add-token", content)
+    except RequestRefused as error:
+        raise CannotStart(f"no token was created: {error}") from error
     print_line(token.text.encode())
     print_error(f"token {token.text.token_id} works once, until {iso_time(token.text.expires_ms)}. Keep it secret")
     return 0
-
-
-def _record_token(client: AdminClient, token: enrolment.NewToken) -> None:
-    content = {"token_id": token.stored.token_id, "sealed": token.stored.sealed.hex()}
-    for remaining in reversed(range(_TOKEN_ATTEMPTS)):
-        try:
-            client.request("POST", f"{MACHINES_PATH}/add-token", content)
-        except RequestRefused as error:
-            if not (remaining and str(error).startswith("ConcurrentModification")):
-                raise CannotStart(f"no token was created: {error}") from error
-        else:
-            return
-
-
-def _admin_client(settings: Settings) -> AdminClient:
-    """As `zapfs admin` would connect on this machine."""
-    local = resolve_settings({}, {}, role_file(settings.data_dir, "manager", "gateway"))
-    return connect(argparse.Namespace(profile=None, endpoint=None, ca_file=None), local)

@@ -20,19 +20,23 @@ from typing import Final
 
 from setproctitle import setproctitle
 
+from app.cli.node import shared
 from app.cli.node.installed_software import InstalledSoftware
+from app.cli.node.own_address import has_address
 from app.cli.node.plan import ROLE_NAMES, MachinePlan, read_plan
 from app.cli.node.restart import Restart, execute_again
+from app.cli.node.startup import prepare_start
 from app.cli.output import print_error, print_line
-from app.cli.serve import prefork
+from app.cli.serve import listeners, prefork
 from app.cli.serve.prefork import ForkedProcess
 from app.cli.serve.probes import Probe
 from app.cli.serve.role_plan import DATABASE, FILE_HOST, GATEWAY, MANAGER, Member
 from app.cli.serve.role_processes import STOP_ORDER, ClusterProcess, stop_processes
 from app.cli.serve.role_start import serve_role
 from app.cli.serve.watchdog import Watchdog
-from app.config.settings import Settings, SettingsError, resolve_settings
+from app.config.settings import SettingsError, resolve_settings
 from app.core.cluster.machines import DATABASE_PORT, VOTING_NODES, MachineReport, Roster
+from app.core.errors import Corrupt
 from app.core.placement.machine_check import MachineCheck
 from app.operations.node.data_dir import CannotStart, take_lock, tolerating_full_disk, why_lost
 from app.operations.node.node_directory import read_received_roster, received_roster_file
@@ -45,6 +49,7 @@ _STEP_SECONDS: Final = 1.0
 _BACKOFF_SECONDS_MAX: Final = 5.0  # a gateway exits while the database is down, and is needed as soon as it is up
 _MISTAKE_BACKOFF_SECONDS: Final = 30.0  # after exit code 2, which only an operator can fix
 _SOFTWARE_SECONDS: Final = 5.0
+_ADDRESS_SECONDS: Final = 20.0  # without its address, before the node stops its roles and waits for it
 _STABLE_SECONDS: Final = 60.0
 _STOP_MARGIN_SECONDS: Final = 15.0  # beyond shutdown_timeout_s
 _DATABASE_STOP_SECONDS: Final = 14.5 * 60  # the member allows its server 14 minutes
@@ -79,22 +84,41 @@ class _Child:
     problem: str = "is starting"
 
 
-def run_node(settings: Settings, config: Path | None, announce: Callable[[], object]) -> int:
+class _Status:
+    """What the node waits for, as systemd, the log and the commands on this machine see it."""
+
+    def __init__(self, plan: MachinePlan) -> None:
+        self._name = plan.machine.name
+        self._file = plan.directory.status_file
+        self._shown: str | None = None
+
+    def show(self, text: str) -> None:
+        if text != self._shown:
+            self._shown = text
+            service_manager.show_status(text or "all roles have started; `zapfs admin check` shows the health")
+            print_line(f"node {self._name}: {text or 'all roles are ready'}")
+            with tolerating_full_disk():
+                write_volatile(self._file, text)
+
+
+def run_node(source: shared.SettingsSource, announce: Callable[[], object]) -> int:
     """Run until a signal, and return the exit code. `announce` is called when all roles are ready for the first time.
     In the processes of the roles, this returns their exit codes. Raises CannotStart, OSError, StoreError."""
-    plan = read_plan(settings)
-    lock = take_lock(settings.data_dir)
+    plan = read_plan(source.read())
+    lock = take_lock(plan.directory.root)
+    plan = prepare_start(source, _Status(plan).show)
     process.adopt_orphans()
     process.silence_grpc()
     prefork.share(_SHARED_MODULES)
     try:
-        return NodeSupervisor(plan, config, lock, announce).run()
+        return NodeSupervisor(plan, source.config, lock, announce).run()
     except _Forked as forked:
         member = forked.member
     return _run_role(member)
 
 
 def _run_role(member: Member) -> int:
+    listeners.forget_flags()
     try:
         settings = resolve_settings({}, {}, member.config)
     except SettingsError as error:
@@ -126,7 +150,10 @@ class NodeSupervisor:
         self._turn_begun = plan.roster.restarts.turn_number  # this start is the restart of a saved turn
         self._turn_done = 0
         self._report: MachineReport | None = None
-        self._status: str | None = None
+        self._status = _Status(plan)
+        self._moves = plan.directory.read_moves()
+        self._address = plan.machine.address
+        self._address_seen_s = time.monotonic()
         self._installed = InstalledSoftware(Path(sys.argv[0]))
         self._software: MachineCheck | None = None
         self._software_due_s = 0.0
@@ -139,17 +166,18 @@ class NodeSupervisor:
                 signal.signal(number, self._stop_asked)
         signal.signal(signal.SIGCHLD, lambda *_: None)
         self._apply(self._plan)
-        service_manager.notify("READY=1")  # the roles may wait for other machines, which may boot later
+        reason = ""
         try:
-            while not self._stops and not self._is_restart_due():
+            while not self._stops and not (reason := self._why_restart()):
                 self._step()
                 self._pause()
         except Exception:
             self._stop_all()
             raise
+        self._status.show("stopping")
         self._stop_all()
         if not self._stops:
-            execute_again()
+            execute_again(reason)
         return 0
 
     def _stop_asked(self, *_: object) -> None:
@@ -173,7 +201,7 @@ class NodeSupervisor:
             self._publish()
             self._publish_software()
         except OSError as error:  # such as a full disk, which must not stop the roles that are running
-            self._show_status(f"cannot update {self._plan.directory.root}: {error}")
+            self._status.show(f"cannot update {self._plan.directory.root}: {error}")
 
     # --- the roster
 
@@ -189,12 +217,15 @@ class NodeSupervisor:
 
     def _take_roster(self, roster: Roster) -> None:
         plan = self._plan
+        if plan.directory.read_moves() != self._moves:  # the node is about to restart
+            return
         if plan.record.is_founding and roster.revision:
             plan.directory.write_record(replace(plan.record, is_founding=False))
         elif roster.revision <= plan.roster.revision:
             return
         plan.directory.write_roster(replace(roster, tokens=()))
-        self._apply(read_plan(plan.settings))
+        self._moves = tuple(move for move in self._moves if move in plan.directory.read_moves())
+        self._apply(_with_renewed_certificates(read_plan(plan.settings)))
 
     def _apply(self, plan: MachinePlan) -> None:
         """Write the settings files, which each role reads at its next start, and stop the roles that are not needed."""
@@ -207,6 +238,8 @@ class NodeSupervisor:
                 self._ask_to_stop(kind)
         if len(plan.roster.voters) >= VOTING_NODES:
             plan.directory.tokens_file.unlink(missing_ok=True)
+        if plan.pending_version != self._plan.pending_version:
+            self._restart.forget()
         self._plan = plan
         self._roles = roles
         restarts = plan.roster.restarts
@@ -218,11 +251,23 @@ class NodeSupervisor:
         restarts = self._plan.roster.restarts
         return restarts.turn == self._plan.machine.name and restarts.turn_number != self._turn_begun
 
-    def _is_restart_due(self) -> bool:
-        if self._has_new_turn() and self._plan.machine.name in self._plan.roster.restarts.queue:
-            return self._restart.is_possible()
-        self._restart.forget()
-        return False
+    def _why_restart(self) -> str:
+        """Empty while the node continues. Its start carries out the requests of `move` and `continue-alone`."""
+        plan = self._plan
+        if plan.directory.alone_file.exists():
+            return "`zapfs node continue-alone` has requested"
+        with suppress(OSError):  # such as too many open files, which must not stop the roles
+            if plan.machine.address != self._address or plan.directory.read_moves() != self._moves:
+                return "`zapfs node move` has requested"
+            if has_address(self._address):
+                self._address_seen_s = time.monotonic()
+            elif time.monotonic() - self._address_seen_s > _ADDRESS_SECONDS:
+                return f"the address {self._address} is gone"
+        if not (self._has_new_turn() and plan.machine.name in plan.roster.restarts.queue):
+            self._restart.forget()
+        elif self._restart.is_possible(plan.pending_version):
+            return f"`zapfs {'node configure' if plan.pending_version else 'admin node restart'}` has requested"
+        return ""
 
     # --- the children
 
@@ -242,7 +287,9 @@ class NodeSupervisor:
             now_s = time.monotonic()
             restarted = self._children[kind] = _Child()
             if kind == _TASK and code == 0:
-                self._plan.directory.write_record(replace(self._plan.record, server="", migrated_by=self._release))
+                self._plan.directory.write_record(
+                    replace(self._plan.record, server="", migrated_by=self._release, needs_pause=False)
+                )
                 self._apply(read_plan(self._plan.settings))
             elif not child.is_stopping:
                 restarted.failures = 1 if now_s - child.started_s > _STABLE_SECONDS else child.failures + 1
@@ -262,7 +309,9 @@ class NodeSupervisor:
 
     def _start_due(self) -> None:
         plan = self._plan
-        is_prepared = not plan.machine.is_full or plan.record.migrated_by == self._release
+        is_prepared = not plan.machine.is_full or (
+            plan.record.migrated_by == self._release and not plan.record.needs_pause
+        )
         task = self._children[_TASK]
         if not is_prepared and _is_due(task) and self._can_prepare():
             command = [sys.executable, "-m", "app.cli.node.preparation", str(plan.directory.root)]
@@ -274,6 +323,8 @@ class NodeSupervisor:
             child = self._children[kind]
             if not is_prepared and (kind == GATEWAY or (kind == FILE_HOST and plan.record.server)):
                 child.problem = f"waits for {self._preparation_name()}"
+            elif kind == GATEWAY and plan.lacks_settings and not self._gateway_members:  # it has not served yet
+                child.problem = "waits for the shared settings; `zapfs node run --check` shows any obstacle"
             elif _is_due(child):
                 child.process = self._fork(member)
                 child.started_s = time.monotonic()
@@ -282,6 +333,8 @@ class NodeSupervisor:
                     self._gateway_members = self._plan.roster.members
 
     def _preparation_name(self) -> str:
+        if self._plan.record.needs_pause:
+            return "the database"
         return "the takeover of the server" if self._plan.record.server else "the schema migration"
 
     def _can_prepare(self) -> bool:
@@ -352,11 +405,14 @@ class NodeSupervisor:
             self._turn_done,
             self._report.settings if self._report else plan.setting_digests(),
             self._problem(),
+            plan.record.shared.version,
+            plan.record.shared.base,
+            self._report.overrides if self._report else shared.overridden(plan.settings, plan.record.shared.current),
         )
         if report != self._report:
             plan.directory.write_report(report)
             self._report = report
-        self._show_status("; ".join(waiting))
+        self._status.show("; ".join(waiting))
         if not waiting and self._announce is not None:
             self._announce()
             self._announce = None
@@ -392,13 +448,18 @@ class NodeSupervisor:
             child.problem = f"is not ready: {' '.join(reason.split())}" if reason else "is starting"
         return "" if child.is_ready else f"{member.node_id} {child.problem}"
 
-    def _show_status(self, text: str) -> None:
-        if text != self._status:
-            self._status = text
-            service_manager.show_status(text or "serving")
-            print_line(f"node {self._plan.machine.name}: {text or 'all roles are ready'}")
-            with tolerating_full_disk():
-                write_volatile(self._plan.directory.status_file, text)
+
+def _with_renewed_certificates(plan: MachinePlan) -> MachinePlan:
+    """Adopt shared settings that need no restart. Raises OSError."""
+    try:
+        pending = plan.pending_settings()
+    except (CannotStart, Corrupt) as error:  # the check before the next restart reports it to the managers
+        print_error(str(error))
+        return plan
+    if pending is None or plan.record.shared.needs_restart_for(pending):
+        return plan
+    shared.adopt(plan.directory, pending)
+    return read_plan(plan.settings)
 
 
 def _is_due(child: _Child) -> bool:

@@ -24,6 +24,11 @@ _FLAGS = {
 _IP = (socket.AF_INET, socket.AF_INET6)
 
 
+def forget_flags() -> None:
+    """For the roles of `zapfs node`, whose errors must not name options that it lacks."""
+    _FLAGS.update(dict.fromkeys(_FLAGS, ""))
+
+
 def open_listeners(binds: Mapping[str, Bind], backlog: int, passed: Mapping[str, str]) -> list[socket.socket]:
     """A listening socket for each address, in their order. `binds`: by a key of _FLAGS. `passed`: the environment in
     which systemd names the sockets that it passes on; one with the same address is used. Raises CannotStart."""
@@ -80,7 +85,12 @@ def _resolve(bind: Bind, what: str) -> tuple[socket.AddressFamily, Any]:
 
 
 def _unusable(bind: Bind, what: str, error: OSError) -> CannotStart:
-    return CannotStart(f"{what} address {bind} cannot be used: {error.strerror}; choose another with {_FLAGS[what]}")
+    advice = (
+        f"choose another with {_FLAGS[what]}"
+        if _FLAGS[what]
+        else f"see `ip address` and `ss -ltnp sport = :{bind.port}`"
+    )
+    return CannotStart(f"{what} address {bind} cannot be used: {error.strerror}; {advice}")
 
 
 def _listens_at(listener: socket.socket, resolved: tuple[socket.AddressFamily, Any]) -> bool:

@@ -36,7 +36,7 @@ def settings_in(root, **flags):
 @pytest.fixture
 def plan(tmp_path):
     settings = settings_in(tmp_path, region="eu-1", workers="3")
-    enrolment.found_cluster(settings, "a", "10.0.0.1", None)
+    enrolment.found_cluster(settings, "a", "127.0.0.1", None)
     return read_plan(settings)
 
 
@@ -76,7 +76,7 @@ def test_roles_follow_the_vote_and_the_kind(plan, fields, kinds):
     record = replace(plan.record, is_founding=False)
     roles = written(replace(plan, record=record, machine=machine, roster=plan.roster.with_machines(machine)))
     assert roles.keys() == kinds
-    assert MANAGER not in roles or roles[MANAGER].join_manager == "10.0.0.1:8050"
+    assert MANAGER not in roles or roles[MANAGER].join_manager == "127.0.0.1:8050"
 
 
 def test_other_commands_use_the_settings_of_their_role(plan):
@@ -183,7 +183,7 @@ def test_replaced_member_does_not_rejoin_the_database():
 
 
 def test_repeated_init_writes_the_same_tokens_and_keeps_the_cluster(plan, tmp_path):
-    given = argparse.Namespace(verb="init", foreground=True, config=None, tokens_to=tmp_path / "tokens")
+    given = argparse.Namespace(verb="init", address=None, foreground=True, config=None, tokens_to=tmp_path / "tokens")
     setup.enrol(given, plan.settings)
     tokens = [(given.tokens_to / f"token-{number}").read_text().strip() for number in (1, 2)]
     assert tokens == plan.directory.tokens_file.read_text().split()
