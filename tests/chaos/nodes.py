@@ -1,6 +1,6 @@
-"""Joins, replaces, restarts and removes machines of `zapfs node` under a ledger, and kills one side after each step.
+"""Changes the machines of `zapfs node` under a ledger, and kills one side after each step.
 
-Usage, as root: python -m tests.chaos.nodes [--victim joiner|cluster|none]
+Usage, as root: python -m tests.chaos.nodes [--scenario NAME] [--victim joiner|cluster|none] [--defaults]
 """
 
 import argparse
@@ -14,17 +14,30 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
+from importlib import import_module
 from pathlib import Path
 
 from botocore.exceptions import BotoCoreError, ClientError
 
 from app.core.cluster.machines import VOTING, Machine
+from deploy.needs import PATH
 from tests.chaos.ledger import Ledger, Model, lines_of
-from tests.support.cluster.node_machines import SECONDS_MAX, NodeMachine, node_machines
+from tests.support.cluster.node_machines import DEFAULTS_VARIABLE, SECONDS_MAX, NodeMachine, node_machines
 from tests.support.waiting import wait_until
 
 BUCKET = "ledger"
 _IN_NAMESPACE = "_CHAOS_IN_NAMESPACE"
+SCENARIOS = {
+    "settings": "node_settings.shared_settings",
+    "rotation": "node_settings.rotation",
+    "addresses": "node_moves.new_addresses",
+    "survivor": "node_moves.last_survivor",
+    "system-disk": "node_system_disk.full_system_disk",
+    "long-outage": "node_repairs.long_outage",
+    "data-disk": "node_repairs.replaced_disk",
+}
+"""Besides the joins. Their modules import this one."""
 
 
 def say(text: str) -> None:
@@ -47,7 +60,7 @@ class LedgerWriter(threading.Thread):
         while not self.stopping.wait(1.0):
             key, body = dice.randbytes(8).hex(), dice.randbytes(dice.choice((100, 40_000)))
             machine = dice.choice(self.machines)
-            client = clients[machine] = clients.get(machine) or machine.s3(*self._keys)
+            client = clients[machine.endpoint] = clients.get(machine.endpoint) or machine.s3(*self._keys)
             ledger.intend(key, hashlib.md5(body).hexdigest())
             with suppress(BotoCoreError, ClientError):  # the intention stays open, so either state is allowed
                 client.put_object(Bucket=BUCKET, Key=key, Body=body)
@@ -130,7 +143,7 @@ def daily_changes(create: Callable[[str, int], NodeMachine], first: NodeMachine,
 
 
 def run(root: Path, victim: str) -> None:
-    say(f"killing: {victim}; the logs are in {root}")
+    say(f"killing: {victim}")
     with node_machines(root) as create:
         a, b, c = create("a", 11), create("b", 12), create("c", 13)
         a.enrol("node", "init")
@@ -161,18 +174,44 @@ def run(root: Path, victim: str) -> None:
         writer.verify(c)
 
 
+def play(scenario: Callable[[Path], None]) -> None:
+    root = Path(tempfile.mkdtemp(prefix="zapfs-nodes-"))
+    say(f"the logs are in {root}")
+    scenario(root)
+    subprocess.run(["rm", "-r", root], check=True)  # kept after a failure
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--victim", action="append", choices=("joiner", "cluster", "none"))
+    parser.add_argument("--scenario", action="append", choices=("joins", *SCENARIOS))
+    parser.add_argument("--defaults", action="store_true", help="use the default timers and sizes")
     given = parser.parse_args()
     if _IN_NAMESPACE not in os.environ:
         script = 'ip link set lo up && exec "$@"'
-        command = ["unshare", "--net", "sh", "-c", script, "sh", sys.executable, "-m", __spec__.name, *sys.argv[1:]]
-        return subprocess.run(command, env=os.environ | {_IN_NAMESPACE: "1"}, check=False).returncode
-    for victim in given.victim or ("joiner", "cluster"):
-        root = Path(tempfile.mkdtemp(prefix="zapfs-nodes-"))
-        run(root, victim)
-        subprocess.run(["rm", "-r", root], check=True)  # kept after a failure
+        environment = {_IN_NAMESPACE: "1", "PATH": PATH, DEFAULTS_VARIABLE: "1" if given.defaults else ""}
+        command = [
+            "unshare",
+            "--net",
+            "--mount",
+            "sh",
+            "-c",
+            script,
+            "sh",
+            sys.executable,
+            "-m",
+            __spec__.name,
+            *sys.argv[1:],
+        ]
+        return subprocess.run(command, env=os.environ | environment, check=False).returncode
+    for name in given.scenario or ("joins", *SCENARIOS):
+        say(f"scenario: {name}")
+        if name == "joins":
+            for victim in given.victim or ("joiner", "cluster"):
+                play(partial(run, victim=victim))
+        else:
+            module, function = SCENARIOS[name].split(".")
+            play(getattr(import_module(f"tests.chaos.{module}"), function))
     return 0
 
 

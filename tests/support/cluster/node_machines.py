@@ -19,6 +19,7 @@ from tests.support.waiting import wait_until
 
 SECONDS_MAX = 600
 ZAPFS = str(Path(sys.executable).with_name("zapfs"))
+DEFAULTS_VARIABLE = "_NODES_WITH_DEFAULTS"
 _SETTINGS = 'workers = 1\ndatabase_memory = "64MiB"\nraft_election_ms = 1000\n'
 _LOGGED = re.compile(r'^(node |zapfs: |Traceback|\w*Error|\{"time")')
 
@@ -39,11 +40,17 @@ class NodeMachine:
         self.directory = NodeDirectory(self.root / "node")
         self.device = self.root / "disk" / "zapfs"
         self.config = self.root / "node.toml"
-        self.config.write_text(_SETTINGS)
+        self.config.write_text("" if os.environ.get(DEFAULTS_VARIABLE) else _SETTINGS)
         self.log = self.root / "log"
         self.process: subprocess.Popen[bytes] | None = None
         self.prefix: Sequence[str] = ()  # of the node's command line
+        self.authority = ""  # the file of the CA, if S3 uses TLS
         self._words: Sequence[str] = ()
+
+    @property
+    def endpoint(self) -> str:
+        host = f"[{self.address}]" if ":" in self.address else self.address
+        return f"{'https' if self.authority else 'http'}://{host}:8082"
 
     def enrol(self, *words: str) -> None:
         """Start `zapfs WORDS`, which are those of `node init` or `node join`."""
@@ -137,7 +144,8 @@ class NodeMachine:
         """A client that makes one attempt."""
         return sdk_client(
             "s3",
-            endpoint_url=f"http://{self.address}:8082",
+            endpoint_url=self.endpoint,
+            verify=self.authority or None,
             aws_access_key_id=access_key,
             aws_secret_access_key=secret_key,
             region_name="us-east-1",

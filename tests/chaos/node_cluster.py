@@ -1,0 +1,125 @@
+"""Three machines of `zapfs node` under a ledger, for the scenarios of tests/chaos/nodes.py."""
+
+import re
+import shlex
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from tests.chaos.ledger import Model, lines_of
+from tests.chaos.nodes import BUCKET, LedgerWriter, say
+from tests.support.cluster.node_machines import SECONDS_MAX, ZAPFS, NodeMachine, node_machines
+from tests.support.server import clean_environment
+from tests.support.waiting import wait_until
+
+_WRITES = 8
+
+
+@dataclass
+class WrittenCluster:
+    """The machines a, b and c, or their replacements, and their ledger."""
+
+    root: Path
+    new_machine: Callable[[str, int], NodeMachine]
+    machines: list[NodeMachine]
+    writer: LedgerWriter
+
+    def await_writes(self) -> None:
+        def acknowledged() -> int:
+            model = Model()
+            model.replay(lines_of(self.root / "ledger"))
+            return model.acknowledged
+
+        before = acknowledged()
+        tail = self.machines[0].log_tail
+        wait_until(lambda: acknowledged() >= before + _WRITES, SECONDS_MAX, describe=tail, interval_s=1)
+
+    def await_recovery(self) -> None:
+        """Until any machine may fail, and all acknowledged writes have been read."""
+        self.machines[0].wait_highly_available("a", "b", "c")
+        self.await_writes()
+        self.writer.verify(self.machines[0])
+
+    def replace(self, index: int, number: int) -> NodeMachine:
+        """Join a new machine in place of one that is down."""
+        old = self.machines[index]
+        new = self.new_machine(old.name, number)
+        new.authority = old.authority
+        new.enrol("node", "join", self.machines[0].output("node", "token", "--replace", old.name).strip())
+        new.wait_ready()
+        self.machines[index] = new
+        say(f"replaced {old.name}")
+        return new
+
+
+def give_address(machine: NodeMachine, address: str) -> None:
+    """In place of its present one. Unlike 127.0.0.x, such an address can be taken away."""
+    if not machine.address.startswith("127."):
+        subprocess.run(["ip", "address", "delete", _with_prefix(machine.address), "dev", "lo"], check=True)
+    subprocess.run(["ip", "address", "add", _with_prefix(address), "dev", "lo"], check=True)
+    machine.address = address
+
+
+def _with_prefix(address: str) -> str:
+    return f"{address}/{128 if ':' in address else 32}"
+
+
+@contextmanager
+def written_cluster(root: Path) -> Iterator[WrittenCluster]:
+    """Highly available, and written to until the end."""
+    with node_machines(root) as create:
+
+        def new_machine(name: str, number: int) -> NodeMachine:
+            machines.append(machine := create(name, number))
+            give_address(machine, f"10.9.0.{number}")
+            return machine
+
+        machines: list[NodeMachine] = []
+        a, b, c = new_machine("a", 11), new_machine("b", 12), new_machine("c", 13)
+        a.enrol("node", "init")
+        a.wait_ready()
+        for machine, token in zip((b, c), a.printed_tokens(), strict=True):
+            machine.enrol("node", "join", token)
+        a.wait_highly_available("a", "b", "c")
+        say("highly available")
+        keys = list(a.root_credentials().values())
+        a.s3(*keys).create_bucket(Bucket=BUCKET)
+        (root / "ledger").touch()
+        writer = LedgerWriter(root / "ledger", keys, [a, b, c])
+        cluster = WrittenCluster(root, new_machine, writer.machines, writer)
+        writer.start()
+        try:
+            cluster.await_writes()
+            yield cluster
+        finally:
+            writer.stopping.set()
+            writer.join()
+        writer.verify(cluster.machines[0])
+        cluster.machines[0].output("fsck")
+        for machine in machines:  # the next scenario uses the same namespace
+            subprocess.run(["ip", "address", "delete", _with_prefix(machine.address), "dev", "lo"], check=False)
+
+
+def refusal(machine: NodeMachine, *words: str) -> str:
+    """The output of a command that must fail."""
+    done = machine.run(*words)
+    assert done.returncode != 0, done
+    return done.stdout + done.stderr
+
+
+def printed_command(output: str, verb: str) -> list[str]:
+    """The arguments of the last `zapfs node VERB` in a message."""
+    return shlex.split(re.findall(rf"`zapfs (node {verb}[^`]*)`", output)[-1])
+
+
+def interrupt(machine: NodeMachine, words: list[str], has_begun: Callable[[], object]) -> None:
+    """Run a command, and kill it as soon as it has had an effect."""
+    command = [ZAPFS, *words, "--data-dir", str(machine.directory.root)]
+    with subprocess.Popen(command, env=clean_environment()) as running:
+        try:
+            wait_until(lambda: running.poll() is not None or has_begun(), SECONDS_MAX, interval_s=0.02)
+        finally:
+            running.kill()
+    assert running.returncode <= 0, f"`{shlex.join(words)}` exited with {running.returncode}"
