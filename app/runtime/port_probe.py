@@ -1,7 +1,8 @@
 """Finds out whether a firewall blocks TCP ports, without disturbing the programs that listen on them.
 
-A probe withholds the last packet of the handshake, and resets the connection. The listener therefore accepts nothing
-and logs nothing, unless this process stalls for the 200 ms after which the kernel sends that packet.
+The port of a state transfer accepts only one connection, so a probe must not complete its handshake. It demands a TTL
+that the response does not have. The kernel then drops the response, and its count of dropped packets shows the arrival.
+Where a reset must be told apart, a probe instead delays its last packet, which works unless it stalls for 200 ms.
 """
 
 import errno
@@ -20,6 +21,11 @@ PROBE_SECONDS: Final = 3.5  # the kernel repeats the first packet after 1 and 3 
 _BATCH: Final = 256  # open sockets
 _IP_RECVERR: Final = 11  # ip(7)
 _IPV6_RECVERR: Final = 25
+_IP_MINTTL: Final = 21
+_IPV6_MINHOPCOUNT: Final = 73
+_SO_MEMINFO: Final = 55
+_MEMINFO: Final = struct.Struct("9I")  # the last field counts the dropped packets
+_POLL_SECONDS: Final = 0.02
 
 
 def blocked_ports(targets: Collection[Target], *, are_listening: bool, seconds: float = PROBE_SECONDS) -> set[Target]:
@@ -43,14 +49,22 @@ def _probe(targets: list[Target], are_listening: bool, seconds: float) -> set[Ta
     with ExitStack() as sockets:
         for target in targets:
             probe = sockets.enter_context(_probe_socket(target[0]))
+            if not are_listening:
+                _drop_responses(probe)
             if probe.connect_ex(target) in (0, errno.EINPROGRESS):
                 waiting[probe.fileno()] = probe, target
                 poller.register(probe.fileno(), select.POLLOUT)
-        while waiting and (events := poller.poll(max(0.0, deadline - time.monotonic()) * 1000)):
-            for descriptor, _ in events:
+        is_last = False
+        while waiting and not is_last:
+            is_last = time.monotonic() >= deadline
+            ended = {descriptor for descriptor, _ in poller.poll(_POLL_SECONDS * 1000)}
+            responded = {
+                descriptor for descriptor, (probe, _) in waiting.items() if not are_listening and _has_dropped(probe)
+            }
+            for descriptor in ended | responded:
                 probe, target = waiting.pop(descriptor)
                 poller.unregister(descriptor)
-                if _has_passed(probe, is_listening=are_listening):
+                if descriptor in responded or _has_passed(probe, is_listening=are_listening):
                     blocked.remove(target)
                 probe.close()
     return blocked
@@ -67,6 +81,18 @@ def _probe_socket(address: str) -> socket.socket:
     else:
         probe.setsockopt(socket.IPPROTO_IP, _IP_RECVERR, 1)
     return probe
+
+
+def _drop_responses(probe: socket.socket) -> None:
+    """Linux sends with a TTL of 64. An ICMP error is ignored too, so it looks like silence."""
+    if probe.family == socket.AF_INET6:
+        probe.setsockopt(socket.IPPROTO_IPV6, _IPV6_MINHOPCOUNT, 255)
+    else:
+        probe.setsockopt(socket.IPPROTO_IP, _IP_MINTTL, 255)
+
+
+def _has_dropped(probe: socket.socket) -> bool:
+    return bool(_MEMINFO.unpack(probe.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, _MEMINFO.size))[-1])
 
 
 def _has_passed(probe: socket.socket, *, is_listening: bool) -> bool:

@@ -10,8 +10,6 @@ from app.core.limits import MEMBER_PORTS
 from app.core.placement.cluster_map import NodeHealth
 
 DATABASE_PORTS: Final = tuple(range(machines.DATABASE_PORT, machines.DATABASE_PORT + MEMBER_PORTS))
-TRANSFER_PORTS: Final = DATABASE_PORTS[2:4]
-"""A joining database member accepts only one connection on each."""
 SERVING_PORTS: Final = frozenset({machines.GRPC_PORT, machines.RAFT_PORT, machines.BLOB_PORT, *DATABASE_PORTS})
 """S3 requests or a failover depend on these. The others serve the console, the admin API and probes."""
 DEFAULT_PORTS: Final = SERVING_PORTS | {

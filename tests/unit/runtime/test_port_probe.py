@@ -1,9 +1,11 @@
 """Probes of ports on loopback. tests/system/cluster/test_node_firewalls.py has real firewalls."""
 
+import select
 import socket
 
 import pytest
 
+from app.runtime import port_probe
 from app.runtime.port_probe import blocked_ports
 
 
@@ -13,17 +15,19 @@ def listener():
         yield server
 
 
-def test_an_open_port_is_reached_without_a_connection_for_its_listener(listener):
-    """A probe that stalls completes its connection, so one of ten is enough."""
-    listener.setblocking(False)
-    unnoticed = 0
-    for _ in range(10):
-        assert blocked_ports([listener.getsockname()], are_listening=True) == set()
-        try:
-            listener.accept()[0].close()
-        except BlockingIOError:
-            unnoticed += 1
-    assert unnoticed > 0
+def test_an_open_port_is_reached_without_a_connection_even_if_the_probe_stalls(listener, monkeypatch):
+    has_dropped = port_probe._has_dropped
+    pending = []
+    connections = select.poll()
+    connections.register(listener, select.POLLIN)
+
+    def stall(probe):
+        pending.extend(connections.poll(300))  # longer than the kernel delays an ACK
+        return has_dropped(probe)
+
+    monkeypatch.setattr(port_probe, "_has_dropped", stall)
+    assert blocked_ports([listener.getsockname()], are_listening=False) == set()
+    assert pending == []
 
 
 def test_a_reset_counts_as_blocked_only_if_the_port_should_be_listening():

@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Final
 
-from app.core.cluster.machine_ports import TRANSFER_PORTS, needed_ports, s3_port_of
+from app.core.cluster.machine_ports import needed_ports, s3_port_of
 from app.core.cluster.machines import Machine
 from app.core.limits import HEARTBEAT_SECONDS_MAX
 from app.core.placement.machine_check import BlockedPorts
@@ -14,7 +14,6 @@ Probe = Callable[[Collection[tuple[str, int]]], set[tuple[str, int]]]
 """(IP address, port) pairs -> those that are blocked."""
 
 CHECK_SECONDS: Final = 30.0
-SPARED_SECONDS: Final = 600.0
 _RECHECK_SECONDS: Final = 3.0
 _CONFIRM_SECONDS: Final = HEARTBEAT_SECONDS_MAX + 5.0  # a machine that has just stopped still counts as up
 
@@ -26,7 +25,6 @@ class _Peer:
     due_s: float = float("-inf")
     failing: frozenset[int] = frozenset()  # the ports that have failed in every round from `since_s` on
     since_s: float = 0.0
-    complete_s: float = 0.0  # of the last round with all ports
     is_reached: bool = False
     is_confirmed: bool = False
 
@@ -52,32 +50,18 @@ class PortWatch:
         self._peers = {machine.number: self._peers.get(machine.number, _Peer()) for machine in running}
         began_s = self._monotonic()
         due = [machine for machine in running if self._peers[machine.number].due_s <= began_s]
-        spared = [machine for machine in due if self._is_spared(view, machine, began_s)]
         targets = {
             (machine.address, port)
             for machine in due
             for port in needed_ports(own, machine, s3_port_of(machine, view.health))
-            if not (machine in spared and port in TRANSFER_PORTS)
         }
         blocked = self._probe(targets) if targets else set()
         for machine in due:
             failed = frozenset(port for address, port in blocked if address == machine.address)
-            _record(self._peers[machine.number], failed, began_s, is_complete=machine not in spared)
-
-    def _is_spared(self, view: MachinesView, machine: Machine, now_s: float) -> bool:
-        """A probe that stalls can end a state transfer, so a member that may be receiving one gets few at its ports."""
-        peer = self._peers[machine.number]
-        is_known = peer.is_reached and now_s - peer.complete_s < SPARED_SECONDS
-        return is_known and bool(machine.vote) and not view.is_synced(machine)
+            _record(self._peers[machine.number], failed, began_s)
 
 
-def _record(peer: _Peer, failed: frozenset[int], now_s: float, *, is_complete: bool) -> None:
-    """Only rounds with all ports are evidence, or the advice would omit some."""
-    if not is_complete:
-        peer.is_reached = not failed
-        peer.due_s = now_s if failed else now_s + CHECK_SECONDS
-        return
-    peer.complete_s = now_s
+def _record(peer: _Peer, failed: frozenset[int], now_s: float) -> None:
     if peer.failing & failed:
         peer.failing &= failed
     else:

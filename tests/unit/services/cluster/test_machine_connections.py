@@ -3,12 +3,12 @@
 import pytest
 
 from app.cli.admin.node_commands import format_machines
-from app.core.cluster.machine_ports import DATABASE_PORTS, DEFAULT_PORTS, TRANSFER_PORTS, firewall_advice, needed_ports
+from app.core.cluster.machine_ports import DATABASE_PORTS, DEFAULT_PORTS, firewall_advice, needed_ports
 from app.core.cluster.machines import RESIGNING, VOTING, Machine
 from app.core.placement.machine_check import BlockedPorts
 from app.operations.node.data_dir import CannotStart
 from app.proto.control import report_message, report_value
-from app.services.cluster.machines.port_watch import CHECK_SECONDS, SPARED_SECONDS, PortWatch
+from app.services.cluster.machines.port_watch import CHECK_SECONDS, PortWatch
 from tests.support.cluster.simulated_machines import SimulatedCluster
 
 
@@ -169,17 +169,6 @@ def test_a_machine_that_is_down_is_not_probed_and_is_checked_again_when_it_retur
     three.heartbeats()
     network.run(1)
     assert len(network.watch.reached()) == 2
-
-
-def test_the_transfer_ports_of_a_member_that_is_not_synced_are_spared(three, monkeypatch):
-    network = Network(three)
-    network.run(1)
-    monkeypatch.setattr(type(three.view()), "is_synced", lambda _, machine: machine.name != "b")
-    network.run(CHECK_SECONDS)
-    assert {port for address, port in network.probed if address == "10.0.0.2"} == DEFAULT_PORTS - set(TRANSFER_PORTS)
-    network.blocked = {("10.0.0.2", TRANSFER_PORTS[0])}
-    network.run(SPARED_SECONDS + CHECK_SECONDS)
-    assert [blocked.ports for blocked in network.watch.blocked()] == [TRANSFER_PORTS[:1]]
 
 
 def test_a_firewall_that_hides_a_member_from_the_gateways_is_reported_with_its_transfer_ports(three, monkeypatch):
