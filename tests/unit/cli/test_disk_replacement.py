@@ -1,5 +1,6 @@
 """An empty disk in place of a failed one: what the status says, and what `zapfs node replace-disk` accepts."""
 
+import gc
 import os
 import shutil
 from dataclasses import replace
@@ -34,6 +35,7 @@ from app.services.cluster.admin import ClusterStatus
 from app.services.cluster.changes import ClusterChanges
 from roles.file_agent import FileHost
 from tests.support.cluster.zones import ZonedState
+from tests.support.descriptors import open_descriptors
 
 OLD = 3  # the number of the device of file-c
 
@@ -146,6 +148,12 @@ def site_with(tmp_path, monkeypatch):
 
     yield create
     sites[0].shut_down()
+    gc.collect()
+    for number, *_ in open_descriptors():  # a file host never touches a disk that was replaced, even to close it
+        link = Path(f"/proc/self/fd/{number}")
+        target = link.resolve()
+        if target.is_relative_to(tmp_path) and (link.is_dir() or target.name in ("lock", "lock (deleted)")):
+            os.close(number)
 
 
 @pytest.fixture
