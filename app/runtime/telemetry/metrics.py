@@ -265,12 +265,27 @@ def counters(values: Mapping[str, tuple[str, float]]) -> dict[str, tuple[str, fl
     return {**values, **{_COUNTER_NAMES.get(name, f"{name}_total"): value for name, value in values.items()}}
 
 
+def _merged(pattern: str) -> Iterable[Metric]:
+    """The sums of these files. One is empty while its process starts, or if that was killed then."""
+    paths = []
+    for path in Path(os.environ["PROMETHEUS_MULTIPROC_DIR"]).glob(pattern):
+        with suppress(FileNotFoundError):  # its process has ended
+            if path.stat().st_size:
+                paths.append(str(path))
+    merged: Iterable[Metric] = MultiProcessCollector.merge(paths)  # type: ignore[no-untyped-call]
+    return merged
+
+
+class _AllProcesses(Collector):
+    def collect(self) -> Iterable[Metric]:
+        return _merged("*.db")
+
+
 def node_totals() -> tuple[float, float, float]:
     """Of all processes: requests of clients, those with a 5xx that neither a rate limit nor admission control caused,
     and dropped audit records."""
     requests = failed = dropped = 0.0
-    paths = [str(path) for path in Path(os.environ["PROMETHEUS_MULTIPROC_DIR"]).glob("counter_*.db")]
-    for metric in MultiProcessCollector.merge(paths):  # type: ignore[no-untyped-call]
+    for metric in _merged("counter_*.db"):
         for name, labels, value, *_ in metric.samples:
             if name == "zapfs_requests_total" and not labels["operation"].startswith("blob "):
                 requests += value
@@ -288,6 +303,6 @@ def exposition(gauges: Gauges) -> bytes:
     """Counters of all processes and the gauges, in Prometheus's text format:
     https://prometheus.io/docs/instrumenting/exposition_formats/"""
     registry = CollectorRegistry()
-    MultiProcessCollector(registry)  # type: ignore[no-untyped-call]
+    registry.register(_AllProcesses())
     registry.register(gauges)
     return generate_latest(registry)

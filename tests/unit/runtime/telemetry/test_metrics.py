@@ -76,6 +76,12 @@ def test_requests_of_all_processes_are_summed_by_operation_and_class_of_status(r
     assert value(text, 'zapfs_nodes{role="file",state="up"}') == 2
 
 
+def test_empty_file_of_a_starting_process_is_skipped(run, tmp_path):
+    run(COUNT, "flush")
+    (tmp_path / "counter_1.db").touch()
+    assert value(run(SCRAPE), 'zapfs_requests_total{operation="GetObject",status="2xx"}') == 4
+
+
 def test_the_histogram_is_cumulative_and_bounds_are_inclusive(run):
     run(COUNT, "flush")
     text = run(SCRAPE)
