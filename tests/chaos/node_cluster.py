@@ -1,20 +1,67 @@
 """Three machines of `zapfs node` under a ledger, for the scenarios of tests/chaos/nodes.py."""
 
+import hashlib
+import json
+import random
 import re
 import shlex
 import subprocess
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
-from tests.chaos.ledger import Model, lines_of
-from tests.chaos.nodes import BUCKET, LedgerWriter, say
+from botocore.exceptions import BotoCoreError, ClientError
+
+from tests.chaos.ledger import Ledger, Model, lines_of
 from tests.support.cluster.node_machines import SECONDS_MAX, ZAPFS, NodeMachine, node_machines
 from tests.support.server import clean_environment
 from tests.support.waiting import wait_until
 
-_WRITES = 8
+BUCKET = "ledger"
+_WRITES = 12  # half of them are stored on the devices
+
+
+def say(text: str) -> None:
+    sys.stdout.write(f"{time.strftime('%T')} {text}\n")
+    sys.stdout.flush()
+
+
+class LedgerWriter(threading.Thread):
+    """Writes new keys through any gateway. Half of the objects are too large for the database."""
+
+    def __init__(self, path: Path, keys: Sequence[str], machines: list[NodeMachine]) -> None:
+        super().__init__(daemon=True)
+        self.stopping = threading.Event()
+        self.machines = machines
+        self._path = path
+        self.keys = keys
+
+    def run(self) -> None:
+        ledger, dice, clients = Ledger(self._path), random.Random(1), {}
+        while not self.stopping.wait(1.0):
+            key, body = dice.randbytes(8).hex(), dice.randbytes(dice.choice((100, 40_000)))
+            machine = dice.choice(self.machines)
+            client = clients[machine.endpoint] = clients.get(machine.endpoint) or machine.s3(*self.keys)
+            ledger.intend(key, hashlib.md5(body).hexdigest())
+            with suppress(BotoCoreError, ClientError):  # the intention stays open, so either state is allowed
+                client.put_object(Bucket=BUCKET, Key=key, Body=body)
+                ledger.settle(key, happened=True)
+        ledger.close()
+
+    def verify(self, machine: NodeMachine) -> None:
+        model, client = Model(), machine.s3(*self.keys)
+        model.replay(lines_of(self._path))
+        assert model.acknowledged, "no write was acknowledged"
+        for key, allowed in model.keys.items():
+            if allowed.settled:
+                body = client.get_object(Bucket=BUCKET, Key=key)["Body"].read()
+                assert hashlib.md5(body).hexdigest() == allowed.settled, key
+        say(f"all {model.acknowledged} acknowledged writes are intact")
 
 
 @dataclass
@@ -42,6 +89,22 @@ class WrittenCluster:
         self.await_writes()
         self.writer.verify(self.machines[0])
 
+    def status(self) -> dict[str, Any]:
+        done = self.machines[0].run("admin", "cluster", "status", "--json")
+        return json.loads(done.stdout) if done.returncode == 0 else {}
+
+    def conditions(self) -> list[dict[str, str]]:
+        done = self.machines[0].run("admin", "check", "--json")
+        return json.loads(done.stdout or "{}").get("conditions", [])
+
+    def await_condition(self, code: str, text: str = "") -> dict[str, str]:
+        def find() -> dict[str, str] | None:
+            return next((one for one in self.conditions() if one["code"] == code and text in one["message"]), None)
+
+        found = wait_until(find, SECONDS_MAX, describe=self.conditions, interval_s=2)
+        say(f"{code}: {found['message']}; next step: {found['remedy']}")
+        return found
+
     def replace(self, index: int, number: int) -> NodeMachine:
         """Join a new machine in place of one that is down."""
         old = self.machines[index]
@@ -67,13 +130,14 @@ def _with_prefix(address: str) -> str:
 
 
 @contextmanager
-def written_cluster(root: Path) -> Iterator[WrittenCluster]:
-    """Highly available, and written to until the end."""
+def written_cluster(root: Path, prepare: Callable[[NodeMachine], object] = id) -> Iterator[WrittenCluster]:
+    """Highly available, and written to until the end. `prepare` is called for each machine before its first start."""
     with node_machines(root) as create:
 
         def new_machine(name: str, number: int) -> NodeMachine:
             machines.append(machine := create(name, number))
             give_address(machine, f"10.9.0.{number}")
+            prepare(machine)
             return machine
 
         machines: list[NodeMachine] = []
@@ -114,12 +178,17 @@ def printed_command(output: str, verb: str) -> list[str]:
     return shlex.split(re.findall(rf"`zapfs (node {verb}[^`]*)`", output)[-1])
 
 
+def next_step(condition: dict[str, str]) -> list[str]:
+    """The arguments of the first `zapfs` command in a condition's next step."""
+    return shlex.split(re.search(r"`zapfs ([^`]+)`", condition["remedy"])[1])
+
+
 def interrupt(machine: NodeMachine, words: list[str], has_begun: Callable[[], object]) -> None:
     """Run a command, and kill it as soon as it has had an effect."""
     command = [ZAPFS, *words, "--data-dir", str(machine.directory.root)]
     with subprocess.Popen(command, env=clean_environment()) as running:
         try:
-            wait_until(lambda: running.poll() is not None or has_begun(), SECONDS_MAX, interval_s=0.02)
+            wait_until(lambda: running.poll() is not None or has_begun(), SECONDS_MAX, interval_s=0.005)
         finally:
             running.kill()
     assert running.returncode <= 0, f"`{shlex.join(words)}` exited with {running.returncode}"

@@ -5,8 +5,15 @@ import shlex
 import shutil
 from pathlib import Path
 
-from tests.chaos.node_cluster import WrittenCluster, give_address, interrupt, printed_command, refusal, written_cluster
-from tests.chaos.nodes import say
+from tests.chaos.node_cluster import (
+    WrittenCluster,
+    give_address,
+    interrupt,
+    printed_command,
+    refusal,
+    say,
+    written_cluster,
+)
 from tests.support.cluster.node_machines import SECONDS_MAX, NodeMachine
 from tests.support.waiting import wait_until
 

@@ -12,8 +12,7 @@ from app.adapters import node_tls
 from app.core.cluster.machines import BLOB_PORT, DATABASE_PORT, GRPC_PORT, RAFT_PORT, S3_PORT
 from app.core.limits import MEMBER_PORTS
 from app.operations.node.node_directory import NodeRecord
-from tests.chaos.node_cluster import WrittenCluster, interrupt, printed_command, refusal, written_cluster
-from tests.chaos.nodes import say
+from tests.chaos.node_cluster import WrittenCluster, interrupt, printed_command, refusal, say, written_cluster
 from tests.support.certificates import Authority
 from tests.support.cluster.node_machines import SECONDS_MAX, NodeMachine
 from tests.support.waiting import wait_until

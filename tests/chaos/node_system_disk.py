@@ -1,13 +1,9 @@
-"""Fills the system disks of `zapfs node` under a ledger, and follows only the next steps that are printed.
-
-It needs root, and network and mount namespaces of its own.
-"""
+"""Fills the system disks of `zapfs node` under a ledger, and follows only the next steps that are printed."""
 
 import errno
 import json
 import os
 import re
-import shlex
 import shutil
 import subprocess
 import threading
@@ -28,8 +24,8 @@ from app.config.settings import resolve_settings
 from app.core.errors import Unavailable
 from app.core.limits import MIB
 from app.operations.storage import stores
-from tests.chaos.nodes import BUCKET, LedgerWriter, say
-from tests.support.cluster.node_machines import NodeMachine, node_machines
+from tests.chaos.node_cluster import BUCKET, next_step, say, written_cluster
+from tests.support.cluster.node_machines import NodeMachine
 from tests.support.waiting import wait_until
 
 _SECONDS_MAX = 180
@@ -133,7 +129,7 @@ def _exclude(full: NodeMachine, others: Sequence[NodeMachine], keys: Sequence[st
     listing = observer.output("admin", "node", "list")
     assert condition["remedy"] in listing, listing
     assert _HIGHLY_AVAILABLE not in listing, listing
-    members = observer.run(*shlex.split(re.search("`zapfs (.*?)`", condition["remedy"])[1])).stdout
+    members = observer.run(*next_step(condition)).stdout
     assert re.search(rf"^{full.address}:\d+ +excluded .* free, and it needs 320", members, re.MULTILINE), members
     _upload(clients)
     say(f"{full.name} is excluded, and uploads through the others succeed")
@@ -178,27 +174,12 @@ def _fill_disks(machines: Sequence[NodeMachine], keys: Sequence[str], cleanup: E
 
 def full_system_disk(root: Path) -> None:
     """Fill the disk of a follower of the database, then that of its writer, and then both."""
-    with node_machines(root) as create, ExitStack() as cleanup:
-        machines = [create("a", 11), create("b", 12), create("c", 13)]
-        for machine in machines:
-            cleanup.enter_context(_system_disk(machine))
-        first = machines[0]
-        first.enrol("node", "init")
-        first.wait_ready()
-        keys = list(first.root_credentials().values())
-        first.s3(*keys).create_bucket(Bucket=BUCKET)
-        for machine, token in zip(machines[1:], first.printed_tokens(), strict=True):
-            machine.enrol("node", "join", token)
-        first.wait_highly_available("a", "b", "c")
-        ledger = LedgerWriter(root / "ledger", keys, machines)
-        cleanup.callback(ledger.stopping.set)
-        ledger.start()
+    with ExitStack() as disks, written_cluster(root, lambda one: disks.enter_context(_system_disk(one))) as cluster:
+        first = cluster.machines[0]
         _assert_certificate_required(first)
-        _fill_disks(machines, keys, cleanup)
-        ledger.stopping.set()
-        ledger.join()
+        with ExitStack() as fillers:
+            _fill_disks(cluster.machines, cluster.writer.keys, fillers)
         _assert_certificate_required(first)
-        for machine in machines:
-            ledger.verify(machine)
-        first.output("fsck")
+        for machine in cluster.machines:
+            cluster.writer.verify(machine)
         first.output("backup", "create", str(root / "backup"))
