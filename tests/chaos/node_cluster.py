@@ -188,7 +188,7 @@ def interrupt(machine: NodeMachine, words: list[str], has_begun: Callable[[], ob
     command = [ZAPFS, *words, "--data-dir", str(machine.directory.root)]
     with subprocess.Popen(command, env=clean_environment()) as running:
         try:
-            wait_until(lambda: running.poll() is not None or has_begun(), SECONDS_MAX, interval_s=0.005)
+            wait_until(lambda: running.poll() is not None or has_begun(), 2 * SECONDS_MAX, interval_s=0.02)
         finally:
             running.kill()
     assert running.returncode <= 0, f"`{shlex.join(words)}` exited with {running.returncode}"

@@ -26,7 +26,8 @@ def shared_settings(root: Path) -> None:
         authority = Authority(root)
         turn_on_tls(cluster, authority)
         renew_certificate(cluster, authority)
-        undo_bad_change(cluster)
+        undo_bad_change(cluster, 0, "No machine uses it")
+        undo_bad_change(cluster, 1, "It is already in use on a.")
         replace_machine(cluster)
 
 
@@ -65,21 +66,27 @@ def renew_certificate(cluster: WrittenCluster, authority: Authority) -> None:
     say("renewed the certificate without a restart")
 
 
-def undo_bad_change(cluster: WrittenCluster) -> None:
-    """The setting is valid by itself, but contradicts the node.toml of the first machine."""
-    a, b, _ = cluster.machines
+def undo_bad_change(cluster: WrittenCluster, refusing: int, effect: str) -> None:
+    """The setting is valid by itself, but contradicts the node.toml of one machine. Later ones must not restart."""
+    b = cluster.machines[1]
+    machine = cluster.machines[refusing]
     before = _restarts(cluster)
-    own = a.config.read_text()
-    a.config.write_text(f"{own}notification_targets = []\n")
+    own = machine.config.read_text()
+    machine.config.write_text(f"{own}notification_targets = []\n")
     arn = "arn:aws:sqs:us-east-1:1:events"
     targets = f"notification_targets={arn} http://127.0.0.1:9/", f"notification_target_accounts={arn} root"
     printed = refusal(b, "node", "configure", "--set", targets[0], "--set", targets[1])
-    assert "the change has stopped at a" in printed, printed
-    assert _restarts(cluster) == before
+    assert f"the change has stopped at {machine.name}" in printed, printed
+    assert effect in printed, printed
+    assert _restarts(cluster)[refusing:] == before[refusing:]
     assert "notification" not in b.output(*printed_command(printed, "configure"))
-    assert _restarts(cluster)[1:] == before[1:]
-    a.config.write_text(own)
+    assert not any(
+        "notification_targets" in one.directory.read_record().shared.current.values for one in cluster.machines
+    )
+    assert refusing or _restarts(cluster)[1:] == before[1:]
+    machine.config.write_text(own)
     cluster.await_recovery()
+    say(f"undid a change that stopped at {machine.name}")
 
 
 def replace_machine(cluster: WrittenCluster) -> None:
@@ -95,36 +102,64 @@ def replace_machine(cluster: WrittenCluster) -> None:
 
 
 def rotation(root: Path) -> None:
-    """All secrets are replaced, while a storage-only machine is in the cluster."""
+    """All secrets are replaced, while a storage-only machine is in the cluster. Each step is interrupted."""
     with written_cluster(root) as cluster:
-        rotate_secrets(cluster)
+        a, b, c = cluster.machines
+        storage = cluster.new_machine("s", 21)
+        storage.enrol("node", "join", a.output("node", "token", "--storage-only").strip())
+        a.wait_highly_available("a", "b", "c", "s")
+        old = a.directory.read_record()
+        old_key = a.directory.master_key_file.read_text()
+        for step, runner, victim in (1, a, a), (2, b, c), (3, c, b):
+            _interrupt_rotation(runner, victim, old.shared.version + step)
+            victim.boot()
+            victim.wait_ready()
+        say(c.output("node", "rotate"))
+        new = a.directory.read_record()
+        assert new.shared.version == old.shared.version + 3
+        key = _assert_new_master_key(cluster, old_key)
+        for machine in cluster.machines:
+            _assert_locked_out(machine, old, new)
+        for path in filter(Path.is_file, storage.directory.root.glob("*")):
+            assert not any(secret in path.read_text() for secret in (key, new.database_password)), path
+        a.output("admin", "node", "remove", "s", "--wait")
+        cluster.await_recovery()
 
 
-def rotate_secrets(cluster: WrittenCluster) -> None:
-    a, b, c = cluster.machines
-    storage = cluster.new_machine("s", 21)
-    storage.enrol("node", "join", a.output("node", "token", "--storage-only").strip())
-    a.wait_highly_available("a", "b", "c", "s")
-    old = a.directory.read_record()
-    old_key = a.directory.master_key_file.read_text()
-    for runner, victim in ((a, a), (b, c)):
-        version = victim.directory.read_record().shared.version
-        interrupt(runner, ["node", "rotate"], lambda: victim.directory.read_record().shared.version > version)  # noqa: B023
-        victim.kill()
-        victim.boot()
-        victim.wait_ready()
-    say(c.output("node", "rotate"))
-    keys = {machine.directory.master_key_file.read_text() for machine in cluster.machines}
-    assert [len(key.split()) for key in keys] == [1]
-    assert old_key not in keys
-    assert a.directory.retired_keys_file.read_text() == old_key
-    new = a.directory.read_record()
-    for machine in cluster.machines:
-        _assert_locked_out(machine, old, new)
-    for path in filter(Path.is_file, storage.directory.root.glob("*")):
-        assert not any(secret.strip() in path.read_text() for secret in (*keys, new.database_password)), path
-    a.output("admin", "node", "remove", "s", "--wait")
-    cluster.await_recovery()
+def single_rotations(root: Path) -> None:
+    """Each secret is replaced by itself. During the second rotation, a machine is lost and replaced."""
+    with written_cluster(root) as cluster:
+        a, b, c = cluster.machines
+        old = a.directory.read_record()
+        old_key = a.directory.master_key_file.read_text()
+        say(a.output("node", "rotate", "master-key"))
+        _assert_new_master_key(cluster, old_key)
+        assert a.directory.read_record().cluster_secret == old.cluster_secret
+        _interrupt_rotation(a, b, old.shared.version + 5, "cluster-secret")
+        assert "Finish it with `zapfs node rotate`" in refusal(c, "node", "rotate", "database")
+        wait_until(lambda: a.listing().get("must_not_fail") == ["a", "c"], SECONDS_MAX, interval_s=3)
+        cluster.replace(1, 14)
+        say(c.output("node", "rotate"))
+        assert a.directory.read_record().database_password == old.database_password
+        say(c.output("node", "rotate", "database"))
+        for machine in cluster.machines:
+            _assert_locked_out(machine, old, a.directory.read_record())
+        cluster.await_recovery()
+
+
+def _interrupt_rotation(runner: NodeMachine, victim: NodeMachine, version: int, *secrets: str) -> None:
+    """Kill the command and a machine, as soon as that machine has adopted a version."""
+    interrupt(runner, ["node", "rotate", *secrets], lambda: victim.directory.read_record().shared.version >= version)
+    victim.kill()
+    say(f"killed {victim.name} at version {version}")
+
+
+def _assert_new_master_key(cluster: WrittenCluster, old_key: str) -> str:
+    (key,) = {machine.directory.master_key_file.read_text() for machine in cluster.machines}
+    assert len(key.split()) == 1
+    assert key != old_key
+    assert cluster.machines[0].directory.retired_keys_file.read_text() == old_key
+    return key.strip()
 
 
 def _assert_locked_out(machine: NodeMachine, old: NodeRecord, new: NodeRecord) -> None:

@@ -22,6 +22,7 @@ SCENARIOS = {
     "joins": node_joins.joins,
     "settings": node_settings.shared_settings,
     "rotation": node_settings.rotation,
+    "single-rotations": node_settings.single_rotations,
     "addresses": node_moves.new_addresses,
     "survivor": node_moves.last_survivor,
     "system-disk": node_system_disk.full_system_disk,

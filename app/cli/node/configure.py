@@ -23,7 +23,7 @@ _FILES: Final = ("tls_certificates", "tls_keys", "identity_ca_file")
 _WITH_TOKEN_FILES: Final = ("audit_webhook", "kms_services", "notification_targets")
 """An entry may end with the path of a file. Its URL may contain a password."""
 _FILE_BYTES_MAX: Final = 64 * KIB  # more than can be published
-_UNDO: Final = "No other machine has changed. Correct the setting, or run `zapfs node configure --undo`"
+_UNDO: Final = "Correct the setting or that machine, or run `zapfs node configure --undo`"
 
 
 def run(given: argparse.Namespace, plan: MachinePlan) -> int:
@@ -41,7 +41,7 @@ def run(given: argparse.Namespace, plan: MachinePlan) -> int:
             raise CannotStart("a rotation has not ended. Finish it with `zapfs node rotate`, then repeat this command")
         _check(plan, wanted.current, originals)
         version = publication.publish(plan, _with_present_keys(plan, wanted), allow_downtime=given.allow_downtime)
-    if is_change or given.undo:
+    if is_change or given.undo or version != newest.version:
         _wait(plan, version)
     print_lines(_describe(wanted.current) if wanted.current.values else ["No settings are shared."])
     return 0

@@ -100,7 +100,8 @@ def _commit(plan: MachinePlan, wanted: Mapping[str, str], moved: Roster, *, acce
         own = roster.with_key(plan.machine.public_key)
         if own is None:
             raise CannotStart("this machine was removed from its cluster, or replaced")
-        named = {key for key in wanted if wanted[key] != plan.directory.read_committed_roster().address_of(key)}
+        saved = plan.directory.read_committed_roster()
+        named = {key for key in wanted if wanted[key] != saved.address_of(key)}
         others = [one for one in roster.machines if one != own and one.public_key in named]
         if unmoved := [one.name for one in others if one.address != wanted[one.public_key]]:
             if accepts_others:

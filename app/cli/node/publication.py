@@ -41,6 +41,7 @@ def secrets_in_use(plan: MachinePlan) -> ClusterSecrets:
 
 def publish(plan: MachinePlan, shared: SharedSettings, *, allow_downtime: bool) -> int:
     """Record the content of `shared` as the next version, and return its number. Raises CannotStart, StoreError."""
+    rotated = () if shared.secrets.rotating else plan.open_settings(plan.roster.newest_settings).secrets.rotating
     in_force = plan.open_settings(plan.roster.settings)
     version = plan.roster.newest_settings.version + 1
     needs_restart = in_force.needs_restart_for(shared)
@@ -48,7 +49,7 @@ def publish(plan: MachinePlan, shared: SharedSettings, *, allow_downtime: bool) 
         raise CannotStart(
             "this change restarts the only voting node, which interrupts the service. Add --allow-downtime"
         )
-    shared = replace(shared, version=version, base=version if needs_restart else in_force.base)
+    shared = replace(shared, version=version, base=version if needs_restart else in_force.base, rotated=rotated)
     full = seal_settings(sealer_of(plan.master_keys()), shared)
     storage = seal_settings(sealer_of(plan.cluster_secrets()), storage_part(shared))
     if len(full) > _SEALED_BYTES_MAX:
@@ -93,11 +94,17 @@ class SettingsProgress:
         late = [row for row in self.listing["machines"] if row["settings_version"] < self._version]
         for row in late:
             if row["problem"].startswith(settings_obstacle(self._version)):
-                raise CannotStart(f"the change has stopped at {row['name']}, which {row['problem']}. {self._remedy}")
+                users = ", ".join(other["name"] for other in self.listing["machines"] if other not in late)
+                effect = f"It is already in use on {users}" if users else "No machine uses it"
+                raise CannotStart(
+                    f"the change has stopped at {row['name']}, which {row['problem']}. {effect}. {self._remedy}"
+                )
         awaited = [row["name"] for row in late if self._needs_all or row["state"] != "down"]
         if awaited or self.listing["restarting"] or self._plan.directory.read_roster().settings.version < self._version:
             self._unfinished_s = time.monotonic()
             problems = [f"{row['name']}: {row['problem']}" for row in self.listing["machines"] if row["problem"]]
+            down = (row["name"] for row in self.listing["machines"] if row["state"] == "down")
+            problems += [f"start {name}, or replace it with `zapfs node token --replace {name}`" for name in down]
             rest = f"the settings are not in use yet on {', '.join(awaited)}" if awaited else "the last restart"
             return "; ".join([self.listing["waiting_for"] or rest, *problems])
         if late and time.monotonic() - self._unfinished_s < 2 * HEARTBEAT_SECONDS_MAX:  # it may only seem to be down

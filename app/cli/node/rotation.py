@@ -11,7 +11,7 @@ from app.cli.admin.node_commands import MACHINES_PATH
 from app.cli.node import publication, running_node
 from app.cli.node.plan import MachinePlan, read_plan
 from app.cli.output import print_error, print_lines
-from app.core.cluster.shared_settings import ClusterSecrets, begin_rotation, continue_rotation
+from app.core.cluster.shared_settings import ClusterSecrets, SharedSettings, begin_rotation, continue_rotation
 from app.operations.node.data_dir import CannotStart, InvalidSetting
 
 _SECRETS: Final = {
@@ -28,28 +28,43 @@ def run(given: argparse.Namespace, plan: MachinePlan) -> int:
     publication.require_full_machine(plan)
     if unknown := [word for word in given.secrets if word not in _SECRETS]:
         raise InvalidSetting(f"{unknown[0]} cannot be rotated; specify any of {', '.join(_SECRETS)}, or none for all")
-    secrets = plan.open_settings(plan.roster.newest_settings).secrets
-    if secrets.rotating:
-        print_error(f"continuing the rotation of {', '.join(secrets.rotating)}")
-    else:
+    asked = [name for word in given.secrets for name in _SECRETS[word]]
+    newest = plan.open_settings(plan.roster.newest_settings)
+    rotated = _unfinished(plan, newest)
+    if not rotated:
         _require_all_machines(plan)
-    plan = _wait(plan, plan.roster.newest_settings.version)
-    if not secrets.rotating:
+    elif set(asked) <= set(rotated):
+        print_error(f"continuing the rotation of {', '.join(rotated)}")
+    else:
+        raise CannotStart(
+            f"the rotation of {', '.join(rotated)} has not ended. Finish it with `zapfs node rotate`, then repeat this "
+            "command"
+        )
+    plan = _wait(plan, newest.version)
+    secrets = newest.secrets
+    if not rotated:
         secrets = begin_rotation(secrets, publication.secrets_in_use(plan), _new_secrets(given.secrets))
+        rotated = secrets.rotating
         plan = _take_step(given, plan, secrets, "1 of 3: all machines accept the new secrets")
-    rotated = secrets.rotating
-    if not secrets.is_switched:
+    if secrets.rotating and not secrets.is_switched:
         secrets = continue_rotation(secrets)
         plan = _take_step(given, plan, secrets, "2 of 3: all machines use the new secrets")
-    if "master_key" in rotated:
+    if "master_key" in secrets.rotating:
         running_node.wait(lambda: _reseal(plan))
-    _take_step(given, plan, continue_rotation(secrets), "3 of 3: all machines refuse the old secrets")
+    if secrets.rotating:
+        _take_step(given, plan, continue_rotation(secrets), "3 of 3: all machines refuse the old secrets")
     lines = [f"Rotated: {', '.join(rotated)}. Take a backup, then run `zapfs backup recovery-file FILE` again."]
     if "master_key" in rotated:
         directory = plan.directory
         lines.append(f"Keep a copy of {directory.master_key_file}. Older backups need {directory.retired_keys_file}.")
     print_lines(lines)
     return 0
+
+
+def _unfinished(plan: MachinePlan, newest: SharedSettings) -> tuple[str, ...]:
+    """The secrets of a rotation whose last step has not reached all machines."""
+    progress = publication.SettingsProgress(plan, newest.version, _REMEDY, needs_all=True)
+    return newest.rotated if newest.rotated and progress.why_unfinished() else newest.secrets.rotating
 
 
 def _require_all_machines(plan: MachinePlan) -> None:

@@ -84,7 +84,7 @@ def why_unready(directory: NodeDirectory) -> str:
     try:
         status = directory.status_file.read_text()
     except FileNotFoundError:
-        return "starting"
+        status = "starting"
     if status and service.is_installed(directory.root) and service.has_failed():
         raise CannotStart(f"{service.UNIT} has stopped; `journalctl -u {service.UNIT}` shows why")
     return status

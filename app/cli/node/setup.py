@@ -2,6 +2,7 @@
 
 import argparse
 import getpass
+import math
 import re
 import socket
 import sys
@@ -162,22 +163,17 @@ def start_service(given: argparse.Namespace, source: SettingsSource) -> int:
     devices = [Path(device) for device in settings.devices or plan.record.devices]
     writable = [Path(plan.record.server)] if plan.record.server else []
     service.start_service(settings.data_dir, given.config, devices, writable)
-    deadline = time.monotonic() + _READY_SECONDS_MAX
-    shown = ""
-    data_deadline = float("inf")
-    while waiting := _why_unfinished(settings):
-        if isinstance(waiting, _DataMoving):
+    data_deadline = math.inf
+
+    def why_waiting() -> str:
+        nonlocal data_deadline
+        reason = _why_unfinished(settings)
+        if isinstance(reason, _DataMoving):
             data_deadline = min(data_deadline, time.monotonic() + _DATA_SECONDS_MAX)
-            if time.monotonic() > data_deadline:
-                break
-        if service.has_failed():
-            raise CannotStart(f"{service.UNIT} has stopped; `journalctl -u {service.UNIT}` shows why")
-        if time.monotonic() > deadline:
-            raise CannotStart(f"not finished yet: {waiting}. The service continues; see `journalctl -u {service.UNIT}`")
-        if waiting != shown:
-            shown = waiting
-            print_error(f"waiting: {waiting}")
-        time.sleep(_POLL_SECONDS)
+            return reason if time.monotonic() < data_deadline else ""
+        return reason
+
+    running_node.wait(why_waiting)
     if plan.machine.is_full:
         print_lines([*format_machines(running_node.admin_client(settings.data_dir).request("GET", MACHINES_PATH)), ""])
     announce(given, source)
@@ -187,7 +183,7 @@ def start_service(given: argparse.Namespace, source: SettingsSource) -> int:
 def _why_unfinished(settings: Settings) -> str:
     """The machine that completes three, or replaces one, also waits until the cluster has taken it in."""
     plan = read_plan(settings)
-    if status := plan.directory.status_file.read_text() if plan.directory.status_file.exists() else "starting":
+    if status := running_node.why_unready(plan.directory):
         return status
     if not plan.machine.is_full:
         return ""
@@ -251,9 +247,8 @@ def print_token(given: argparse.Namespace, settings: Settings) -> int:
         raise InvalidSetting(f"--seconds must be from 1 to {TOKEN_SECONDS_MAX}")
     plan = read_plan(settings)
     require_full_machine(plan)
-    secrets_now = plan.open_settings(plan.roster.newest_settings).secrets
-    if secrets_now.rotating or secrets_now != plan.record.shared.secrets:
-        raise CannotStart("a rotation has not ended. Finish it with `zapfs node rotate`, then repeat this command")
+    if plan.record.shared.version > plan.roster.settings.version:  # its keys may not open the version in force
+        raise CannotStart("this machine is trying new shared settings; run the command on another, or repeat it later")
     gateway = resolve_settings({}, {}, plan.config(GATEWAY))
     keys = credentials.node_master_keys(gateway)
     replaced = plan.roster.named(given.replace)

@@ -39,6 +39,7 @@ class SharedSettings:
     current: SettingValues = SettingValues()
     earlier: SettingValues = SettingValues()  # for an undo
     secrets: ClusterSecrets = ClusterSecrets()
+    rotated: tuple[str, ...] = ()  # the secrets whose rotation ends with this version
 
     def needs_restart_for(self, other: "SharedSettings") -> bool:
         """False if at most the certificates differ, which running roles read again."""

@@ -209,3 +209,33 @@ def test_check_reads_the_master_key(machine):
     machine.plan.directory.master_key_file.chmod(0o644)
     with pytest.raises(InvalidSetting, match="can be read by other users"):
         start_check.run(machine.source)
+
+
+class Interrupted(Exception):
+    pass
+
+
+@pytest.mark.parametrize("interrupted", [1, 2, 3])
+def test_repeated_command_finishes_its_rotation_and_begins_no_other(machine, monkeypatch, interrupted):
+    stops = [interrupted]
+
+    def wait(_plan, version):
+        if version in stops:
+            stops.clear()
+            raise Interrupted
+        return machine.adopt()
+
+    def run(*secrets):
+        rotation.run(argparse.Namespace(secrets=secrets, allow_downtime=False), machine.plan)
+
+    monkeypatch.setattr(rotation, "_wait", wait)
+    monkeypatch.setattr(rotation, "_require_all_machines", lambda _: None)
+    monkeypatch.setattr(publication.SettingsProgress, "why_unfinished", lambda _: machine.plan.pending_version)
+    with pytest.raises(Interrupted):
+        run("database")
+    with pytest.raises(CannotStart, match="database_secret has not ended"):
+        run("master-key")
+    run("database")
+    assert machine.plan.record.shared.version == 3
+    run("cluster-secret")
+    assert (machine.plan.record.shared.version, machine.plan.record.shared.rotated) == (6, ("cluster_secret",))
