@@ -112,9 +112,10 @@ class DirectoryDisk:
 
 
 SNAPSHOT_NAME: Final = "snapshot"
+ON_A_MACHINE: Final = "Under `zapfs node`, replace the machine instead; see docs/cluster.md"
 REMEDY: Final = (
     "do not delete any files in this directory while the other managers still have their data; remove this manager "
-    "from the cluster, then join it again with an empty directory and a NEW node id"
+    f"from the cluster, then join it again with an empty directory and a NEW node id. {ON_A_MACHINE}"
 )
 _MAGIC: Final = b"ZAPFRS01"
 _LENGTH: Final = struct.Struct("<I")
@@ -594,7 +595,7 @@ def _begin(journal: Journal, start: StartMode, members: Mapping[str, str]) -> No
     if start is StartMode.RESUME:
         raise NotBootstrapped(
             "this manager's directory is empty: create a cluster with --bootstrap, or join one with --join. A manager "
-            "whose disk was lost must join under a NEW node id, because the old id may have voted"
+            f"whose disk was lost must join under a NEW node id, because the old id may have voted. {ON_A_MACHINE}"
         )
     journal.setCurrentTerm(0, None)
     journal.create([(members_command(members) if start is StartMode.BOOTSTRAP else NO_OP_ENTRY, 1, 0)])

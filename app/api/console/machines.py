@@ -373,7 +373,8 @@ def show_managers(console: ConsoleContext) -> Response:
         releases=releases,
         newest=newest,
         behind=sorted((name for name, text in releases.items() if text != newest), key=_by_number),
-        join=_join_line(report["managers"], leader) if leader else "",
+        join=_join_line(report["managers"], leader) if leader and "machines" not in summary else "",
+        is_removable="machines" not in summary,  # under `zapfs node`, a manager leaves with its machine
     )
 
 

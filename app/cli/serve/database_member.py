@@ -101,8 +101,8 @@ def _serve(settings: Settings, identity: TlsIdentity) -> int:
         raise InvalidSetting("data_dir and database_dir cannot contain quotes, semicolons or backslashes")
     if directory.root.is_relative_to(directory.data):
         raise InvalidSetting("data_dir cannot be in database_dir, which a state transfer replaces")
-    data_dir.check_creation("data_dir", directory.root, initialize=settings.initialize)
-    data_dir.check_creation("database_dir", directory.data, initialize=settings.initialize)
+    for name, path in ("data_dir", directory.root), ("database_dir", directory.data):
+        data_dir.check_creation(name, path, initialize=settings.initialize, is_node=settings.node_dir is not None)
     try:
         provider = programs.require_galera()
     except StoreError as error:

@@ -186,7 +186,7 @@ def free_space_for_start(directory: DataDir) -> None:
             sync_file_system(directory.root)  # XFS and btrfs free the blocks later
 
 
-def check_creation(name: str, path: Path, *, initialize: bool) -> None:
+def check_creation(name: str, path: Path, *, initialize: bool, is_node: bool = False) -> None:
     """Raise CannotStart if the directory of the setting `name` is empty and must not be initialized. Changes nothing.
 
     The exit code allows a restart, because the disk may be mounted later.
@@ -199,6 +199,11 @@ def check_creation(name: str, path: Path, *, initialize: bool) -> None:
     except OSError:  # the caller's own access reports the cause
         return
     require_mounted(path)
+    if not initialize and is_node:
+        raise CannotStart(
+            f"{path} is empty, but this machine had the only copy of the database. Mount the disk that has it, or see "
+            '"The cluster is lost" in docs/recovery.md'
+        )
     if not initialize:
         raise CannotStart(
             f"{name} {path} is empty, and the setting initialize is false. Mount the volume that has the data. For a "

@@ -65,7 +65,8 @@ from app.services.cluster.metadata_status import (
 )
 from app.services.cluster.moves import DiskPaths, blocked_moves, conversion_conditions
 from app.services.cluster.node_encryption import node_tls_conditions, node_tls_status
-from app.services.cluster.outage import ProbedMachines, with_replacement_steps
+from app.services.cluster.node_steps import with_node_steps
+from app.services.cluster.outage import ProbedMachines
 from app.services.cluster.redundancy_history import FULL, LEVELS, LOST, UNKNOWN, RedundancyHistory
 from app.services.cluster.redundancy_levels import (
     DeviceFacts,
@@ -346,6 +347,9 @@ class ClusterStatus:
 
     def conditions(self) -> Iterator[Condition]:
         """The conditions of the devices, the redundancy and the database; in a cluster also those of all nodes."""
+        return with_node_steps(self._conditions(), self._cluster.state().roster)
+
+    def _conditions(self) -> Iterator[Condition]:
         placement, health = self._cluster.state().placement, self._heartbeats.health()
         level, _, margin = self._swept_levels()[_EVERYTHING]
         disks_may_fail = margin.disks if margin else 0
@@ -385,9 +389,7 @@ class ClusterStatus:
         yield from component_zone_conditions(placement, self._spreads())
         silent = {name: NodeHealth(name, False, 0) for name in self._silent_hosts(health)}
         of_nodes = node_conditions(placement, {**silent, **health}, managers, now_ms)
-        yield from with_replacement_steps(
-            probed.of_nodes(of_nodes) if probed else of_nodes, self._cluster.state().roster
-        )
+        yield from probed.of_nodes(of_nodes) if probed else of_nodes
         if found := result_of(self._cluster.state(), health):
             yield from found.conditions()
         yield from codes.MIXED_RELEASES.each([describe_mixed(node_releases(placement, health, managers))])

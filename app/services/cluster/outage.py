@@ -148,16 +148,6 @@ class ProbedMachines:
         )
 
 
-def with_replacement_steps(conditions: Iterable[Condition], roster: Roster) -> Iterator[Condition]:
-    """A machine that the cluster has continued without must not be started."""
-    lost = {machine.file_host: machine.name for machine in roster.machines if machine.is_lost}
-    for condition in conditions:
-        if name := lost.get(condition.subject):
-            yield replace(condition, remedy=f"run `zapfs node token --replace {name}`, and join a new machine with it")
-        else:
-            yield condition
-
-
 def _has_lost_data(report: Report) -> bool:
     return report.phase is Phase.WAITING and report.data in (Data.EMPTY, Data.DAMAGED)
 

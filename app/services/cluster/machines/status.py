@@ -160,6 +160,8 @@ def _voting_risks(view: MachinesView) -> Iterator[_Risk]:
     if len(voters) < VOTING_NODES:
         missing = VOTING_NODES - sum(machine.is_full for machine in view.roster.machines)
         advice = f"join {missing} more" if missing > 0 else "two other machines take over copies once both are running"
+        if lost := [machine.name for machine in view.roster.machines if machine.is_lost]:
+            advice = f"replace {' and '.join(lost)} with `zapfs node token --replace NAME`"
         yield _Risk(voters, f"only one machine has the database and a manager ({advice})")
         return
     managers = [machine for machine in voters if view.is_manager_up(machine)]

@@ -9,13 +9,15 @@ import pytest
 from app.adapters.cluster.sealed_settings import seal_settings
 from app.core.cluster.commands import PutRoster
 from app.core.cluster.lone_survivor import with_only_voter
-from app.core.cluster.machines import Move, SealedSettings
+from app.core.cluster.machines import NO_ROSTER, Move, SealedSettings
 from app.core.cluster.shared_settings import ClusterSecrets, SharedSettings
 from app.core.errors import CommandRefused
+from app.core.health import codes
 from app.core.placement.cluster_map import STANDARD
 from app.operations.node import credentials
 from app.operations.node.credentials import sealer_of
 from app.operations.node.data_dir import CannotStart
+from app.services.cluster.node_steps import with_node_steps
 from app.services.context import ClockAndIds
 from roles.admin.shared_settings import SettingsDesk
 from tests.support.cluster.simulated_machines import MASTER_KEY, SimulatedCluster
@@ -122,10 +124,24 @@ def test_last_survivor_accepts_uploads_and_two_replacements(three, is_automatic)
     assert [device.silent for device in three.placement.devices.values()] == [False, True, True]
     three.run()
     steps = {one.subject: one.remedy for one in three.cluster_status.verdict().conditions if one.code == "host_down"}
-    assert "`zapfs node token --replace b`" in steps["file-b"]
+    assert steps["file-b"].startswith("run `zapfs node token --replace b`")
+    remedies = {one.code: one.remedy for one in three.cluster_status.verdict().conditions}
+    assert remedies["layout_degraded"].startswith("replace b and c")
+    assert "(replace b and c with `zapfs node token --replace NAME`)" in three.status.listing()["summary"]
     for name in "bc":
         three.join(name, three.token(replaces=name))
         three.run()
     three.run(30)
     assert three.status.listing()["summary"] == "any one machine may fail", three.roster.waiting_for
     assert three.placement.profile_for(STANDARD).width == 3
+
+
+def test_next_steps_name_the_machine_and_the_commands_of_a_node(three):
+    three.stop("c")
+    three.run()
+    down = [one for one in three.cluster_status.verdict().problems if one.code.endswith("_down")]
+    assert {"host_down", "gateway_down", "manager_down"} <= {one.code for one in down}
+    assert all(one.remedy.startswith("start the machine c") and "--replace c`" in one.remedy for one in down)
+    general = [codes.NO_BACKUP(), codes.CERTIFICATE_EXPIRING()]
+    assert all("`zapfs node configure" in one.remedy for one in with_node_steps(general, three.roster))
+    assert list(with_node_steps(general, NO_ROSTER)) == general

@@ -1,0 +1,55 @@
+"""The next steps of conditions in a cluster of `zapfs node`, whose operator handles machines instead of roles."""
+
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from typing import Final
+
+from app.core.cluster.machines import Machine, Roster
+from app.core.health import codes
+from app.core.health.conditions import Condition
+from app.core.health.verdict import kind_of
+
+_ROLE_DOWN: Final = (codes.HOST_DOWN, codes.GATEWAY_DOWN, codes.MANAGER_DOWN, codes.DATABASE_MEMBER_DOWN)
+_SCHEDULE: Final = "`zapfs node configure --set server_backup_to=DESTINATION`"
+_RENEW: Final = "renew it. If it is a shared setting, then repeat `zapfs node configure FILE`"
+_STEPS: Final = {
+    codes.BACKUP_NOT_SCHEDULED: f"run {_SCHEDULE}; the recovery file has the original's destination and credentials",
+    codes.BACKUP_OUTDATED: f"run `zapfs backup create DESTINATION`, or schedule backups with {_SCHEDULE}",
+    codes.NO_BACKUP: f"run `zapfs backup create DESTINATION` with another server, or schedule backups with {_SCHEDULE}",
+    codes.CERTIFICATE_EXPIRED: f"{_RENEW}. Also check the clock",
+    codes.CERTIFICATE_EXPIRING: _RENEW,
+    codes.KEY_TOKEN_EXPIRING: _RENEW,
+    codes.DUPLICATE_HOST: "stop the copy. To use it, erase its disks, and run `zapfs node join` with a new token",
+}
+
+
+def with_node_steps(conditions: Iterable[Condition], roster: Roster) -> Iterator[Condition]:
+    """The conditions of separate roles stay as they are."""
+    for condition in conditions:
+        step = _step(condition, roster) if roster.revision else ""
+        yield replace(condition, remedy=step) if step else condition
+
+
+def _step(condition: Condition, roster: Roster) -> str:
+    kind = kind_of(condition)
+    lost = " and ".join(machine.name for machine in roster.machines if machine.is_lost)
+    machine = next((one for one in roster.machines if condition.subject in _roles(one)), None)
+    if machine and machine.is_lost:  # it must not be started
+        return f"run `zapfs node token --replace {machine.name}`, and join a new machine with it"
+    if lost and kind is codes.GC_PAUSED:
+        return f"first replace {lost}, and run `zapfs fsck`; then run `zapfs admin gc resume`"
+    if condition.remedy != kind.remedy:
+        return ""
+    if lost and kind in (codes.LAYOUT_DEGRADED, codes.SINGLE_POINT_OF_FAILURE, codes.REDUNDANCY_CRITICAL):
+        return f"replace {lost}: for each, run `zapfs node token --replace NAME`, and join a new machine with it"
+    if machine and kind in _ROLE_DOWN:
+        look = "`zapfs database members`" if kind is codes.DATABASE_MEMBER_DOWN else "`journalctl -u zapfs-node` there"
+        return (
+            f"start the machine {machine.name}, and do not stop another. If it is running, run {look}. If it is lost, "
+            f"replace it with `zapfs node token --replace {machine.name}`"
+        )
+    return _STEPS.get(kind, "")
+
+
+def _roles(machine: Machine) -> tuple[str, ...]:
+    return machine.manager, machine.gateway, machine.file_host, machine.database
