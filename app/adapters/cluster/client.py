@@ -23,6 +23,7 @@ from app.adapters import node_tls
 from app.adapters.cluster import state_file
 from app.core.callbacks import do_nothing
 from app.core.cluster import ClusterState, Command, Outcome, apply
+from app.core.cluster.machines import GRPC_PORT
 from app.core.cluster.restore_transitions import why_not_empty
 from app.core.errors import Conflict, Corrupt, StoreError, Unavailable
 from app.core.limits import (
@@ -590,8 +591,10 @@ class RemoteCluster:
         return _quorum_status(self._managers.call(control.STATUS, pb.StatusRequest(), seconds))
 
     def manager_releases(self) -> Mapping[str, NodeRelease | None]:
-        """See ManagerRegistry."""
-        return {node_id: self._release_of(node_id, address) for node_id, address in self.state().managers.items()}
+        """See ManagerRegistry. After a move, only the roster has the new addresses until the leader is found."""
+        state = self.state()
+        newer = {voter.manager: voter.at(GRPC_PORT) for voter in state.roster.voters}
+        return {name: self._release_of(name, newer.get(name, address)) for name, address in state.managers.items()}
 
     def _release_of(self, node_id: str, address: str) -> NodeRelease | None:
         reply = self._status_of(node_id, address, CONTROL_TRY_SECONDS_MAX)

@@ -61,8 +61,13 @@ class MysqlAddress:
         listed = ((self.host, self.port), *self.others)
         return tuple(replace(self, host=host, port=port, others=()) for host, port in listed)
 
+    @property
+    def name(self) -> str:
+        """Of the first server, as a URL has it."""
+        return self.socket or (f"[{self.host}]" if ":" in self.host else self.host) + f":{self.port}"
+
     def __str__(self) -> str:
-        servers = self.socket or ",".join(f"{server.host}:{server.port}" for server in self.servers)
+        servers = self.socket or ",".join(server.name for server in self.servers)
         return f"{servers}/{self.database}" + (f":{self.shard}" if self.shard else "")
 
 

@@ -117,7 +117,7 @@ class DatabaseObserver:
         """
         probes = [gevent.spawn(self._probe, server) for server in address.servers]
         try:
-            views = [ServerView(_listed_name(server), Unavailable(f"{server}: excluded")) for server in address.servers]
+            views = [ServerView(server.name, Unavailable(f"{server}: excluded")) for server in address.servers]
             waiting = {probe: number for number, probe in enumerate(probes)}
             with gevent.iwait(probes) as finished:
                 for probe in finished:
@@ -133,7 +133,7 @@ class DatabaseObserver:
             _quit(self._kept.popitem()[1][0])
 
     def _probe(self, server: MysqlAddress) -> ServerView:
-        listed = _listed_name(server)
+        listed = server.name
         silent = Unavailable(f"{server}: no response within {DATABASE_PROBE_SECONDS_MAX} s")
         slow = Unavailable(f"{server}: no complete response within {_SLOW_PROBE_SECONDS_MAX:g} s")
         try:
@@ -146,7 +146,7 @@ class DatabaseObserver:
 
     def _read_again(self, server: MysqlAddress) -> ServerView | None:
         """None without a usable connection."""
-        listed = _listed_name(server)
+        listed = server.name
         if listed not in self._kept:
             return None
         connection, opened_s = self._kept.pop(listed)
@@ -304,10 +304,6 @@ def _is_semi_synchronous(status: Mapping[str, str]) -> bool:
 def _bounded(member: DatabaseMember) -> DatabaseMember:
     most = NODE_NAME_CHARS_MAX
     return replace(member, address=member.address[:most], host=member.host[:most], detail=member.detail[:most])
-
-
-def _listed_name(server: MysqlAddress) -> str:
-    return server.socket or (f"[{server.host}]" if ":" in server.host else server.host) + f":{server.port}"
 
 
 def _quit(connection: Connection) -> None:

@@ -40,6 +40,8 @@ def _step(condition: Condition, roster: Roster) -> str:
         return f"first replace {lost}, and run `zapfs fsck`; then run `zapfs admin gc resume`"
     if condition.remedy != kind.remedy:
         return ""
+    if kind is codes.SINGLE_POINT_OF_FAILURE and condition.subject == "backup":
+        return f"run {_SCHEDULE}"
     if lost and kind in (codes.LAYOUT_DEGRADED, codes.SINGLE_POINT_OF_FAILURE, codes.REDUNDANCY_CRITICAL):
         return f"replace {lost}: for each, run `zapfs node token --replace NAME`, and join a new machine with it"
     if machine and kind in _ROLE_DOWN:
