@@ -40,4 +40,5 @@ class SettingsDesk:
         if storage.version != shared.version:
             raise CommandRefused("InvalidInput", "the two parts of the shared settings belong to different versions")
         numbered = replace(sealed, version=shared.version, base=shared.base)
-        put_roster(self._commands, with_published(view, numbered, changes_secrets=bool(shared.secrets.rotating)))
+        is_rotation = bool(shared.secrets.rotating or shared.rotated)
+        put_roster(self._commands, with_published(view, numbered, changes_secrets=is_rotation))
