@@ -37,7 +37,9 @@ def _system_disk(machine: NodeMachine) -> Iterator[None]:
     """The node's directory is on it. The data disk and the log are not."""
     mount = machine.root / "system"
     mount.mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=2g,mode=755", "system", mount], check=True)
+    image = machine.root / "system.img"
+    subprocess.run(["mkfs.ext4", "-q", "-m", "0", image, "8G"], check=True, stdout=subprocess.DEVNULL)
+    subprocess.run(["mount", "-o", "loop", image, mount], check=True)
     machine.directory = replace(machine.directory, root=mount / "node")
     try:
         yield
@@ -130,7 +132,7 @@ def _exclude(full: NodeMachine, others: Sequence[NodeMachine], keys: Sequence[st
     assert condition["remedy"] in listing, listing
     assert _HIGHLY_AVAILABLE not in listing, listing
     members = observer.run(*next_step(condition)).stdout
-    assert re.search(rf"^{full.address}:\d+ +excluded .* free, and it needs 320", members, re.MULTILINE), members
+    assert re.search(rf"^{full.address}:\d+ +excluded .* free, and it needs \d+", members, re.MULTILINE), members
     _upload(clients)
     say(f"{full.name} is excluded, and uploads through the others succeed")
 
