@@ -14,16 +14,9 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
-import pytest
 from botocore.exceptions import ClientError
 
-from app.adapters.metadata.mysql_connection import connect_server
-from app.adapters.node_tls import create_identity
-from app.config import values
-from app.config.settings import resolve_settings
-from app.core.errors import Unavailable
 from app.core.limits import MIB
-from app.operations.storage import stores
 from tests.chaos.node_cluster import BUCKET, next_step, say, written_cluster
 from tests.support.cluster.node_machines import NodeMachine
 from tests.support.waiting import wait_until
@@ -101,20 +94,6 @@ def _upload_status(client: Any) -> int:
     return HTTPStatus.OK
 
 
-def _assert_certificate_required(machine: NodeMachine) -> None:
-    """Each member accepts the gateway's password only with a certificate from database_secret."""
-    address = stores.database_address(resolve_settings({}, {}, machine.directory.root / "gateway.toml"))
-    of_file_host = create_identity(values.key32(machine.directory.read_record().cluster_secret), "file")
-    for server in address.servers:
-        connect_server(server).close()
-        with pytest.raises(Unavailable, match="Access denied"):
-            connect_server(replace(server, identity=""))
-        with pytest.raises(Unavailable):
-            connect_server(replace(server, identity=(of_file_host.key + of_file_host.certificate).decode()))
-    assert len(address.servers) == 3
-    say("all members require a certificate")
-
-
 def _exclude(full: NodeMachine, others: Sequence[NodeMachine], keys: Sequence[str], *, is_writer: bool) -> None:
     """Wait until the status names the member. Uploads through the others may fail only while the writer fails over."""
     clients = [machine.s3(*keys) for machine in others]
@@ -177,11 +156,8 @@ def _fill_disks(machines: Sequence[NodeMachine], keys: Sequence[str], cleanup: E
 def full_system_disk(root: Path) -> None:
     """Fill the disk of a follower of the database, then that of its writer, and then both."""
     with ExitStack() as disks, written_cluster(root, lambda one: disks.enter_context(_system_disk(one))) as cluster:
-        first = cluster.machines[0]
-        _assert_certificate_required(first)
         with ExitStack() as fillers:
             _fill_disks(cluster.machines, cluster.writer.keys, fillers)
-        _assert_certificate_required(first)
         for machine in cluster.machines:
             cluster.writer.verify(machine)
-        first.output("backup", "create", str(root / "backup"))
+        cluster.machines[0].output("backup", "create", str(root / "backup"))

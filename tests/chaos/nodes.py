@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 
 from deploy.needs import PATH
-from tests.chaos import node_joins, node_moves, node_repairs, node_settings, node_system_disk
+from tests.chaos import node_joins, node_moves, node_repairs, node_settings, node_system_disk, node_upgrade
 from tests.chaos.node_cluster import say
 from tests.support.cluster.node_machines import DEFAULTS_VARIABLE
 
@@ -28,6 +28,7 @@ SCENARIOS = {
     "system-disk": node_system_disk.full_system_disk,
     "long-outage": node_repairs.long_outage,
     "data-disk": node_repairs.replaced_disk,
+    "upgrade": node_upgrade.upgrade,
 }
 
 

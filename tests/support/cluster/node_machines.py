@@ -44,6 +44,7 @@ class NodeMachine:
         self.log = self.root / "log"
         self.process: subprocess.Popen[bytes] | None = None
         self.prefix: Sequence[str] = ()  # of the node's command line
+        self.program: Sequence[str] = (ZAPFS,)
         self.authority = ""  # the file of the CA, if S3 uses TLS
         self._words: Sequence[str] = ()
 
@@ -69,7 +70,7 @@ class NodeMachine:
     def _start(self, words: Sequence[str]) -> None:
         named = ("unshare", "--uts", "sh", "-c", f'hostname {self.name} && exec "$@"', "sh")
         files = ("--data-dir", str(self.directory.root), "--config", str(self.config))
-        command = [*self.prefix, *named, ZAPFS, *words, *files]
+        command = [*self.prefix, *named, *self.program, *words, *files]
         self.directory.status_file.unlink(missing_ok=True)
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(
@@ -100,7 +101,7 @@ class NodeMachine:
 
     def run(self, *words: str) -> "subprocess.CompletedProcess[str]":
         """Run a command on this machine."""
-        command = [ZAPFS, *words, "--data-dir", str(self.directory.root)]
+        command = [*self.program, *words, "--data-dir", str(self.directory.root)]
         return subprocess.run(command, env=clean_environment(), capture_output=True, text=True, check=False)
 
     def output(self, *words: str) -> str:
