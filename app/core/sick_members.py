@@ -23,7 +23,7 @@ from itertools import combinations, compress, dropwhile, pairwise
 from statistics import fmean, median
 from typing import Final, NamedTuple
 
-from app.core.health.database_space import DatabaseSpace
+from app.core.health.database_space import FULL_SYMPTOM, DatabaseSpace
 from app.core.link_traffic import NEVER, Period
 
 PEER_TABLE: Final = "zapfs_member.peer"
@@ -67,7 +67,7 @@ class Symptom(StrEnum):
     FLAPPING = "flapping"
     LOW_BANDWIDTH = "low_bandwidth"
     STARVED = "starved"
-    DISK_FULL = "disk_full"
+    DISK_FULL = FULL_SYMPTOM
 
 
 _OF_LOAD: Final = (Symptom.PACKET_LOSS, Symptom.LOW_BANDWIDTH, Symptom.STARVED)

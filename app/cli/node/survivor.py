@@ -32,7 +32,7 @@ def run(given: argparse.Namespace, plan: MachinePlan) -> int:
     running_node.start(directory)
     running_node.wait(lambda: _why_unfinished(plan))
     running_node.wait(lambda: running_node.why_unready(directory))
-    lost = [machine.name for machine in read_plan(plan.settings).roster.machines if machine.is_lost]
+    lost = sorted(machine.name for machine in read_plan(plan.settings).roster.machines if machine.is_lost)
     print_lines(
         [
             f"{plan.machine.name} is the only voting node, and accepts uploads. Next steps:",

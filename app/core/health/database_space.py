@@ -12,6 +12,8 @@ MEMBER_DISK_TABLE: Final = "zapfs_member.disk"
 MEMBER_ZONE_VIEW: Final = "zapfs_member.zone"
 """And its zone in this view, which it creates at each start."""
 MEMBER_BALLAST_BYTES: Final = 64 * MIB  # InnoDB extends its system tablespace by this much
+FULL_SYMPTOM: Final = "disk_full"
+"""Why a member is excluded for lack of space."""
 
 
 def sqlite_floor(disk_reserve_bytes: int) -> int:

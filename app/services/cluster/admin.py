@@ -7,7 +7,7 @@ reported as healed only when there is no reason against it; the reasons are list
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict, replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from app.core.callbacks import always_false, empty_dict
 from app.core.cluster.key_deletion import key_deletion_conditions
@@ -66,7 +66,6 @@ from app.services.cluster.metadata_status import (
 from app.services.cluster.moves import DiskPaths, blocked_moves, conversion_conditions
 from app.services.cluster.node_encryption import node_tls_conditions, node_tls_status
 from app.services.cluster.node_steps import with_node_steps
-from app.services.cluster.outage import ProbedMachines
 from app.services.cluster.redundancy_history import FULL, LEVELS, LOST, UNKNOWN, RedundancyHistory
 from app.services.cluster.redundancy_levels import (
     DeviceFacts,
@@ -84,6 +83,9 @@ from app.services.cluster.zone_status import (
     layout_zone_conditions,
     zone_summary,
 )
+
+if TYPE_CHECKING:  # a single server never needs these modules
+    from app.services.cluster.outage import ProbedMachines
 
 JsonObject = dict[str, Any]
 Labels = tuple[tuple[str, str], ...]

@@ -10,6 +10,7 @@ from app.core.backup.destination import WAITING
 from app.core.cluster import ClusterState
 from app.core.health import codes
 from app.core.health.conditions import Condition
+from app.core.health.database_space import FULL_SYMPTOM
 from app.core.health.verdict import line_of
 from app.core.metadata_copies import MetadataCopies
 from app.core.placement.cluster_map import NodeHealth, NodeReport
@@ -23,7 +24,6 @@ from app.core.placement.database_report import (
     DatabaseReport,
     ShardReport,
 )
-from app.core.sick_members import Symptom
 from app.services.cluster.shard_status import shard_conditions, shard_risk, shards_of_cluster
 
 COMPONENTS: Final = ("database", "gateway", "manager", "backup")
@@ -232,7 +232,7 @@ def _database_conditions(
     members: Sequence[DatabaseMember], backup: BackupReport | None, now_ms: int
 ) -> Iterator[Condition]:
     for member in members:
-        if member.state == EXCLUDED and member.symptom == Symptom.DISK_FULL:
+        if member.state == EXCLUDED and member.symptom == FULL_SYMPTOM:
             message = f"the disk of database member {member.address} is full, so the member is excluded"
             yield codes.DATABASE_MEMBER_FULL(message, subject=member.address)
         elif member.state == EXCLUDED:

@@ -75,3 +75,10 @@ print("boto3" in sys.modules)
 def test_reading_remote_does_not_import_boto3():
     done = subprocess.run([sys.executable, "-c", READER_OF_A_REMOTE], cwd=ROOT, capture_output=True, text=True)
     assert done.stdout == "False\n", done.stderr
+
+
+def test_single_server_does_not_import_the_modules_of_a_replicated_database():
+    unused = ("app.core.database_members", "app.core.sick_members")
+    code = f"import sys, roles.server_agent; print([name for name in {unused} if name in sys.modules])"
+    done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
+    assert done.stdout == "[]\n"
