@@ -68,6 +68,7 @@ def hosts(run: Run, request: pytest.FixtureRequest) -> Iterator[list[Host]]:
 
 def test_two_commands_on_each_machine_give_a_cluster_that_serves_aws_cli(run: Run, hosts: list[Host]) -> None:
     assert hosts[0].ssh("systemctl is-enabled mariadb; pgrep mariadbd", check=False) == "disabled\n"
+    assert hosts[0].ssh("systemctl is-enabled mariadb.socket", check=False) == "disabled\n"
     printed = hosts[0].ssh(page_block("sh first"))
     assert "h1 must not fail" in printed
     for host, command in zip(hosts[1:], re.findall(r"zapfs node join .*", printed), strict=True):
