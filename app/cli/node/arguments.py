@@ -80,7 +80,9 @@ def _add_changes(verbs: "argparse._SubParsersAction[Any]") -> list[argparse.Argu
         help="new IP address or host name of this or the named machine",
     )
     move.add_argument(
-        "--not-a-copy", action="store_true", help="confirm that the cluster no longer runs at its old addresses"
+        "--not-a-copy",
+        action="store_true",
+        help="confirm that the cluster runs nowhere else; otherwise two clusters accept writes",
     )
     alone.add_argument(
         "--never-restart", nargs="+", metavar="NAME", help="confirm that these machines will never start again"

@@ -33,6 +33,8 @@ def run(given: argparse.Namespace, plan: MachinePlan) -> int:
     if given.undo and is_change:
         raise InvalidSetting("--undo cannot be combined with other changes")
     newest = plan.open_settings(plan.roster.newest_settings)
+    if given.undo and not newest.version:
+        raise InvalidSetting("no settings have been shared, so there is nothing to undo")
     originals: dict[str, str] = {}
     wanted = _next_version(given, plan, newest, originals) if is_change or given.undo else newest
     version = newest.version
@@ -44,6 +46,9 @@ def run(given: argparse.Namespace, plan: MachinePlan) -> int:
     if is_change or given.undo or version != newest.version:
         _wait(plan, version)
     print_lines(_describe(wanted.current) if wanted.current.values else ["No settings are shared."])
+    has_tls = "tls_certificates" in wanted.current.values
+    if (is_change or given.undo) and has_tls != ("tls_certificates" in plan.record.shared.current.values):
+        print_line(f"Clients and load balancers must now use {'https' if has_tls else 'http'}://.")
     return 0
 
 

@@ -47,9 +47,8 @@ def run(given: argparse.Namespace, plan: MachinePlan) -> int:
     running_node.start(plan.directory)
     if is_confirmed:
         running_node.wait(lambda: running_node.why_unready(plan.directory))
-        print_line(
-            f"{plan.machine.name} serves at {wanted[plan.machine.public_key]}. Update the load balancer and DNS."
-        )
+        address = wanted[plan.machine.public_key]
+        print_line(f"{plan.machine.name} serves at {address}. Update firewalls, load balancers, DNS and certificates.")
     else:
         print_line("The new addresses are saved. Run the same command on each other machine, then `zapfs admin check`.")
     return 0

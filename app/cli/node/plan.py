@@ -206,7 +206,8 @@ def read_plan(settings: Settings) -> MachinePlan:
     machine = roster.with_key(record.public_key)
     if machine is None:
         raise InvalidSetting(
-            f"this machine was removed from its cluster, or replaced. To join again, delete {directory.root} and the "
-            "contents of its devices, and run `zapfs node join` with a new token"
+            "this machine was removed from its cluster, or replaced. Keep its disks until `zapfs fsck` on the cluster "
+            f"lists no unreadable objects. To join again, then delete {directory.root} and the contents of its "
+            "devices, and run `zapfs node join` with a new token"
         )
     return MachinePlan(settings, record, roster, machine)

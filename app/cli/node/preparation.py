@@ -16,6 +16,7 @@ from app.cli.admin.state_restore import RESTORE
 from app.cli.backup.database import move_from_sqlite
 from app.cli.output import print_error
 from app.config.settings import Settings, resolve_settings
+from app.core.cluster.machines import ALONE_REASON
 from app.core.errors import StoreError
 from app.core.garbage_collection import Pause
 from app.operations.backup.sql_loading import SqlTarget
@@ -51,9 +52,7 @@ def _pause_collection(gateway: Settings) -> int:
     """The database may lack the newest objects, whose data would look like garbage."""
     try:
         with closing(stores.open_metadata(gateway)) as store:
-            add_pause(
-                store, Pause("the cluster has continued without its other voting nodes", now_ms(), lifecycle=True)
-            )
+            add_pause(store, Pause(ALONE_REASON, now_ms(), lifecycle=True))
     except StoreError as error:
         print_error(f"garbage collection cannot be paused yet: {error}")
         return 1

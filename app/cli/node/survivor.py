@@ -36,7 +36,8 @@ def run(given: argparse.Namespace, plan: MachinePlan) -> int:
     print_lines(
         [
             f"{plan.machine.name} is the only voting node, and accepts uploads. Next steps:",
-            *(f"  replace {name}: run `zapfs node token --replace {name}`, then `zapfs node join`" for name in lost),
+            *(f"  run `zapfs node token --replace {name}`" for name in lost),
+            "  on a new machine for each, which takes the old name, run `zapfs node join --devices DIR TOKEN`",
             "  run `zapfs fsck` to list unreadable objects, and keep the lost machines' disks until it lists none",
             "  repeat recent revocations of access keys, take a backup, and run `zapfs admin gc resume`",
         ]

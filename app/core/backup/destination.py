@@ -48,7 +48,7 @@ def parse_destination(text: str, working_directory: str = "") -> BackupDestinati
         server = match.groupdict()
         return BackupDestination("", server.get("remote", ""), server.get("url", ""), match["bucket"], prefix)
     if not text or not text.isprintable() or _SCHEME.match(text):
-        raise ValueError(f"must be {FORMS}")
+        raise ValueError(f"must be {FORMS}; a bucket's name has 3 to 63 lower-case letters, digits, dots or hyphens")
     if not text.startswith("/") and not working_directory:
         raise ValueError("a directory must be an absolute path")
     return BackupDestination(directory="/" + posixpath.normpath(posixpath.join(working_directory, text)).lstrip("/"))

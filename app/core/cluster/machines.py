@@ -26,6 +26,8 @@ TOKENS_MAX: Final = 512  # used ones included, which are kept for a day after th
 _FORMER_NODES_MAX: Final = 128
 TOKEN_SECONDS: Final = 3_600
 TOKEN_SECONDS_MAX: Final = 86_400
+ALONE_REASON: Final = "the cluster has continued without its other voting nodes"
+"""Why garbage collection is paused after `zapfs node continue-alone`."""
 LOST_KEY: Final = "lost-"
 
 ANNOUNCED: Final = "announced"

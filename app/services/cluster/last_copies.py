@@ -17,7 +17,7 @@ from app.ports.storage import DEVICE_DOWN, DEVICE_UP
 
 Health = Mapping[str, NodeHealth]
 
-_NOT_SWEPT: Final = (
+NOT_SWEPT: Final = (
     "it is not known yet whether the remaining devices have all data; repeat the command when "
     "`zapfs admin cluster status` shows no unswept groups"
 )
@@ -28,7 +28,7 @@ def require_other_copies(
 ) -> None:
     """Raise CommandRefused if there is a `harm_of_loss`. The error code is that of earlier releases."""
     risk = risk_of_loss(placement, health, leaving, up)
-    if risk == _NOT_SWEPT:  # waiting is enough, so the refusal does not suggest giving up data
+    if risk == NOT_SWEPT:  # waiting is enough, so the refusal does not suggest giving up data
         raise CommandRefused("DeleteConflict", risk)
     for harm in _harm_of(risk):
         advice = "Bring the devices back online, or use --lost to give up their data"
@@ -85,7 +85,7 @@ def risk_of_loss(placement: Placement, health: Health, leaving: Sequence[Device]
         smallest, _ = _before_marking_out(placement, profile, numbers, absent)
         missed[profile] = profile.width if profile in unrecorded else max(missed[profile], smallest)
     if any(count and _needs_sweep(placement, reports, profile, count) for profile, count in missed.items()):
-        return _NOT_SWEPT
+        return NOT_SWEPT
     return ""
 
 

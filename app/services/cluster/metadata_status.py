@@ -17,6 +17,7 @@ from app.core.placement.cluster_map import NodeHealth, NodeReport
 from app.core.placement.database_report import (
     DONOR,
     EXCLUDED,
+    JOINING,
     SYNCED,
     UNKNOWN,
     BackupReport,
@@ -28,6 +29,7 @@ from app.services.cluster.shard_status import shard_conditions, shard_risk, shar
 
 COMPONENTS: Final = ("database", "gateway", "manager", "backup")
 """What can be a single point of failure in a cluster."""
+_WAIT_FOR_COPY: Final = "wait, and stop no member; `zapfs database members` shows the progress"
 _LAG_MAX: Final = 1_000  # transactions, as in the alert rule
 _OVERDUE_MS_MIN: Final = 60_000  # beyond two intervals, for the delays of the schedule and the heartbeats
 
@@ -242,7 +244,9 @@ def _database_conditions(
             state = ("a donor" if member.state == DONOR else member.state) + (
                 f": {member.detail}" if member.detail else ""
             )
-            yield codes.DATABASE_MEMBER_DOWN(f"database member {member.address} is {state}", subject=member.address)
+            step = _WAIT_FOR_COPY if member.state in (DONOR, JOINING) else ""
+            message = f"database member {member.address} is {state}"
+            yield codes.DATABASE_MEMBER_DOWN(message, subject=member.address, remedy=step)
         elif (member.lag or 0) > _LAG_MAX:
             message = f"database member {member.address} is {member.lag} transactions behind"
             yield codes.DATABASE_LAGGING(message, subject=member.address)

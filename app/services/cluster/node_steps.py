@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Final
 
-from app.core.cluster.machines import Machine, Roster
+from app.core.cluster.machines import ALONE_REASON, Machine, Roster
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.health.verdict import kind_of
@@ -19,6 +19,7 @@ _STEPS: Final = {
     codes.CERTIFICATE_EXPIRED: f"{_RENEW}. Also check the clock",
     codes.CERTIFICATE_EXPIRING: _RENEW,
     codes.KEY_TOKEN_EXPIRING: _RENEW,
+    codes.SINGLE_POINT_OF_FAILURE: "start or join the machines that are missing; see `zapfs admin node list`",
     codes.DUPLICATE_HOST: "stop the copy. To use it, erase its disks, and run `zapfs node join` with a new token",
 }
 
@@ -36,19 +37,22 @@ def _step(condition: Condition, roster: Roster) -> str:
     machine = next((one for one in roster.machines if condition.subject in _roles(one)), None)
     if machine and machine.is_lost:  # it must not be started
         return f"run `zapfs node token --replace {machine.name}`, and join a new machine with it"
-    if lost and kind is codes.GC_PAUSED:
-        return f"first replace {lost}, and run `zapfs fsck`; then run `zapfs admin gc resume`"
+    if kind is codes.GC_PAUSED and ALONE_REASON in condition.message:
+        first = f"replace {lost}" if lost else "wait until `zapfs admin node list` says that any one machine may fail"
+        return f"first {first}, and run `zapfs fsck`; then run `zapfs admin gc resume`"
     if condition.remedy != kind.remedy:
         return ""
     if kind is codes.SINGLE_POINT_OF_FAILURE and condition.subject == "backup":
         return f"run {_SCHEDULE}"
     if lost and kind in (codes.LAYOUT_DEGRADED, codes.SINGLE_POINT_OF_FAILURE, codes.REDUNDANCY_CRITICAL):
         return f"replace {lost}: for each, run `zapfs node token --replace NAME`, and join a new machine with it"
+    if machine and kind in _ROLE_DOWN and machine.name == roster.restarts.turn:
+        return f"wait for the restart of {machine.name}, and do not stop another machine; see `zapfs admin node list`"
     if machine and kind in _ROLE_DOWN:
         look = "`zapfs database members`" if kind is codes.DATABASE_MEMBER_DOWN else "`journalctl -u zapfs-node` there"
         return (
-            f"start the machine {machine.name}, and do not stop another. If it is running, run {look}. If it is lost, "
-            f"replace it with `zapfs node token --replace {machine.name}`"
+            f"start the machine {machine.name} if it is off, and otherwise run {look}. Do not stop another machine. "
+            f"If it is lost, replace it with `zapfs node token --replace {machine.name}`"
         )
     return _STEPS.get(kind, "")
 

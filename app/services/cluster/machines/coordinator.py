@@ -28,7 +28,7 @@ from app.core.placement.database_report import UNREACHABLE
 from app.core.placement.group_assignment import host_losses_survived
 from app.ports.cluster import ManagerNode
 from app.services.cluster.changes import ClusterChanges, DeviceChanges, DeviceSelection
-from app.services.cluster.last_copies import risk_of_loss, working_devices
+from app.services.cluster.last_copies import NOT_SWEPT, risk_of_loss, working_devices
 from app.services.cluster.long_outages import weak_objects
 from app.services.cluster.machines.admission import require_machine, require_roster
 from app.services.cluster.machines.connections import why_too_old, why_unconnected
@@ -243,11 +243,7 @@ class MachineCoordinator:
                 try:
                     self._deps.changes.remove(DeviceSelection(absent))
                 except CommandRefused as refusal:
-                    command = f"zapfs admin cluster remove-devices {' '.join(map(str, absent))} --lost"
-                    raise _Waiting(
-                        f"the former devices of {machine.name} are kept: {refusal.message}. If that persists and they "
-                        f"cannot return, run `{command}`"
-                    ) from refusal
+                    raise _Waiting(_why_kept(view, machine, absent, refusal)) from refusal
         return None
 
     def _leave(self, view: MachinesView) -> Roster | None:
@@ -306,6 +302,21 @@ class MachineCoordinator:
 def _has_all_devices(view: MachinesView, machine: Machine, working: Container[int]) -> bool:
     present = sum(device.number in working for device in view.devices_of(machine))
     return present >= max(1, machine.devices)
+
+
+def _why_kept(view: MachinesView, machine: Machine, absent: Sequence[int], refusal: CommandRefused) -> str:
+    """Giving up data is advised only once the work that may make it unnecessary has ended."""
+    placement = view.state.placement
+    has_failed = any(conversion.failed or conversion.problem for conversion in placement.conversions)
+    is_converting = set(view.roster.former_profiles) - set(placement.retired) and not has_failed
+    kept = f"the former devices of {machine.name} are kept"
+    if not view.roster.is_spread or is_converting or refusal.message == NOT_SWEPT:
+        return f"{kept} until the objects have been copied to three machines, and compared"
+    command = f"zapfs admin cluster remove-devices {' '.join(map(str, absent))} --lost"
+    return (
+        f"{kept}, because objects may need them; `zapfs fsck` lists those that do. Mount the old disks in "
+        f"{machine.name}, or to give them up, run `{command}`"
+    )
 
 
 def _forget_reused_profiles(view: MachinesView) -> Roster | None:

@@ -9,7 +9,7 @@ import pytest
 from app.adapters.cluster.sealed_settings import seal_settings
 from app.core.cluster.commands import PutRoster
 from app.core.cluster.lone_survivor import with_only_voter
-from app.core.cluster.machines import NO_ROSTER, Move, SealedSettings
+from app.core.cluster.machines import ALONE_REASON, NO_ROSTER, Move, SealedSettings
 from app.core.cluster.shared_settings import ClusterSecrets, SharedSettings
 from app.core.errors import CommandRefused
 from app.core.health import codes
@@ -130,7 +130,9 @@ def test_last_survivor_accepts_uploads_and_two_replacements(three, is_automatic)
     assert "(replace b and c with `zapfs node token --replace NAME`)" in three.status.listing()["summary"]
     for name in "bc":
         three.join(name, three.token(replaces=name))
-        three.run()
+        for _ in range(15):
+            three.run(1)
+            assert "--lost" not in three.roster.waiting_for
     three.run(30)
     assert three.status.listing()["summary"] == "any one machine may fail", three.roster.waiting_for
     assert three.placement.profile_for(STANDARD).width == 3
@@ -145,3 +147,22 @@ def test_next_steps_name_the_machine_and_the_commands_of_a_node(three):
     general = [codes.NO_BACKUP(), codes.CERTIFICATE_EXPIRING()]
     assert all("`zapfs node configure" in one.remedy for one in with_node_steps(general, three.roster))
     assert list(with_node_steps(general, NO_ROSTER)) == general
+
+
+def test_next_steps_say_to_wait_during_a_restart_and_to_check_before_collection_resumes(three):
+    restarting = replace(three.roster, restarts=replace(three.roster.restarts, turn="c"))
+    found = [codes.GATEWAY_DOWN(subject="gateway-c"), codes.GC_PAUSED(ALONE_REASON, remedy="resume it")]
+    restart, pause = (one.remedy for one in with_node_steps(found, restarting))
+    assert restart.startswith("wait for the restart of c")
+    assert "`zapfs fsck`; then" in pause
+
+
+def test_giving_up_former_devices_is_advised_once_nothing_else_can_make_them_unnecessary(three):
+    three.changes.put_profile("SINGLE", {"copies": 1})
+    three.stop("b", "c")
+    three.replace_state(with_only_voter(three.state(), three.roster.named("a")))
+    for name in "bc":
+        three.run()
+        three.join(name, three.token(replaces=name))
+    three.run(60)
+    assert "run `zapfs admin cluster remove-devices 2 --lost`" in three.roster.waiting_for
