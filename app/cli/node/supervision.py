@@ -243,7 +243,7 @@ class NodeSupervisor:
         self._plan = plan
         self._roles = roles
         restarts = plan.roster.restarts
-        if self._has_new_turn() and plan.machine.name not in restarts.queue:
+        if self._has_new_turn() and not restarts.is_whole_turn:
             self._turn_begun = restarts.turn_number
             self._ask_to_stop(GATEWAY)
 
@@ -263,7 +263,7 @@ class NodeSupervisor:
                 self._address_seen_s = time.monotonic()
             elif time.monotonic() - self._address_seen_s > _ADDRESS_SECONDS:
                 return f"the address {self._address} is gone"
-        if not (self._has_new_turn() and plan.machine.name in plan.roster.restarts.queue):
+        if not (self._has_new_turn() and plan.roster.restarts.is_whole_turn):
             self._restart.forget()
         elif self._restart.is_possible(plan.pending_version):
             return f"`zapfs {'node configure' if plan.pending_version else 'admin node restart'}` has requested"

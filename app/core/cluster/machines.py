@@ -99,12 +99,18 @@ class JoinToken:
 
 @dataclass(frozen=True, slots=True)
 class Restarts:
-    """Machines restart one at a time. One that is not in `queue` restarts only its gateway in its turn."""
+    """Machines restart one at a time."""
 
     queue: tuple[str, ...] = ()
     allow_downtime: bool = False
     turn: str = ""  # a machine's name
     turn_number: int = 0
+    keeps_place: bool = field(default=False, metadata=OMITTED_IF_DEFAULT)  # in the queue, after this turn
+
+    @property
+    def is_whole_turn(self) -> bool:
+        """Whether the machine restarts all its roles. Otherwise it restarts only its gateway."""
+        return self.turn in self.queue and not self.keeps_place
 
 
 @dataclass(frozen=True, slots=True)

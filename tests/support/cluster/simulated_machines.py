@@ -232,9 +232,10 @@ class SimulatedCluster(ZonedState):
             return
         if restarts.turn == record.name and restarts.turn_number != machine.turn_number:
             machine.turn_number = restarts.turn_number
-            machine.restarts += record.name in restarts.queue
             machine.gateway_members = ()
-            machine.shared = self.roster.settings_for(record.name)
+            if restarts.is_whole_turn:
+                machine.restarts += 1
+                machine.shared = self.roster.settings_for(record.name)
         if machine.shared.base == self.roster.settings.base:
             machine.shared = self.roster.settings
         if machine.shared.version != machine.failing_version:

@@ -22,6 +22,7 @@ from app.core.cluster.machines import (
     Restarts,
     Roster,
 )
+from app.core.cluster.state import SHARED_SETTINGS
 from app.core.errors import CommandRefused, Conflict
 from app.core.placement.cluster_map import DRAINING, IN, OUT, STANDARD, WAITING, Conversion
 from app.core.placement.database_report import UNREACHABLE
@@ -263,32 +264,24 @@ class MachineCoordinator:
         return _without_voter(view, machine) if machine.vote else view.roster.without(machine)
 
     def _restart(self, view: MachinesView) -> Roster | None:
+        """Outdated gateways come first, because no voting node may stop while they lack a database member."""
         roster = view.roster
         restarts = roster.restarts
         if machine := roster.named(restarts.turn):
-            is_done = view.report_of(machine).turn_number == restarts.turn_number
-            if not is_done and machine.name in restarts.queue and not view.is_up(machine):
-                raise _Waiting(f"{machine.name} is restarting; if it stays down, run `journalctl -u zapfs-node` there")
-            if not is_done and view.is_up(machine) and view.report_of(machine).problem:
-                raise _Waiting(f"the restarts wait for {machine.name}")
-            if not is_done and view.is_up(machine):
-                raise _Waiting(
-                    f"{machine.name} is restarting{'' if machine.name in restarts.queue else ' its gateway'}"
-                )
-            if machine.name in restarts.queue and machine.vote == VOTING and not view.is_synced(machine):
-                raise _Waiting(f"the database member of {machine.name} is not synced yet; see `zapfs database members`")
-            queue = tuple(name for name in restarts.queue if name != machine.name)
-            return replace(roster, restarts=replace(restarts, queue=queue, turn=""))
-        if restarts.queue:
+            return _end_turn(view, machine)
+        may_keep_place = view.state.all_nodes_read(SHARED_SETTINGS)
+        if outdated := [one for one in view.outdated_gateways() if may_keep_place or one.name not in restarts.queue]:
+            machine = outdated[0]
+            self._require_stoppable(machine.gateway, allow_downtime=True)
+            restarts = replace(restarts, keeps_place=machine.name in restarts.queue)
+        elif restarts.queue:
             machine = require_machine(roster, restarts.queue[0])
             if not view.is_up(machine):
                 raise _Waiting(f"{machine.name} is down, so it cannot restart")
             if machine.vote and (reason := why_too_old(view, machine)):
                 raise _Waiting(f"{machine.name} would not rejoin the database after a restart: {reason}")
             self._require_stoppable(machine.name, allow_downtime=restarts.allow_downtime)
-        elif outdated := view.outdated_gateways():
-            machine = outdated[0]
-            self._require_stoppable(machine.gateway, allow_downtime=True)
+            restarts = replace(restarts, keeps_place=False)
         else:
             return None
         return replace(roster, restarts=replace(restarts, turn=machine.name, turn_number=restarts.turn_number + 1))
@@ -297,6 +290,22 @@ class MachineCoordinator:
         for obstacle in self._deps.stop_check().obstacles([name]):
             if not (obstacle.is_inherent and allow_downtime):
                 raise _Waiting(f"{name} cannot restart yet: {obstacle.message}")
+
+
+def _end_turn(view: MachinesView, machine: Machine) -> Roster:
+    restarts = view.roster.restarts
+    is_whole = restarts.is_whole_turn
+    if view.report_of(machine).turn_number != restarts.turn_number:
+        if is_whole and not view.is_up(machine):
+            raise _Waiting(f"{machine.name} is restarting; if it stays down, run `journalctl -u zapfs-node` there")
+        if view.is_up(machine) and view.report_of(machine).problem:
+            raise _Waiting(f"the restarts wait for {machine.name}")
+        if view.is_up(machine):
+            raise _Waiting(f"{machine.name} is restarting{'' if is_whole else ' its gateway'}")
+    if is_whole and machine.vote == VOTING and not view.is_synced(machine):
+        raise _Waiting(f"the database member of {machine.name} is not synced yet; see `zapfs database members`")
+    queue = tuple(name for name in restarts.queue if name != machine.name or not is_whole)
+    return replace(view.roster, restarts=replace(restarts, queue=queue, turn="", keeps_place=False))
 
 
 def _has_all_devices(view: MachinesView, machine: Machine, working: Container[int]) -> bool:

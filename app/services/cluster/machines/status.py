@@ -177,7 +177,7 @@ def _voting_risks(view: MachinesView) -> Iterator[_Risk]:
         names = ", ".join(machine.name for machine in outdated)
         needed = [machine for machine in voters if machine.database in known]
         yield _Risk(needed, f"the gateways of {names} do not know all database members yet")
-    elif (turn := view.roster.restarts.turn) in view.roster.restarts.queue and view.roster.named(turn) in voters:
+    elif view.roster.restarts.is_whole_turn and view.roster.named(turn := view.roster.restarts.turn) in voters:
         yield _Risk([machine for machine in voters if machine.name != turn], f"{turn} is restarting")
 
 

@@ -166,3 +166,15 @@ def test_giving_up_former_devices_is_advised_once_nothing_else_can_make_them_unn
         three.join(name, three.token(replaces=name))
     three.run(60)
     assert "run `zapfs admin cluster remove-devices 2 --lost`" in three.roster.waiting_for
+
+
+@pytest.mark.parametrize("queued", ["c", "ac"])
+def test_restarts_that_wait_for_a_lost_machine_continue_after_its_replacement(three, queued):
+    three.stop("b")
+    three.coordinator.restart(list(queued), allow_downtime=False)
+    three.run()
+    assert "cannot restart yet" in three.roster.waiting_for
+    three.join("b", three.token(replaces="b"))
+    three.run(40)
+    assert (three.roster.restarts.queue, three.status.listing()["summary"]) == ((), "any one machine may fail")
+    assert [three.machines[name].restarts for name in "abc"] == [queued.count(name) for name in "abc"]
