@@ -207,7 +207,7 @@ def read_plan(settings: Settings) -> MachinePlan:
     if machine is None:
         raise InvalidSetting(
             "this machine was removed from its cluster, or replaced. Keep its disks until `zapfs fsck` on the cluster "
-            f"lists no unreadable objects. To join again, then delete {directory.root} and the contents of its "
+            f"lists no unreadable objects. Then, to join again, delete {directory.root} and the contents of its "
             "devices, and run `zapfs node join` with a new token"
         )
     return MachinePlan(settings, record, roster, machine)

@@ -35,8 +35,8 @@ def change_roster(root: Path, action: str, content: dict[str, Any]) -> None:
         try:
             client.request("POST", f"{MACHINES_PATH}/{action}", content)
         except RequestRefused as error:
-            if str(error).startswith("Unavailable"):
-                print_error("no majority of the managers responds; `zapfs admin check` shows the next step")
+            if isinstance(error, ServerUnavailable) or str(error).startswith("Unavailable"):
+                raise RequestRefused(f"{error}. Run `zapfs admin check`, which shows the next step") from error
             if not (remaining and str(error).startswith("ConcurrentModification")):
                 raise
         else:

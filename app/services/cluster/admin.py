@@ -349,7 +349,7 @@ class ClusterStatus:
 
     def conditions(self) -> Iterator[Condition]:
         """The conditions of the devices, the redundancy and the database; in a cluster also those of all nodes."""
-        return with_node_steps(self._conditions(), self._cluster.state().roster)
+        return with_node_steps(self._conditions(), self._cluster.state())
 
     def _conditions(self) -> Iterator[Condition]:
         placement, health = self._cluster.state().placement, self._heartbeats.health()

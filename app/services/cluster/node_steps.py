@@ -4,7 +4,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Final
 
-from app.core.cluster.machines import ALONE_REASON, Machine, Roster
+from app.core.cluster import ClusterState
+from app.core.cluster.machines import ALONE_REASON, Machine
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.health.verdict import kind_of
@@ -24,14 +25,15 @@ _STEPS: Final = {
 }
 
 
-def with_node_steps(conditions: Iterable[Condition], roster: Roster) -> Iterator[Condition]:
+def with_node_steps(conditions: Iterable[Condition], state: ClusterState) -> Iterator[Condition]:
     """The conditions of separate roles stay as they are."""
     for condition in conditions:
-        step = _step(condition, roster) if roster.revision else ""
+        step = _step(condition, state) if state.roster.revision else ""
         yield replace(condition, remedy=step) if step else condition
 
 
-def _step(condition: Condition, roster: Roster) -> str:
+def _step(condition: Condition, state: ClusterState) -> str:
+    roster = state.roster
     kind = kind_of(condition)
     lost = " and ".join(machine.name for machine in roster.machines if machine.is_lost)
     machine = next((one for one in roster.machines if condition.subject in _roles(one)), None)
@@ -46,15 +48,24 @@ def _step(condition: Condition, roster: Roster) -> str:
         return f"run {_SCHEDULE}"
     if lost and kind in (codes.LAYOUT_DEGRADED, codes.SINGLE_POINT_OF_FAILURE, codes.REDUNDANCY_CRITICAL):
         return f"replace {lost}: for each, run `zapfs node token --replace NAME`, and join a new machine with it"
-    if machine and kind in _ROLE_DOWN and machine.name == roster.restarts.turn:
-        return f"wait for the restart of {machine.name}, and do not stop another machine; see `zapfs admin node list`"
     if machine and kind in _ROLE_DOWN:
-        look = "`zapfs database members`" if kind is codes.DATABASE_MEMBER_DOWN else "`journalctl -u zapfs-node` there"
-        return (
-            f"start the machine {machine.name} if it is off, and otherwise run {look}. Do not stop another machine. "
-            f"If it is lost, replace it with `zapfs node token --replace {machine.name}`"
-        )
+        return _role_step(state, machine, is_database=kind is codes.DATABASE_MEMBER_DOWN)
     return _STEPS.get(kind, "")
+
+
+def _role_step(state: ClusterState, machine: Machine, *, is_database: bool) -> str:
+    """A member that copies the database does not respond for a long time, although its machine is up."""
+    name = machine.name
+    if name == state.roster.restarts.turn:
+        return f"wait for the restart of {name}, and do not stop another machine; see `zapfs admin node list`"
+    if name not in state.machine_reports:
+        return f"wait until {name} has joined; `journalctl -u zapfs-node` there shows its progress"
+    if is_database:
+        return f"run `zapfs database members`, which shows whether {name} is off or catching up. Do not stop a machine"
+    return (
+        f"start the machine {name} if it is off, and otherwise run `journalctl -u zapfs-node` there. Do not stop "
+        f"another machine. If it is lost, replace it with `zapfs node token --replace {name}`"
+    )
 
 
 def _roles(machine: Machine) -> tuple[str, ...]:

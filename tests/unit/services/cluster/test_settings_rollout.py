@@ -141,18 +141,19 @@ def test_last_survivor_accepts_uploads_and_two_replacements(three, is_automatic)
 def test_next_steps_name_the_machine_and_the_commands_of_a_node(three):
     three.stop("c")
     three.run()
-    down = [one for one in three.cluster_status.verdict().problems if one.code.endswith("_down")]
-    assert {"host_down", "gateway_down", "manager_down"} <= {one.code for one in down}
+    roles = {"host_down", "gateway_down", "manager_down"}
+    down = [one for one in three.cluster_status.verdict().problems if one.code in roles]
+    assert {one.code for one in down} == roles
     assert all(one.remedy.startswith("start the machine c") and "--replace c`" in one.remedy for one in down)
     general = [codes.NO_BACKUP(), codes.CERTIFICATE_EXPIRING()]
-    assert all("`zapfs node configure" in one.remedy for one in with_node_steps(general, three.roster))
-    assert list(with_node_steps(general, NO_ROSTER)) == general
+    assert all("`zapfs node configure" in one.remedy for one in with_node_steps(general, three.state()))
+    assert list(with_node_steps(general, replace(three.state(), roster=NO_ROSTER))) == general
 
 
 def test_next_steps_say_to_wait_during_a_restart_and_to_check_before_collection_resumes(three):
     restarting = replace(three.roster, restarts=replace(three.roster.restarts, turn="c"))
     found = [codes.GATEWAY_DOWN(subject="gateway-c"), codes.GC_PAUSED(ALONE_REASON, remedy="resume it")]
-    restart, pause = (one.remedy for one in with_node_steps(found, restarting))
+    restart, pause = (one.remedy for one in with_node_steps(found, replace(three.state(), roster=restarting)))
     assert restart.startswith("wait for the restart of c")
     assert "`zapfs fsck`; then" in pause
 
@@ -178,3 +179,12 @@ def test_restarts_that_wait_for_a_lost_machine_continue_after_its_replacement(th
     three.run(40)
     assert (three.roster.restarts.queue, three.status.listing()["summary"]) == ((), "any one machine may fail")
     assert [three.machines[name].restarts for name in "abc"] == [queued.count(name) for name in "abc"]
+
+
+def test_next_steps_do_not_advise_starting_a_machine_that_joins_or_copies_the_database(three):
+    three.stop("b")
+    three.join("b", three.token(replaces="b"))
+    found = [codes.HOST_DOWN(subject="file-b"), codes.DATABASE_MEMBER_DOWN(subject=three.roster.named("c").database)]
+    joining, copying = (one.remedy for one in with_node_steps(found, three.state()))
+    assert joining.startswith("wait until b has joined")
+    assert copying.startswith("run `zapfs database members`")
