@@ -57,7 +57,7 @@ def _outage_in_the_layout(cluster: WrittenCluster) -> None:
     c.kill()
     _await_outage(cluster, "its devices stay in")
     cluster.await_writes()
-    assert cluster.await_condition("host_down")["remedy"].startswith("start the machine c")
+    assert cluster.await_condition("host_down", "file-c")["remedy"].startswith("start the machine c")
     a.output("admin", "cluster", "repair", "--pause")  # so that the state before the repair can be observed
     c.boot()
     c.wait_ready()
