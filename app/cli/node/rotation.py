@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from app.cli.admin.node_commands import MACHINES_PATH
+from app.cli.admin.node_commands import MACHINES_PATH, Listing
 from app.cli.node import publication, running_node
 from app.cli.node.plan import MachinePlan, read_plan
 from app.cli.output import print_error, print_lines
@@ -62,14 +62,20 @@ def run(given: argparse.Namespace, plan: MachinePlan) -> int:
 
 
 def _unfinished(plan: MachinePlan, newest: SharedSettings) -> tuple[str, ...]:
-    """The secrets of a rotation whose last step has not reached all machines."""
-    progress = publication.SettingsProgress(plan, newest.version, _REMEDY, needs_all=True)
-    return newest.rotated if newest.rotated and progress.why_unfinished() else newest.secrets.rotating
+    """The secrets of a rotation that has not ended. Only a machine that is still at its second step shows that the
+    third has not: other restarts and joins must not make a new rotation look like the end of an earlier one."""
+    if newest.rotated and any(row["settings_version"] == newest.version - 1 for row in _machines(plan)):
+        return newest.rotated
+    return newest.secrets.rotating
+
+
+def _machines(plan: MachinePlan) -> list[Listing]:
+    listing = running_node.admin_client(plan.directory.root).request("GET", MACHINES_PATH)
+    return list(listing["machines"])
 
 
 def _require_all_machines(plan: MachinePlan) -> None:
-    machines = running_node.admin_client(plan.directory.root).request("GET", MACHINES_PATH)["machines"]
-    if absent := [row["name"] for row in machines if row["state"] in ("down", "unknown", "joining")]:
+    if absent := [row["name"] for row in _machines(plan) if row["state"] in ("down", "unknown", "joining")]:
         raise CannotStart(f"a rotation needs all machines. Start, replace or remove {', '.join(absent)} first")
 
 

@@ -230,7 +230,8 @@ def test_repeated_command_finishes_its_rotation_and_begins_no_other(machine, mon
 
     monkeypatch.setattr(rotation, "_wait", wait)
     monkeypatch.setattr(rotation, "_require_all_machines", lambda _: None)
-    monkeypatch.setattr(publication.SettingsProgress, "why_unfinished", lambda _: machine.plan.pending_version)
+    joining = {"settings_version": 0}  # must not make a finished rotation look unfinished
+    monkeypatch.setattr(rotation, "_machines", lambda plan: [{"settings_version": plan.record.shared.version}, joining])
     with pytest.raises(Interrupted):
         run("database")
     with pytest.raises(CannotStart, match="database_secret has not ended"):
