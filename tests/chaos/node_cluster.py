@@ -11,19 +11,26 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
+from app.adapters.metadata.mysql_connection import connect_server
+from app.adapters.node_tls import create_identity
+from app.config import values
+from app.config.settings import resolve_settings
+from app.core.errors import Unavailable
+from app.operations.storage import stores
 from tests.chaos.ledger import Ledger, Model, lines_of
 from tests.support.cluster.node_machines import SECONDS_MAX, ZAPFS, NodeMachine, node_machines
 from tests.support.server import clean_environment
 from tests.support.waiting import wait_until
 
 BUCKET = "ledger"
-_WRITES = 12  # half of them are stored on the devices
+_WRITES = 16  # half of them are stored on the devices
 
 
 def say(text: str) -> None:
@@ -192,3 +199,17 @@ def interrupt(machine: NodeMachine, words: list[str], has_begun: Callable[[], ob
         finally:
             running.kill()
     assert running.returncode <= 0, f"`{shlex.join(words)}` exited with {running.returncode}"
+
+
+def assert_certificate_required(machine: NodeMachine) -> None:
+    """Each member accepts the gateway's password only with a certificate from database_secret."""
+    address = stores.database_address(resolve_settings({}, {}, machine.directory.root / "gateway.toml"))
+    of_file_host = create_identity(values.key32(machine.directory.read_record().cluster_secret), "file")
+    for server in address.servers:
+        connect_server(server).close()
+        with pytest.raises(Unavailable, match="Access denied"):
+            connect_server(replace(server, identity=""))
+        with pytest.raises(Unavailable):
+            connect_server(replace(server, identity=(of_file_host.key + of_file_host.certificate).decode()))
+    assert len(address.servers) == 3
+    say("all members require a certificate")

@@ -49,6 +49,7 @@ def long_outage(root: Path) -> None:
     with written_cluster(root, shorten_timer) as cluster:
         _outage_in_the_layout(cluster)
         _outage_marked_out(cluster)
+        cluster.writer.verify(cluster.machines[2])
 
 
 def _outage_in_the_layout(cluster: WrittenCluster) -> None:
@@ -102,6 +103,7 @@ def replaced_disk(root: Path) -> None:
         with written_cluster(root, give_disk) as cluster:
             _replace_while_running(cluster, cluster.machines[2])
             _replace_while_off(cluster, cluster.machines[1])
+            cluster.writer.verify(cluster.machines[2])
 
 
 def _mount(machine: NodeMachine) -> None:
@@ -134,6 +136,7 @@ def _replace_while_running(cluster: WrittenCluster, machine: NodeMachine) -> Non
     before = known.read_bytes()
     for step in (machine.device.exists, (machine.device / "device.json").exists, lambda: known.read_bytes() != before):
         interrupt(machine, words, step)
+        assert step()
     say(machine.output(*words).strip())
     _await_three_copies(cluster)
     machine.output(*words)

@@ -17,7 +17,7 @@ from typing import Any
 from botocore.exceptions import ClientError
 
 from app.core.limits import MIB
-from tests.chaos.node_cluster import BUCKET, next_step, say, written_cluster
+from tests.chaos.node_cluster import BUCKET, assert_certificate_required, next_step, say, written_cluster
 from tests.support.cluster.node_machines import NodeMachine
 from tests.support.waiting import wait_until
 
@@ -111,7 +111,7 @@ def _exclude(full: NodeMachine, others: Sequence[NodeMachine], keys: Sequence[st
     assert condition["remedy"] in listing, listing
     assert _HIGHLY_AVAILABLE not in listing, listing
     members = observer.run(*next_step(condition)).stdout
-    assert re.search(rf"^{full.address}:\d+ +excluded .* free, and it needs \d+", members, re.MULTILINE), members
+    assert re.search(rf"^{full.address}:\d+ +excluded .* free, and it needs 995", members, re.MULTILINE), members
     _upload(clients)
     say(f"{full.name} is excluded, and uploads through the others succeed")
 
@@ -156,8 +156,10 @@ def _fill_disks(machines: Sequence[NodeMachine], keys: Sequence[str], cleanup: E
 def full_system_disk(root: Path) -> None:
     """Fill the disk of a follower of the database, then that of its writer, and then both."""
     with ExitStack() as disks, written_cluster(root, lambda one: disks.enter_context(_system_disk(one))) as cluster:
+        assert_certificate_required(cluster.machines[0])
         with ExitStack() as fillers:
             _fill_disks(cluster.machines, cluster.writer.keys, fillers)
+        assert_certificate_required(cluster.machines[0])
         for machine in cluster.machines:
             cluster.writer.verify(machine)
         cluster.machines[0].output("backup", "create", str(root / "backup"))

@@ -1,17 +1,8 @@
 """Upgrades a cluster of `zapfs node` from release 0.5.0, machine by machine."""
 
-from dataclasses import replace
 from pathlib import Path
 
-import pytest
-
-from app.adapters.metadata.mysql_connection import connect_server
-from app.adapters.node_tls import create_identity
-from app.config import values
-from app.config.settings import resolve_settings
-from app.core.errors import Unavailable
-from app.operations.storage import stores
-from tests.chaos.node_cluster import refusal, say, written_cluster
+from tests.chaos.node_cluster import assert_certificate_required, refusal, say, written_cluster
 from tests.chaos.upgrade import releases
 from tests.support.cluster.node_machines import SECONDS_MAX, ZAPFS, NodeMachine
 from tests.support.waiting import wait_until
@@ -47,18 +38,4 @@ def upgrade(root: Path) -> None:
         wait_until(lambda: all(map(Path.exists, files)), SECONDS_MAX)
         say(a.output(*configure))
         cluster.await_recovery()
-        _assert_certificate_required(a)
-
-
-def _assert_certificate_required(machine: NodeMachine) -> None:
-    """Each member accepts the gateway's password only with a certificate from database_secret."""
-    address = stores.database_address(resolve_settings({}, {}, machine.directory.root / "gateway.toml"))
-    of_file_host = create_identity(values.key32(machine.directory.read_record().cluster_secret), "file")
-    for server in address.servers:
-        connect_server(server).close()
-        with pytest.raises(Unavailable, match="Access denied"):
-            connect_server(replace(server, identity=""))
-        with pytest.raises(Unavailable):
-            connect_server(replace(server, identity=(of_file_host.key + of_file_host.certificate).decode()))
-    assert len(address.servers) == 3
-    say("all members require a certificate")
+        assert_certificate_required(a)
