@@ -113,6 +113,7 @@ def post_fork(server, worker):
         _installation.require_unchanged()
     gc.disable()
     _import_role()
+    gc.collect()  # each dataclass with slots leaves a class behind
     gc.freeze()
     gc.enable()
 

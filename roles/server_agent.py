@@ -1,7 +1,8 @@
 """Builds the manager process of `zapfs server`: admin API, control state, garbage collection, background work."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from typing import TYPE_CHECKING
 
 from app.adapters.cluster.local import StateFileWriter
 from app.adapters.kms.local import Sealer
@@ -21,13 +22,11 @@ from app.core.health.conditions import Condition
 from app.operations.backup.server_backups import ServerBackups
 from app.operations.backup.source import BackupProcess, MetadataSource
 from app.operations.clock import CLOCK_AND_IDS
-from app.operations.database import gateway_database
 from app.operations.node import credentials
 from app.operations.node.data_dir import DataDir
 from app.operations.node.server_places import copied_files
 from app.ports.metadata import MetadataStore
 from app.services.backup.isolation import IsolatedRemotes, is_isolated, isolate_copy
-from app.services.cluster.database_binding import DatabaseBinding
 from app.services.cluster.silences import Silences
 from app.services.context import CommandSubmitter
 from app.services.iam.iam import Accounts, Iam
@@ -50,8 +49,10 @@ from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
 from roles.storage import declared_buckets, manager_disks, savings, space
 from roles.storage.census import CensusStores, NodeCensus
-from roles.storage.database_binding import start_binding, watch_shards
 from roles.storage.server_storage import open_storage
+
+if TYPE_CHECKING:
+    from app.services.cluster.database_binding import DatabaseBinding
 
 _ISOLATION_SECONDS = 1.0
 _THREADS = 2  # one collects garbage while the other writes the control state
@@ -96,7 +97,7 @@ def build(config: InheritedConfig) -> Application:
     disks, devices = manager_disks.start(running, submitter, store, storage, sources)
     components = [
         disks,
-        *(watch_shards(running, binding.shards, store, lambda: True) if binding else ()),
+        *(_watch_shards(running, binding, store) if binding else ()),
         agent_components.start_collection(running, deps, gc, binding, space_meter),
         space.component(space_meter),
         uploads.component(abandoned),
@@ -128,7 +129,7 @@ def build(config: InheritedConfig) -> Application:
     return Application(flask.wsgi_app, running)
 
 
-def _preconditions(binding: DatabaseBinding | None, uncreated: Callable[[], str]) -> Iterator[Condition]:
+def _preconditions(binding: "DatabaseBinding | None", uncreated: Callable[[], str]) -> Iterator[Condition]:
     if binding is not None:
         yield from codes.DATABASE_UNAVAILABLE.each([binding.unbound_reason()])
     yield from codes.BUCKET_NOT_CREATED.each([uncreated()])
@@ -157,7 +158,7 @@ def _open_control_state(running: WorkerProcess) -> StateFileWriter:
     return cluster
 
 
-def _open_database(running: WorkerProcess, cluster: StateFileWriter) -> tuple[SqlStore, DatabaseBinding | None]:
+def _open_database(running: WorkerProcess, cluster: StateFileWriter) -> tuple[SqlStore, "DatabaseBinding | None"]:
     """MySQL or MariaDB is bound and verified as in a cluster. The front process has verified an SQLite database."""
     settings = running.config.settings
     if not settings.metadata_url:
@@ -166,6 +167,15 @@ def _open_database(running: WorkerProcess, cluster: StateFileWriter) -> tuple[Sq
         isolate_copy(store, cluster)
         running.run_every("isolation", _ISOLATION_SECONDS, partial(isolate_copy, store, cluster))
         return store, None
+    from app.operations.database import gateway_database  # most servers need neither
+    from roles.storage.database_binding import start_binding
+
     store, verified = gateway_database.open_verified(settings, cluster.state)
     running.at_end(store.close)  # first, so that it runs after the binding's last use of the store
     return store, start_binding(running, store, verified, cluster)
+
+
+def _watch_shards(running: WorkerProcess, binding: "DatabaseBinding", store: MetadataStore) -> Sequence[Component]:
+    from roles.storage.database_binding import watch_shards  # as in _open_database
+
+    return watch_shards(running, binding.shards, store, lambda: True)

@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from functools import partial
 from time import monotonic
+from typing import TYPE_CHECKING
 
 from app.adapters.kms.local import Sealer
-from app.api.admin.cluster_database import cluster_database_endpoints
 from app.api.admin.garbage_collection import garbage_collection_endpoints
 from app.api.admin.savings import savings_endpoint
 from app.core import limits
@@ -13,7 +13,6 @@ from app.operations.clock import now_ms
 from app.services.background.counting import TotalsBuilder
 from app.services.background.garbage_collection import GarbageCollector, GcReport
 from app.services.background.savings import SavingsMeter
-from app.services.cluster.database_binding import DatabaseBinding
 from app.services.iam.policy_review import REVIEW_SECONDS, PolicyReview
 from app.services.leases import Lease
 from app.services.space.meter import SpaceMeter
@@ -23,6 +22,9 @@ from roles.jobs.transfers import BackgroundDeps
 from roles.node.components import Component
 from roles.node.process import WorkerProcess
 from roles.storage import savings
+
+if TYPE_CHECKING:
+    from app.services.cluster.database_binding import DatabaseBinding
 
 _SPACE_SECONDS = 1.0
 _TOTALS_SECONDS = 2.0
@@ -60,7 +62,7 @@ def start_collection(
     running: WorkerProcess,
     deps: BackgroundDeps,
     gc: GarbageCollector,
-    binding: DatabaseBinding | None,
+    binding: "DatabaseBinding | None",
     meter: SpaceMeter,
 ) -> Component:
     """Start garbage collection. With a `binding`, it runs only while the database is verified."""
@@ -79,9 +81,10 @@ def start_collection(
     running.run_every("counts", limits.COUNT_SECONDS, gc.counting.run).run_now()
     lease = Lease(deps.store, "totals", background.lease_holder(running.config.settings), now_ms, ttl_ms=60_000)
     _start_totals(running, TotalsBuilder(deps.store, lease))
-    endpoints = [
-        *garbage_collection_endpoints(gc, collect, meter),
-        *(cluster_database_endpoints(binding, deps.store) if binding else ()),
-    ]
+    endpoints = garbage_collection_endpoints(gc, collect, meter)
+    if binding:
+        from app.api.admin.cluster_database import cluster_database_endpoints  # SQLite has no binding
+
+        endpoints += cluster_database_endpoints(binding, deps.store)
     gauges = partial(background.garbage_collection_gauges, gc)
     return Component("garbage collection", endpoints, gauges, gc.conditions, is_costly=True)

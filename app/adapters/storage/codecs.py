@@ -13,12 +13,11 @@ import struct
 import zlib
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
+from importlib import import_module
 from pathlib import Path
 from typing import Any, Final
 
-import pyeclib
 import zstandard
-from pyeclib.ec_iface import ECDriver, ECDriverError
 
 from app.core.errors import Corrupt
 from app.core.limits import CHUNK_BYTES_MAX
@@ -53,7 +52,7 @@ class _Parity:
     which takes ten times as long as the arithmetic. Raises OSError or AttributeError without the library."""
 
     def __init__(self, data: int, parity: int) -> None:
-        beside = Path(pyeclib.__file__).parent.parent / "pyeclib.libs"
+        beside = Path(import_module("pyeclib").__path__[0]).parent / "pyeclib.libs"
         self._library: Any = ctypes.CDLL(str(next(beside.glob("libisal*"), "libisal.so.2")))
         self._library.gf_mul.restype = ctypes.c_ubyte
         self._data, self._parity = data, parity
@@ -103,9 +102,12 @@ class IsaCodec:
     """app.ports.storage.ErasureCodec. `data` 1..31, `parity` 1..31, together at most 32."""
 
     def __init__(self, data: int, parity: int) -> None:
+        from pyeclib.ec_iface import ECDriver, ECDriverError  # copies do not need its 1 MiB in every process
+
         self.data = data
         self.parity = parity
         self._driver: Any = ECDriver(k=data, m=parity, ec_type=_BACKEND, chksum_type="none")
+        self._driver_error: type[Exception] = ECDriverError
         self._tail = self._checked_tail()
         self._in_place: _Parity | None = self._checked_parity()
 
@@ -141,7 +143,7 @@ class IsaCodec:
             return memoryview(b"".join(fragments[index] for index in range(self.data)))[:length]
         try:
             return bytes(self._driver.decode(self._with_heads(fragments, payload, length)))
-        except ECDriverError as error:
+        except self._driver_error as error:
             raise Corrupt(f"fragments cannot be decoded: {error}") from error
 
     def rebuild(
@@ -160,7 +162,7 @@ class IsaCodec:
             return room
         try:
             rebuilt = self._driver.reconstruct(self._with_heads(others, payload, payload * self.data), [index])
-        except ECDriverError as error:
+        except self._driver_error as error:
             raise Corrupt(f"fragments cannot be decoded: {error}") from error
         room[:] = memoryview(rebuilt[0])[_HEAD_BYTES:]
         return room

@@ -31,6 +31,7 @@ def serve_role(role: str, settings: Settings) -> int:
         from app.cli.serve import cluster_file_host
 
         run = cluster_file_host.run
+    gc.collect()  # once, so that no worker inherits the argument parser
     gc.freeze()
     gc.enable()
     open_files = process.raise_open_file_limit()
