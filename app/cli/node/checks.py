@@ -2,6 +2,7 @@
 
 import ctypes
 import os
+import shutil
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
@@ -9,9 +10,11 @@ from typing import Final
 from app.adapters.galera import programs
 from app.adapters.storage.recovery import MARKER as DEVICE_MARKER
 from app.cli.node import port_check
-from app.cli.output import print_error
+from app.cli.output import format_size, print_error
 from app.config.settings import Settings
 from app.core.errors import Unavailable
+from app.core.health.database_space import member_space
+from app.core.memory_budgets import galera_cache, redo_log
 from app.operations.node.data_dir import CannotStart, DataDir, inspect_data_dir, read_owner
 from app.runtime import mounts
 from app.runtime.new_directories import is_litter, why_unsuitable
@@ -24,6 +27,7 @@ def machine_problems(settings: Settings, address: str, *, is_full: bool, may_hav
     """Why this machine cannot run its roles. `may_have_data`: its devices may be those of a predecessor."""
     return [
         *(mariadb_problems(settings) if is_full else ()),
+        *(system_disk_problems(settings) if is_full else ()),
         *port_check.binding_problems(settings, address, is_full=is_full),
         *directory_problems([settings.data_dir, *map(Path, settings.devices)]),
         *(() if may_have_data else _used_devices(settings.devices)),
@@ -93,6 +97,21 @@ def mariadb_problems(settings: Settings) -> Iterator[str]:
             programs.check_options(settings.database_options)
     except Unavailable as error:
         yield str(error)
+
+
+def system_disk_problems(settings: Settings) -> Iterator[str]:
+    """A member allocates two large files at its first start, and would then be excluded for its full disk."""
+    try:
+        disk = shutil.disk_usage(mounts.nearest_existing(settings.data_dir))
+    except OSError:
+        return  # directory_problems reports it
+    memory = settings.database_memory
+    needed = galera_cache(memory, 0) + redo_log(memory, 0) + member_space(disk.free, disk.total).ample
+    if disk.free < needed:
+        yield (
+            f"the disk of {settings.data_dir} has {format_size(disk.free)} free, and an empty database needs "
+            f"{format_size(needed)}. Free space on it or enlarge it, or reduce database_memory (docs/database.md)"
+        )
 
 
 def directory_problems(paths: Sequence[Path]) -> Iterator[str]:

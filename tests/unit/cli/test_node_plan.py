@@ -5,6 +5,7 @@ import os
 import socket
 import sys
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -124,6 +125,14 @@ def test_init_names_the_fix_for_every_problem_and_changes_nothing(tmp_path, monk
 def test_address_of_another_machine_is_rejected(tmp_path):
     (problem,) = checks.machine_problems(settings_in(tmp_path), "192.0.2.1", is_full=False, may_have_data=False)
     assert "not an address of this machine" in problem
+
+
+@pytest.mark.parametrize(("free_mib", "is_refused"), [(1087, True), (1088, False)])
+def test_system_disk_must_have_room_for_an_empty_database(tmp_path, monkeypatch, free_mib, is_refused):
+    monkeypatch.setattr(checks.shutil, "disk_usage", lambda _: SimpleNamespace(total=2 << 30, free=free_mib << 20))
+    settings = replace(settings_in(tmp_path), database_memory=1 << 30)
+    problems = checks.machine_problems(settings, "127.0.0.77", is_full=True, may_have_data=False)
+    assert any("an empty database needs 1.1 GiB" in problem for problem in problems) == is_refused
 
 
 def test_mistyped_token_and_settings_of_separate_roles_are_rejected(tmp_path, monkeypatch, capsys):
