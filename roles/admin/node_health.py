@@ -12,6 +12,7 @@ from app.operations.clock import now_ms
 from app.ports.cluster import Cluster
 from app.runtime import processors
 from app.runtime.telemetry import metrics
+from app.services.cluster.node_steps import with_own_steps
 from app.services.cluster.silences import active_silences
 from app.services.health import HealthRegistry, Publisher
 from app.services.process_health import SAMPLE_SECONDS, CounterWatch, NodeCounts, task_conditions
@@ -40,7 +41,7 @@ def worker_activity(running: WorkerProcess) -> object:
 def own_conditions(running: WorkerProcess) -> Iterator[Condition]:
     """Of the node's certificates, counters and background tasks. Never waits."""
     for conditions in running.conditions:
-        yield from conditions()
+        yield from with_own_steps(conditions()) if running.config.settings.node_dir else conditions()
     for name, seconds in running.unfinished_tasks().items():
         task = running.tasks[name]
         yield from task_conditions(name, seconds, task.last_error if now_ms() - task.failed_ms < _RECENT_MS else "")

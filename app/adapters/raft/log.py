@@ -112,10 +112,10 @@ class DirectoryDisk:
 
 
 SNAPSHOT_NAME: Final = "snapshot"
-ON_A_MACHINE: Final = "Under `zapfs node`, replace the machine instead; see docs/cluster.md"
+REPLACE_MACHINE: Final = "Under `zapfs node`, replace the machine; see docs/cluster.md. With separate roles,"
 REMEDY: Final = (
-    "do not delete any files in this directory while the other managers still have their data; remove this manager "
-    f"from the cluster, then join it again with an empty directory and a NEW node id. {ON_A_MACHINE}"
+    f"do not delete any files in this directory while the other managers still have their data. {REPLACE_MACHINE} "
+    "remove this manager from the cluster, then join it again with an empty directory and a NEW node id"
 )
 _MAGIC: Final = b"ZAPFRS01"
 _LENGTH: Final = struct.Struct("<I")
@@ -594,8 +594,8 @@ def open_log(
 def _begin(journal: Journal, start: StartMode, members: Mapping[str, str]) -> None:
     if start is StartMode.RESUME:
         raise NotBootstrapped(
-            "this manager's directory is empty: create a cluster with --bootstrap, or join one with --join. A manager "
-            f"whose disk was lost must join under a NEW node id, because the old id may have voted. {ON_A_MACHINE}"
+            f"this manager's directory is empty. {REPLACE_MACHINE} create a cluster with --bootstrap, or join one with "
+            "--join. A manager whose disk was lost must join under a NEW node id, because the old id may have voted"
         )
     journal.setCurrentTerm(0, None)
     journal.create([(members_command(members) if start is StartMode.BOOTSTRAP else NO_OP_ENTRY, 1, 0)])

@@ -393,15 +393,15 @@ class Transport(LibraryTransport):  # type: ignore[misc]
         if hello["yours"] not in ("", self._incarnations.own):
             self._die(
                 f"{node_id} has recorded a different data directory for {self._settings.node_id}, which may have "
-                "voted under this node id: remove the member from the cluster, then join under a NEW node id. "
-                + log.ON_A_MACHINE
+                f"voted under this node id. {log.REPLACE_MACHINE} remove the member from the cluster, then join under "
+                "a NEW node id"
             )
         if not self._incarnations.is_consistent(node_id, hello["incarnation"]):
             if node_id not in self._refused:
                 self._refused.add(node_id)
                 self._log_error(
-                    f"{node_id} is refused because its data directory has changed. If its disk was lost, remove the "
-                    f"member and join it under a NEW node id. {log.ON_A_MACHINE}"
+                    f"{node_id} is refused because its data directory has changed; its disk may have been lost. "
+                    f"{log.REPLACE_MACHINE} remove the member and join it under a NEW node id"
                 )
             return False
         return True

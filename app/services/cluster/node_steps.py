@@ -13,12 +13,15 @@ from app.core.health.verdict import kind_of
 _ROLE_DOWN: Final = (codes.HOST_DOWN, codes.GATEWAY_DOWN, codes.MANAGER_DOWN, codes.DATABASE_MEMBER_DOWN)
 _SCHEDULE: Final = "`zapfs node configure --set server_backup_to=DESTINATION`"
 _RENEW: Final = "renew it. If it is a shared setting, then repeat `zapfs node configure FILE`"
+_DATABASE_DISK: Final = "free space on that machine's system disk, which holds its node directory, or enlarge that disk"
+_AWAIT_MACHINES: Final = (codes.LAYOUT_DEGRADED, codes.SINGLE_POINT_OF_FAILURE, codes.REDUNDANCY_CRITICAL)
 _STEPS: Final = {
     codes.BACKUP_NOT_SCHEDULED: f"run {_SCHEDULE}; the recovery file has the original's destination and credentials",
     codes.BACKUP_OUTDATED: f"run `zapfs backup create DESTINATION`, or schedule backups with {_SCHEDULE}",
     codes.NO_BACKUP: f"run `zapfs backup create DESTINATION` with another server, or schedule backups with {_SCHEDULE}",
     codes.CERTIFICATE_EXPIRED: f"{_RENEW}. Also check the clock",
     codes.CERTIFICATE_EXPIRING: _RENEW,
+    codes.DATABASE_DISK_NEARLY_FULL: _DATABASE_DISK,
     codes.KEY_TOKEN_EXPIRING: _RENEW,
     codes.SINGLE_POINT_OF_FAILURE: "start or join the machines that are missing; see `zapfs admin node list`",
     codes.DUPLICATE_HOST: "stop the copy. To use it, erase its disks, and run `zapfs node join` with a new token",
@@ -30,6 +33,14 @@ def with_node_steps(conditions: Iterable[Condition], state: ClusterState) -> Ite
     for condition in conditions:
         step = _step(condition, state) if state.roster.revision else ""
         yield replace(condition, remedy=step) if step else condition
+
+
+def with_own_steps(conditions: Iterable[Condition]) -> Iterator[Condition]:
+    """For the conditions of a node's own process, which do not depend on the other machines."""
+    for condition in conditions:
+        kind = kind_of(condition)
+        is_replaced = kind in _STEPS and condition.remedy == kind.remedy
+        yield replace(condition, remedy=_STEPS[kind]) if is_replaced else condition
 
 
 def _step(condition: Condition, state: ClusterState) -> str:
@@ -46,8 +57,11 @@ def _step(condition: Condition, state: ClusterState) -> str:
         return ""
     if kind is codes.SINGLE_POINT_OF_FAILURE and condition.subject == "backup":
         return f"run {_SCHEDULE}"
-    if lost and kind in (codes.LAYOUT_DEGRADED, codes.SINGLE_POINT_OF_FAILURE, codes.REDUNDANCY_CRITICAL):
+    if lost and kind in _AWAIT_MACHINES:
         return f"replace {lost}: for each, run `zapfs node token --replace NAME`, and join a new machine with it"
+    joining = next((one for one in roster.machines if one.name not in state.machine_reports), None)
+    if joining and kind in (*_AWAIT_MACHINES, codes.REDUNDANCY_REDUCED):
+        return _join_step(joining.name)
     if machine and kind in _ROLE_DOWN:
         return _role_step(state, machine, is_database=kind is codes.DATABASE_MEMBER_DOWN)
     return _STEPS.get(kind, "")
@@ -59,13 +73,17 @@ def _role_step(state: ClusterState, machine: Machine, *, is_database: bool) -> s
     if name == state.roster.restarts.turn:
         return f"wait for the restart of {name}, and do not stop another machine; see `zapfs admin node list`"
     if name not in state.machine_reports:
-        return f"wait until {name} has joined; `journalctl -u zapfs-node` there shows its progress"
+        return _join_step(name)
     if is_database:
         return f"run `zapfs database members`, which shows whether {name} is off or catching up. Do not stop a machine"
     return (
         f"start the machine {name} if it is off, and otherwise run `journalctl -u zapfs-node` there. Do not stop "
         f"another machine. If it is lost, replace it with `zapfs node token --replace {name}`"
     )
+
+
+def _join_step(name: str) -> str:
+    return f"wait until {name} has joined; `journalctl -u zapfs-node` there shows its progress"
 
 
 def _roles(machine: Machine) -> tuple[str, ...]:

@@ -17,7 +17,7 @@ from app.core.placement.cluster_map import STANDARD
 from app.operations.node import credentials
 from app.operations.node.credentials import sealer_of
 from app.operations.node.data_dir import CannotStart
-from app.services.cluster.node_steps import with_node_steps
+from app.services.cluster.node_steps import with_node_steps, with_own_steps
 from app.services.context import ClockAndIds
 from roles.admin.shared_settings import SettingsDesk
 from tests.support.cluster.simulated_machines import MASTER_KEY, SimulatedCluster
@@ -188,3 +188,12 @@ def test_next_steps_do_not_advise_starting_a_machine_that_joins_or_copies_the_da
     joining, copying = (one.remedy for one in with_node_steps(found, three.state()))
     assert joining.startswith("wait until b has joined")
     assert copying.startswith("run `zapfs database members`")
+    (layout,) = with_node_steps([codes.LAYOUT_DEGRADED()], three.state())
+    assert layout.remedy.startswith("wait until b has joined")
+
+
+def test_own_conditions_of_a_node_name_its_commands():
+    found = [codes.CERTIFICATE_EXPIRING(), codes.CERTIFICATE_EXPIRED(remedy="set the clock"), codes.CHECK_FAILED()]
+    expiring, *others = with_own_steps(found)
+    assert "`zapfs node configure FILE`" in expiring.remedy
+    assert others == found[1:]
