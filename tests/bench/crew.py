@@ -11,7 +11,7 @@ import statistics
 import threading
 import traceback
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from multiprocessing.connection import Connection
 from multiprocessing.context import ForkContext, ForkProcess
 from multiprocessing.synchronize import Barrier
@@ -68,6 +68,8 @@ class Score:
     resident_peak_bytes: int
     sampled: int
     done_each: tuple[int, ...]
+    cpu_each: Mapping[int, float] = field(default_factory=dict)  # by process of the server
+    costs: Mapping[str, float] = field(default_factory=dict)  # further figures per request, by their names
 
     @property
     def rate(self) -> float:
@@ -105,10 +107,10 @@ def measure_together(shots: Sequence[Shot], server_pids: Sequence[int], waiting:
         with contextlib.suppress(threading.BrokenBarrierError):  # the member that broke it says why
             barrier.wait(READY_SECONDS_MAX)
         with stopped(waiting), ResidentWatch(server_pids) as watch:
-            before = cpu_seconds(server_pids)
+            before = {pid: cpu_seconds([pid]) for pid in server_pids}
             seconds = max(shot.seconds for shot in shots) + DONE_SECONDS_MAX
             outcomes = [[_outcome(receiver, seconds) for _, receiver in crew] for crew in crews]
-            spent = cpu_seconds(server_pids) - before
+            spent = {pid: max(0.0, cpu_seconds([pid]) - seconds) for pid, seconds in before.items()}
     finally:
         for member in members:
             member.kill()
@@ -117,9 +119,11 @@ def measure_together(shots: Sequence[Shot], server_pids: Sequence[int], waiting:
     if failures:
         raise RuntimeError("\n".join(failures))
     done = [[outcome for outcome in crew if not isinstance(outcome, str)] for crew in outcomes]
-    return [
-        score_of([tally for tally, _ in crew], spent, sum(cpu for _, cpu in crew), watch.peak_bytes) for crew in done
-    ]
+    total = sum(spent.values())
+    scores = (
+        score_of([tally for tally, _ in crew], total, sum(cpu for _, cpu in crew), watch.peak_bytes) for crew in done
+    )
+    return [replace(score, cpu_each=spent) for score in scores]
 
 
 def _crew(context: ForkContext, shot: Shot, count: int, barrier: Barrier) -> list[tuple[ForkProcess, Connection]]:

@@ -27,7 +27,7 @@ from deploy.needs import PATH
 from tests.bench.client import MIB
 from tests.bench.machine import cpu_seconds, descendants, load_average, processor, proportional_bytes
 from tests.chaos.upgrade.releases import unpack
-from tests.support.cluster.node_machines import NodeMachine, node_machines
+from tests.support.cluster.node_machines import NodeMachine, node_machines, start_cluster
 from tests.support.server import ROOT, ZAPFS, temporary_directory
 from tests.support.waiting import wait_until
 from tests.support.wire.connection import RawClient
@@ -72,14 +72,8 @@ def idle_nodes(root: Path) -> Iterator[list[NodeMachine]]:
         machines = [create(name, number) for number, name in enumerate("abc", 11)]
         for machine in machines:
             machine.config.write_text('workers = 2\ndatabase_memory = "64MiB"\n')
-        first, *others = machines
-        first.enrol("node", "init")
-        first.wait_ready()
-        for machine, token in zip(others, first.printed_tokens(), strict=True):
-            machine.enrol("node", "join", token)
-        first.wait_highly_available(*"abc")
-        for machine in machines:
-            machine.wait_ready()
+        start_cluster(machines)
+        first = machines[0]
         client = first.s3(*first.root_credentials().values())
         client.create_bucket(Bucket="idle")
         client.put_object(Bucket="idle", Key="object", Body=os.urandom(MIB))

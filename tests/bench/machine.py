@@ -60,6 +60,22 @@ def stopped(pids: Sequence[int]) -> Iterator[None]:
         send(signal.SIGCONT)
 
 
+@contextlib.contextmanager
+def deprioritized(pids: Sequence[int]) -> Iterator[None]:
+    """As `stopped`, for a cluster, which would take a suspension for a failure. Requires root."""
+
+    def renice(value: int) -> None:
+        for thread in (thread for pid in pids for thread in Path(f"/proc/{pid}/task").glob("*")):
+            with contextlib.suppress(ProcessLookupError):
+                os.setpriority(os.PRIO_PROCESS, int(thread.name), value)
+
+    renice(19)
+    try:
+        yield
+    finally:
+        renice(os.getpriority(os.PRIO_PROCESS, 0))
+
+
 def resident_bytes(pid: int) -> int:
     """VmRSS of a process; 0 when it is gone."""
     with contextlib.suppress(OSError):

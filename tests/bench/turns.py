@@ -6,9 +6,9 @@ Knows the requests, and what a server must hold for them. Must not know which se
 import contextlib
 import os
 import statistics
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Protocol
 
@@ -44,6 +44,7 @@ class Found:
     cpu_us: float
     p99_s: float
     rates: tuple[float, ...] = ()
+    costs: Mapping[str, float] = field(default_factory=dict)
 
 
 class Side:
@@ -158,4 +159,5 @@ def _median(scores: Sequence[Score]) -> Found:
         statistics.median(one.cpu_us for one in scores),
         statistics.median(one.p99_s for one in scores),
         tuple(one.rate for one in scores),
+        {name: statistics.median(one.costs.get(name, 0.0) for one in scores) for name in scores[0].costs},
     )

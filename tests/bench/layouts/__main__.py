@@ -1,4 +1,6 @@
-"""ZapFS and MinIO in turn, on one disk, on four disks and on six hosts: `python -m tests.bench.layouts`.
+"""ZapFS and MinIO in turn, on one disk, on four disks, on three nodes and on six hosts.
+
+    python -m tests.bench.layouts
 
 Requires root, FUSE, and MariaDB with Galera. Writes layouts.md and layouts.svg into build/.
 """
@@ -83,16 +85,18 @@ class Comparison:
             goal = None if self._options.baseline else (row.goals or {}).get(self._layout.name)
             self.results.append(report.Result(row.name, ours, theirs[0] if theirs else None, goal))
             self._say(report.table_line(self.results[-1]))
+        if self._layout.is_cluster:
+            self._say("\n".join(report.cost_table(self.results, self._options.baseline or "MinIO")))
         sizes = ", ".join(f"{name} {size / MIB:,.0f} MiB" for name, size in self._memory.items())
         self._say(f"\nLargest total PSS after a row: {sizes}.")
 
     def _sessions(self) -> list[list[Start]]:
-        """The servers that run at the same time. A suspended cluster would spend its next round on recovering from the
-        missed heartbeats, so clusters run one after the other."""
+        """The servers that run at the same time. Two clusters of six hosts would be too many for two cores."""
         options = self._options
         other = partial(servers.baseline, commit=options.baseline) if options.baseline else servers.minio
         starts: list[Start] = [servers.zapfs] if options.alone else [servers.zapfs, other]
-        return [[each] for each in starts] if self._layout.is_cluster and not options.keep_running else [starts]
+        is_large = self._layout.is_cluster and not self._layout.is_installed
+        return [[each] for each in starts] if is_large and not options.keep_running else [starts]
 
     def _measure(self, sides: Sequence[Workload], rows: Sequence[Row]) -> None:
         down = [row for row in rows if row.down]
@@ -141,7 +145,7 @@ def main() -> None:
 
     say(f"{processor()}, load {load_average()}. Medians of {options.rounds} rounds of {options.seconds:g} s.")
     say("CPU is the time of all processes of a side per request, including the database and idle work.")
-    say(f"The side that waits for its turn {'keeps running' if options.keep_running else 'is stopped'}.")
+    say(f"The side that waits for its turn {'keeps running' if options.keep_running else 'gets no CPU time'}.")
     results = {}
     for layout in (LAYOUTS[name] for name in dict.fromkeys(options.layout or LAYOUTS)):
         rows = [row for row in ROWS if row.name in (options.only or [row.name]) and row.applies_to(layout)]

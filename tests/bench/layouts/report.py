@@ -5,6 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from html import escape
 
+from tests.bench.layouts.costs import KINDS, NETWORK
 from tests.bench.turns import Found
 
 HEAD = (
@@ -64,6 +65,17 @@ def table_line(result: Result) -> str:
         *(figure(one.p99_s * 1000) if one else "" for one in sides),
     ]
     return f"| {' | '.join(cells)} |"
+
+
+def cost_table(results: Sequence[Result], other: str) -> Iterator[str]:
+    """The costs per request of the rows that have them."""
+    names = [*(f"{kind}, ms" for kind in KINDS), NETWORK, f"{other}, {NETWORK}"]
+    yield f"\n| requests | {' | '.join(names)} |"
+    yield f"|---{'|---' * len(names)}|"
+    for result in results:
+        if result.ours.costs:
+            theirs = figure(result.theirs.costs[NETWORK]) if result.theirs else ""
+            yield f"| {result.name} | {' | '.join(map(figure, result.ours.costs.values()))} | {theirs} |"
 
 
 def _names(results: Mapping[str, Sequence[Result]]) -> list[str]:

@@ -35,6 +35,7 @@ from tests.bench.sandbox import ADDRESS
 from tests.bench.stores import KEYS, Peer, free_port
 from tests.chaos.upgrade.releases import unpack
 from tests.support.certificates import Authority
+from tests.support.cluster.node_machines import node_machines, start_cluster
 from tests.support.fetched import fetch_from_conda_forge
 from tests.support.server import Server
 from tests.support.waiting import wait_until
@@ -45,12 +46,16 @@ from tests.support.wire.tls import TlsClient
 MINIO_RELEASE = "2025.01.20.14.49.07"
 WORKERS = 2
 SETTLE_SECONDS_MAX = 120.0
+_MACHINE_NUMBERS = itertools.count(11)  # two clusters may run at once
 QUIET = "warning"  # MinIO does not log requests either
 
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """A layout with `data` and `parity` fragments, each on a disk of one machine or on a host of its own."""
+    """A layout with `data` and `parity` fragments, each on a disk of one machine or on a host of its own.
+
+    `is_installed`: ZapFS runs as `zapfs node` with its default settings and redundancy, and clients use all nodes.
+    """
 
     name: str
     title: str
@@ -59,6 +64,7 @@ class Layout:
     is_cluster: bool = False
     flush_s: float = 0.0
     workers: int = WORKERS
+    is_installed: bool = False
 
     @property
     def width(self) -> int:
@@ -67,9 +73,10 @@ class Layout:
 
 ONE_DISK = Layout("one", "one disk", 1, 0)
 DISKS = Layout("disks", "4 disks, 2+2", 2, 2)
+NODES = Layout("nodes", "3 nodes", 2, 1, is_cluster=True, is_installed=True)
 HOSTS = Layout("hosts", "6 hosts, 4+2", 4, 2, is_cluster=True)
 SLOW_DISKS = Layout("slow", "4 slow disks, 2+2", 2, 2, flush_s=0.008, workers=4)
-LAYOUTS = {layout.name: layout for layout in (ONE_DISK, DISKS, HOSTS, SLOW_DISKS)}
+LAYOUTS = {layout.name: layout for layout in (ONE_DISK, DISKS, NODES, HOSTS, SLOW_DISKS)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,6 +164,8 @@ def _zapfs_tls(site: Site) -> dict[str, list[str]]:
 
 def zapfs(site: Site) -> contextlib.AbstractContextManager[Deployment]:
     """ZapFS with full redundancy of data and metadata."""
+    if site.layout.is_installed:
+        return _zapfs_nodes(site)
     return _zapfs_cluster(site) if site.layout.is_cluster else _zapfs_server(site)
 
 
@@ -167,7 +176,8 @@ def baseline(site: Site, commit: str) -> Iterator[Deployment]:
     for directory in (root, root / "program", *disks):
         directory.mkdir()
     with zapfs(replace(site, root=root, disks=disks, program=unpack(commit, root / "program"))) as server:
-        yield replace(server, name=commit)
+        server.name = commit
+        yield server
 
 
 @contextlib.contextmanager
@@ -255,6 +265,35 @@ def _zapfs_cluster(site: Site) -> Iterator[Deployment]:
             _kill(front)
 
 
+@contextlib.contextmanager
+def _zapfs_nodes(site: Site) -> Iterator[Deployment]:
+    """Only the S3 ports differ from the defaults, because the clients know one address."""
+    with node_machines(site.root) as create:
+        machines = [create(name, next(_MACHINE_NUMBERS)) for name in "abc"]
+        ports = [free_port() for _ in machines]
+        for machine, disk, port in zip(machines, site.disks, ports, strict=True):
+            machine.program = site.program
+            machine.device = disk / "zapfs"
+            machine.config.write_text(f's3_bind = "0.0.0.0:{port}"\nlog_level = "{QUIET}"\n')
+        first = machines[0]
+        start_cluster(machines)
+
+        def lose_one() -> None:
+            machines[-1].kill()
+            found.ports = ports[:-1]
+            _wait_for(first.listing, lambda now: now and now["machines"][-1]["state"] != "up")
+            for number in range(len(found.ports)):
+                _wait_for(partial(found.raw(number).call, "PUT", "/bench/after", b"x"), lambda now: now.status == 200)
+
+        description = "3 machines of `zapfs node` with default settings; data as 3 copies; TLS between them"
+        keys = Credentials(*first.root_credentials().values())
+        fronts = [machine.process.pid for machine in machines]
+        found = Deployment(
+            "ZapFS", site, description, ports, keys, fronts, [one.device for one in machines], lose_one, ()
+        )
+        yield found
+
+
 def _host_ports(plan: ClusterPlan) -> list[list[int]]:
     ports = [[host.bind("blob_bind")[1]] for host in plan.of_kind(FILE_HOST)]
     for own, member in zip(ports, plan.databases, strict=False):
@@ -319,7 +358,7 @@ def minio(site: Site) -> Iterator[Deployment]:
         peer.until(lambda: all(_client(site, port, KEYS).call("GET", "/").status == 200 for port in ports))
         nodes = f"{len(ports)} nodes with one drive each" if layout.is_cluster else "one server"
         description = f"release {MINIO_RELEASE[:10]}, {nodes}; data and metadata as {layout.data}+{layout.parity}"
-        entries, holders = ports[: site.minio_entries], range(layout.width)
+        entries, holders = ports if layout.is_installed else ports[: site.minio_entries], range(layout.width)
         found = Deployment("MinIO", site, description, entries, KEYS, peer.pids(), drives, lose_one, holders)
         if layout.is_cluster:
             found.host_ports, found.address = [[port] for port in ports], ADDRESS

@@ -7,14 +7,15 @@ import re
 import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from tests.bench.client import MIB, Body, Tally
 from tests.bench.crew import Score, Shot, measure, names_of, processes_for, score_of
+from tests.bench.layouts.costs import bytes_between, costs_of
 from tests.bench.layouts.servers import Deployment, Layout
-from tests.bench.machine import cpu_seconds, stopped
+from tests.bench.machine import cpu_seconds, deprioritized, stopped
 from tests.support.wire.connection import Answer
 
 KIB = 1024
@@ -77,11 +78,22 @@ class Workload:
     def measured(self, shot: Shot) -> Score:
         """Connections are spread over all S3 ports, beginning with another one each time."""
         ports, first = self.server.ports, next(self._serial) % len(self.server.ports)
-        waiting = [] if shot.checks_all else self._waiting_pids()
-        return measure(replace(shot, ports=ports[first:] + ports[:first]), self.server.pids(), waiting)
+        shot = replace(shot, ports=ports[first:] + ports[:first])
+        if shot.checks_all:
+            return measure(shot, self.server.pids())
+        if not self.server.site.layout.is_cluster:
+            return measure(shot, self.server.pids(), self._waiting_pids())
+        before = bytes_between(self.server.fronts)
+        with self._alone():
+            score = measure(shot, self.server.pids())
+        return replace(score, costs=costs_of(score, before, bytes_between(self.server.fronts)))
 
     def _waiting_pids(self) -> list[int]:
         return [pid for other in self.waiting for pid in other.pids()]
+
+    def _alone(self) -> AbstractContextManager[None]:
+        """Keeps the idle work of the other servers from taking CPU time."""
+        return (deprioritized if self.server.site.layout.is_cluster else stopped)(self._waiting_pids())
 
     def age(self) -> None:
         """Fill the database logs once, because the first write to a block of a log costs an additional flush."""
@@ -121,7 +133,7 @@ class Workload:
         """Eight connections each send a fixed sequence of encrypted requests, so both sides serve the same mix."""
         stored = {size: self.verified(self.reads(size, encrypted=True)).targets for size in (SMALL, MEDIUM, MIB)}
         prefix, pids = f"/bench/mixed/{next(self._serial)}", self.server.pids()
-        with stopped(self._waiting_pids()), ThreadPoolExecutor(8) as pool:
+        with self._alone(), ThreadPoolExecutor(8) as pool:
             before = cpu_seconds(pids)
             tallies = list(pool.map(lambda lane: self._mix(f"{prefix}/{lane}", lane, stored), range(8)))
         score = score_of(tallies, cpu_seconds(pids) - before, 0.0, 0)
@@ -211,7 +223,7 @@ class Workload:
         """Each connection uploads one object after another, part by part."""
         pids, prefix = self.server.pids(), f"/bench/multipart/{next(self._serial)}"
         bodies = [Body(PART_BYTES, hash((prefix, lane))) for lane in range(CONNECTIONS[LARGE])]
-        with stopped(self._waiting_pids()), ThreadPoolExecutor(len(bodies)) as pool:
+        with self._alone(), ThreadPoolExecutor(len(bodies)) as pool:
             before = cpu_seconds(pids)
             done = list(pool.map(lambda lane: self._upload(f"{prefix}/{lane}", lane, bodies[lane]), range(len(bodies))))
         score = score_of([tally for tally, _ in done], cpu_seconds(pids) - before, 0.0, 0)
@@ -264,29 +276,31 @@ class Row:
 
     def applies_to(self, layout: Layout) -> bool:
         """The simulated slow disks have too little throughput for rows other than their own."""
+        if layout.is_installed and self.tls:
+            return False  # its nodes always use TLS, and its clients do not by default
         return layout.name in (self.goals or {}) if layout.flush_s else bool(layout.parity or not self.down)
 
 
 # Reads come first, so that there are few files to evict.
 ROWS = (
-    Row("GET 4 KiB", lambda one: one.get(SMALL), {"disks": 1.7, "hosts": 3}),
-    Row("GET 100 KiB", lambda one: one.get(MEDIUM), {"disks": 1.5, "hosts": 1.5}),
-    Row("GET 1 MiB", lambda one: one.get(MIB), {"disks": 1.5, "hosts": 1.5}),
-    Row("GET 64 MiB", lambda one: one.get(LARGE), {"disks": 1.7, "hosts": 1.1}),
+    Row("GET 4 KiB", lambda one: one.get(SMALL), {"disks": 1.7, "nodes": 1.1, "hosts": 3}),
+    Row("GET 100 KiB", lambda one: one.get(MEDIUM), {"disks": 1.5, "nodes": 1.1, "hosts": 1.5}),
+    Row("GET 1 MiB", lambda one: one.get(MIB), {"disks": 1.5, "nodes": 1.2, "hosts": 1.5}),
+    Row("GET 64 MiB", lambda one: one.get(LARGE), {"disks": 1.7, "nodes": 1.3, "hosts": 1.1}),
     Row("range GET 64 KiB", Workload.get_ranges),
-    Row("cold GET 100 KiB", lambda one: one.get_cold(MEDIUM)),
-    Row("cold GET 64 MiB", lambda one: one.get_cold(LARGE)),
-    Row("PUT 4 KiB", lambda one: one.put(SMALL), {"disks": 4, "hosts": 2.8, "slow": 1.6}),
-    Row("PUT 100 KiB", lambda one: one.put(MEDIUM), {"disks": 2, "hosts": 1.2}),
+    Row("cold GET 100 KiB", lambda one: one.get_cold(MEDIUM), {"nodes": 1.0}),
+    Row("cold GET 64 MiB", lambda one: one.get_cold(LARGE), {"nodes": 1.4}),
+    Row("PUT 4 KiB", lambda one: one.put(SMALL), {"disks": 4, "nodes": 1.5, "hosts": 2.8, "slow": 1.6}),
+    Row("PUT 100 KiB", lambda one: one.put(MEDIUM), {"disks": 2, "nodes": 0.9, "hosts": 1.2}),
     Row("one client, PUT 100 KiB", lambda one: one.put_alone(MEDIUM), {"slow": 0.9}),
-    Row("PUT 1 MiB", lambda one: one.put(MIB), {"disks": 1.6, "hosts": 1.0}),
-    Row("PUT 64 MiB", lambda one: one.put(LARGE), {"disks": 1.2, "hosts": 1.1}),
+    Row("PUT 1 MiB", lambda one: one.put(MIB), {"disks": 1.6, "nodes": 0.8, "hosts": 1.0}),
+    Row("PUT 64 MiB", lambda one: one.put(LARGE), {"disks": 1.2, "nodes": 0.65, "hosts": 1.1}),
     Row("multipart PUT 64 MiB", Workload.put_multipart),
     Row("SSE-S3 GET 1 MiB", lambda one: one.get(MIB, encrypted=True), {"disks": 1.3}),
     Row("SSE-S3 PUT 1 MiB", lambda one: one.put(MIB, encrypted=True)),
     Row("DELETE", Workload.delete, {"hosts": 2}),
-    Row("one down, GET 1 MiB", lambda one: one.get(MIB), down=MIB),
-    Row("one down, GET 64 MiB", lambda one: one.get(LARGE), down=LARGE),
+    Row("one down, GET 1 MiB", lambda one: one.get(MIB), {"nodes": 1.0}, down=MIB),
+    Row("one down, GET 64 MiB", lambda one: one.get(LARGE), {"nodes": 1.3}, down=LARGE),
     Row("TLS GET 1 MiB", lambda one: one.get(MIB), {"disks": 1.15}, tls=True),
     Row("TLS PUT 1 MiB", lambda one: one.put(MIB), tls=True),
     Row("TLS and SSE-S3, mixed", Workload.mixed, tls=True),

@@ -158,6 +158,18 @@ class NodeMachine:
         return "\n".join(line[:300] for line in lines[-40:])
 
 
+def start_cluster(machines: Sequence[NodeMachine]) -> None:
+    """Make a cluster of three new machines, and wait until any one of them may fail."""
+    first, *others = machines
+    first.enrol("node", "init")
+    first.wait_ready()
+    for machine, token in zip(others, first.printed_tokens(), strict=True):
+        machine.enrol("node", "join", token)
+    first.wait_highly_available(*(machine.name for machine in machines))
+    for machine in machines:
+        machine.wait_ready()
+
+
 @contextmanager
 def node_machines(root: Path) -> Iterator[Any]:
     """A function from a name and a number to a new machine. All are killed at the end."""
