@@ -22,10 +22,12 @@ from app.operations.clock import now_ms
 from app.operations.node.data_dir import DataDir
 from app.operations.storage import local_devices
 from app.ports.storage import DEVICE_UP
+from app.runtime import local_sockets
 from app.runtime.buffers import BufferPool
 from app.runtime.read_memory import limit_reads
 from app.runtime.spill import SpillDirectory
 from app.runtime.telemetry import metrics
+from app.runtime.telemetry.tolerated import warn_on_error
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
 from roles.storage.host_devices import open_devices
@@ -65,6 +67,9 @@ def build(config: InheritedConfig) -> Application:
     )
     served = Application(application, running)
     served.optional_tls = tls_context(settings, server=True)
+    if settings.node_dir:
+        with warn_on_error("this machine's gateway cannot use a Unix socket, and uses TCP", OSError):
+            served.local_listener = local_sockets.listen(str(settings.blob_bind), settings.workers)
     return served
 
 

@@ -590,6 +590,7 @@ READ_HEDGE_S_MAX: Final = 2.0  # the same, if the other devices are slow too
 LATE_READ_FACTOR: Final = 3  # a read is late after this multiple of the median device's 90th percentile
 LATE_READS_IN_A_ROW: Final = 3  # after which a device is avoided; a hedged read also counts when it ends
 HOMES_PER_OUTLIER: Final = 5  # of this many devices of a chunk, one may be avoided for being slower than the others
+READS_PER_DISTANT_SAMPLE: Final = 32  # chunks, of which one is read without a preference for the nearest copy
 READ_TIMES_KEPT: Final = 32  # for each device
 READ_TIMES_STEP: Final = 8  # reads between two calculations of a device's percentile
 READ_DOUBLING_BYTES: Final = 512 * KIB  # a read of this size is expected to take twice as long as a tiny one

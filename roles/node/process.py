@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
+from socket import socket
 from ssl import SSLContext
 from typing import TYPE_CHECKING, Any, Final, Protocol, Unpack
 
@@ -179,10 +180,10 @@ class Application:
 
     Every listener passes through it, so `call` sees the client's address and scheme, not a trusted proxy's. `viewers`:
     for listeners to which the web console sends requests. Over TLS it adds Strict-Transport-Security, if the settings
-    ask for it. `optional_tls`: see LeanWorker.
+    ask for it. `optional_tls`, `local_listener`: see LeanWorker.
     """
 
-    __slots__ = ("_call", "_proxies", "_running", "optional_tls")
+    __slots__ = ("_call", "_proxies", "_running", "local_listener", "optional_tls")
 
     def __init__(self, call: Wsgi, running: WorkerProcess, viewers: ViewerSeal | None = None) -> None:
         settings = running.config.settings
@@ -190,6 +191,7 @@ class Application:
         self._proxies = TrustedProxies(settings.trusted_proxies, viewers)
         self._running = running
         self.optional_tls: SSLContext | None = None
+        self.local_listener: socket | None = None
 
     def __call__(self, environ: dict[str, Any], start_response: StartResponse) -> Iterable[Any]:
         self._proxies.resolve(environ)

@@ -99,5 +99,6 @@ def open_chunk_store(
             is_local=devices.is_local,
             is_node_up=is_up or devices.is_node_up,
             fragment_bytes=budget.buffer_bytes,
+            distance=devices.distance,
         )
     )

@@ -8,8 +8,11 @@ import gevent.ssl
 
 from app.adapters.storage.file_host_client import ClientTls, NodeIdentity
 from app.config.settings import Settings
+from app.config.values import Bind
 from app.core import blob_protocol
+from app.core.cluster.machines import BLOB_PORT
 from app.operations.clock import now_ms
+from app.runtime.local_sockets import LocalWorkers
 
 
 def node_identity(
@@ -19,7 +22,16 @@ def node_identity(
     context = tls_context(settings, server=False)
     fallback = on_plaintext if settings.node_tls == blob_protocol.TLS_PREFER else None
     tls = None if context is None else ClientTls(context, fallback)
-    return NodeIdentity(signing_key(settings.cluster_secret), settings.node_id, now_ms, time.monotonic, tls, restored)
+    key = signing_key(settings.cluster_secret)
+    return NodeIdentity(
+        key, settings.node_id, now_ms, time.monotonic, tls, restored, _own_host(settings), settings.zone
+    )
+
+
+def _own_host(settings: Settings) -> LocalWorkers | None:
+    """Only the roles of `zapfs node` know that they share a machine."""
+    address = Bind(settings.ops_bind.host, BLOB_PORT)
+    return LocalWorkers(str(address), settings.workers) if settings.node_dir else None
 
 
 def signing_key(secret: bytes) -> bytes:

@@ -71,13 +71,16 @@ class BlobConnection:
     After a ConnectionLost it can only be closed.
     """
 
-    def __init__(self, address: str, watch: HostWatch) -> None:
-        """Connect to HOST:PORT. Raises ConnectionLost."""
+    def __init__(self, address: str, watch: HostWatch, connected: Any = None) -> None:
+        """Connect to HOST:PORT, unless there is a `connected` Unix socket. Raises ConnectionLost."""
         self._watch = watch
         self.idle_since_s = 0.0
         self._pending = b""
         self._early = b""
         self._encrypted = False
+        self._socket = connected
+        if connected is not None:
+            return
         try:
             self._socket = _connect_to(address, lambda: watch.limit(limits.BLOB_CONNECT_SECONDS_MAX))
         except TimeoutError:

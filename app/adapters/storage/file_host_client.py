@@ -2,6 +2,7 @@
 
 - The routes, their headers and the proof of a request's sender are in core/blob_protocol.py.
 - With node_tls, connections use mutual TLS. Only `prefer` falls back to plaintext, and it reports that.
+- The file host of the same machine is reached through a Unix socket, if it takes the connection.
 - Every wait ends once the host is silent (host_watch.py), and every host has a bounded pool of connections.
 
 Manual: docs/internals/cluster.md.
@@ -37,6 +38,7 @@ from app.core.blob_protocol import (
 )
 from app.core.callbacks import empty_text
 from app.core.errors import Conflict, Corrupt, Overloaded, StoreError, Unavailable
+from app.runtime.local_sockets import LocalWorkers
 from app.runtime.reused_memory import ReusedMemory
 
 Body = bytes | memoryview | Pieces
@@ -59,7 +61,8 @@ class NodeIdentity:
     """The identity that signs requests between nodes. `key`: derived from the cluster's secret.
 
     `now_ms`: milliseconds since the epoch. `clock`: monotonic seconds. `tls`: None for plaintext.
-    `restored()`: `ClusterState.restored` of the state that this process acts on.
+    `restored()`: `ClusterState.restored` of the state that this process acts on. `own_host`: the file host of this
+    machine.
     """
 
     key: bytes = field(repr=False)
@@ -68,6 +71,8 @@ class NodeIdentity:
     clock: Callable[[], float]
     tls: ClientTls | None = None
     restored: Callable[[], str] = empty_text
+    own_host: LocalWorkers | None = None
+    zone: str = ""
 
 
 class RepeatedPut(Conflict):
@@ -309,6 +314,9 @@ class FileHostClient:
 
     def _connect(self) -> BlobConnection:
         """Open a connection. A failed handshake never leads to plaintext. Raises ConnectionLost."""
+        own = self._identity.own_host
+        if own is not None and own.address == self._address and (connected := own.connect()) is not None:
+            return BlobConnection(self._address, self._watch, connected)
         tls = self._identity.tls
         if tls is None:
             return BlobConnection(self._address, self._watch)

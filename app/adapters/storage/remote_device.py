@@ -479,6 +479,16 @@ class DeviceDirectory:
         device = self._placement().devices.get(number)
         return device is not None and device.device_id in self._local
 
+    def distance(self, number: int) -> int:
+        """Of a device from this process: 0 on its machine, 1 in its zone, otherwise 2."""
+        placement = self._placement()
+        device = placement.devices.get(number)
+        node = None if device is None else placement.nodes.get(device.node_id)
+        own = self._identity.own_host
+        if node is None:
+            return 2
+        return 0 if own is not None and node.address == own.address else 1 if node.zone == self._identity.zone else 2
+
     def is_node_up(self, number: int) -> bool:
         """False while this process refuses calls to the device's host. Only a hint."""
         placement = self._placement()

@@ -24,6 +24,7 @@ from app.core.callbacks import always_false
 from app.core.errors import S3Error
 from app.core.limits import KIB
 from app.core.model import BodyPiece
+from app.runtime import local_sockets
 from app.runtime.http1.connection import READ, ClientConnection, ClientGone, ClientStalled, WireLimits
 from app.runtime.http1.listener import Listener, native_socket
 from app.runtime.http1.new_uploads import NewUploads
@@ -338,7 +339,8 @@ SCRIPT_NAME: Final = os.environ.get("SCRIPT_NAME", "")
 class LeanWorker(GeventWorker):  # type: ignore[misc]  # gunicorn has no types
     """Serves a WSGI application over HTTP/1.1 with keep-alive. Tests override `wire_limits` in a subclass.
 
-    If the application has an SSLContext in `optional_tls`, the listener serves both TLS and plain HTTP.
+    If the application has an SSLContext in `optional_tls`, the listener serves both TLS and plain HTTP. If it has a
+    `local_listener`, that is served too; see local_sockets.py.
     """
 
     alive: bool
@@ -355,6 +357,9 @@ class LeanWorker(GeventWorker):  # type: ignore[misc]  # gunicorn has no types
         state = self._state = WorkerState(self.wsgi, self.wire_limits, self.log, self._count, self.worker_connections)
         prepared = self._prepare_environ()
         listeners = [self._listen(state, prepared, listener) for listener in self.sockets]
+        if (local := getattr(self.wsgi, "local_listener", None)) is not None:
+            serve = partial(self._serve_local, state, listener_environ(prepared, None))
+            listeners.append(Listener(local, serve, self.log, slots=self.worker_connections, siblings=False))
         while self.alive:
             self.notify()
             self._stopping.wait(seconds_to_moment(NOTIFY_SECONDS))
@@ -409,6 +414,13 @@ class LeanWorker(GeventWorker):  # type: ignore[misc]  # gunicorn has no types
     def _serve(self, state: WorkerState, prepared: Environ, client: socket.socket, remote: object) -> None:
         """Serve one connection, in a greenlet of its own."""
         HttpSession(state, ClientConnection(client, self.wire_limits), client_environ(prepared, remote)).run()
+
+    def _serve_local(self, state: WorkerState, prepared: Environ, client: socket.socket, remote: object) -> None:
+        """As `_serve`. The kernel has identified the client, and nobody else sees the bytes, so this counts as TLS."""
+        if self.wsgi.is_impaired() or not local_sockets.greet(client):
+            client.close()
+            return
+        self._serve(state, prepared | {"wsgi.url_scheme": "https"}, client, None)
 
     def _serve_tls(
         self, state: WorkerState, prepared: Environ, context: SSLContext, client: socket.socket, remote: object

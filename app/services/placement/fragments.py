@@ -44,6 +44,7 @@ class PlacementDeps:
     `is_local`: the device belongs to this node. `is_node_up`: the managers consider the device's node up; only a hint.
     `now_s`: seconds of a monotonic clock. `devices_up`: see `write_quorum`; None in a cluster.
     `hedge_s_min`: see ReadTimes. `fragment_bytes`: the limit for fragments on their way to the devices.
+    `distance`: among the devices of other nodes, a copy is read from one with the lowest value.
     """
 
     placement: Callable[[], Placement]
@@ -58,6 +59,7 @@ class PlacementDeps:
     devices_up: Callable[[], int] | None = None
     hedge_s_min: float = limits.READ_HEDGE_S_MIN
     fragment_bytes: int = limits.BUFFER_BUDGET_BYTES
+    distance: Callable[[int], int] = lambda number: 0
 
     def codec_of(self, profile: Profile) -> ErasureCodec | None:
         """The codec of an erasure profile, None for copies."""
@@ -95,13 +97,13 @@ def member_devices(placement: Placement) -> list[int]:
 
 
 def copies_near(
-    placement: Placement, blob_id: BlobId, is_local: Callable[[int], bool], is_up: Callable[[int], bool]
+    placement: Placement, blob_id: BlobId, distance: Callable[[int], int], is_up: Callable[[int], bool]
 ) -> list[tuple[int, int]]:
-    """(index, device) of every copy on its home devices: this node's first, those of nodes that are down last; then
+    """(index, device) of every copy on its home devices: the nearest first, those of nodes that are down last; then
     the home devices of the previous epoch, while a transition is in flight."""
     profile, homes = profile_and_homes(placement, blob_id)
     current = [(index, home_of(homes, index)) for index in range(profile.width)]
-    current.sort(key=lambda place: (not is_up(place[1]), not is_local(place[1])))
+    current.sort(key=lambda place: (not is_up(place[1]), distance(place[1])))
     former_homes = placement.former_homes(blob_id)
     former = [(index, home_of(former_homes, index)) for index in range(profile.width)] if former_homes else []
     places = dict.fromkeys([*current, *former, *placement.interim_places(blob_id)])

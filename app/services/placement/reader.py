@@ -8,6 +8,7 @@ and whole compressed chunks without a table, of which a range cannot be decompre
 See docs/internals/cluster.md.
 """
 
+import itertools
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -58,6 +59,11 @@ class ReadHistory:
         self.slow_devices = SlowDevices(deps.now_s)
         self.times = ReadTimes(deps.now_s, deps.hedge_s_min)
         self.hedges = HedgeBudget()
+        self._chunks = itertools.count(1)
+
+    def is_sample(self) -> bool:
+        """Whether the next chunk is read regardless of distance. A near device can be found slow only by comparison."""
+        return not next(self._chunks) % limits.READS_PER_DISTANT_SAMPLE
 
 
 class FragmentSources:
@@ -72,6 +78,7 @@ class FragmentSources:
         self._slow_devices = history.slow_devices
         self._times = history.times
         self.hedges = history.hedges
+        self._is_sample = history.is_sample()
         self.placement = placement
         self.profile = profile
         self.blob_id = blob_id
@@ -110,6 +117,10 @@ class FragmentSources:
 
     def _mark_slow(self, place: FragmentPlace) -> None:
         self._slow_devices.mark_slow(place[1])
+
+    def distance(self, number: int) -> int:
+        """Of a device, for the order in which copies are tried."""
+        return -1 if self.deps.is_local(number) else 0 if self._is_sample else self.deps.distance(number)
 
     def is_prompt(self, number: int) -> bool:
         """Whether a device is likely to respond in time: its node is up, and it was not late recently."""
@@ -473,7 +484,7 @@ class CopyReader(ClusterChunkReader):
     def _home_places(self) -> list[FragmentPlace]:
         """The copy that was read last comes first."""
         sources = self._sources
-        near = copies_near(sources.placement, sources.blob_id, sources.deps.is_local, sources.is_prompt)
+        near = copies_near(sources.placement, sources.blob_id, sources.distance, sources.is_prompt)
         return near if self._best is None else [self._best, *(place for place in near if place != self._best)]
 
 

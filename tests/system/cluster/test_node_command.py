@@ -1,6 +1,7 @@
 """The commands at the top of docs/cluster.md give a cluster that survives a lost machine and a power failure."""
 
 import os
+import re
 import shlex
 import signal
 import subprocess
@@ -11,6 +12,8 @@ import pytest
 
 from app.adapters.cluster.joining import TokenText
 from app.cli.serve.role_processes import is_ready
+from app.core.cluster.machines import BLOB_PORT
+from tests.bench.layouts.costs import kind_of
 from tests.support.cluster.node_machines import SECONDS_MAX, node_machines, page_block
 from tests.support.preloaded import install_aws
 from tests.support.server import ROOT, Server, clean_environment
@@ -47,6 +50,35 @@ def run_client_block(directory, first):
 
 def read(client, bucket, key):
     return client.get_object(Bucket=bucket, Key=key)["Body"].read()
+
+
+def assert_own_copy_is_read(machine, keys):
+    """Also while its file host hangs, and again after that was killed."""
+    client, body = machine.s3(*keys), os.urandom(4 << 20)
+    client.put_object(Bucket="first", Key="own", Body=body)
+
+    def is_read_without_tcp():
+        before = blob_bytes(machine)
+        assert read(client, "first", "own") == body
+        return blob_bytes(machine) - before < len(body) // 4
+
+    wait_until(is_read_without_tcp, SECONDS_MAX, describe=machine.log_tail)
+    workers = [pid for pid in machine.pids() if kind_of(pid) == "file host workers"]
+    for pid in workers:
+        os.kill(pid, signal.SIGSTOP)
+    assert not is_read_without_tcp()
+    for pid in workers:
+        os.kill(pid, signal.SIGKILL)
+    wait_until(is_read_without_tcp, SECONDS_MAX, describe=machine.log_tail, interval_s=1)
+    machine.wait_highly_available("a", "b", "c")
+
+
+def blob_bytes(machine):
+    """What its gateway's workers have received from file hosts over the TCP connections that are open."""
+    workers = {pid for pid in machine.pids() if kind_of(pid) == "gateway workers"}
+    listing = subprocess.check_output(["ss", "-tnpiO", f"dport = :{BLOB_PORT}"], text=True)
+    found = re.findall(r"pid=(\d+).* bytes_received:(\d+)", listing)
+    return sum(int(count) for pid, count in found if int(pid) in workers)
 
 
 def test_readme_has_the_commands_of_the_manual():
@@ -88,6 +120,8 @@ def test_three_commands_give_a_highly_available_cluster(tmp_path):
 
         with balancer(tmp_path):
             assert run_client_block(tmp_path, a).rstrip().endswith(" bash")
+
+        assert_own_copy_is_read(b, keys)
 
         a.kill()
         wait_until(lambda: b.listing().get("must_not_fail") == ["b", "c"], SECONDS_MAX, interval_s=2)

@@ -1,15 +1,22 @@
 """Reading chunks from devices that fail: what is readable of what is left, what is asked for, what is reported."""
 
+from dataclasses import replace
 from itertools import combinations
+from pathlib import Path
 
 import gevent
 import pytest
 
+from app.adapters.storage.remote_device import DeviceDirectory
+from app.config.settings import Settings
+from app.config.values import Bind
 from app.core import limits
+from app.core.cluster.machines import BLOB_PORT
 from app.core.errors import Corrupt, Missing, Unavailable
-from app.core.placement.cluster_map import OUT, Profile, fragment_id
+from app.core.placement.cluster_map import OUT, Node, Profile, fragment_id
 from app.runtime.buffers import MemoryBudget
 from app.runtime.read_memory import READ_MEMORY
+from roles.storage.node_credentials import node_identity
 from tests.support.storage.chunk_stores import payload_of
 from tests.support.storage.memory_cluster import MemoryCluster, placed, placement_of
 from tests.support.storage.placement_fixtures import (
@@ -223,3 +230,37 @@ def test_blob_of_previous_epoch_is_readable_before_it_moves(env: MemoryCluster) 
     assert not env.suspects.reports
     assert env.store.delete(env.name(1).blob_id)
     assert not env.holding(1)
+
+
+# --- the nearest copy
+
+
+def reads_by_device(cluster: MemoryCluster, times: int) -> list[int]:
+    """For the devices of blob 1."""
+    devices = [cluster.devices[number] for number in cluster.homes(1)]
+    for device in devices:
+        device.calls.clear()
+    for _ in range(times):
+        assert cluster.read(1, 1000) == payload_of(1, 1000)
+    return [[call[0] for call in device.calls].count("read") for device in devices]
+
+
+def test_nearest_copy_is_read_except_for_samples_and_while_it_is_down() -> None:
+    with placed(COPIES, 5, distance=lambda number: 2 - cluster.homes(1).index(number)) as cluster:
+        cluster.put(1)
+        assert reads_by_device(cluster, 64) == [2, 0, 62]
+        cluster.stop(cluster.homes(1)[2])
+        assert reads_by_device(cluster, 10)[:2] == [0, 10]
+
+
+def test_own_machine_is_nearer_than_own_zone_and_that_is_nearer_than_others() -> None:
+    nodes = [Node(f"n{number}", f"10.0.0.{number}:{BLOB_PORT}", zone, 0) for number, zone in enumerate("baa", 1)]
+    placement = replace(placement_of(COPIES, 3), nodes={node.node_id: node for node in nodes})
+    settings = Settings(node_dir=Path("node"), ops_bind=Bind("10.0.0.3", 8085), zone="a")
+
+    def distances(settings: Settings) -> list[int]:
+        directory = DeviceDirectory(lambda: placement, node_identity(settings, print, str), None)
+        return [directory.distance(number) for number in (1, 2, 3, 4)]
+
+    assert distances(settings) == [2, 1, 0, 2]
+    assert distances(replace(settings, node_dir=None)) == [2, 1, 1, 2]
