@@ -3,7 +3,7 @@
 import re
 import ssl
 from collections.abc import Callable, Mapping
-from contextlib import AbstractContextManager, ExitStack
+from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -15,6 +15,7 @@ from app.core.checksums import block_checksums
 from app.core.limits import BLOCK_BYTES
 from app.ports.bulk_messages import BODY_BYTES_MAX
 from app.runtime.reused_memory import ReusedMemory
+from app.runtime.tls_records import RECORD_BYTES_MAX, full_segments, read_records
 
 Pieces = list[bytes | memoryview]
 
@@ -119,8 +120,10 @@ class BlobConnection:
         pieces = [memoryview(piece) for piece in (head, *body)]
         if self._encrypted and (len(body) != 1 or len(body[0]) <= limits.TLS_SEND_BYTES):
             pieces = [memoryview(b"".join(pieces))]  # the copy is cheaper than separate records and packets
+        has_records = self._encrypted and len(pieces[-1]) > 2 * RECORD_BYTES_MAX
+        corked = full_segments(self._socket) if has_records else nullcontext()
         try:
-            with self._watch.limit(limits.BLOB_STALL_SECONDS_MAX) as wait:
+            with self._watch.limit(limits.BLOB_STALL_SECONDS_MAX) as wait, corked:
                 while pieces:
                     sent = self._socket.send(pieces[0]) if self._encrypted else self._socket.sendmsg(pieces)
                     wait.has_moved = True
@@ -177,7 +180,7 @@ class BlobConnection:
     def _receive_rest(self, view: memoryview, filled: int, sums: BlockSums | None) -> None:
         with self._watch.limit(limits.BLOB_STALL_SECONDS_MAX) as wait:
             while filled < len(view):
-                count = self._socket.recv_into(view[filled : filled + limits.BLOB_SLICE_BYTES])
+                count = self._receive_into(view[filled : filled + limits.BLOB_SLICE_BYTES])
                 if not count:
                     raise ConnectionLost("connection closed in the middle of a response", answering=True)
                 wait.has_moved = True
@@ -185,6 +188,12 @@ class BlobConnection:
                 filled += count
                 if sums is not None:
                     sums.add(filled)
+
+    def _receive_into(self, view: memoryview) -> int:
+        if self._encrypted:
+            with suppress(ssl.SSLWantReadError, ssl.SSLWantWriteError):  # gevent then waits for the first record
+                return read_records(self._socket, view)
+        return int(self._socket.recv_into(view))
 
     def is_closed_by_host(self) -> bool:
         """Whether the host closed an idle connection, or sent bytes without a request."""

@@ -14,12 +14,11 @@ from typing import Any, Final, cast
 from gevent import monkey
 from gevent.ssl import SSLContext, SSLSocket
 
-from app.core.limits import KIB, TLS_HANDSHAKE_SECONDS_MAX, TLS_SEND_BYTES
-from app.runtime.http1.connection import READ, WRITE, ClientConnection, ClientGone, WireLimits
+from app.core.limits import TLS_HANDSHAKE_SECONDS_MAX, TLS_SEND_BYTES
+from app.runtime.http1.connection import READ, TURN_BYTES, WRITE, ClientConnection, ClientGone, WireLimits
 from app.runtime.http1.response import BadRequest
+from app.runtime.tls_records import RECORD_BYTES_MAX, full_segments, read_records
 
-RECORD_BYTES_MAX: Final = 17 * KIB
-"""The longest TLS record. OpenSSL may hold the start of one, and the kernel then waits for less than is missing."""
 _HANDSHAKE: Final = b"\x16"
 """The first byte of a TLS connection; no HTTP request begins with it."""
 _native_socket = monkey.get_original("socket", "socket")
@@ -78,7 +77,7 @@ class _TlsSocket:
         """As of a socket."""
         assert self._tls is not None
         try:
-            return cast(int, self._tls.read(len(view), view))
+            return read_records(self._tls, view[:TURN_BYTES])
         except (ssl.SSLWantReadError, ssl.SSLWantWriteError) as wait:
             self.crossed = isinstance(wait, ssl.SSLWantWriteError)
             raise BlockingIOError from None
@@ -216,21 +215,17 @@ class TlsConnection(ClientConnection):
             super().send(buffers, more=more)
 
     def _full_segments(self, length: int) -> AbstractContextManager[None]:
-        """OpenSSL writes each record separately, and with TCP_NODELAY each would pass the network stack alone."""
         is_large = length > 2 * RECORD_BYTES_MAX and self.encrypted and self._tls.family != socket.AF_UNIX
         return self._corked() if is_large else nullcontext()
 
     @contextmanager
     def _corked(self) -> Iterator[None]:
-        with suppress(OSError):  # the send reports a closed socket
-            self._tls.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
         self._is_corked = True
         try:
-            yield
+            with full_segments(self._tls):
+                yield
         finally:
             self._is_corked = False
-            with suppress(OSError):  # the socket is closed, which the next call reports
-                self._tls.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 0)
 
     def send_file(self, fd: int, offset: int, length: int) -> None:
         """Read bytes [offset, offset + length) of `fd` and send them. Raises as ClientConnection.send_file.
@@ -267,4 +262,5 @@ class TlsConnection(ClientConnection):
             since_yield = self._maybe_yield(since_yield + count)
 
     def _await_input(self, wanted: int) -> None:
+        """OpenSSL may hold the start of a record, and the kernel then waits for less than is missing."""
         super()._await_input(max(1, wanted - RECORD_BYTES_MAX))
