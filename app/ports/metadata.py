@@ -61,6 +61,13 @@ CountCursor = tuple[bytes, ...]
 EVERY_ROW = 2**62
 
 
+class BucketWithCurrent(NamedTuple):
+    """`current`: None if it was not read, or does not exist."""
+
+    bucket: Bucket
+    current: tuple[Version, ContentPage | None] | None
+
+
 class Commit(NamedTuple):
     """Make `version` the key's current version.
 
@@ -236,6 +243,10 @@ class MetadataStore(SnapshotStore, Protocol):
 
     def bucket_get(self, name: str) -> Bucket:
         """Raises Missing."""
+
+    def bucket_with_current(self, name: str, key: bytes) -> BucketWithCurrent | None:
+        """As `bucket_get`, and as `current_with_content` if that needs no further round trip. None if the caller must
+        use those two, as for a missing bucket."""
 
     def bucket_get_cached(self, name: str) -> Bucket:
         """As `bucket_get`, up to BUCKETS_REMEMBERED_SECONDS old. Not for decisions."""

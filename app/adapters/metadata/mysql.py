@@ -21,8 +21,8 @@ import pymysql
 from gevent.event import Event
 from pymysql.cursors import Cursor
 
-from app.adapters.metadata import references
-from app.adapters.metadata.database import Database, SqlSession, Values
+from app.adapters.metadata import buckets, references, version_reads
+from app.adapters.metadata.database import Database, Result, SqlSession, Values
 from app.adapters.metadata.mysql_address import MysqlAddress as MysqlAddress
 from app.adapters.metadata.mysql_address import keyspace_target
 from app.adapters.metadata.mysql_address import parse_mysql_url as parse_mysql_url
@@ -65,7 +65,7 @@ from app.adapters.metadata.vitess import (
     without_consolidation,
 )
 from app.core.cluster.database import shard_title
-from app.core.errors import OutcomeUnknown, Unavailable
+from app.core.errors import Corrupt, Missing, OutcomeUnknown, Unavailable
 from app.core.limits import (
     BUCKET_TURN_SECONDS_MAX,
     BUCKETS_REMEMBERED_MAX,
@@ -85,6 +85,7 @@ from app.core.limits import (
 )
 from app.core.model import BlobId, Bucket, BucketId, ChunkId, RefId
 from app.core.partitions import UNSHARDED, Shard, parse_shards, partition_of
+from app.ports.metadata import BucketWithCurrent
 from app.runtime.progress_timer import ProgressTimer
 from app.runtime.transfer_activity import report_activity
 
@@ -493,9 +494,31 @@ class MysqlStore(ShardedStore):
         Opens the first connection. Raises Unavailable, UnsupportedServer, ReadOnlyServer.
         """
         address = parse_mysql_url(url) if isinstance(url, str) else url
-        super().__init__(_open_router(address, connections), FreshBucketResolver())
+        self._buckets = FreshBucketResolver()
+        super().__init__(_open_router(address, connections), self._buckets)
         self._writes = BatchFormer()
         self._lookups = BatchFormer()
+
+    def bucket_with_current(self, name: str, key: bytes) -> BucketWithCurrent | None:
+        """See MetadataStore. The key is looked up under the id that the bucket had last, and only by the request that
+        reads the bucket, not by those that share its read."""
+        bucket_id = self._buckets.last_id(name)
+        if bucket_id is None or not self._is_whole():
+            return None
+        results: list[Result] = []
+
+        def read_both(db: SqlSession) -> Bucket:
+            results.append(version_reads.ask_for_current(db, bucket_id, key))
+            return buckets.get(db, name)
+
+        try:
+            bucket = self._buckets.get(name, lambda _: self._of(bucket_id).read(read_both))
+        except Missing:
+            return None
+        if results and bucket.bucket_id == bucket_id:
+            with suppress(Missing, Corrupt):  # reported by the ordinary read, once the request is authorized
+                return BucketWithCurrent(bucket, version_reads.current_of_result(results[-1], bucket_id, key))
+        return BucketWithCurrent(bucket, None)
 
     def _write_object(self, database: Database, operation: Callable[..., T], *args: object) -> T:
         footprint = FOOTPRINTS[operation](*args)
@@ -595,6 +618,11 @@ class FreshBucketResolver:
             self._buckets.clear()
         self._buckets[name] = bucket, began
         return bucket
+
+    def last_id(self, name: str) -> BucketId | None:
+        """The id of the bucket when it was last read. Only a hint."""
+        known = self._buckets.get(name)
+        return None if known is None else known[0].bucket_id
 
     def get_cached(self, name: str, read_bucket: Callable[[str], Bucket]) -> Bucket:
         """See BucketResolver."""

@@ -73,6 +73,7 @@ from app.ports.metadata import (
     Amend,
     Announce,
     Append,
+    BucketWithCurrent,
     ChunkMove,
     Commit,
     Completion,
@@ -139,6 +140,9 @@ class SqlStore:
 
     def bucket_get(self, name: str) -> Bucket:
         return self._namespace.get(name, self._read_bucket)
+
+    def bucket_with_current(self, name: str, key: bytes) -> BucketWithCurrent | None:
+        return None
 
     def bucket_get_cached(self, name: str) -> Bucket:
         return self._namespace.get_cached(name, self._read_bucket)

@@ -11,6 +11,7 @@ from app.adapters.metadata.database import (
     PAGE_COLUMNS,
     SEQ_MAX,
     VALUE_COLUMNS,
+    Result,
     Row,
     SqlSession,
     page_of,
@@ -91,7 +92,17 @@ def current_before(db: SqlSession, bucket_id: BucketId, key: bytes, epoch: int) 
 
 def current_with_content(db: SqlSession, bucket_id: BucketId, key: bytes) -> tuple[Version, ContentPage | None]:
     """The current version of a key and page 0 of its content, in one query. Raises Missing."""
-    row = db.execute(_CURRENT_WITH_CONTENT, (bucket_id, key)).fetchone()
+    return current_of_result(ask_for_current(db, bucket_id, key), bucket_id, key)
+
+
+def ask_for_current(db: SqlSession, bucket_id: BucketId, key: bytes) -> Result:
+    """The query of `current_with_content`. On MySQL, it is sent together with the next one."""
+    return db.execute(_CURRENT_WITH_CONTENT, (bucket_id, key))
+
+
+def current_of_result(result: Result, bucket_id: BucketId, key: bytes) -> tuple[Version, ContentPage | None]:
+    """Raises Missing."""
+    row = result.fetchone()
     if row is None:
         raise Missing("no current version")
     version = version_of(bucket_id, key, row[0], row[5:])

@@ -49,7 +49,17 @@ from app.core.s3.migration import (
     removal_notes,
 )
 from app.core.s3.versions import MIGRATION_CONFIG
-from app.ports.metadata import Amend, Announce, Append, Commit, Completion, Deletion, MetadataStore, VersionCheck
+from app.ports.metadata import (
+    Amend,
+    Announce,
+    Append,
+    BucketWithCurrent,
+    Commit,
+    Completion,
+    Deletion,
+    MetadataStore,
+    VersionCheck,
+)
 from app.ports.remotes import RemoteRefusal, Remotes
 from app.services.bucket_migration.copier import VersionCopier, is_copy
 from app.services.bucket_migration.kept_copies import stamped
@@ -326,6 +336,12 @@ class ReadThroughStore:
             return bucket
         self._moving[bucket.bucket_id] = bucket, moving
         return _shown(bucket, moving)
+
+    def bucket_with_current(self, name: str, key: bytes) -> BucketWithCurrent | None:
+        found = self._store.bucket_with_current(name, key)
+        if found is None or MIGRATION_CONFIG in found.bucket.configs or found.bucket.bucket_id in self._moving:
+            return None
+        return found
 
     def bucket_amend(self, bucket_id: BucketId, amend: Callable[[Bucket], Bucket]) -> Bucket:
         def amend_shown(bucket: Bucket) -> Bucket:

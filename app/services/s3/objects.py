@@ -53,6 +53,7 @@ from app.core.s3.versions import (
     version_text,
     written_version_id,
 )
+from app.core.snapshot_rules import ALIAS_SUFFIX
 from app.ports.metadata import Announce, Commit, MetadataStore, VersionCheck
 from app.services.auth.acls import AclResolver, flush_visible_changes
 from app.services.auth.authorization import Authorization, Authorizer
@@ -398,11 +399,19 @@ class Objects:
         return self._with_visible_details(call, authorization.bucket, target, read)
 
     def _authorize_read(
-        self, call: RequestContext, target: ObjectRef, selection: ReadSelection, copy_source: bool = False
+        self,
+        call: RequestContext,
+        target: ObjectRef,
+        selection: ReadSelection,
+        copy_source: bool = False,
+        bucket: Bucket | None = None,
     ) -> Authorization:
+        """`bucket`: that of a target without a version, if it has just been read."""
         action = "s3:GetObject" if target.version is None else "s3:GetObjectVersion"
         customer = customer_key_keys(call.facts.headers, COPY_SOURCE_KEY_PREFIX if copy_source else CUSTOMER_KEY_PREFIX)
         keys = {**selection.keys, **customer} if customer else selection.keys
+        if bucket is not None:
+            return self._guard.authorize_on(call, bucket, target, action, keys)
         return self._guard.authorize_object(call, target, action, keys)
 
     def _find_uncopied(
@@ -428,15 +437,22 @@ class Objects:
     def get(self, call: RequestContext, target: ObjectRef, selection: ReadSelection) -> ObjectRead:
         """As `head`, with the bytes in `pieces`, which the caller closes. The first piece is read and verified on
         return."""
-        authorization = self._authorize_read(call, target, selection)
+        questions = self._reader.reads.questions
+        is_plain = target.version is None and not target.bucket.endswith(ALIAS_SUFFIX)
+        bucket, current = (is_plain and self._store.bucket_with_current(target.bucket, target.key)) or (None, None)
+        authorization = self._authorize_read(call, target, selection, bucket=bucket)
         if uncopied := self._find_uncopied(call, authorization, target):
             read = self._select(uncopied.version, selection, uncopied)
             read = self._with_visible_details(call, authorization.bucket, target, read)
             return read._replace(pieces=read_in_blocks(uncopied.read, read.start, read.length))
         tried: tuple[Version, ...] = ()
         for _ in range(READ_ATTEMPTS_MAX):
-            questions = self._reader.reads.questions
-            version, page = self._found_with_content(authorization, target)
+            if current is None:
+                questions = self._reader.reads.questions
+                current = self._current_or_named(authorization, target)
+            version, page = current
+            current = None
+            _check_readable(authorization, version)
             data_key = self._new_objects.sealing.open_data_key(call, version)
             if self._reader.reads.questions != questions and page is not None and page.inline is None:
                 page = None  # garbage collection was told meanwhile that no read needs these chunks
@@ -478,14 +494,10 @@ class Objects:
                 version = source.version(bucket_id, target.key, version_ref)
         except Missing:
             raise self._not_found_error(authorization, target) from None
-        authorization.check_object(version)
-        if version.delete_marker:
-            raise read_delete_marker_error(version)
+        _check_readable(authorization, version)
         return version
 
-    def _found_with_content(
-        self, authorization: Authorization, target: ObjectRef
-    ) -> tuple[Version, ContentPage | None]:
+    def _current_or_named(self, authorization: Authorization, target: ObjectRef) -> tuple[Version, ContentPage | None]:
         bucket_id, version_ref = authorization.bucket.bucket_id, target.version
         source = authorization.snapshot or self._store
         try:
@@ -495,9 +507,6 @@ class Objects:
                 version, page = source.version_with_content(bucket_id, target.key, version_ref)
         except Missing:
             raise self._not_found_error(authorization, target) from None
-        authorization.check_object(version)
-        if version.delete_marker:
-            raise read_delete_marker_error(version)
         return version, page
 
     def _not_found_error(self, authorization: Authorization, target: ObjectRef) -> S3Error:
@@ -825,3 +834,9 @@ def _combined_check(authorization: Authorization, check: VersionCheck | None) ->
             check(version)
 
     return both
+
+
+def _check_readable(authorization: Authorization, version: Version) -> None:
+    authorization.check_object(version)
+    if version.delete_marker:
+        raise read_delete_marker_error(version)
