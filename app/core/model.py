@@ -103,13 +103,14 @@ class Content(NamedTuple):
     """The bytes of one PUT or one part, named by `ref_id`.
 
     Either `inline` (at most INLINE_BYTES_MAX bytes, b"" for an empty content) or a manifest: `chunks` in order, whose
-    lengths add up to `size`.
+    lengths add up to `size`. `is_unchecked`: the writer has not looked whether its chunks are stored already.
     """
 
     ref_id: RefId
     size: int
     inline: bytes | None = None
     chunks: tuple[ChunkEntry, ...] = ()
+    is_unchecked: bool = False
 
 
 class ContentPage(NamedTuple):

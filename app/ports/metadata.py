@@ -84,7 +84,8 @@ class Commit(NamedTuple):
     opened an intent and pinned its chunks. Then the commit closes the intent, or raises Conflict if garbage
     collection aborted it. Without `pinned`, the commit publishes the chunks in `uploaded`; the others must still be
     live, else it raises Conflict and changes nothing. The same holds for a blob that was collected as an orphan. When
-    another write published a blob of the same chunk first, the stored content names that blob.
+    another write published a blob of the same chunk first, the stored content names that blob; for a content that
+    `is_unchecked`, that raises Conflict too.
 
     `placed`: the version is one of another store. It keeps its id and `seq` and goes to its place in the stack, which
     may be below others. Raises PlaceTaken in a bucket that never had versioning, when the number is taken, and for a

@@ -1,12 +1,14 @@
 """The promises about chunk references, attempts and sweeps, held against every MetadataStore."""
 
 from dataclasses import replace
+from functools import partial
 
+import gevent
 import pytest
 
-from app.core.errors import Conflict, Missing
+from app.core.errors import Conflict, Missing, result_or_error
 from app.core.model import FoundBlob
-from app.ports.metadata import Completion, MetadataStore, PartCommit
+from app.ports.metadata import Commit, Completion, MetadataStore, PartCommit
 from tests.support.metadata_values import (
     BUCKET,
     chunk,
@@ -189,3 +191,19 @@ class TestReferences:
             dropped, steps = dropped + count, steps + 1
         assert dropped == 0
         assert store.gc_counts().chunk_references == 2
+
+
+def test_unchecked_content_never_adopts_a_stored_blob(store: MetadataStore) -> None:
+    def unchecked(key: bytes) -> Commit:
+        commit = chunked(key, entry("same"))
+        return commit._replace(content=commit.content._replace(is_unchecked=True))
+
+    store.commit(unchecked(b"first"))
+    before = store.chunks_walk(b"", 9)
+    writes = [gevent.spawn(result_or_error, partial(store.commit, each)) for each in (unchecked(b"a"), inline(b"b"))]
+    refused, other = (write.get() for write in writes)
+    assert isinstance(refused, Conflict)
+    assert store.current(BUCKET, b"b") == other
+    assert store.chunks_walk(b"", 9) == before
+    with pytest.raises(Missing):
+        store.current(BUCKET, b"a")

@@ -139,7 +139,10 @@ def commit_references(
         return content
     if pinned:
         return _commit_pinned(db, content, uploaded)
-    return _with_blobs(content, _commit_unpinned(db, content, uploaded, tally))
+    committed = _with_blobs(content, _commit_unpinned(db, content, uploaded, tally))
+    if content.is_unchecked and committed.chunks != content.chunks:
+        raise Conflict("the chunk is stored already, in a blob that the writer has not verified")
+    return committed
 
 
 def _insert_content(db: SqlSession, content: Content, tally: Tally) -> None:

@@ -343,6 +343,7 @@ class PendingContent:
         self._storing = BoundedSemaphore()
         """Held while one of several chunks is stored, or those before are pinned."""
         self._reuses_chunks = False
+        self._is_unchecked = False
         self._view: memoryview | None = None  # bytes of the only chunk, which the commit may have to upload
         # May still be read by hashers, by the greenlet that stores a chunk, or by the commit.
         self._buffers: list[Buffer] = []
@@ -381,15 +382,7 @@ class PendingContent:
             )
         begun = monotonic()
         try:
-            try:
-                result = self._publish(publish)
-            except Outdated:
-                raise
-            except Conflict:
-                if self._pinned or self._view is None or self._uploaded:
-                    raise
-                self._upload_released_chunk(self._view)
-                result = self._publish(publish)
+            result = self._publish_again_after_conflict(publish)
         except Conflict as conflict:
             if self._reuses_chunks or isinstance(conflict, Outdated):
                 raise
@@ -397,6 +390,37 @@ class PendingContent:
         self._pinned = False
         self._call.stages.add("commit", monotonic() - begun)
         return result
+
+    def _publish_again_after_conflict(self, publish: PublishContent[T]) -> T:
+        """Each of the two remedies applies at most once."""
+        while True:
+            try:
+                return self._publish(publish)
+            except Outdated:
+                raise
+            except Conflict:
+                if self._pinned or self._view is None or (self._uploaded and not self._is_unchecked):
+                    raise
+                if self._is_unchecked:
+                    self._use_stored_duplicate(self._view)
+                else:
+                    self._upload_released_chunk(self._view)
+
+    def _use_stored_duplicate(self, view: memoryview) -> None:
+        """Make up for the lookup that was skipped."""
+        self._is_unchecked = False
+        chunk_id = self._entries[0].chunk_id
+        blob_id = self._look_up(chunk_id, view)
+        if blob_id is not None:
+            self._writer.chunks.delete(self._uploaded.pop(chunk_id))
+            self._entries = [ChunkEntry(chunk_id, blob_id, len(view))]
+
+    def _look_up(self, chunk_id: ChunkId, view: memoryview) -> BlobId | None:
+        """The readable blob of the only chunk, if it is stored already."""
+        writer = self._writer
+        live = writer.store.chunks_live([chunk_id], self.ref_id).get(chunk_id)
+        writer.unique_in_a_row = 0 if live else writer.unique_in_a_row + 1
+        return self._find_readable_blob(chunk_id, view, live)
 
     def _age_s(self) -> float:
         """Seconds since the upload began, by the clock that shows more. The system's clock may jump; the monotonic
@@ -421,7 +445,7 @@ class PendingContent:
         return chunk_id_for(self._profile, partition_digest(digest, self.ref_id))
 
     def _content(self) -> Content:
-        return Content(self.ref_id, self.stored_size, self._inline, tuple(self._entries))
+        return Content(self.ref_id, self.stored_size, self._inline, tuple(self._entries), self._is_unchecked)
 
     def reuse_chunks(self, contents: Sequence[ChunkEntry | bytes]) -> None:
         """Make the content of chunks that are stored already. Raises Conflict when one has been released."""
@@ -498,8 +522,8 @@ class PendingContent:
             self._pin()
             self._entries.append(self._store_pinned(chunk_id, view))
             return
-        live = self._writer.store.chunks_live([chunk_id], self.ref_id)
-        blob_id = self._find_readable_blob(chunk_id, view, live.get(chunk_id))
+        self._is_unchecked = self._writer.skips_lookup(len(view))
+        blob_id = None if self._is_unchecked else self._look_up(chunk_id, view)
         if blob_id is None:
             blob_id = self._put(chunk_id, view)
             self._uploaded[chunk_id] = blob_id
@@ -673,6 +697,11 @@ class ObjectWriter:
         self.pool = pool
         self.offload = offload
         self.pause: Callable[[float], object] = gevent.sleep
+        self.unique_in_a_row = 0  # of the chunks that were looked up
+
+    def skips_lookup(self, length: int) -> bool:
+        """Whether a chunk is uploaded at once. If it is a duplicate, the commit notices, and the upload is undone."""
+        return length <= limits.UNCHECKED_CHUNK_BYTES_MAX and self.unique_in_a_row >= limits.UNIQUE_CHUNKS_BEFORE_SKIP
 
     def write(
         self,

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from app.core import limits
 from app.core.errors import Corrupt, Full
 from app.core.model import BlobId
 from app.services.context import ObjectRef
@@ -106,6 +107,36 @@ def test_a_whole_chunk_is_not_stored_twice(zapfs: InProcessServer, chunks: Decay
     before = sorted(name.blob_id for name in chunks.names())
     zapfs.put(b"d", noise(20 * MIB))
     assert sorted(name.blob_id for name in chunks.names()) == before
+
+
+def skip_lookups(zapfs: InProcessServer) -> None:
+    zapfs.blobs.unique_in_a_row = limits.UNIQUE_CHUNKS_BEFORE_SKIP
+
+
+def test_lookups_end_after_many_new_chunks_and_resume_after_a_duplicate(zapfs: InProcessServer, monkeypatch) -> None:
+    lookups, look_up = [], zapfs.store.chunks_live
+    monkeypatch.setattr(zapfs.store, "chunks_live", lambda *given: lookups.append(given) or look_up(*given))
+    bodies = [noise(20_000 + number) for number in range(70)]
+    for number, body in enumerate(bodies):
+        zapfs.put(b"%d" % number, body)
+    assert len(lookups) == 64
+    zapfs.put(b"large", noise(MIB + 1))
+    zapfs.put(b"duplicate", bodies[0])
+    zapfs.put(b"next", noise(30_000))
+    assert (len(lookups), zapfs.blob_count(), zapfs.get(b"duplicate")) == (67, 72, bodies[0])
+    zapfs.check()
+
+
+@pytest.mark.parametrize("from_offset", [None, 0])
+def test_bytes_sent_again_without_a_lookup_heal_too(zapfs: InProcessServer, chunks: Decaying, from_offset) -> None:
+    data = noise(MIB)
+    zapfs.put(b"old", data)
+    lose(zapfs, chunks, from_offset)
+    skip_lookups(zapfs)
+    zapfs.put(b"new", data)
+    collected(zapfs)
+    assert (zapfs.get(b"new"), zapfs.get(b"old"), zapfs.blob_count()) == (data, data, 1)
+    zapfs.check()
 
 
 def test_running_read_continues_in_replacement_blob(zapfs: InProcessServer, chunks: Decaying) -> None:
