@@ -410,7 +410,7 @@ groups:
           or zapfs_condition{code=~"backup_not_scheduled|backup_outdated|managers_disagree|topology_unreachable"}
           or zapfs_condition{code=~"backup_missing|backup_shrunk|backup_lock_expiring"}
           or zapfs_condition{code=~"move_blocked|conversion_incomplete|duplicate_host|foreign_device|state_rolled_back"}
-          or zapfs_condition{code=~"layout_degraded|mixed_releases|node_tls_mismatch|settings_differ|gateway_down|database_disk_nearly_full"}
+          or zapfs_condition{code=~"layout_degraded|mixed_releases|node_tls_mismatch|settings_differ|rotation_unfinished|gateway_down|database_disk_nearly_full"}
           or zapfs_condition{code=~"zone_tolerance_low|key_destruction_pending|replica_differs|replication_behind"}
           or zapfs_condition{code=~"replication_failed|tier_failing|events_undelivered|migration_stalled|task_stalled"}
           or zapfs_condition{code=~"audit_incomplete|certificate_expiring|certificate_unusable|key_token_expiring|database_lagging"}

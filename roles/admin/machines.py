@@ -1,6 +1,6 @@
 """Builds a manager's part of `zapfs node`: the machines' endpoints, their coordinator, and the route for joins."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from importlib.metadata import version
@@ -16,6 +16,7 @@ from app.api.admin.machines import join_token_endpoints, machine_endpoints, sett
 from app.core.cluster.joins import JoinRequest, TokenTerms
 from app.core.cluster.machines import JoinToken
 from app.core.errors import CommandRefused, Corrupt, Unavailable
+from app.core.health.conditions import Condition
 from app.core.limits import HEARTBEAT_SECONDS
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node import credentials
@@ -30,7 +31,7 @@ from app.services.cluster.rollout import Releases
 from roles.admin.auditing import audit_log
 from roles.admin.join_audit import JoinAudit, token_parameters
 from roles.admin.machine_checks import probe_from
-from roles.admin.shared_settings import SettingsDesk
+from roles.admin.shared_settings import SettingsDesk, rotation_conditions
 from roles.control.observed_nodes import ObservedNodes
 from roles.node.components import Component
 from roles.node.process import WorkerProcess
@@ -158,7 +159,11 @@ class ManagedMachines:
         tokens = join_token_endpoints(desk.add_token, admission.revoke_token)
         settings = SettingsDesk(self._commands, self._observe_now, sealer, self._running.config.settings)
         endpoints = [*machine_endpoints(machines, coordinator), *tokens, *settings_endpoints(settings.publish)]
-        return Component("machines", endpoints, conditions=machines.conditions)
+        return Component("machines", endpoints, conditions=partial(self._conditions, machines, sealer))
+
+    def _conditions(self, machines: MachineStatus, sealer: Sealer) -> Iterator[Condition]:
+        yield from machines.conditions()
+        yield from rotation_conditions(sealer, self._cluster.state().roster.newest_settings)
 
     def _coordinate(self, coordinator: MachineCoordinator, leads: Callable[[], bool]) -> None:
         if self._nodes.is_current() and leads():

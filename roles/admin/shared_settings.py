@@ -1,6 +1,7 @@
 """Opens a new version of the shared settings on a manager, and records it in the roster."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import replace
 
 from app.adapters.cluster.sealed_settings import open_settings
@@ -8,6 +9,8 @@ from app.adapters.kms.local import Sealer
 from app.config.settings import Settings
 from app.core.cluster.machines import SealedSettings
 from app.core.errors import CommandRefused, Corrupt
+from app.core.health import codes
+from app.core.health.conditions import Condition
 from app.operations.node.credentials import sealer_of
 from app.services.cluster.machines.admission import require_roster
 from app.services.cluster.machines.settings_rollout import with_published
@@ -42,3 +45,11 @@ class SettingsDesk:
         numbered = replace(sealed, version=shared.version, base=shared.base)
         is_rotation = bool(shared.secrets.rotating or shared.rotated)
         put_roster(self._commands, with_published(view, numbered, changes_secrets=is_rotation))
+
+
+def rotation_conditions(sealer: Sealer, sealed: SealedSettings) -> Iterator[Condition]:
+    """Only the command takes the next step of a rotation, so an interrupted one would otherwise stay unnoticed."""
+    with suppress(Corrupt):  # there are no settings, or none that a rotation could have published
+        if names := open_settings(sealer, sealed.full).secrets.rotating:
+            message = f"the rotation of {', '.join(names)} has not ended, so the old secrets are still accepted"
+            yield codes.ROTATION_UNFINISHED(message)

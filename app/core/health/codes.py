@@ -318,6 +318,12 @@ SETTINGS_DIFFER: Final = ConditionKind(
     "a setting that must be the same on all machines is not",
     "share it with `zapfs node configure`, remove it from each node.toml, and restart those machines",
 )
+ROTATION_UNFINISHED: Final = ConditionKind(
+    "rotation_unfinished",
+    WARNING,
+    "a run of `zapfs node rotate` has not ended",
+    "unless `zapfs node rotate` is still running, repeat it. Update the recovery file only afterwards",
+)
 PORTS_BLOCKED: Final = ConditionKind(
     "ports_blocked",
     WARNING,

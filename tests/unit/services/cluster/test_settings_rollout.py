@@ -10,7 +10,7 @@ from app.adapters.cluster.sealed_settings import seal_settings
 from app.core.cluster.commands import PutRoster
 from app.core.cluster.lone_survivor import with_only_voter
 from app.core.cluster.machines import ALONE_REASON, NO_ROSTER, Move, SealedSettings
-from app.core.cluster.shared_settings import ClusterSecrets, SharedSettings
+from app.core.cluster.shared_settings import ClusterSecrets, SharedSettings, begin_rotation, continue_rotation
 from app.core.errors import CommandRefused
 from app.core.health import codes
 from app.core.placement.cluster_map import STANDARD
@@ -19,7 +19,7 @@ from app.operations.node.credentials import sealer_of
 from app.operations.node.data_dir import CannotStart
 from app.services.cluster.node_steps import with_node_steps, with_own_steps
 from app.services.context import ClockAndIds
-from roles.admin.shared_settings import SettingsDesk
+from roles.admin.shared_settings import SettingsDesk, rotation_conditions
 from tests.support.cluster.simulated_machines import MASTER_KEY, SimulatedCluster
 
 CLUSTER_SECRET = b"c" * 32
@@ -197,3 +197,18 @@ def test_own_conditions_of_a_node_name_its_commands():
     expiring, *others = with_own_steps(found)
     assert "`zapfs node configure FILE`" in expiring.remedy
     assert others == found[1:]
+
+
+def test_rotation_is_reported_until_its_last_step(three):
+    def messages():
+        return [one.message for one in rotation_conditions(three.sealer, three.roster.newest_settings)]
+
+    assert messages() == []
+    secrets = begin_rotation(ClusterSecrets(), ClusterSecrets(database_password=("old",)), {"database_password": "new"})
+    for version in (1, 2):
+        publish(three, SharedSettings(version=version, base=version, secrets=secrets))
+        three.run(60)
+        assert messages() == ["the rotation of database_password has not ended, so the old secrets are still accepted"]
+        secrets = continue_rotation(secrets)
+    publish(three, SharedSettings(version=3, base=3, secrets=secrets))
+    assert messages() == []
