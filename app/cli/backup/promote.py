@@ -17,7 +17,8 @@ _POLL_SECONDS: Final = 5
 _DONE: Final = "backup promote: done. Create a backup, then update the recovery file"
 _UNSCHEDULED: Final = (
     "warning: no backups are scheduled. Set server_backup_to and restart; the recovery file has the original's "
-    "destination, credentials and retention settings"
+    "destination, credentials and retention settings. Under `zapfs node`, run the `zapfs node configure` command that "
+    "the restore printed instead"
 )
 
 

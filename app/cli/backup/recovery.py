@@ -29,6 +29,7 @@ from app.operations.backup.destinations import BucketLogin
 from app.operations.backup.recovery_files import RecoverySource, leave_receipt
 from app.operations.node import credentials
 from app.operations.node.data_dir import CannotStart, DataDir
+from app.operations.node.node_directory import NodeDirectory
 from app.operations.remotes import remote_clients
 from app.ports.remotes import Remotes
 from app.runtime.durable_files import write_durably
@@ -80,10 +81,13 @@ def own_keys(settings: Settings) -> list[bytes]:
 def report_differences(file: RecoveryFile | None, settings: Settings, *, has_new_destination: bool) -> None:
     """Name the recorded settings that the target lacks. Their values may contain passwords."""
     recorded = file.settings if file else {}
+    source = "the table [settings] of the recovery file"
+    if settings.node_dir is not None:
+        source += ", unless the restore ends with a `zapfs node configure` command for them"
     if names := [name for name, value in recorded_settings(settings).items() if recorded.get(name, value) != value]:
         print_error(
             f"warning: these settings differ from those of the original: {', '.join(names)}. Stored data may depend "
-            "on them; copy them from the table [settings] of the recovery file"
+            f"on them; copy them from {source}"
         )
     schedule = schedule_settings(settings)
     if has_new_destination and settings.server_backup_to:
@@ -91,7 +95,7 @@ def report_differences(file: RecoveryFile | None, settings: Settings, *, has_new
     if names := [name for name, value in schedule.items() if recorded.get(name, value) != value]:
         print_error(
             f"warning: these backup settings differ from those of the original: {', '.join(names)}. To continue its "
-            "schedule and retention after a promotion, copy them from the table [settings] of the recovery file"
+            f"schedule and retention after a promotion, copy them from {source}"
         )
 
 
@@ -106,7 +110,7 @@ def write(given: argparse.Namespace, settings: Settings) -> int:
     keys = credentials.master_keys(settings, directory, create=False)
     sealer = Sealer(keys[0], os.urandom, keys[1:])
     source = RecoverySource(settings, recorded_settings(settings), StateFileFollower(directory.cluster).state, sealer)
-    file = _with_earlier_keys(replace(source.describe(name), master_keys=keys), path)
+    file = _with_earlier_keys(replace(source.describe(name), master_keys=(*keys, *_retired_keys(settings, keys))), path)
     with closing(ThreadPool(1)) as offload:
         repository = _open(file, settings, offload)
         file = replace(file, encrypted=bool(repository.key_id))
@@ -124,6 +128,17 @@ def write(given: argparse.Namespace, settings: Settings) -> int:
             "with the previous recovery file as FILE, or with that key in ZAPFS_IAM_MASTER_KEYS_DECRYPT_ONLY"
         )
     return int(bool(lacking))
+
+
+def _retired_keys(settings: Settings, in_use: tuple[bytes, ...]) -> list[bytes]:
+    """Those that `zapfs node rotate` has replaced, and that older backups need. Raises CannotStart, OSError."""
+    if settings.node_dir is None or not (path := NodeDirectory(settings.node_dir).retired_keys_file).exists():
+        return []
+    try:
+        lines = path.read_text().split()
+        return [key for line in lines for key in credentials.parse_master_keys(line, path) if key not in in_use]
+    except ValueError as error:
+        raise CannotStart(str(error)) from None
 
 
 def _with_earlier_keys(file: RecoveryFile, path: Path) -> RecoveryFile:

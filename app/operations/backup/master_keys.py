@@ -76,7 +76,7 @@ def decrypt_state(document: bytes, keys: Iterable[bytes], key_ids: Sequence[str]
         given = f"; the available keys are {', '.join(map(key_id_of, keys))}" if keys else ""
         raise CannotStart(
             f"master key {key_ids[0]} is needed{given}. Specify its file with --master-key-file, or add it to the "
-            "configured keys"
+            "configured keys. A recovery file from before a rotation of the master key opens only the older backups"
         )
     state = BackupFormat(Sealer(chosen[0], os.urandom, chosen[1:])).decode(document)
     if problem := credentials.undecryptable(state, chosen):
