@@ -13,7 +13,7 @@ from app.core.backup.promotion import OriginalStatus, PromotionPreview, shared_r
 from app.core.backup.signs_of_life import BACKUP, HEARTBEAT, LOCK, Observations, SignOfLife, decisive_signs
 from app.core.cluster import ClusterState
 from app.core.errors import Missing, StoreError
-from app.core.garbage_collection import RESTORED_DATABASE
+from app.core.garbage_collection import RESTORE_PAUSE, RESTORED_DATABASE
 from app.core.harm import summarize
 from app.core.model import iso_time
 from app.operations.backup.destinations import BucketLogin, DestinationAccess
@@ -23,7 +23,7 @@ from app.operations.backup.schedule_state import ScheduleState
 from app.operations.backup.source import MetadataSource
 from app.operations.clock import new_id, now_ms
 from app.services.background.pauses import end_pause, read_pause
-from app.services.backup.isolation import ISOLATION_NOTE, RESTORE_PAUSE, confirm_restore, is_isolated
+from app.services.backup.isolation import ISOLATION_NOTE, confirm_restore, is_isolated
 from app.services.backup.queued_deletions import replica_deletions, tier_deletions
 from app.services.replication.routes import routes
 

@@ -25,7 +25,7 @@ from app.core.cluster import ClusterState
 from app.core.cluster.commands import PutProfile
 from app.core.cluster.shared_settings import SettingValues
 from app.core.errors import Corrupt
-from app.core.garbage_collection import PAUSE_NOTE, Pause
+from app.core.garbage_collection import PAUSE_NOTE, RESTORE_PAUSE, Pause
 from app.core.placement.cluster_map import Profile
 from app.operations.backup import master_keys
 from app.operations.backup.destination_keys import notes_for_restore
@@ -39,7 +39,7 @@ from app.operations.node.data_dir import CannotStart
 from app.operations.options import NodeOptions
 from app.runtime.durable_files import sync_file
 from app.runtime.tasks import ThreadPool
-from app.services.backup.isolation import ISOLATION_NOTE, RESTORE_PAUSE
+from app.services.backup.isolation import ISOLATION_NOTE
 from app.services.kms import resealed_state
 from migrations.run import migrate_sqlite
 

@@ -18,7 +18,7 @@ from app.core import limits
 from app.core.callbacks import always_false
 from app.core.errors import CommandRefused, StoreError
 from app.core.foreign_text import inert
-from app.core.garbage_collection import Pause
+from app.core.garbage_collection import RESTORE_PAUSE, RESTORED_DATABASE, Pause
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.health.verdict import joined, line_of
@@ -103,9 +103,11 @@ class GcSafety:
     def conditions(self) -> Iterator[Condition]:
         """Report each pause, with the command that ends it."""
         if self.paused:
+            is_restored = self.pause_reason in (RESTORE_PAUSE, RESTORED_DATABASE)
+            first = "first run zapfs fsck, and review the lifecycle rules; " if is_restored else ""
             yield codes.GC_PAUSED(
                 f"garbage collection is paused ({inert(self.pause_reason)})",
-                remedy="to resume it, run zapfs admin gc resume",
+                remedy=f"{first}to resume it, run zapfs admin gc resume",
             )
         if self.too_many_orphans:
             yield codes.TOO_MANY_ORPHANS(

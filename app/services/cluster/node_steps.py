@@ -14,16 +14,18 @@ _ROLE_DOWN: Final = (codes.HOST_DOWN, codes.GATEWAY_DOWN, codes.MANAGER_DOWN, co
 _SCHEDULE: Final = "`zapfs node configure --set server_backup_to=DESTINATION`"
 _RENEW: Final = "renew it. If it is a shared setting, then repeat `zapfs node configure FILE`"
 _DATABASE_DISK: Final = "free space on that machine's system disk, which holds its node directory, or enlarge that disk"
+_NODE_LIST: Final = "see `zapfs admin node list`; wait for machines that catch up, and start or join missing ones"
 _AWAIT_MACHINES: Final = (codes.LAYOUT_DEGRADED, codes.SINGLE_POINT_OF_FAILURE, codes.REDUNDANCY_CRITICAL)
+_TEMPORARY: Final = (*_AWAIT_MACHINES, codes.REDUNDANCY_REDUCED)
 _STEPS: Final = {
-    codes.BACKUP_NOT_SCHEDULED: f"run {_SCHEDULE}; the recovery file has the original's destination and credentials",
+    codes.BACKUP_NOT_SCHEDULED: f"run the `zapfs node configure FILE` that the restore printed, or else {_SCHEDULE}",
     codes.BACKUP_OUTDATED: f"run `zapfs backup create DESTINATION`, or schedule backups with {_SCHEDULE}",
     codes.NO_BACKUP: f"run `zapfs backup create DESTINATION` with another server, or schedule backups with {_SCHEDULE}",
     codes.CERTIFICATE_EXPIRED: f"{_RENEW}. Also check the clock",
     codes.CERTIFICATE_EXPIRING: _RENEW,
     codes.DATABASE_DISK_NEARLY_FULL: _DATABASE_DISK,
     codes.KEY_TOKEN_EXPIRING: _RENEW,
-    codes.SINGLE_POINT_OF_FAILURE: "start or join the machines that are missing; see `zapfs admin node list`",
+    codes.SINGLE_POINT_OF_FAILURE: _NODE_LIST,
     codes.DUPLICATE_HOST: "stop the copy. To use it, erase its disks, and run `zapfs node join` with a new token",
 }
 
@@ -59,9 +61,8 @@ def _step(condition: Condition, state: ClusterState) -> str:
         return f"run {_SCHEDULE}"
     if lost and kind in _AWAIT_MACHINES:
         return f"replace {lost}: for each, run `zapfs node token --replace NAME`, and join a new machine with it"
-    joining = next((one for one in roster.machines if one.name not in state.machine_reports), None)
-    if joining and kind in (*_AWAIT_MACHINES, codes.REDUNDANCY_REDUCED):
-        return _join_step(joining.name)
+    if kind in _TEMPORARY and (waiting := _waiting_step(state)):
+        return waiting
     if machine and kind in _ROLE_DOWN:
         return _role_step(state, machine, is_database=kind is codes.DATABASE_MEMBER_DOWN)
     return _STEPS.get(kind, "")
@@ -71,7 +72,7 @@ def _role_step(state: ClusterState, machine: Machine, *, is_database: bool) -> s
     """A member that copies the database does not respond for a long time, although its machine is up."""
     name = machine.name
     if name == state.roster.restarts.turn:
-        return f"wait for the restart of {name}, and do not stop another machine; see `zapfs admin node list`"
+        return _restart_step(name)
     if name not in state.machine_reports:
         return _join_step(name)
     if is_database:
@@ -80,6 +81,17 @@ def _role_step(state: ClusterState, machine: Machine, *, is_database: bool) -> s
         f"start the machine {name} if it is off, and otherwise run `journalctl -u zapfs-node` there. Do not stop "
         f"another machine. If it is lost, replace it with `zapfs node token --replace {name}`"
     )
+
+
+def _waiting_step(state: ClusterState) -> str:
+    """Empty unless a machine restarts or joins."""
+    if turn := state.roster.restarts.turn:
+        return _restart_step(turn)
+    return next((_join_step(one.name) for one in state.roster.machines if one.name not in state.machine_reports), "")
+
+
+def _restart_step(name: str) -> str:
+    return f"wait for the restart of {name}, and do not stop another machine; see `zapfs admin node list`"
 
 
 def _join_step(name: str) -> str:

@@ -156,6 +156,8 @@ def test_next_steps_say_to_wait_during_a_restart_and_to_check_before_collection_
     restart, pause = (one.remedy for one in with_node_steps(found, replace(three.state(), roster=restarting)))
     assert restart.startswith("wait for the restart of c")
     assert "`zapfs fsck`; then" in pause
+    (critical,) = with_node_steps([codes.REDUNDANCY_CRITICAL()], replace(three.state(), roster=restarting))
+    assert critical.remedy == restart
 
 
 def test_giving_up_former_devices_is_advised_once_nothing_else_can_make_them_unnecessary(three):
