@@ -4,6 +4,7 @@ import argparse
 import os
 import socket
 import sys
+from base64 import b64encode
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -12,6 +13,7 @@ import pytest
 from app.adapters.galera import programs
 from app.adapters.galera.directory import MemberDirectory
 from app.cli import main
+from app.cli.backup import recovery
 from app.cli.node import arguments, checks, enrolment, setup
 from app.cli.node.plan import read_plan
 from app.cli.node.restart import Restart
@@ -20,6 +22,7 @@ from app.cli.serve.role_plan import DATABASE, FILE_HOST, GATEWAY, MANAGER
 from app.config.settings import resolve_settings
 from app.core.cluster.machines import ANNOUNCED, VOTING, Machine
 from app.core.database_members import Action, Data, MemberLineage, Phase, Report, decide
+from app.operations.node.data_dir import CannotStart
 from app.operations.node.node_directory import NodeDirectory
 from app.runtime import mounts
 
@@ -197,3 +200,15 @@ def test_repeated_init_writes_the_same_tokens_and_keeps_the_cluster(plan, tmp_pa
     tokens = [(given.tokens_to / f"token-{number}").read_text().strip() for number in (1, 2)]
     assert tokens == plan.directory.tokens_file.read_text().split()
     assert read_plan(plan.settings) == plan
+
+
+def test_recovery_file_gets_the_retired_master_keys_of_a_node(tmp_path):
+    settings = replace(settings_in(tmp_path), node_dir=tmp_path)
+    file = NodeDirectory(tmp_path).retired_keys_file
+    retired, in_use = bytes(32), b"k" * 32
+    assert recovery._retired_keys(settings, (in_use,)) == []
+    file.write_bytes(b64encode(retired) + b"\n" + b64encode(in_use) + b"\n")
+    assert recovery._retired_keys(settings, (in_use,)) == [retired]
+    file.write_text("damaged\n")
+    with pytest.raises(CannotStart, match="must contain a master key"):
+        recovery._retired_keys(settings, (in_use,))
