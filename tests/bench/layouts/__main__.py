@@ -145,7 +145,7 @@ def main() -> None:
 
     say(f"{processor()}, load {load_average()}. Medians of {options.rounds} rounds of {options.seconds:g} s.")
     say("CPU is the time of all processes of a side per request, including the database and idle work.")
-    say(f"The side that waits for its turn {'keeps running' if options.keep_running else 'gets no CPU time'}.")
+    say(f"The side that waits for its turn {'keeps running' if options.keep_running else 'is stopped or yields'}.")
     results = {}
     for layout in (LAYOUTS[name] for name in dict.fromkeys(options.layout or LAYOUTS)):
         rows = [row for row in ROWS if row.name in (options.only or [row.name]) and row.applies_to(layout)]
