@@ -62,7 +62,7 @@ EVERY_ROW = 2**62
 
 
 class BucketWithCurrent(NamedTuple):
-    """`current`: None if it was not read, or does not exist."""
+    """A bucket and one of its keys. `current`: None if it was not read, or does not exist."""
 
     bucket: Bucket
     current: tuple[Version, ContentPage | None] | None

@@ -76,7 +76,7 @@ class LocalWorkers:
                 return self._connect_to(next(self._turns) % self._workers)
             except TimeoutError:
                 return None  # all may hang, and the caller's own limits apply to that
-            except OSError:
+            except OSError:  # this worker has ended or refuses, and TCP reports a host that is down
                 continue
         return None
 

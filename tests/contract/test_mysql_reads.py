@@ -38,7 +38,7 @@ def test_get_takes_one_round_trip(gateways, monkeypatch):
     assert len(trips) == 3
 
 
-def test_bucket_that_another_gateway_deleted_and_created_again_is_read_anew(gateways):
+def test_bucket_that_another_gateway_deleted_and_created_again_is_read_again(gateways):
     first, second = gateways
     second.delete(b"key")
     second.buckets.delete(second.call(), "bucket")

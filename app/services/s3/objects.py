@@ -406,7 +406,7 @@ class Objects:
         copy_source: bool = False,
         bucket: Bucket | None = None,
     ) -> Authorization:
-        """`bucket`: that of a target without a version, if it has just been read."""
+        """Authorize a GET or HEAD. `bucket`: that of a target without a version, if it has just been read."""
         action = "s3:GetObject" if target.version is None else "s3:GetObjectVersion"
         customer = customer_key_keys(call.facts.headers, COPY_SOURCE_KEY_PREFIX if copy_source else CUSTOMER_KEY_PREFIX)
         keys = {**selection.keys, **customer} if customer else selection.keys
