@@ -14,7 +14,7 @@ RECORD_BYTES_MAX: Final = 17 * KIB
 def read_records(tls: Any, view: memoryview) -> int:
     """Decrypt what has arrived, as far as `view` has room, and never wait. Returns the bytes, 0 at the stream's end.
 
-    `tls`: an SSLSocket of gevent, whose own `read` takes half as long as the decryption. Raises SSLWantReadError or
+    `tls`: an SSLSocket of gevent, whose own `read` returns after each record. Raises SSLWantReadError or
     SSLWantWriteError if nothing has arrived, and OSError.
     """
     read = tls._sslobj.read  # noqa: SLF001 -- as in ssl.SSLSocket

@@ -487,7 +487,9 @@ class DeviceDirectory:
         own = self._identity.own_host
         if node is None:
             return 2
-        return 0 if own is not None and node.address == own.address else 1 if node.zone == self._identity.zone else 2
+        if own is not None and node.address == own.address:
+            return 0
+        return 1 if node.zone == self._identity.zone else 2
 
     def is_node_up(self, number: int) -> bool:
         """False while this process refuses calls to the device's host. Only a hint."""

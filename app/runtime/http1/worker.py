@@ -416,7 +416,7 @@ class LeanWorker(GeventWorker):  # type: ignore[misc]  # gunicorn has no types
         HttpSession(state, ClientConnection(client, self.wire_limits), client_environ(prepared, remote)).run()
 
     def _serve_local(self, state: WorkerState, prepared: Environ, client: socket.socket, remote: object) -> None:
-        """As `_serve`. The kernel has identified the client, and nobody else sees the bytes, so this counts as TLS."""
+        """As `_serve`. The peer's credentials are checked and no network is involved, so this satisfies node_tls."""
         if self.wsgi.is_impaired() or not local_sockets.greet(client):
             client.close()
             return

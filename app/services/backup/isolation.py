@@ -23,7 +23,6 @@ ISOLATED: Final = (
     "targets, notification targets or backup destinations. If it replaces the original, run "
     "`zapfs backup promote`"
 )
-"""The reason of the pause of garbage collection that a restored server starts with."""
 _READS: Final = ("get_", "head_", "list_", "restore_object")
 
 
