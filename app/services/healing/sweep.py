@@ -156,17 +156,26 @@ class RedundancyReport:
     def __init__(self) -> None:
         self.groups: dict[GroupKey, GroupState] = {}
         self._signatures: dict[GroupKey, GroupSignature] = {}
-        self._signed: tuple[Placement, frozenset[int], Mapping[int, int]] | None = None  # what those depend on
+        self._view: ClusterView | None = None  # for which those are valid
 
     def is_current(self, view: ClusterView, key: GroupKey) -> bool:
         """Whether nothing has changed since the group was compared, besides its blobs."""
-        inputs = view.placement, view.up, view.reopened
-        if self._signed is None or self._signed[0] is not inputs[0] or self._signed[1:] != inputs[1:]:
-            self._signed, self._signatures = inputs, {}
+        if view is not self._view:
+            self._follow(view)
         signature = self._signatures.get(key)
         if signature is None:
             signature = self._signatures[key] = group_signature(view, key)
-        return self.groups[key].signature == signature
+        state = self.groups[key]
+        if state.signature is not signature and state.signature == signature:
+            state.signature = signature  # every group is tested each second, and to compare the values takes long
+        return state.signature is signature
+
+    def _follow(self, view: ClusterView) -> None:
+        """Forget the signatures if what they depend on has changed."""
+        last = self._view
+        if last is None or last.placement is not view.placement or (last.up, last.reopened) != (view.up, view.reopened):
+            self._signatures = {}
+        self._view = view
 
     def is_healthy(self, view: ClusterView, key: GroupKey) -> bool:
         """Whether the group is known to need no work."""
@@ -220,7 +229,7 @@ class RedundancyReport:
     @property
     def not_full(self) -> int:
         """The number of blobs that were not full when their group was swept last."""
-        return sum(state.counts.not_full for state in self.groups.values())
+        return sum(state.counts.not_full for state in self.groups.values() if state.counts.blobs)
 
     def reports(
         self, view: ClusterView, damaged: Mapping[BlobId, str], verified_ms: int
@@ -240,11 +249,12 @@ class RedundancyReport:
     def _report(
         self, view: ClusterView, profile: int, known: Mapping[tuple[int, str], int], unswept: int, verified_ms: int
     ) -> RedundancyCounts:
-        full, reduced, critical, lost = (
-            _total(self.groups.values(), profile, level) + known.get((profile, level), 0)
-            for level in (FULL, REDUCED, CRITICAL, LOST)
-        )
         groups = [state.counts for state in self.groups.values()]
+        totals = _totals(groups)
+        # A blob repaired before it was counted makes a sum one too small, until the sweep of its group ends.
+        full, reduced, critical, lost = (
+            max(0, totals[profile, level]) + known.get((profile, level), 0) for level in (FULL, REDUCED, CRITICAL, LOST)
+        )
         margins = [counts.margins.get(profile) for counts in groups]
         margins += [
             assumed_margin(view.placement, view.placement.profiles[n], reduced=level == REDUCED)
@@ -252,13 +262,16 @@ class RedundancyReport:
             if n == profile
         ]
         margin = smallest(margins) or (None, None, None)
-        unreadable = sum(counts.unreadable[profile] for counts in groups)
+        unreadable = sum(counts.unreadable[profile] for counts in groups if counts.unreadable)
         return RedundancyCounts(full, reduced, critical, lost, unswept, verified_ms, unreadable, *margin)
 
 
-def _total(states: Iterable[GroupState], profile: int, level: str) -> int:
-    # A blob repaired before it was counted makes the sum one too small, until the sweep of its group ends.
-    return max(0, sum(state.counts.blobs.get((profile, level), 0) for state in states))
+def _totals(groups: Iterable[GroupCounts]) -> Counter[tuple[int, str]]:
+    totals = Counter[tuple[int, str]]()
+    for counts in groups:
+        for kind, count in counts.blobs.items():
+            totals[kind] += count
+    return totals
 
 
 ProfileAndBlob = tuple[Profile, FragmentLocations]
@@ -801,6 +814,8 @@ class SweepQueue:
         """Report groups that completed the current epoch to the managers. Those not accepted now are reported again
         by the next call."""
         view = self._cluster.view()
+        if view.placement.previous is None:
+            return
         complete: dict[int, list[int]] = {}
         for key, state in self.ledger.groups.items():
             if state.is_complete and view.is_pending(key) and state.signature == group_signature(view, key):
@@ -860,7 +875,7 @@ def _due_for_comparison(view: ClusterView, ledger: RedundancyReport, at_ms: int)
         if not ledger.is_current(view, key)
         or (not state.has_work and state.due_ms <= at_ms)
         or 0 < state.recount_ms <= at_ms
-        or not state.doubts.awaited <= view.behind
+        or (state.doubts.awaited and not state.doubts.awaited <= view.behind)
     }
 
 
@@ -871,8 +886,10 @@ def next_to_repair(
     a new epoch, then the one that has waited longest."""
     best: tuple[tuple[bool, bool, int], GroupKey] | None = None
     for key, state in ledger.groups.items():
+        if state.due_ms > at_ms:
+            continue
         pending = view.is_pending(key) and not state.is_complete
-        if state.due_ms > at_ms or not (state.has_work or pending) or not ledger.is_current(view, key):
+        if not (state.has_work or pending) or not ledger.is_current(view, key):
             continue
         is_being_moved = state.moves_ms and at_ms < state.moves_ms + limits.HEAL_RETRY_SECONDS * 1000
         if key in reserved or (is_being_moved and not state.lacks_fragments):
