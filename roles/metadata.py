@@ -27,5 +27,6 @@ def build(config: InheritedConfig) -> Application:
     guard = StateGuard(database, cluster.state, cluster.wait_for_version, monotonic)
     database.restrict(guard.require_current)
     hosts, chunks = cluster_stores.open_cluster_stores(running, cluster.state)
+    hosts.borrow_segments()
     deps = s3.S3Deps(cluster, store, chunks, guard.admit, hosts.write_times.is_network_slower)
     return s3.build_application(running, deps)

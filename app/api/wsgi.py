@@ -36,7 +36,8 @@ class Request(NamedTuple):
 
     `target`: as received, as latin-1 text. `headers`: lower-case names, latin-1 values, repeated ones joined by ",".
     `remote`: the client's address. `spans`: whether the worker can send FileSpans itself. `encrypted`: the client uses
-    TLS. `of_console`: the web console sent it for the client.
+    TLS. `of_console`: the web console sent it for the client. `attach`: on a Unix socket, passes a descriptor with
+    the response.
     """
 
     method: str
@@ -47,6 +48,7 @@ class Request(NamedTuple):
     spans: bool
     encrypted: bool = False
     of_console: bool = False
+    attach: Callable[[int], None] | None = None
 
 
 @dataclass(slots=True)
@@ -143,6 +145,7 @@ def read_request(environ: Environ) -> Request:
         "zapfs.spans" in environ,
         environ.get("wsgi.url_scheme") == "https",
         _OF_CONSOLE in environ,
+        environ.get("zapfs.attach"),
     )
 
 

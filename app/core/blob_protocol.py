@@ -7,7 +7,7 @@ import hmac
 import re
 from collections.abc import Iterable, Mapping
 from hashlib import sha256
-from typing import Final
+from typing import Final, NamedTuple
 
 import blake3
 import xxhash
@@ -21,6 +21,14 @@ SIZE_HEADER: Final = "zapfs-size"
 """Size of the whole fragment in bytes."""
 BLOCKS_HEADER: Final = "zapfs-blocks"
 """Stored checksums of the returned blocks, in hex."""
+RECORD_HEADER: Final = "zapfs-record"
+"""A LentRecord. The response then has no body, and carries a descriptor of the record's segment."""
+UNCACHED_HEADER: Final = "zapfs-uncached"
+"""With RECORD_HEADER: the range is not in the page cache, and the caller reads it from the disk."""
+LEND_NOTHING: Final = 0
+LEND_CACHED: Final = 1
+LEND_ANY: Final = 2
+"""The values of the parameter `lend`: for which ranges the caller accepts RECORD_HEADER."""
 DEVICE_MS_HEADER: Final = "zapfs-device-ms"
 """In the response to a write: the milliseconds that it waited for the device."""
 ERROR_HEADER: Final = "zapfs-error"
@@ -48,6 +56,24 @@ ERROR_STATUS: Final[Mapping[str, int]] = {
     "Corrupt": 500,
     "Unavailable": 503,
 }
+
+
+class LentRecord(NamedTuple):
+    """The place of a fragment, for a gateway on the same machine. `key`: that of the segment's checksums."""
+
+    fragment_id: BlobId
+    segment_id: int
+    key: bytes
+    offset: int
+
+    def encode(self) -> str:
+        return f"{self.fragment_id.hex()} {self.segment_id} {self.key.hex()} {self.offset}"
+
+    @classmethod
+    def decode(cls, text: str) -> "LentRecord":
+        """Raises ValueError."""
+        fragment_id, segment_id, key, offset = text.split()
+        return cls(bytes.fromhex(fragment_id), int(segment_id), bytes.fromhex(key), int(offset))
 
 
 def error_name(error: StoreError) -> str:

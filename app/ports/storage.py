@@ -16,6 +16,7 @@ from typing import Final, NamedTuple, Protocol, TypeVar, runtime_checkable
 
 import xxhash
 
+from app.core.blob_protocol import LentRecord
 from app.core.errors import StoreError, Unavailable
 from app.core.limits import BULK_BYTES_MAX, BULK_FRAGMENTS_MAX
 from app.core.model import BlobId, ChunkId, FileSpan, RefId
@@ -264,6 +265,12 @@ class OrderedDevice(Protocol):
         background work. None says nothing about a fragment, as in `read_small`. Raises Unavailable."""
 
 
+SAME_MACHINE: Final = 0
+SAME_ZONE: Final = 1
+OTHER_ZONE: Final = 2
+"""The distances of another node's device."""
+
+
 class DeviceStore(OrderedDevice, Protocol):
     """Stores fragments on one device. The module docstring has the rules of every method."""
 
@@ -394,6 +401,15 @@ class LocalReader(ChunkReader, Protocol):
     def checksums(self, offset: int, length: int) -> bytes:
         """The stored checksums (8 bytes each, see core.checksums.block_checksums) of every block that the range
         touches."""
+        ...
+
+    def is_first_read(self, offset: int, length: int) -> bool:
+        """Whether a range is large and was not read recently, so that it should bypass the page cache. Never waits."""
+        ...
+
+    def lendable(self) -> tuple[LentRecord, int] | None:
+        """The record and the descriptor of its segment, valid until `close`. Its header is in the page cache then.
+        None if the file system has no such cache, as ZFS. Raises Unavailable."""
         ...
 
 

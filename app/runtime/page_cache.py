@@ -8,7 +8,7 @@ writes zeros into a folio that crosses an end of the hole. A client would receiv
 import ctypes
 import mmap
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from app.runtime.disk_space import file_system_magic
@@ -77,8 +77,16 @@ def find_cache_probe(fd: int) -> CacheProbe | None:
     Each is tried, because they fail in different ways. cachestat(2) requires Linux 6.5, and finds nothing on overlayfs.
     mincore(2) reports all pages as cached if the process may not write the file. A system call filter may deny both.
     """
-    probes = (_is_counted, _is_resident, _are_samples_readable)
-    return next((probe for probe in probes if probe(fd, 0, 1) and not probe(fd, _BEYOND_ANY_FILE, 1)), None)
+    return _first_working((_is_counted, _is_resident, _are_samples_readable), fd, 0)
+
+
+def find_passive_probe(fd: int, cached_offset: int) -> CacheProbe | None:
+    """As `find_cache_probe`, among the probes that never start to read a missing page."""
+    return _first_working((_is_counted, _is_resident), fd, cached_offset)
+
+
+def _first_working(probes: Iterable[CacheProbe], fd: int, cached_offset: int) -> CacheProbe | None:
+    return next((one for one in probes if one(fd, cached_offset, 1) and not one(fd, _BEYOND_ANY_FILE, 1)), None)
 
 
 def _is_counted(fd: int, offset: int, length: int) -> bool:

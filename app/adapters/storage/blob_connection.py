@@ -1,7 +1,9 @@
 """One HTTP connection to a file host. Its waits end once the host is silent; see host_watch.py."""
 
+import os
 import re
 import ssl
+from array import array
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from dataclasses import dataclass
@@ -11,6 +13,7 @@ from gevent import Timeout, socket
 
 from app.adapters.storage.host_watch import HostWatch
 from app.core import blob_protocol, limits
+from app.core.blob_protocol import RECORD_HEADER, LentRecord
 from app.core.checksums import block_checksums
 from app.core.limits import BLOCK_BYTES
 from app.ports.bulk_messages import BODY_BYTES_MAX
@@ -73,7 +76,7 @@ class BlobConnection:
     """
 
     def __init__(self, address: str, watch: HostWatch, connected: Any = None) -> None:
-        """Connect to HOST:PORT, unless there is a `connected` Unix socket. Raises ConnectionLost."""
+        """Connect to HOST:PORT, unless there is a `connected` socket. Raises ConnectionLost."""
         self._watch = watch
         self.idle_since_s = 0.0
         self._pending = b""
@@ -145,7 +148,7 @@ class BlobConnection:
                 raise ConnectionLost(f"response headers exceed {limits.HEAD_BYTES_MAX} bytes", answering=True)
             try:
                 with self._watch.limit(limits.BLOB_RESPONSE_SECONDS_MAX):
-                    received = self._socket.recv(_RECEIVE_BYTES)
+                    received = self._receive_some()
             except TimeoutError:
                 raise ConnectionLost(
                     f"no response within {limits.BLOB_RESPONSE_SECONDS_MAX:g} s", silent=True
@@ -158,6 +161,9 @@ class BlobConnection:
             data += received
         text, _, self._pending = data.partition(b"\r\n\r\n")
         return _parse_head(text, bodyless)
+
+    def _receive_some(self) -> bytes:
+        return bytes(self._socket.recv(_RECEIVE_BYTES))
 
     def receive(self, length: int, memory: ReusedMemory, *, summed: bool) -> tuple[memoryview, str]:
         """The next `length` bytes of the body; if `summed`, the checksums of their blocks. Raises ConnectionLost."""
@@ -220,6 +226,36 @@ class BlobConnection:
         finally:
             self._socket.settimeout(None)
         return self._early
+
+
+class LocalBlobConnection(BlobConnection):
+    """A connection over a Unix socket. `borrow` is called with each lent record and its descriptor, which is closed
+    afterwards."""
+
+    def __init__(self, watch: HostWatch, connected: Any, borrow: Callable[[LentRecord, int], object]) -> None:
+        super().__init__("", watch, connected)
+        self._borrow = borrow
+        self._descriptors = array("i")
+
+    def receive_head(self, *, bodyless: bool) -> ResponseHead:
+        """See BlobConnection."""
+        try:
+            head = super().receive_head(bodyless=bodyless)
+            if self._descriptors and RECORD_HEADER in head.headers:
+                self._borrow(LentRecord.decode(head.headers[RECORD_HEADER]), self._descriptors[0])
+        except ValueError as error:
+            raise ConnectionLost(f"the header {RECORD_HEADER} is invalid", answering=True) from error
+        finally:
+            while self._descriptors:
+                os.close(self._descriptors.pop())
+        return head
+
+    def _receive_some(self) -> bytes:
+        room = socket.CMSG_LEN(self._descriptors.itemsize)
+        data, ancillary, _, _ = self._socket.recvmsg(_RECEIVE_BYTES, room, socket.MSG_CMSG_CLOEXEC)
+        for _, _, descriptors in ancillary:
+            self._descriptors.frombytes(descriptors)
+        return bytes(data)
 
 
 def responds(address: str) -> bool:

@@ -15,12 +15,13 @@ from typing import TypeVar
 import gevent
 
 from app.adapters.storage import large_reads, segment_format, segments, system_calls
+from app.adapters.storage.cached_reads import VERIFIED_AT_ONCE, read_if_cached
 from app.adapters.storage.cold_index import IndexLookups
 from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index import Index
 from app.adapters.storage.segment_format import PAGE, RecordLocation
 from app.adapters.storage.segments import SegmentFile
-from app.core.blob_protocol import covering_blocks
+from app.core.blob_protocol import LentRecord, covering_blocks
 from app.core.errors import Corrupt, Missing, Unavailable
 from app.core.limits import (
     BLOCK_BYTES,
@@ -37,7 +38,7 @@ from app.ports.storage import (
     BlobRange,
     Span,
 )
-from app.runtime.page_cache import fill_without_waiting, read_without_waiting
+from app.runtime.page_cache import read_without_waiting
 from app.runtime.read_memory import READ_MEMORY
 from app.runtime.reused_memory import ReusedMemory, new_buffer
 from app.runtime.tasks import ThreadPool
@@ -47,7 +48,6 @@ T = TypeVar("T")
 
 _INLINE_BYTES_MAX = 2 * BLOCK_BYTES  # what an unaligned read of one block touches
 _SWEEP_S = 10.0  # between two searches for descriptors of deleted segments
-_VERIFIED_AT_ONCE = 4 * BLOCK_BYTES  # fits into a core's cache
 _LEASE_RETRY_S = 0.002
 _CACHED_S = 10.0  # a verification of a header, or of blocks that stay in the page cache, is valid for this long
 
@@ -125,7 +125,7 @@ class BlobReaders:
         if stop - start > CACHED_READ_BYTES_MAX and _is_evicted(file, place.offset + PAGE + start, stop - start):
             return None  # an attempt would start to read a part of it into the page cache
         data = (new_buffer if wanted.length <= SMALL_RANGE_BYTES_MAX else self.take_memory)(stop - start)
-        is_intact = _read_if_cached(file.fd, place.offset + PAGE, start, blocks.table, data)
+        is_intact = read_if_cached(file.fd, place.offset + PAGE, start, blocks.table, data)
         return data[wanted.offset - start :][: wanted.length] if is_intact else None
 
     def span_cached(self, wanted: BlobRange) -> "tuple[SegmentReader, FileSpan] | None":
@@ -315,7 +315,7 @@ class SegmentReader:
         else:
             data = self._readers.take_memory(stop - start)
             is_inline = length <= FAST_INLINE_BYTES_MAX and not _is_evicted(file, at + start, stop - start)
-            is_intact = is_inline and _read_if_cached(file.fd, at, start, table, data)
+            is_intact = is_inline and read_if_cached(file.fd, at, start, table, data)
             bad = None if is_intact else self._first_damaged(file, start, stop, data)
         if bad is not None:
             raise self._corrupt(bad)
@@ -383,6 +383,20 @@ class SegmentReader:
         self._check_range(offset, length)
         return self._blocks.table[8 * (offset // BLOCK_BYTES) : 8 * -(-(offset + length) // BLOCK_BYTES)]
 
+    def is_first_read(self, offset: int, length: int) -> bool:
+        """See LocalReader."""
+        return self._is_first_read(self._check_range(offset, length), offset, offset + length)
+
+    def lendable(self) -> tuple[LentRecord, int] | None:
+        """See LocalReader."""
+        file = self._check_range(0, 0)
+        at = self._place.offset
+        if _is_evicted(file, at, PAGE):
+            self._in_thread(partial(os.pread, file.fd, PAGE, at))
+        if file.is_cached is None or read_without_waiting(file.fd, at, 1) is None:
+            return None
+        return LentRecord(self._blocks.record[0], file.head.segment_id, file.head.key, at), file.fd
+
     def drop_page_cache(self) -> None:
         """Drop the record from the page cache, so that the next read comes from the device."""
         file = self._check_range(0, 0)
@@ -441,7 +455,7 @@ class SegmentReader:
                 large_reads.read_into_cache(fd, at + start, length, is_repeated=True)
             elif not is_cached:
                 large_reads.prefetch(fd, at + start, length)
-            scratch = new_buffer(_VERIFIED_AT_ONCE) if room is None else room
+            scratch = new_buffer(VERIFIED_AT_ONCE) if room is None else room
             return _first_damaged(fd, at, range(start, stop), self._blocks.table, scratch)
 
         return self._in_thread(read)
@@ -517,24 +531,13 @@ def _block_bits(offset: int, length: int) -> int:
     return (1 << (offset + length - 1) // BLOCK_BYTES + 1) - (1 << offset // BLOCK_BYTES)
 
 
-def _read_if_cached(fd: int, at: int, start: int, table: bytes, room: memoryview) -> bool:
-    """Fill `room` from byte `start` of the payload at `at`. False unless all of it is in the page cache and intact."""
-    for done in range(0, len(room), _VERIFIED_AT_ONCE):
-        data = room[done : done + _VERIFIED_AT_ONCE]
-        if not fill_without_waiting(fd, at + start + done, data):
-            return False
-        if segment_format.damaged_block(table, (start + done) // BLOCK_BYTES, data) is not None:
-            return False
-    return True
-
-
 def _first_damaged(fd: int, at: int, wanted: range, table: bytes, room: memoryview) -> int | None:
     """The first damaged block among the `wanted` bytes of the payload at `at`, or None. Runs in a native thread.
 
-    The bytes are left in `room` if it is large enough. Otherwise it has _VERIFIED_AT_ONCE bytes. Raises OSError.
+    The bytes are left in `room` if it is large enough. Otherwise it has VERIFIED_AT_ONCE bytes. Raises OSError.
     """
-    for start in wanted[::_VERIFIED_AT_ONCE]:
-        data = room[(start - wanted.start) % len(room) :][: min(_VERIFIED_AT_ONCE, wanted.stop - start)]
+    for start in wanted[::VERIFIED_AT_ONCE]:
+        data = room[(start - wanted.start) % len(room) :][: min(VERIFIED_AT_ONCE, wanted.stop - start)]
         count = os.preadv(fd, [data], at + start)
         if count < len(data):
             return (start + count) // BLOCK_BYTES

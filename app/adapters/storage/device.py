@@ -31,6 +31,7 @@ from app.adapters.storage.small_records import SmallRead
 from app.adapters.storage.space_scan import SpaceScan
 from app.adapters.storage.store import SegmentStore
 from app.core import limits
+from app.core.blob_protocol import LentRecord
 from app.core.callbacks import always_zero
 from app.core.errors import Overloaded, StoreError, Unavailable
 from app.core.limits import FRAGMENT_BYTES_MAX
@@ -543,6 +544,14 @@ class IsolatedReader:
     def checksums(self, offset: int, length: int) -> bytes:
         """See LocalReader."""
         return self._reader.checksums(offset, length)
+
+    def is_first_read(self, offset: int, length: int) -> bool:
+        """See LocalReader."""
+        return self._reader.is_first_read(offset, length)
+
+    def lendable(self) -> tuple[LentRecord, int] | None:
+        """See LocalReader."""
+        return self._device.call_in_time(self._reader.lendable)
 
     def close(self) -> None:
         """See ChunkReader."""

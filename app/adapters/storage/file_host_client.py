@@ -22,11 +22,13 @@ from app.adapters.storage.blob_connection import (
     DIGITS_MAX,
     BlobConnection,
     ConnectionLost,
+    LocalBlobConnection,
     Pieces,
     ResponseHead,
     responds,
 )
 from app.adapters.storage.host_watch import HostWatch
+from app.adapters.storage.lent_segments import LentSegments
 from app.core import blob_batches, blob_protocol, limits
 from app.core.blob_protocol import (
     BLOCKS_HEADER,
@@ -36,7 +38,7 @@ from app.core.blob_protocol import (
     SIZE_HEADER,
     transfer_checksum,
 )
-from app.core.callbacks import empty_text
+from app.core.callbacks import do_nothing, empty_text
 from app.core.errors import Conflict, Corrupt, Overloaded, StoreError, Unavailable
 from app.runtime.local_sockets import LocalWorkers
 from app.runtime.reused_memory import ReusedMemory
@@ -125,7 +127,7 @@ class FileHostClient:
     """Calls one file host. One per process and address (HOST:PORT).
 
     After a failed connection, calls are refused at once for BLOB_HOST_RETRY_SECONDS. `memory` and `write_times` are
-    shared by the clients of the process.
+    shared by the clients of the process. `lent`: only for the file host of this machine.
     """
 
     def __init__(
@@ -134,7 +136,9 @@ class FileHostClient:
         identity: NodeIdentity,
         memory: ReusedMemory | None = None,
         write_times: RemoteWriteTimes | None = None,
+        lent: LentSegments | None = None,
     ) -> None:
+        self.lent = lent
         self._write_times = write_times or RemoteWriteTimes()
         self._address = address
         self._identity = identity
@@ -316,7 +320,7 @@ class FileHostClient:
         """Open a connection. A failed handshake never leads to plaintext. Raises ConnectionLost."""
         own = self._identity.own_host
         if own is not None and own.address == self._address and (connected := own.connect()) is not None:
-            return BlobConnection(self._address, self._watch, connected)
+            return LocalBlobConnection(self._watch, connected, self.lent.borrow if self.lent else do_nothing)
         tls = self._identity.tls
         if tls is None:
             return BlobConnection(self._address, self._watch)
@@ -399,6 +403,7 @@ class BodyStream:
         self._begun: BegunResponse | None = begun
         self._sums = begun.head.headers.get(BLOCKS_HEADER, "")
         self._left = begun.head.length
+        self.headers = begun.head.headers
         self.size = begun.head.headers.get(SIZE_HEADER, "")
 
     def read(self, length: int) -> memoryview:

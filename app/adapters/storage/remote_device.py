@@ -14,6 +14,7 @@ from urllib.parse import urlencode
 from gevent import wait
 
 from app.adapters.storage.blob_connection import DIGITS_MAX
+from app.adapters.storage.direct_loads import LoadedRange
 from app.adapters.storage.file_host_client import (
     BlobResponse,
     Body,
@@ -26,11 +27,17 @@ from app.adapters.storage.file_host_client import (
     verified_body,
     verified_view,
 )
+from app.adapters.storage.lent_segments import LentSegments
 from app.core import blob_batches, blob_protocol, limits
 from app.core.blob_protocol import (
     BLOCKS_HEADER,
+    LEND_ANY,
+    LEND_CACHED,
+    LEND_NOTHING,
     PATH_PREFIX,
+    RECORD_HEADER,
     SIZE_HEADER,
+    UNCACHED_HEADER,
     covering_blocks,
     transfer_checksum,
 )
@@ -41,6 +48,9 @@ from app.core.placement.cluster_map import DEFAULT_GROUP_COUNT, OUT, Placement, 
 from app.core.space.measurements import DeviceBlocks, FileSystemSpace
 from app.ports import bulk_messages
 from app.ports.storage import (
+    OTHER_ZONE,
+    SAME_MACHINE,
+    SAME_ZONE,
     BlobName,
     BlobRange,
     ChunkStoreStats,
@@ -131,8 +141,9 @@ class RemoteDevice:
         wait(calls)
         return [call.exception if isinstance(call.exception, StoreError) else call.get() for call in calls]
 
-    def read_cached(self, wanted: BlobRange) -> None:
-        """None: the device is on another host."""
+    def read_cached(self, wanted: BlobRange) -> memoryview | None:
+        """See DeviceStore. Only records that the file host of this machine has lent."""
+        return None if self._peer.lent is None else self._peer.lent.read(wanted)
 
     def span_cached(self, wanted: BlobRange) -> None:
         """None: the device is on another host."""
@@ -155,19 +166,31 @@ class RemoteDevice:
         return data
 
     def _read_one(self, wanted: BlobRange) -> memoryview:
-        fragment_id, offset, length, size = wanted
-        target = f"{self._path_of(fragment_id)}?offset={offset}&length={length}&size={size}"
-        response = self._peer.call("GET", target)
+        _, offset, length, size = wanted
+        response = self._peer.call("GET", self._target_of(wanted, LEND_CACHED))
+        if RECORD_HEADER in response.head.headers:
+            if (cached := self.read_cached(wanted)) is not None:
+                return cached
+            response = self._peer.call("GET", self._target_of(wanted, LEND_NOTHING))
         start, stop = covering_blocks(offset, length, size)
         if _fragment_size(response) != size:
             raise Corrupt(f"the fragment has {_fragment_size(response)} bytes, expected {size}")
         return self._verify_blocks(response, stop - start)[offset - start : offset - start + length]
 
-    def begin_stream(self, fragment_id: BlobId, start: int, end: int, size: int) -> BodyStream | None:
+    def begin_stream(self, fragment_id: BlobId, start: int, end: int, size: int) -> BodyStream | LoadedRange | None:
         """The blocks that hold bytes [start, end) of a fragment of `size` bytes, in pieces; None while too many streams
-        are open. Missing, Corrupt, Unavailable."""
-        target = f"{self._path_of(fragment_id)}?offset={start}&length={end - start}&size={size}"
-        stream = self._peer.begin_stream(target)
+        are open, and if `read_cached` has them now. Missing, Corrupt, Unavailable."""
+        wanted = BlobRange(fragment_id, start, end - start, size)
+        lent = self._peer.lent
+        lend = LEND_ANY if lent and lent.loads.has_free_thread else LEND_CACHED
+        stream = self._peer.begin_stream(self._target_of(wanted, lend))
+        if lent and stream and RECORD_HEADER in stream.headers:
+            stream.close()
+            if UNCACHED_HEADER not in stream.headers:
+                return None
+            if (loaded := lent.load(wanted)) is not None:
+                return loaded
+            stream = self._peer.begin_stream(self._target_of(wanted, LEND_NOTHING))
         if stream is not None and stream.size != str(size):
             stream.close()
             raise Corrupt(f"the fragment has {stream.size or 'no known number of'} bytes, expected {size}")
@@ -321,6 +344,10 @@ class RemoteDevice:
     def _path_of(self, fragment_id: BlobId) -> str:
         return f"{self._root}/{fragment_id.hex()}"
 
+    def _target_of(self, wanted: BlobRange, lend: int) -> str:
+        target = f"{self._path_of(wanted.blob_id)}?offset={wanted.offset}&length={wanted.length}&size={wanted.size}"
+        return f"{target}&lend={lend}" if lend and self._peer.lent and self._peer.lent.may_borrow else target
+
     def _flags_of(self, route: str, fragment_ids: Sequence[BlobId]) -> list[bool]:
         """The response of a route that returns one flag per fragment, in order."""
         flags: list[bool] = []
@@ -354,7 +381,7 @@ class RemoteReader:
         self._device: RemoteDevice | None = device
         self._fragment_id = fragment_id
         self._announced = (0, 0)
-        self._stream: BodyStream | None = None
+        self._stream: BodyStream | LoadedRange | None = None
         self._next = 0  # where the stream continues
         self.length = length
 
@@ -368,8 +395,13 @@ class RemoteReader:
         if self._next != offset or not is_whole:
             self._end_stream()
         is_first = is_whole and not offset % BLOCK_BYTES and self._announced[0] <= offset and end < self._announced[1]
+        wanted = BlobRange(self._fragment_id, offset, length, self.length)
+        if self._stream is None and (cached := device.read_cached(wanted)) is not None:
+            return cached
         if self._stream is None and is_first:
             self._stream = device.begin_stream(self._fragment_id, offset, self._announced[1], self.length)
+            if self._stream is None and (cached := device.read_cached(wanted)) is not None:
+                return cached
         if self._stream is None:
             return device.read(self._fragment_id, offset, length, self.length)
         self._next = end
@@ -451,9 +483,15 @@ class DeviceDirectory:
         self._offload = offload
         self._local = {} if local is None else local
         self._memory = ReusedMemory(limits.RECEIVE_IDLE_BYTES_MAX)
+        self._lent: LentSegments | None = None
         self.write_times = RemoteWriteTimes()
         self._peers: dict[str, FileHostClient] = {}
         self._devices: dict[tuple[str, str], RemoteDevice] = {}
+
+    def borrow_segments(self) -> None:
+        """Read this machine's fragments from the page cache. Call it before the first request. It is for clients'
+        reads, not for checks: a failed disk is noticed up to LENT_SEGMENT_SECONDS later."""
+        self._lent = LentSegments(self._memory, self._identity.clock)
 
     def device(self, number: int) -> DeviceStore:
         """The device with this number. Sends no request. Raises Unavailable when it is unknown or out."""
@@ -480,16 +518,16 @@ class DeviceDirectory:
         return device is not None and device.device_id in self._local
 
     def distance(self, number: int) -> int:
-        """Of a device from this process: 0 on its machine, 1 in its zone, otherwise 2."""
+        """Of a device from this process."""
         placement = self._placement()
         device = placement.devices.get(number)
         node = None if device is None else placement.nodes.get(device.node_id)
         own = self._identity.own_host
         if node is None:
-            return 2
+            return OTHER_ZONE
         if own is not None and node.address == own.address:
-            return 0
-        return 1 if node.zone == self._identity.zone else 2
+            return SAME_MACHINE
+        return SAME_ZONE if node.zone == self._identity.zone else OTHER_ZONE
 
     def is_node_up(self, number: int) -> bool:
         """False while this process refuses calls to the device's host. Only a hint."""
@@ -503,7 +541,10 @@ class DeviceDirectory:
         """The client of the file host at HOST:PORT."""
         client = self._peers.get(address)
         if client is None:
-            client = self._peers[address] = FileHostClient(address, self._identity, self._memory, self.write_times)
+            own = self._identity.own_host
+            lent = self._lent if own is not None and own.address == address else None
+            client = FileHostClient(address, self._identity, self._memory, self.write_times, lent)
+            self._peers[address] = client
         return client
 
     def close(self) -> None:

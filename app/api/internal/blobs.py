@@ -25,8 +25,12 @@ from app.core.blob_protocol import (
     ERROR_STATUS,
     HEX_ID,
     ID_BYTES,
+    LEND_ANY,
+    LEND_NOTHING,
     PATH_PREFIX,
+    RECORD_HEADER,
     SIZE_HEADER,
+    UNCACHED_HEADER,
     covering_blocks,
     error_name,
     pack_names,
@@ -43,6 +47,7 @@ from app.ports.storage import (
     DeviceTimeout,
     DiskPosition,
     LocalDevice,
+    LocalReader,
     MeasuredDevice,
     RepairQueue,
 )
@@ -339,7 +344,9 @@ class BlobHandlers:
 
     def get(self, request: Request, blob: BlobRequest) -> Response:
         """The whole blocks that cover a range, or the whole fragment, with checksums by which the caller verifies them:
-        so what is damaged on its way is found as well, and nothing is verified twice."""
+        so what is damaged on its way is found as well, and nothing is verified twice.
+
+        With `lend` on a Unix socket, the response may carry a descriptor instead; see RECORD_HEADER."""
         size = blob.number("size", limits.FRAGMENT_BYTES_MAX)
         reader = self._device(blob).open(blob.fragment_id, size)
         try:
@@ -351,7 +358,13 @@ class BlobHandlers:
                 (BLOCKS_HEADER, reader.checksums(start, stop - start).hex()),
                 ("Content-Type", "application/octet-stream"),
             ]
+            lend = blob.number("lend", LEND_ANY) if request.attach else LEND_NOTHING
+            if lend == LEND_ANY and reader.is_first_read(start, stop - start) and (lent := _lent(request, reader)):
+                lent.headers.append((UNCACHED_HEADER, "1"))
+                return lent
             piece = reader.unverified_span(start, stop - start)
+            if lend and isinstance(piece, FileSpan) and (lent := _lent(request, reader)):
+                return lent
         except BaseException:
             reader.close()
             raise
@@ -450,6 +463,16 @@ def _parsed(unpack: Callable[[memoryview], T], body: memoryview) -> T:
         return unpack(body)
     except ValueError as error:
         raise RequestRejected(400, str(error)) from None
+
+
+def _lent(request: Request, reader: LocalReader) -> Response | None:
+    """The response that lends the record of `reader`, and closes it. None if it cannot be lent."""
+    found = reader.lendable()
+    if found is None or request.attach is None:
+        return None
+    record, fd = found
+    request.attach(fd)
+    return Response(200, [(RECORD_HEADER, record.encode())], close=reader.close)
 
 
 def _read_range(device: LocalDevice, wanted: BlobRange) -> memoryview:

@@ -415,6 +415,31 @@ class ClientConnection:
         return 0
 
 
+class LocalConnection(ClientConnection):
+    """A connection over a Unix socket, which can carry descriptors."""
+
+    __slots__ = ("_attached",)
+
+    def __init__(self, raw: socket.socket, limits: WireLimits) -> None:
+        super().__init__(raw, limits)
+        self._attached: int | None = None
+
+    def attach(self, fd: int) -> None:
+        """Pass a descriptor with the next bytes that are sent. It must stay open until then."""
+        self._attached = fd
+
+    def send(self, buffers: list[bytes | memoryview], *, more: bool = False) -> None:
+        """See ClientConnection."""
+        fd = self._attached
+        self._attached = None
+        if fd is not None:
+            with suppress(OSError):  # the bytes are sent without it, and that reports a closed socket
+                count = socket.send_fds(self._raw, buffers[:BUFFERS_MAX], [fd])
+                self.sent += count
+                buffers = _unsent_buffers(buffers, count)
+        super().send(buffers, more=more)
+
+
 def _unsent_buffers(buffers: list[bytes | memoryview], count: int) -> list[bytes | memoryview]:
     """The rest of `buffers` after their first `count` bytes."""
     for index, buffer in enumerate(buffers):

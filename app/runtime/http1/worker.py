@@ -25,7 +25,7 @@ from app.core.errors import S3Error
 from app.core.limits import KIB
 from app.core.model import BodyPiece
 from app.runtime import local_sockets
-from app.runtime.http1.connection import READ, ClientConnection, ClientGone, ClientStalled, WireLimits
+from app.runtime.http1.connection import READ, ClientConnection, ClientGone, ClientStalled, LocalConnection, WireLimits
 from app.runtime.http1.listener import Listener, native_socket
 from app.runtime.http1.new_uploads import NewUploads
 from app.runtime.http1.request import (
@@ -420,7 +420,9 @@ class LeanWorker(GeventWorker):  # type: ignore[misc]  # gunicorn has no types
         if self.wsgi.is_impaired() or not local_sockets.greet(client):
             client.close()
             return
-        self._serve(state, prepared | {"wsgi.url_scheme": "https"}, client, None)
+        connection = LocalConnection(client, self.wire_limits)
+        local = {"wsgi.url_scheme": "https", "zapfs.attach": connection.attach}
+        HttpSession(state, connection, client_environ(prepared | local, None)).run()
 
     def _serve_tls(
         self, state: WorkerState, prepared: Environ, context: SSLContext, client: socket.socket, remote: object

@@ -29,7 +29,7 @@ from app.core.placement.cluster_map import (
     fragment_index,
     profile_number_of,
 )
-from app.ports.storage import Compressor, DeviceStore, ErasureCodec, RepairQueue
+from app.ports.storage import OTHER_ZONE, Compressor, DeviceStore, ErasureCodec, RepairQueue
 from app.runtime.greenlets import run_beside
 from app.runtime.tasks import ThreadPool
 from app.services.placement import seekable
@@ -59,7 +59,7 @@ class PlacementDeps:
     devices_up: Callable[[], int] | None = None
     hedge_s_min: float = limits.READ_HEDGE_S_MIN
     fragment_bytes: int = limits.BUFFER_BUDGET_BYTES
-    distance: Callable[[int], int] = lambda number: 0
+    distance: Callable[[int], int] = lambda number: OTHER_ZONE
 
     def codec_of(self, profile: Profile) -> ErasureCodec | None:
         """The codec of an erasure profile, None for copies."""

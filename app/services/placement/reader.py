@@ -24,7 +24,7 @@ from app.core.errors import Corrupt, Missing, StoreError, Unavailable
 from app.core.model import BlobId, FileSpan
 from app.core.placement.cluster_map import ZSTD, Placement, Profile, fragment_id
 from app.core.placement.group_assignment import handoffs
-from app.ports.storage import BlobRange, ChunkReader, ErasureCodec, Span
+from app.ports.storage import SAME_MACHINE, BlobRange, ChunkReader, ErasureCodec, Span
 from app.runtime.buffers import MemoryBudget
 from app.runtime.greenlets import run_beside
 from app.runtime.reused_memory import ReusedMemory
@@ -120,7 +120,9 @@ class FragmentSources:
 
     def distance(self, number: int) -> int:
         """Of a device, for the order in which copies are tried."""
-        return -1 if self.deps.is_local(number) else 0 if self._is_sample else self.deps.distance(number)
+        if self.deps.is_local(number):
+            return -1
+        return SAME_MACHINE if self._is_sample else self.deps.distance(number)
 
     def is_prompt(self, number: int) -> bool:
         """Whether a device is likely to respond in time: its node is up, and it was not late recently."""
@@ -439,12 +441,16 @@ class CopyReader(ClusterChunkReader):
         super().__init__(sources, length, budget, limits.SLICE_BYTES, _COPY_CALLS_MAX)
         self._best: FragmentPlace | None = None
         self._expected = (0, 0)  # to be read in order, from another node
+        places = [(index, home_of(sources.homes, index)) for index in range(sources.profile.width)]
+        near = [place for place in places if sources.deps.distance(place[1]) == SAME_MACHINE]
+        self._on_machine = [place for place in near if not sources.deps.is_local(place[1])]  # of its file host
 
     def span(self, offset: int, length: int) -> Span | None:
         """The range in the file of this node's own copy; else as ClusterChunkReader."""
         self._check(offset, length)
         deps = self._sources.deps
-        local = next((place for place in self._home_places() if deps.is_local(place[1])), None)
+        places = () if self._on_machine else self._home_places()  # a gateway has no devices
+        local = next((place for place in places if deps.is_local(place[1])), None)
         if local is not None and length:
             try:
                 reader = self._sources.take_reader(local)
@@ -470,6 +476,9 @@ class CopyReader(ClusterChunkReader):
 
     def _fetch(self, start: int, end: int) -> Sequence[memoryview]:
         sources = self._sources
+        for place in self._on_machine:
+            if self._best in (None, place) and (cached := sources.read_cached(place, start, end)) is not None:
+                return [cached]
         until = self._expected[1] if self._is_expected(start, end) else end
         at_home, elsewhere = (
             sources.read_alternatives(places, start, end, until)

@@ -4,6 +4,7 @@ The sessions are the worker's own, so what is on the wire is what a real host sa
 """
 
 import logging
+import os
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -15,12 +16,14 @@ from gevent import monkey
 from app.adapters.storage import recovery
 from app.adapters.storage.device import IsolatedDevice
 from app.adapters.storage.file_host_client import FileHostClient, NodeIdentity
+from app.adapters.storage.lent_segments import LentSegments
 from app.api.internal.blobs import BlobApplication, BlobHandlers, BlobRequestRecord, PeerAuthentication
 from app.config.settings import Settings
 from app.core import blob_protocol, limits
 from app.core.model import BlobId
+from app.runtime import local_sockets
 from app.runtime.buffers import BufferPool
-from app.runtime.http1.connection import ClientConnection, WireLimits
+from app.runtime.http1.connection import ClientConnection, LocalConnection, WireLimits
 from app.runtime.http1.listener import Listener
 from app.runtime.http1.tls import TlsConnection
 from app.runtime.http1.worker import HttpSession, TlsSession, WorkerState
@@ -79,6 +82,7 @@ class InProcessFileHost:
         raw.listen(64)
         raw.setblocking(False)
         self.port = raw.getsockname()[1]
+        self._name = f"{os.urandom(8).hex()}:1"  # of its Unix socket
         prepared = {"REMOTE_ADDR": "", "zapfs.spans": True}
         context = tls_context(settings, server=True)
 
@@ -90,6 +94,13 @@ class InProcessFileHost:
 
         self.listener = Listener(raw, serve, _SILENT, slots=100, siblings=False)
 
+        def serve_locally(client: Any, _: object) -> None:
+            assert local_sockets.greet(client)
+            connection = LocalConnection(client, bounds)
+            HttpSession(zapfs, connection, prepared | {"zapfs.attach": connection.attach}).run()
+
+        self._local = Listener(local_sockets.listen(self._name, 1), serve_locally, _SILENT, slots=100, siblings=False)
+
     @property
     def address(self) -> str:
         return f"127.0.0.1:{self.port}"
@@ -97,9 +108,15 @@ class InProcessFileHost:
     def peer(self, key: bytes = KEY, clock_off_ms: int = 0) -> FileHostClient:
         return FileHostClient(self.address, NodeIdentity(key, "n1", lambda: now_ms() + clock_off_ms, time.monotonic))
 
+    def own_peer(self, lent: LentSegments) -> FileHostClient:
+        """The client of a gateway on the same machine."""
+        identity = NodeIdentity(KEY, "n1", now_ms, time.monotonic, own_host=local_sockets.LocalWorkers(self._name, 1))
+        return FileHostClient(self._name, identity, lent=lent)
+
     def close(self) -> None:
-        self.listener.close()
-        self.listener.cut()
+        for listener in (self.listener, self._local):
+            listener.close()
+            listener.cut()
 
 
 def guarded_at(root: Path, **settings: object) -> IsolatedDevice:

@@ -55,21 +55,23 @@ def read(client, bucket, key):
 def assert_own_copy_is_read(machine, keys):
     """Also while its file host hangs, and again after that was killed."""
     client, body = machine.s3(*keys), os.urandom(4 << 20)
-    client.put_object(Bucket="first", Key="own", Body=body)
+    bodies = {"own": body, "unread": body[::-1]}
+    for key, content in bodies.items():
+        client.put_object(Bucket="first", Key=key, Body=content)
 
-    def is_read_without_tcp():
+    def is_read_without_tcp(key="own"):
         before = blob_bytes(machine)
-        assert read(client, "first", "own") == body
+        assert read(client, "first", key) == bodies[key]
         return blob_bytes(machine) - before < len(body) // 4
 
     wait_until(is_read_without_tcp, SECONDS_MAX, describe=machine.log_tail)
     workers = [pid for pid in machine.pids() if kind_of(pid) == "file host workers"]
     for pid in workers:
         os.kill(pid, signal.SIGSTOP)
-    assert not is_read_without_tcp()
+    assert not is_read_without_tcp("unread")
     for pid in workers:
         os.kill(pid, signal.SIGKILL)
-    wait_until(is_read_without_tcp, SECONDS_MAX, describe=machine.log_tail, interval_s=1)
+    wait_until(lambda: is_read_without_tcp("unread"), SECONDS_MAX, describe=machine.log_tail, interval_s=1)
     machine.wait_highly_available("a", "b", "c")
 
 

@@ -1,0 +1,216 @@
+"""A gateway reads the fragments of its own machine through descriptors, and asks the file host in every other case."""
+
+import errno
+import os
+import time
+from contextlib import closing, suppress
+from pathlib import Path
+
+import gevent
+import pytest
+from gevent import monkey
+
+from app.adapters.storage import direct_loads, lent_segments, system_calls
+from app.adapters.storage.direct_loads import DirectLoads
+from app.adapters.storage.lent_segments import LentSegments
+from app.adapters.storage.remote_device import RemoteDevice
+from app.adapters.storage.segment_format import PAGE
+from app.core import limits
+from app.core.errors import Corrupt, Missing, Unavailable
+from app.core.limits import KIB, MIB, SLICE_BYTES
+from app.ports.storage import BlobRange
+from app.runtime import page_cache
+from app.runtime.read_memory import READ_MEMORY
+from app.runtime.reused_memory import ReusedMemory
+from app.runtime.tasks import ThreadPool
+from tests.support.storage.chunk_stores import device_at, flip, name_of, payload_of, segment_files
+from tests.support.storage.file_host import hosting
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.real_disk
+
+SMALL, LARGE = 100 * KIB, 5 * MIB + 1
+NAME = name_of(1)
+RECORD_AT = PAGE
+
+
+class Machine:
+    """A file host with one fragment, and a gateway's worker."""
+
+    def __init__(self, host, root, offload):
+        self.host, self._root, self._offload = host, root, offload
+        (self.own,) = host.devices.values()
+        self.borrow(LentSegments(ReusedMemory(0), time.monotonic))
+
+    def borrow(self, lent):
+        self.lent = lent
+        self.device = RemoteDevice(self.own.device_id, self.host.own_peer(lent), self._offload)
+
+    def store(self, size):
+        self.data = payload_of(1, size)
+        self.device.put(NAME, memoryview(self.data))
+        (self.path,) = segment_files(device_at(self._root))
+        self.host.reports.clear()
+
+    def download(self):
+        """As a response would. Returns the sizes of the host's responses."""
+        self.host.reports.clear()
+        size = len(self.data)
+        with self.device.open(NAME.blob_id, size) as reader:
+            reader.span(0, size)
+            pieces = [bytes(reader.read(at, min(SLICE_BYTES, size - at))) for at in range(0, size, SLICE_BYTES)]
+        assert b"".join(pieces) == self.data
+        return [report.bytes_out for report in self.host.reports]
+
+    def cached(self, offset=0, length=SMALL):
+        return self.device.read_cached(BlobRange(NAME.blob_id, offset, length, len(self.data)))
+
+    def evict(self):
+        with self.path.open("rb") as file:
+            os.fdatasync(file.fileno())
+
+            def is_evicted():
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+                pages = range(0, len(self.data) + 2 * PAGE, PAGE)
+                return not any(page_cache._is_resident(file.fileno(), at, 1) for at in pages)
+
+            until(is_evicted)
+
+    def descriptors(self):
+        """Of the segment, in both roles."""
+        count = 0
+        for link in Path("/proc/self/fd").iterdir():
+            with suppress(OSError):
+                count += link.readlink() == self.path
+        return count
+
+
+@pytest.fixture
+def machine(tmp_path):
+    with hosting(tmp_path / "device") as host, closing(ThreadPool(1)) as offload:
+        yield Machine(host, tmp_path / "device", offload)
+        assert host.bugs == []
+
+
+def test_small_fragment_needs_one_request_without_a_body_and_then_none(machine):
+    machine.store(SMALL)
+    assert machine.cached() is None
+    assert (machine.download(), machine.download()) == ([0], [])
+    assert machine.cached(70_000, 100) == machine.data[70_000:70_100]
+
+
+def test_large_fragment_is_read_past_the_cache_first_and_from_the_cache_later(machine):
+    machine.store(LARGE)
+    machine.evict()
+    assert machine.download() == [0]
+    assert machine.cached() is None
+    assert machine.download() == [0]
+    assert machine.cached(LARGE - 9, 9) == machine.data[-9:]
+
+
+def test_evicted_pages_are_not_touched_by_the_event_loop(machine, monkeypatch):
+    machine.store(SMALL)
+    machine.download()
+    machine.evict()
+    with monkeypatch.context() as patched:
+        patched.setattr(os, "preadv", lambda *_: pytest.fail("this would start a read from the disk"))
+        assert machine.cached() is None
+    assert machine.download() == [0]
+
+
+@pytest.mark.parametrize("size", [SMALL, LARGE])
+@pytest.mark.parametrize("is_cached", [False, True])
+def test_damaged_bytes_are_never_returned(machine, size, is_cached):
+    machine.store(size)
+    machine.download()
+    machine.download()
+    flip(machine.path, RECORD_AT + PAGE + size - 1)
+    if not is_cached:
+        machine.evict()
+    with pytest.raises(Corrupt):
+        machine.download()
+    assert machine.cached(size - 1, 1) is None
+
+
+@pytest.mark.parametrize("offset", [20, 120], ids=["name", "block table"])
+def test_record_with_a_damaged_header_is_not_read(machine, offset):
+    machine.store(SMALL)
+    machine.download()
+    flip(machine.path, RECORD_AT + offset)
+    assert machine.cached() is None
+
+
+def test_deleted_fragment_is_missing_at_once_and_a_reader_holds_no_lock(machine):
+    machine.store(SMALL)
+    machine.download()
+    with machine.path.open("rb") as file:
+        until(lambda: not system_calls.is_byte_locked(file.fileno(), RECORD_AT))
+    assert machine.own.delete_many([NAME.blob_id]) == [True]
+    with pytest.raises(Missing):
+        machine.download()
+
+
+def test_descriptor_is_closed_after_its_time(machine):
+    machine.borrow(LentSegments(ReusedMemory(0), time.monotonic, seconds=0.05))
+    machine.store(SMALL)
+    machine.own.open(NAME.blob_id).close()
+    of_host = machine.descriptors()
+    assert machine.download() == [0]
+    until(lambda: machine.descriptors() == of_host)
+    assert machine.cached() is None
+    assert machine.download() == [0]
+
+
+@pytest.mark.parametrize("size", [SMALL, LARGE])
+def test_host_sends_the_bytes_if_the_gateway_cannot_probe_the_cache(machine, monkeypatch, size):
+    monkeypatch.setattr(lent_segments, "find_passive_probe", lambda *_: None)
+    machine.store(size)
+    assert (machine.download(), machine.download()) == ([0, size], [size])
+
+
+def test_host_reads_the_range_after_a_failed_load(machine, monkeypatch):
+    def fail(fd, *_):
+        os.close(fd)
+        raise OSError(errno.EIO, "Input/output error")
+
+    monkeypatch.setattr(direct_loads, "_read_and_close", fail)
+    machine.store(LARGE)
+    machine.evict()
+    assert machine.download() == [0, LARGE]
+
+
+def test_hung_disk_holds_only_the_threads_of_loads_and_their_memory(machine, monkeypatch):
+    disk = monkey.get_original("_thread", "allocate_lock")()
+    read = direct_loads._read_and_close
+
+    def hang(*args):
+        with disk:
+            return read(*args)
+
+    monkeypatch.setattr(direct_loads, "_read_and_close", hang)
+    machine.lent.loads = DirectLoads(seconds_max=0.01)
+    machine.store(LARGE)
+    machine.evict()
+    free = READ_MEMORY.budget._left
+    with disk:
+        for _ in range(limits.DIRECT_LOADS_MAX):
+            with pytest.raises(Unavailable, match="did not respond"):
+                machine.download()
+        assert READ_MEMORY.budget._left == free - limits.DIRECT_LOADS_MAX * LARGE
+        assert machine.download() == [LARGE]
+    until(lambda: READ_MEMORY.budget._left == free)
+    assert machine.lent.loads.has_free_thread
+
+
+def test_nothing_is_lent_over_tcp(machine):
+    machine.store(SMALL)
+    target = f"/blob/v1/{machine.own.device_id}/{NAME.blob_id.hex()}?lend=2"
+    assert machine.host.peer().call("GET", target).body == machine.data
+
+
+def test_concurrent_first_reads_keep_one_descriptor(machine):
+    machine.store(LARGE)
+    machine.own.open(NAME.blob_id).close()
+    of_host = machine.descriptors()
+    gevent.joinall([gevent.spawn(machine.download) for _ in range(8)], raise_error=True)
+    assert machine.descriptors() == of_host + 1
