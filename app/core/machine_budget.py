@@ -45,6 +45,12 @@ class MachineBudget(NamedTuple):
         return min(self.server_workers, _CLUSTER_WORKERS_MAX)
 
     @property
+    def node_file_workers(self) -> int:
+        """The default of a file host that shares its machine with a gateway. It needs less CPU time than that, and
+        fewer workers share more of their syncs."""
+        return _between(self.cores // 2, 1, self.cluster_workers)
+
+    @property
     def is_small(self) -> bool:
         """Whether saving memory matters more than speed."""
         return self.memory < 2 * _WORKER_MEMORY_BYTES

@@ -19,6 +19,7 @@ from app.core.cluster.shared_settings import SharedSettings
 from app.operations.node.credentials import node_master_keys
 from app.operations.node.data_dir import InvalidSetting
 from app.operations.node.node_directory import NodeDirectory, NodeRecord
+from app.runtime.processors import machine_budget
 
 ROLE_NAMES: Final = {DATABASE: "database", MANAGER: "manager", FILE_HOST: "file", GATEWAY: "gateway"}
 """Of each role's directory and settings file, in the order of their start."""
@@ -145,7 +146,9 @@ class MachinePlan:
             [voter.at(machines.GRPC_PORT) for voter in self.roster.voters],
             self.roster.members,
         )
+        defaults = {"workers": machine_budget().node_file_workers} if kind == FILE_HOST else {}
         return {
+            **defaults,
             **own,
             **wiring.settings(kind, node_id, self.data_dir(kind)),
             **{name: self.machine.at(port) for name, port in PORTS[kind].items()},
