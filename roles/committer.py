@@ -9,16 +9,19 @@ import gc
 import os
 import signal
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from typing import NoReturn
 
 import gevent
 from gevent.event import Event
 
 from app.adapters.metadata.committer.messages import OUTCOMES
-from app.adapters.metadata.committer.server import Committer
+from app.adapters.metadata.committer.server import CommitServer, Committer
 from app.adapters.metadata.sqlite_memory import limit_page_caches
+from app.config.settings import Settings
 from app.core import limits
 from app.core.errors import StoreError, describe_error
 from app.operations.clock import now_ms
@@ -31,8 +34,18 @@ from app.runtime.telemetry.tolerated import send_warnings_to
 from roles.node import inherited_config
 from roles.node.inherited_config import InheritedConfig, change_working_directory
 
+OpenCommitter = Callable[[Settings, Callable[[str], object], Callable[[Exception], object]], CommitServer | None]
+"""Takes `count` and `report_bug` of CommitServer. After None it is called again."""
 
-def main(config: InheritedConfig) -> int:
+
+def run(open_committer: OpenCommitter) -> NoReturn:
+    """Be the committer's process."""
+    code = main(inherited_config.read(), open_committer)
+    sys.stderr.flush()
+    os._exit(code)  # a thread may hang in a call to a disk
+
+
+def main(config: InheritedConfig, open_committer: OpenCommitter) -> int:
     """Run until SIGTERM or SIGQUIT. `config.listener` receives the heartbeats."""
     process.die_with_parent(config.parent)
     for number in (signal.SIGINT, signal.SIGHUP):  # a terminal sends these to the whole group
@@ -40,7 +53,7 @@ def main(config: InheritedConfig) -> int:
     log = Log(config.settings.log_level, now_ms)
     send_warnings_to(log)
     try:
-        _serve(change_working_directory(config), log)
+        _serve(change_working_directory(config), open_committer, log)
     except (OSError, StoreError) as error:
         log.write("error", "committer failed", reason=describe_error(error))
         return 1
@@ -49,7 +62,7 @@ def main(config: InheritedConfig) -> int:
     return 0
 
 
-def _serve(config: InheritedConfig, log: Log) -> None:
+def _serve(config: InheritedConfig, open_committer: OpenCommitter, log: Log) -> None:
     directory = DataDir(config.settings.data_dir)
     ending = Event()
     for number in (signal.SIGTERM, signal.SIGQUIT):
@@ -58,30 +71,38 @@ def _serve(config: InheritedConfig, log: Log) -> None:
     metrics.use_shared_files()
     if not metrics.reserve_files(Path(os.environ["PROMETHEUS_MULTIPROC_DIR"])):
         log.write("warning", "metrics incomplete", reason="the disk is full; free some space, then restart")
-    limit_page_caches(config.settings.worker_budget.sql_cache_bytes)
     report_bug = partial(log.failure, "shared write failed")
     count = metrics.committer_counter(OUTCOMES)
-    committer = Committer(str(directory.database), directory.committer, count, report_bug)
+    committer: CommitServer | None = None
+    gevent.spawn(_send_heartbeats, config.listener, lambda: committer.blocked_seconds() if committer else 0.0, log)
+    while (committer := open_committer(config.settings, count, report_bug)) is None:
+        if ending.wait(limits.COMMITTER_HEARTBEAT_SECONDS):
+            return
     sys.setswitchinterval(limits.SWITCH_SECONDS)
     gc.freeze()
     log.write("info", "committer started", role=config.role, pid=os.getpid())
-    gevent.spawn(_send_heartbeats, config.listener, committer, log)
     ending.wait()
     committer.close()
 
 
-def _send_heartbeats(supervisor: int, committer: Committer, log: Log) -> None:
+def _send_heartbeats(supervisor: int, blocked_seconds: Callable[[], float], log: Log) -> None:
     """They stop if the event loop is blocked, or if a commit hangs in its thread."""
     os.set_blocking(supervisor, False)
     while True:
-        if committer.database.lock_held_seconds() < limits.WORKER_SILENT_SECONDS_MAX:
+        if blocked_seconds() < limits.WORKER_SILENT_SECONDS_MAX:
             with suppress(BlockingIOError):  # the supervisor has not read the earlier ones
                 os.write(supervisor, b".")
         log.flush()
         gevent.sleep(limits.COMMITTER_HEARTBEAT_SECONDS)
 
 
+def _open_sqlite(
+    settings: Settings, count: Callable[[str], object], report_bug: Callable[[Exception], object]
+) -> Committer:
+    directory = DataDir(settings.data_dir)
+    limit_page_caches(settings.worker_budget.sql_cache_bytes)
+    return Committer(str(directory.database), directory.committer, count, report_bug)
+
+
 if __name__ == "__main__":
-    code = main(inherited_config.read())
-    sys.stderr.flush()
-    os._exit(code)  # a thread may hang in a call to a disk
+    run(_open_sqlite)

@@ -4,15 +4,20 @@ It reads the control state that the agent process writes to disk, so it serves w
 """
 
 from time import monotonic
-from typing import Final
+from typing import TYPE_CHECKING, Final, cast
 
+from app.adapters.metadata.committer.client import SharedWrites
 from app.operations.database import gateway_database
+from app.operations.node.data_dir import DataDir
 from app.runtime.read_memory import limit_reads
 from app.services.cluster.outdated_state import StateGuard
 from roles import s3
-from roles.node.inherited_config import InheritedConfig
+from roles.node.inherited_config import InheritedConfig, has_gateway_committer
 from roles.node.process import Application, WorkerProcess
 from roles.storage import cluster_stores
+
+if TYPE_CHECKING:
+    from app.adapters.metadata.mysql import MysqlStore
 
 _POLL_SECONDS: Final = 1.0  # every request reads a new control state first, and the worker has no disks to open
 
@@ -26,6 +31,9 @@ def build(config: InheritedConfig) -> Application:
     running.at_end(store.close)
     guard = StateGuard(database, cluster.state, cluster.wait_for_version, monotonic)
     database.restrict(guard.require_current)
+    if has_gateway_committer(config.settings):
+        committer = DataDir(config.settings.data_dir).committer
+        cast("MysqlStore", store).shared = SharedWrites(committer, config.settings.workers, guard.require_current)
     hosts, chunks = cluster_stores.open_cluster_stores(running, cluster.state)
     hosts.borrow_segments()
     deps = s3.S3Deps(cluster, store, chunks, guard.admit, hosts.write_times.is_network_slower)

@@ -30,6 +30,7 @@ MANAGER_CORE = "manager-core"
 MANAGER_ADMIN = "manager-admin"
 COPY_KEEPER = "copy-keeper"
 COMMITTER = "committer"
+GATEWAY_COMMITTER = "metadata-committer"
 BUILDERS: Final[Mapping[str, str]] = {
     SERVER_S3: "roles.s3",
     MANAGER: "roles.server_agent",
@@ -44,6 +45,7 @@ PROGRAMS: Final[Mapping[str, str]] = {
     MANAGER_CORE: "roles.manager_core",
     COPY_KEEPER: "roles.copy_keeper",
     COMMITTER: "roles.committer",
+    GATEWAY_COMMITTER: "roles.gateway_committer",
 }
 """Role -> its main module, for the roles that gunicorn does not run."""
 MULTI_WORKER_ROLES: Final = frozenset({SERVER_S3, GATEWAY, FILE_HOST})
@@ -95,6 +97,11 @@ class InheritedConfig:
 def has_committer(settings: Settings) -> bool:
     """Whether `zapfs server` runs a committer with these settings."""
     return not settings.metadata_url and settings.workers >= COMMITTER_WORKERS_MIN
+
+
+def has_gateway_committer(settings: Settings) -> bool:
+    """Whether a gateway runs a committer with these settings."""
+    return bool(settings.node_dir and settings.metadata_url) and settings.workers > 1
 
 
 def modules_of(role: str) -> tuple[str, ...]:

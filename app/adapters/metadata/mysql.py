@@ -22,6 +22,7 @@ from gevent.event import Event
 from pymysql.cursors import Cursor
 
 from app.adapters.metadata import buckets, references, version_reads
+from app.adapters.metadata.committer.client import SharedWrites
 from app.adapters.metadata.database import Database, Result, SqlSession, Values
 from app.adapters.metadata.mysql_address import MysqlAddress as MysqlAddress
 from app.adapters.metadata.mysql_address import keyspace_target
@@ -498,6 +499,8 @@ class MysqlStore(ShardedStore):
         super().__init__(_open_router(address, connections), self._buckets)
         self._writes = BatchFormer()
         self._lookups = BatchFormer()
+        self.shared: SharedWrites | None = None
+        """In a worker of a gateway that has a committer."""
 
     def bucket_with_current(self, name: str, key: bytes) -> BucketWithCurrent | None:
         """See MetadataStore. The key is looked up under the id that the bucket had last, and only by the request that
@@ -522,7 +525,22 @@ class MysqlStore(ShardedStore):
 
     def _write_object(self, database: Database, operation: Callable[..., T], *args: object) -> T:
         footprint = FOOTPRINTS[operation](*args)
-        return cast(T, self._writes.submit(database.change, lambda db: operation(db, *args), footprint))
+        run_here = partial(self._writes.submit, database.change, lambda db: operation(db, *args), footprint)
+        if self.shared is None or footprint is None or not self._is_whole():
+            return cast(T, run_here())
+        return cast(T, self.shared.change(database, operation, args, run_here))
+
+    def write_for_worker(self, operation: Callable[..., T], args: Sequence[object], confirm: Callable[[], None]) -> T:
+        """Run a write of SharedWrites. `confirm()` is called while its rows are locked, and may raise to undo it."""
+
+        def work(db: SqlSession) -> T:
+            result = operation(db, *args)
+            confirm()
+            return result
+
+        footprint = FOOTPRINTS[operation](*args)
+        assert footprint is not None
+        return cast(T, self._writes.submit(self._of(footprint.group).change, work, footprint))
 
     def chunks_live(self, chunk_ids: Sequence[ChunkId], ref_id: RefId = b"") -> dict[ChunkId, BlobId]:
         """See MetadataStore. Concurrent calls for one partition share a query."""
@@ -534,6 +552,8 @@ class MysqlStore(ShardedStore):
 
     def close(self) -> None:
         """See MetadataStore."""
+        if self.shared is not None:
+            self.shared.close()
         self._writes.close()
         self._lookups.close()
         super().close()

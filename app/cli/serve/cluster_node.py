@@ -17,6 +17,7 @@ from app.cli.health import write_health_url
 from app.cli.output import describe_resources, print_line
 from app.cli.serve import disk_checks, prefork
 from app.cli.serve import supervisor as cli_supervisor
+from app.cli.serve.committer_process import CommitterProcess
 from app.cli.serve.listeners import local_address, open_listeners
 from app.cli.serve.probes import Probe, warn_about_certificates
 from app.cli.serve.starting import responding_to_probes
@@ -67,7 +68,14 @@ def run(settings: Settings, kind: NodeKind) -> int:
     """Serve until stopped; returns the exit code, see Supervisor.run."""
     _release()
     prefork.share(inherited_config.modules_of(kind.workers))  # the agent process needs nearly all of them too
-    return cli_supervisor.run_front_process(lambda: _serve(settings, kind), (kind.agent, kind.workers))
+    roles = [kind.agent, kind.workers]
+    if _has_committer(settings, kind):
+        roles.append(inherited_config.GATEWAY_COMMITTER)
+    return cli_supervisor.run_front_process(lambda: _serve(settings, kind), roles)
+
+
+def _has_committer(settings: Settings, kind: NodeKind) -> bool:
+    return kind.workers == inherited_config.GATEWAY and inherited_config.has_gateway_committer(settings)
 
 
 @cache
@@ -89,6 +97,9 @@ def _serve(settings: Settings, kind: NodeKind) -> int:
         return data_dir.why_lost(prepared.directory.root, prepared.lock) or data_dir.why_stopped(prepared.directory)
 
     supervisor = cli_supervisor.Supervisor(_children(prepared, kind), settings.shutdown_timeout_s, float("inf"), lost)
+    if _has_committer(settings, kind):
+        config = InheritedConfig(inherited_config.GATEWAY_COMMITTER, settings, (), -1, os.getpid(), *prepared.ports)
+        supervisor.replaceable.append(CommitterProcess(config, prepared.lock, prepared.directory.metrics))
     with holding_ballast(prepared.directory.ballast, ballast_size(settings.disk_reserve_bytes)):
         return supervisor.run(probes, lambda: _announce(prepared, kind))
 

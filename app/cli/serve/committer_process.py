@@ -1,5 +1,5 @@
-"""Starts the committer of `zapfs server`, and replaces it if it exits or hangs. The workers commit by themselves
-meanwhile, so the server keeps running.
+"""Starts the committer of a server or gateway, and replaces it if it exits or hangs. The workers commit by themselves
+meanwhile, so the node keeps running.
 
 Manual: docs/internals/committer.md.
 """

@@ -11,7 +11,11 @@ from tests.bench.sandbox import call
 
 KINDS = ("gateway workers", "file host workers", "MariaDB", "other processes")
 NETWORK = "KiB between machines"
-_TITLES = (re.compile(rb"\[zapfs-metadata\]"), re.compile(rb"\[zapfs-file\]"), re.compile(rb"mariadbd\0"))
+_TITLES = (
+    re.compile(rb"\[zapfs-metadata\]|zapfs-metadata-committer"),
+    re.compile(rb"\[zapfs-file\]"),
+    re.compile(rb"mariadbd\0"),
+)
 _SOCKET = re.compile(r"^(\S+) +\d+ +\d+ +(\S+) +(\S+) +users:.*?pid=(\d+)(.*)", re.MULTILINE)
 _BYTES = re.compile(r"bytes_(?:sent|received):(\d+)")
 

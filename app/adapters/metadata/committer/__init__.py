@@ -1,4 +1,4 @@
-"""The committer: one process that runs the frequent writes of all workers in shared SQLite transactions.
+"""The committer: one process that runs the frequent writes of all workers in shared transactions.
 
 Manual: docs/internals/committer.md.
 """

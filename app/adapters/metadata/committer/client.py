@@ -1,10 +1,12 @@
-"""A worker's database: sends writes to the committer while that saves time, and otherwise commits them itself.
+"""A worker's side: sends writes to the committer while that saves time, and otherwise commits them itself.
 
 A request is run again by the worker only if it certainly had no effect: it was not sent, or the committer returned it.
 """
 
 import itertools
-from collections.abc import Callable
+import math
+from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Concatenate, Final, NamedTuple, ParamSpec, TypeVar, cast
 
@@ -15,7 +17,8 @@ from gevent.event import AsyncResult
 from app.adapters.metadata.committer import messages
 from app.adapters.metadata.committer.channel import Channel
 from app.adapters.metadata.committer.messages import WriteReply, WriteRequest
-from app.adapters.metadata.committer.rehearsal import WriteRehearsal
+from app.adapters.metadata.committer.rehearsal import WriteRehearsal, has_functions
+from app.adapters.metadata.database import Database
 from app.adapters.metadata.sqlite import BatchReport, SqliteDatabase, SqliteSession
 from app.core.errors import OutcomeUnknown, Overloaded
 from app.core.limits import COMMIT_QUEUE_MAX
@@ -112,38 +115,37 @@ class _Connection:
             self._calls.clear()
 
 
-class SharingDatabase(SqliteDatabase):
-    """database.Database on SQLite. `committer`: the path of its socket, which need not exist. `workers`: the
-    number of processes that use it."""
+class CommitterClient:
+    """Sends the writes of one worker to the committer whose socket is `path`, which need not exist."""
 
-    def __init__(self, path: str, committer: Path, workers: int) -> None:
-        self.payoff = Payoff(workers)
-        super().__init__(path, self.payoff.add_own_batch)
-        self._committer = committer
+    def __init__(self, path: Path, payoff: Payoff) -> None:
+        self._path = path
+        self._payoff = payoff
         self._connection: _Connection | None = None
         self._is_closing = False
 
-    def change(self, operation: Callable[Concatenate[SqliteSession, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """See Database.change. Raises OutcomeUnknown if the committer ends before it replies."""
-        if self.payoff.is_positive() and operation in _NUMBERS and self._connect():
-            rehearsal = WriteRehearsal(self, operation, args)
-            reply = self._call(WriteRequest(_NUMBERS[operation], rehearsal.arguments))
-            self.payoff.add(reply.saved_seconds, 1)
-            if reply.outcome == messages.COMMITTED:
-                return cast("T", reply.value)
-            if reply.outcome == messages.REFUSED:
-                raise rehearsal.refusals[reply.value]
-            if reply.outcome != messages.RETURNED:
-                kind, text = reply.value
-                raise messages.ERRORS[kind](text)
-        return super().change(operation, *args, **kwargs)
+    def takes(self, operation: Callable[..., object]) -> bool:
+        """Whether to send this operation now."""
+        return self._payoff.is_positive() and operation in _NUMBERS and self._connect()
+
+    def change(self, operation: Callable[..., T], rehearsal: WriteRehearsal, run_here: Callable[[], T]) -> T:
+        """The result of an operation that it `takes`. Raises OutcomeUnknown if the committer ends before it replies."""
+        reply = self._call(WriteRequest(_NUMBERS[operation], rehearsal.arguments))
+        self._payoff.add(reply.saved_seconds, 1)
+        if reply.outcome == messages.COMMITTED:
+            return cast("T", reply.value)
+        if reply.outcome == messages.REFUSED:
+            raise rehearsal.refusals[reply.value]
+        if reply.outcome != messages.RETURNED:
+            kind, text = reply.value
+            raise messages.ERRORS[kind](text)
+        return run_here()
 
     def close(self) -> None:
-        """See Database.close."""
+        """Wait for the replies."""
         self._is_closing = True
         if self._connection is not None:
             self._connection.close()
-        super().close()
 
     def _connect(self) -> bool:
         """Whether a committer is listening. The supervisor reports one that is not."""
@@ -151,7 +153,7 @@ class SharingDatabase(SqliteDatabase):
             return False
         if self._connection is None or not self._connection.is_usable():
             try:
-                self._connection = _Connection(self._committer)
+                self._connection = _Connection(self._path)
             except OSError:
                 return False
         return True
@@ -166,3 +168,58 @@ class SharingDatabase(SqliteDatabase):
             warn("write not sent to the committer", error)
             return _NOT_RUN
         return self._connection.call(message)
+
+
+class SharingDatabase(SqliteDatabase):
+    """database.Database on SQLite. `committer`: the path of its socket, which need not exist. `workers`: the
+    number of processes that use it."""
+
+    def __init__(self, path: str, committer: Path, workers: int) -> None:
+        self.payoff = Payoff(workers)
+        super().__init__(path, self.payoff.add_own_batch)
+        self._committer = CommitterClient(committer, self.payoff)
+
+    def change(self, operation: Callable[Concatenate[SqliteSession, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """See Database.change. Raises OutcomeUnknown if the committer ends before it replies."""
+        if not self._committer.takes(operation):
+            return super().change(operation, *args, **kwargs)
+        run_here = partial(super().change, operation, *args, **kwargs)
+        return self._committer.change(operation, WriteRehearsal(self, operation, args), run_here)
+
+    def close(self) -> None:
+        """See Database.close."""
+        self._committer.close()
+        super().close()
+
+
+class SharedWrites:
+    """The object writes of a gateway's worker. They go to the committer while they overlap with others.
+
+    `admit()` raises while this worker must not write."""
+
+    def __init__(self, committer: Path, workers: int, admit: Callable[[], object]) -> None:
+        self.payoff = Payoff(workers)
+        self._committer = CommitterClient(committer, self.payoff)
+        self._admit = admit
+        self._running = 0
+
+    def change(
+        self, database: Database, operation: Callable[..., T], args: Sequence[object], run_here: Callable[[], T]
+    ) -> T:
+        """A write with checks or events stays here, because its rehearsal would cost what sharing saves."""
+        if has_functions(args):
+            return run_here()
+        if self._running:
+            self.payoff.add(math.inf, 0)
+        self._running += 1
+        try:
+            if not self._committer.takes(operation):
+                return run_here()
+            self._admit()
+            return self._committer.change(operation, WriteRehearsal(database, operation, args), run_here)
+        finally:
+            self._running -= 1
+
+    def close(self) -> None:
+        """Wait for the replies."""
+        self._committer.close()

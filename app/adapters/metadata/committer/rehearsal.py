@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from app.adapters.metadata.database import Database, Result, SqlSession, Values
+from app.core.callbacks import do_nothing
 from app.core.model import BucketId, Version
 from app.core.partitions import UNSHARDED
 from app.ports.metadata import Append, Commit, Completion, DeleteCurrent, DeleteVersion
@@ -90,6 +91,11 @@ class WriteRehearsal:
             raise
         calls.append(RecordedCall(version, result, None))
         return result
+
+
+def has_functions(arguments: Sequence[object]) -> bool:
+    """Whether an operation with these arguments needs a rehearsal."""
+    return any(_map_functions(argument, lambda _: do_nothing) is not argument for argument in arguments)
 
 
 def _map_functions(argument: Any, convert: Callable[[_VersionFunction], _VersionFunction]) -> Any:

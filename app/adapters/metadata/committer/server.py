@@ -1,9 +1,10 @@
-"""The committer's side: runs the requests of all workers in one GroupCommit, and replies when they are durable.
+"""The committer's side: runs the requests of all workers in shared transactions, and replies when they are durable.
 
-It takes the commit lock as any other process does, so nothing else depends on whether it runs.
+It takes the same locks as any other process, so nothing else depends on whether it runs.
 """
 
 import os
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,7 +19,7 @@ from app.adapters.metadata.committer.channel import Channel
 from app.adapters.metadata.committer.messages import WriteReply, WriteRequest
 from app.adapters.metadata.committer.rehearsal import NotRehearsed, RecordedRefusal
 from app.adapters.metadata.sqlite import BatchReport, SqliteDatabase, SqliteSession
-from app.core.errors import OutcomeUnknown, Overloaded, StoreError
+from app.core.errors import OutcomeUnknown, Overloaded, StoreError, WrongDatabase
 from app.runtime.telemetry.tolerated import warn
 
 _BACKLOG: Final = 256  # each worker has one connection
@@ -31,37 +32,47 @@ class _WorkerExited(Exception):
 
 
 @dataclass(slots=True)
-class _Job:
+class Job:
     """A request in progress."""
 
     channel: Channel
     request: WriteRequest
     saved_seconds: float = 0.0  # see WriteReply
 
+    def require_worker(self) -> None:
+        """Call it while the write holds its lock. A worker that exits later is then ordered before every later
+        write."""
+        if not self.channel.is_connected():
+            raise _WorkerExited
 
-class Committer:
+
+class CommitServer(ABC):
     """Serves from its creation until `close`."""
 
-    def __init__(
-        self, database: str, path: Path, count: Callable[[str], object], report_bug: Callable[[Exception], object]
-    ) -> None:
-        """Open the database, and listen at `path`. Raises OSError, StoreError.
-
-        `count` is called with the outcome of each request.
-        """
+    def __init__(self, path: Path, count: Callable[[str], object], report_bug: Callable[[Exception], object]) -> None:
+        """Listen at `path`. Raises OSError. `count` is called with the outcome of each request."""
         self._path = path
         self._count = count
         self._report_bug = report_bug
-        self._batch: dict[int, _Job] = {}  # by identity, because an operation may run twice
         self._channels: set[Channel] = set()
         self._connections = Group()
-        self.database = SqliteDatabase(database, self._share_savings)
         try:
             self._listener = _listen(path)
         except OSError:
-            self.database.close()
+            self._close_database()
             raise
         self._acceptor = gevent.spawn(self._accept)
+
+    @abstractmethod
+    def _commit(self, job: Job) -> object:
+        """Run a request, and return its result once it is durable."""
+
+    @abstractmethod
+    def _close_database(self) -> None: ...
+
+    def blocked_seconds(self) -> float:
+        """How long a commit has been running in a thread, where it has no time limit."""
+        return 0.0
 
     def close(self) -> None:
         """Reply to every request that was sent. Later sends fail, so that the workers commit those by themselves."""
@@ -74,7 +85,7 @@ class Committer:
         for channel in self._channels:
             channel.stop_receiving()
         self._connections.join()
-        self.database.close()
+        self._close_database()
         self._path.unlink(missing_ok=True)
 
     def _accept(self) -> None:
@@ -108,7 +119,7 @@ class Committer:
 
     def _reply(self, channel: Channel, number: int, message: bytes) -> None:
         try:
-            job = _Job(channel, messages.decode(message))
+            job = Job(channel, messages.decode(message))
             outcome, value = self._run(job)
             reply = messages.encode(WriteReply(outcome, value, job.saved_seconds))
         except Exception as bug:  # noqa: BLE001 - the worker waits for a reply, and the bug may have followed the commit
@@ -118,23 +129,42 @@ class Committer:
         channel.send(number, reply)
         self._count(outcome)
 
-    def _run(self, job: _Job) -> tuple[str, object]:
+    def _run(self, job: Job) -> tuple[str, object]:
         """The outcome and the value of the reply."""
         try:
-            return messages.COMMITTED, self.database.change(self._apply, job)
+            return messages.COMMITTED, self._commit(job)
         except RecordedRefusal as refusal:
             return messages.REFUSED, refusal.args[0]
-        except (NotRehearsed, Overloaded):
+        except (NotRehearsed, Overloaded, WrongDatabase):
             return messages.RETURNED, None
         except _WorkerExited:
             return messages.DROPPED, None
         except StoreError as error:
             return _failure(error)
 
-    def _apply(self, db: SqliteSession, job: _Job) -> object:
-        """Runs under the commit lock, so a worker that exits after the check is ordered before every later write."""
-        if not job.channel.is_connected():
-            raise _WorkerExited
+
+class Committer(CommitServer):
+    """The committer of an SQLite database, which it opens. Raises OSError, StoreError."""
+
+    def __init__(
+        self, database: str, path: Path, count: Callable[[str], object], report_bug: Callable[[Exception], object]
+    ) -> None:
+        self._batch: dict[int, Job] = {}  # by identity, because an operation may run twice
+        self.database = SqliteDatabase(database, self._share_savings)
+        super().__init__(path, count, report_bug)
+
+    def blocked_seconds(self) -> float:
+        """See CommitServer."""
+        return self.database.lock_held_seconds()
+
+    def _commit(self, job: Job) -> object:
+        return self.database.change(self._apply, job)
+
+    def _close_database(self) -> None:
+        self.database.close()
+
+    def _apply(self, db: SqliteSession, job: Job) -> object:
+        job.require_worker()
         self._batch[id(job)] = job
         return messages.OPERATIONS[job.request.operation](db, *job.request.arguments)
 

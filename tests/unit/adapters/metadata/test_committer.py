@@ -218,7 +218,7 @@ def test_stopping_committer_replies_to_every_request_that_was_sent(machine):
         stop = gevent.spawn(committer.close)
         until(lambda: committer._listener.fileno() < 0)
         late = gevent.spawn(worker.commit, inline(b"late"))
-        until(lambda: not worker._database._connection.is_usable())
+        until(lambda: not worker._database._committer._connection.is_usable())
     stop.get()
     assert ([late.get().key, queued.get().key], machine.outcomes) == (machine.keys(), {"committed": 1})
 
