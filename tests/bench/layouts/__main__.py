@@ -46,6 +46,7 @@ def deployed(
             else:
                 disk.mkdir()
         site = Site(layout, root, disks, Authority(root) if tls else None, options.databases, options.minio_entries)
+        site = replace(site, minio_drives=options.minio_drives if layout.is_installed else 1)
         sides = [Workload(stack.enter_context(start(site)), options.seconds) for start in starts]
         for side in sides:
             if side.server.name != "MinIO":  # which has no log
@@ -125,6 +126,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--seconds", type=float, default=2.0, help="of each round")
     parser.add_argument("--databases", type=int, default=3, choices=(3, 5), help="Galera members")
     parser.add_argument("--minio-entries", type=int, default=1, choices=range(1, 7), help="nodes that get requests")
+    parser.add_argument("--minio-drives", type=int, default=2, choices=(1, 2), help="of each of three nodes")
     parser.add_argument("--alone", action="store_true", help="without MinIO, for profiling")
     parser.add_argument("--baseline", metavar="COMMIT", help="compare with this commit of ZapFS instead of MinIO")
     parser.add_argument("--workers", type=int, help="of ZapFS on one machine")

@@ -91,8 +91,17 @@ class Site:
     authority: Authority | None = None
     databases: int = 3
     minio_entries: int = 1
+    minio_drives: int = 1  # of each node, on its one disk
     program: Sequence[str] = ZAPFS
     settings: Mapping[str, Any] = field(default_factory=dict)  # of ZapFS's server or gateways
+
+    @property
+    def minio_layout(self) -> Layout:
+        """With several drives, the highest parity that leaves writes possible without one node."""
+        if self.minio_drives == 1:
+            return self.layout
+        half = self.layout.width * self.minio_drives // 2
+        return replace(self.layout, data=half, parity=half)
 
     def client_tls(self) -> ssl.SSLContext | None:
         return self.authority and self.authority.context()
@@ -315,7 +324,7 @@ def _start_minio(site: Site, peer: Peer, ports: Sequence[int], drives: Sequence[
         "MINIO_BROWSER": "off",
         "MINIO_UPDATE": "off",
         "MINIO_CI_CD": "1",  # accepts drives on the root file system, and several nodes on one address
-        **({"MINIO_STORAGE_CLASS_STANDARD": f"EC:{site.layout.parity}"} if site.layout.parity else {}),
+        **({"MINIO_STORAGE_CLASS_STANDARD": f"EC:{site.minio_layout.parity}"} if site.layout.parity else {}),
     }
     certificates = peer.root / "certificates"
     (certificates / "CAs").mkdir(parents=True)
@@ -326,7 +335,7 @@ def _start_minio(site: Site, peer: Peer, ports: Sequence[int], drives: Sequence[
     places = list(map(str, drives))
     if site.layout.is_cluster:
         scheme = "https" if site.authority else "http"
-        places = [f"{scheme}://{ADDRESS}:{port}{drive}" for port, drive in zip(ports, drives, strict=True)]
+        places = [f"{scheme}://{ADDRESS}:{ports[at // site.minio_drives]}{drive}" for at, drive in enumerate(drives)]
     for port in ports:
         options = ("--quiet", "--certs-dir", str(certificates), "--address", f":{port}")
         peer.serve(str(minio_program()), "server", *options, *places, **settings)
@@ -335,10 +344,10 @@ def _start_minio(site: Site, peer: Peer, ports: Sequence[int], drives: Sequence[
 @contextlib.contextmanager
 def minio(site: Site) -> Iterator[Deployment]:
     """MinIO with all drives online, and the parity of the layout."""
-    layout, peer = site.layout, Peer(site.root / "minio-home")
+    layout, peer = site.minio_layout, Peer(site.root / "minio-home")
     peer.root.mkdir()
-    drives = [disk / "minio" for disk in site.disks]
-    ports = [free_port() for _ in range(layout.width if layout.is_cluster else 1)]
+    drives = [disk / f"minio{number or ''}" for disk in site.disks for number in range(site.minio_drives)]
+    ports = [free_port() for _ in range(len(site.disks) if layout.is_cluster else 1)]
 
     def backend(port: int = ports[0]) -> Any:
         response = _client(site, port, KEYS).call("GET", "/minio/admin/v3/info")
@@ -350,13 +359,13 @@ def minio(site: Site) -> Iterator[Deployment]:
             found.ports = [port for port in found.ports if port != ports[-1]]
         else:
             _remove_disk(drives[-1])
-        _wait_for(backend, lambda now: now.get("onlineDisks") == layout.width - 1)
+        _wait_for(backend, lambda now: now.get("onlineDisks") == layout.width - site.minio_drives)
 
     try:
         _start_minio(site, peer, ports, drives)
         peer.until(lambda: all(backend(port).get("onlineDisks") == layout.width for port in ports))
         peer.until(lambda: all(_client(site, port, KEYS).call("GET", "/").status == 200 for port in ports))
-        nodes = f"{len(ports)} nodes with one drive each" if layout.is_cluster else "one server"
+        nodes = f"{len(ports)} nodes with {len(drives)} drives" if layout.is_cluster else "one server"
         description = f"release {MINIO_RELEASE[:10]}, {nodes}; data and metadata as {layout.data}+{layout.parity}"
         entries, holders = ports if layout.is_installed else ports[: site.minio_entries], range(layout.width)
         found = Deployment("MinIO", site, description, entries, KEYS, peer.pids(), drives, lose_one, holders)
@@ -371,7 +380,7 @@ def minio(site: Site) -> Iterator[Deployment]:
 def _await_shards(server: Deployment) -> None:
     """Wait until each node that clients use writes a shard of the right size to every drive. A node reports all drives
     as online before it writes to all of them."""
-    size, layout, names = 4 << 20, server.site.layout, itertools.count()
+    size, layout, names = 4 << 20, server.site.minio_layout, itertools.count()
 
     def shards_per_object(node: int) -> list[int]:
         target = f"parity/{next(names)}"

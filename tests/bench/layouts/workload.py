@@ -79,8 +79,6 @@ class Workload:
         """Connections are spread over all S3 ports, beginning with another one each time."""
         ports, first = self.server.ports, next(self._serial) % len(self.server.ports)
         shot = replace(shot, ports=ports[first:] + ports[:first])
-        if shot.checks_all:
-            return measure(shot, self.server.pids())
         if not self.server.site.layout.is_cluster:
             return measure(shot, self.server.pids(), self._waiting_pids())
         before = bytes_between(self.server.fronts)
@@ -184,12 +182,15 @@ class Workload:
         return _md5(body.view)
 
     def verified(self, shot: Shot) -> Shot:
-        """The first time, read every target twice and compare all bytes. The second read fills the page cache."""
+        """The first time, read every target twice and compare all bytes. The second read fills the page cache. Where
+        each node reads its own copy, that is done through every node."""
         key = (*shot.targets, *shot.ranges)
         if key not in self._verified:
             self._verified.add(key)
-            for _ in range(2):
-                self.measured(replace(shot, once=True, checks_all=True, seconds=60.0))
+            ports = self.server.ports if self.server.site.layout.is_installed else self.server.ports[:1]
+            for port in ports * 2:
+                one = replace(shot, once=True, checks_all=True, seconds=60.0)
+                measure(replace(one, ports=[port] if len(ports) > 1 else self.server.ports), self.server.pids())
         return shot
 
     def get(self, size: int, *, encrypted: bool = False) -> Score:
@@ -303,5 +304,7 @@ ROWS = (
     Row("one down, GET 64 MiB", lambda one: one.get(LARGE), {"nodes": 1.3}, down=LARGE),
     Row("TLS GET 1 MiB", lambda one: one.get(MIB), {"disks": 1.15}, tls=True),
     Row("TLS PUT 1 MiB", lambda one: one.put(MIB), tls=True),
+    Row("TLS GET 64 MiB", lambda one: one.get(LARGE), tls=True),
+    Row("TLS PUT 64 MiB", lambda one: one.put(LARGE), tls=True),
     Row("TLS and SSE-S3, mixed", Workload.mixed, tls=True),
 )
