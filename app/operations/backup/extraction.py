@@ -22,7 +22,8 @@ from app.core.s3.encryption import SSE_C
 from app.operations.clock import CLOCK_AND_IDS
 from app.ports.backups import StoredBackup
 from app.ports.storage import ChunkStore
-from app.services.backup.objects import ContentCheck, data_key_of
+from app.services.backup.objects import data_key_of
+from app.services.storage.content_check import ContentCheck
 from app.services.storage.encryption import ObjectEncryption
 from app.services.storage.reader import ObjectReader, StoredContent
 

@@ -6,10 +6,9 @@ from typing import NamedTuple, Self
 
 from app.core.backup.manifests import KEY_BYTES
 from app.core.callbacks import do_nothing
-from app.core.checksums import DIGEST_BYTES, hasher
 from app.core.encryption import DataKey
 from app.core.errors import Corrupt, DataUnavailable, Missing
-from app.core.model import Checksum, ChunkEntry, FileSpan, Version
+from app.core.model import ChunkEntry, FileSpan, Version
 from app.core.s3.encryption import SSE_C
 from app.ports.backups import StoredBackup
 from app.ports.metadata import MetadataStore
@@ -18,9 +17,9 @@ from app.ports.storage import ChunkStore
 from app.runtime.tasks import ThreadPool
 from app.services.backup.chunks import read_chunk
 from app.services.context import ClockAndIds
-from app.services.storage.decryption import FrameDecryptor
+from app.services.storage.content_check import ContentCheck
 from app.services.storage.encryption import ObjectEncryption
-from app.services.storage.reader import ChunkOpener, ObjectReader, StoredContent
+from app.services.storage.reader import ChunkOpener, ObjectReader
 
 
 class LiveStores(NamedTuple):
@@ -78,38 +77,6 @@ def data_key_of(sealing: ObjectEncryption, version: Version) -> DataKey | None:
     """None for plaintext and for SSE-C. Raises KMS.*, Corrupt."""
     encryption = version.attributes.encryption
     return None if encryption is None or encryption.scheme == SSE_C else sealing.stored_data_key(version)
-
-
-class ContentCheck:
-    """Decrypts the stored bytes of a content, in pieces of any size, and compares them with its checksum. It can check
-    nothing with SSE-C. `on_plaintext` gets each piece before the checksum is known."""
-
-    def __init__(
-        self,
-        version: Version,
-        content: StoredContent,
-        key: DataKey | None,
-        on_plaintext: Callable[[memoryview], object] = do_nothing,
-    ) -> None:
-        self._on_plaintext = on_plaintext
-        size, checksum = content.size, content.checksum
-        self._decryptor = FrameDecryptor(key, content.ref_id, size, 0, size) if key and size else None
-        is_readable = self._decryptor is not None or version.attributes.encryption is None
-        is_usable = checksum is not None and checksum.kind == "FULL_OBJECT" and checksum.algorithm in DIGEST_BYTES
-        self._expected = (checksum, hasher(checksum.algorithm)) if checksum and is_usable and is_readable else None
-        self._left = content.stored_size
-
-    def update(self, piece: bytes | memoryview) -> None:
-        """Raises Corrupt, at the latest for the last piece."""
-        self._left -= len(piece)
-        for plain in [memoryview(piece)] if self._decryptor is None else self._decryptor.feed(piece):
-            self._on_plaintext(plain)
-            if self._expected is not None:
-                self._expected[1].update(plain)
-        if self._expected is not None and not self._left:
-            checksum, hashing = self._expected
-            if Checksum.of(checksum.algorithm, hashing.digest()) != checksum:
-                raise Corrupt("the data does not match its checksum")
 
 
 def verify_object(

@@ -22,7 +22,7 @@ from app.ports.metadata import ChunkMove
 from app.ports.storage import BlobName, DiskError
 from app.services.auth.authorization import AuthorizationRequest, require_allowed
 from app.services.backup.chunks import read_chunk
-from app.services.backup.objects import ContentCheck, data_key_of, verify_object
+from app.services.backup.objects import data_key_of, verify_object
 from app.services.census.register import ACKNOWLEDGED, UNREADABLE, LossRegister, LostVersion
 from app.services.census.suspects import VersionAddress
 from app.services.context import RequestContext
@@ -31,6 +31,7 @@ from app.services.jobs.records import ABSENT, ALL_BUCKETS, UNCHANGED, UNCHECKED,
 from app.services.jobs.sources import Item, ItemPage, KeySelection, SelectedKeys, SelectedRange, ThenVerified, after_key
 from app.services.jobs.transfers import ObjectServices
 from app.services.lookups import all_buckets
+from app.services.storage.content_check import ContentCheck
 from app.services.storage.reader import ChunkOpener, StoredContent
 from app.services.storage.writer import CHUNK_ID_ALGORITHM
 

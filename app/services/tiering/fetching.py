@@ -8,9 +8,9 @@ from typing import Final
 
 from app.core.errors import Corrupt, S3Error
 from app.core.model import BodyPiece, Checksum, Version
-from app.services.backup.objects import ContentCheck
 from app.services.context import SYSTEM, RequestContext, RequestFacts
 from app.services.s3.copy import SpanBody
+from app.services.storage.content_check import ContentCheck
 from app.services.storage.encryption import ObjectEncryption
 from app.services.storage.reader import ByteStream, ObjectReader, StoredContent
 from app.services.storage.storage_classes import ContentOptions
