@@ -16,11 +16,12 @@ from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import Authorizer
 from app.services.jobs.admin import Jobs, JobsDeps
 from app.services.jobs.backup_access import BackupAccess
+from app.services.jobs.backup_operations import RestoresAndRepairs
 from app.services.jobs.duplicates import Duplicator
+from app.services.jobs.object_services import ObjectServices
 from app.services.jobs.queue import JobQueue
 from app.services.jobs.records import JobCounts
 from app.services.jobs.runner import JobRunner, RunnerSettings
-from app.services.jobs.transfers import ObjectServices
 from app.services.limits import Quotas
 from app.services.s3.buckets import Buckets
 from app.services.s3.copy import ObjectCopier, ObjectRenamer
@@ -86,12 +87,12 @@ def _object_services(host: JobHost) -> ObjectServices:
         ObjectRenamer(objects, writer, reader, guard, deps.sealing),
         Duplicator(store, reader, writer, builder),
         CLOCK_AND_IDS,
-        cache(partial(_backup_access, host, guard)),
+        cache(partial(_backup_operations, host, guard)),
     )
 
 
-def _backup_access(host: JobHost, guard: Authorizer) -> BackupAccess:
+def _backup_operations(host: JobHost, guard: Authorizer) -> RestoresAndRepairs:
     settings, deps = host.running.config.settings, host.deps
     library = DestinationLibrary(settings, deps.store, DestinationAccess(settings, deps.remotes), deps.sealer)
     host.running.at_end(library.close)
-    return BackupAccess(library, live_stores(host.running, deps), guard)
+    return RestoresAndRepairs(BackupAccess(library, live_stores(host.running, deps), guard))

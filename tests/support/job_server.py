@@ -19,10 +19,10 @@ from app.services.auth.authentication import caller_of
 from app.services.context import Caller, ObjectRef, RequestContext, RequestFacts, UploadBody
 from app.services.jobs.admin import Jobs, JobsDeps
 from app.services.jobs.duplicates import Duplicator
+from app.services.jobs.object_services import ObjectServices
 from app.services.jobs.queue import JobQueue
 from app.services.jobs.records import JobCounts, JobRequest, JobStatus
 from app.services.jobs.runner import JobRunner, RunnerSettings
-from app.services.jobs.transfers import ObjectServices
 from app.services.limits import Quotas
 from app.services.s3.buckets import NewBucket
 from app.services.s3.multipart import UploadTarget

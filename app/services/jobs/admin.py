@@ -20,8 +20,7 @@ from app.core.snapshot_rules import ALIAS_SUFFIX, snapshot_arn
 from app.services.auth.authorization import AuthorizationRequest, evaluate, require_allowed, require_snapshot_read
 from app.services.context import RequestContext
 from app.services.deferred.submitters import owner_of, submitter_of
-from app.services.jobs.backup_access import ContentsQuery
-from app.services.jobs.backup_restores import prepare_restore
+from app.services.jobs.object_services import ObjectServices
 from app.services.jobs.queue import KEPT_MS, UNFINISHED_MAX, JobQueue, QueuedJob
 from app.services.jobs.records import (
     CANCELLED,
@@ -38,10 +37,8 @@ from app.services.jobs.records import (
     JobRequest,
     JobStatus,
 )
-from app.services.jobs.repairs import prepare_repair
 from app.services.jobs.restores import authorize_restore
 from app.services.jobs.sources import KeySelection, authorize_listing
-from app.services.jobs.transfers import ObjectServices
 from app.services.s3.buckets import Buckets, NewBucket
 from app.services.snapshots.admin import Snapshots
 
@@ -105,13 +102,14 @@ class Jobs:
 
     def backup_contents(self, call: RequestContext, query: Mapping[str, Any]) -> dict[str, Any]:
         """A page of what can be restored from a backup. `query`: the fields of ContentsQuery."""
-        return self._deps.services.backups().contents(call, ContentsQuery(**query))
+        return self._deps.services.backups().contents(call, query)
 
     def _prepare_backup_job(self, call: RequestContext, job_id: str, job: JobDefinition) -> JobDefinition:
+        services = self._deps.services
         if job.request.operation == REPAIR:
-            return prepare_repair(call, job, self._deps.services)
+            return services.backups().prepare_repair(call, job, services)
         accounts = frozenset(account.canonical_id for account in self._deps.state().accounts.values())
-        job, existing = prepare_restore(call, job, self._deps.services, self._deps.buckets, accounts)
+        job, existing = services.backups().prepare_restore(call, job, services, self._deps.buckets, accounts)
         return job if existing is None else self._with_undo(call, job_id, job, existing)
 
     def _prepare(self, call: RequestContext, job_id: str, job: JobDefinition) -> JobDefinition:

@@ -42,11 +42,11 @@ from app.services.jobs.backup_selection import SelectedObjects, advice_on_other_
 from app.services.jobs.backup_targets import bucket_harm, new_target, public_harm, require_usable_target
 from app.services.jobs.duplicates import Duplicate
 from app.services.jobs.guards import access_harm, encryption_harm, expiry_harm, lifecycle_rules, require_allowed_harm
+from app.services.jobs.object_services import ObjectServices
 from app.services.jobs.operations import KeyOutcome, is_same_object
 from app.services.jobs.records import UNCHANGED, AlreadyDone, JobDefinition, JobFailed, JobRequest, KeySkipped
 from app.services.jobs.restores import is_restored, restore_check, restored_attributes
 from app.services.jobs.sources import Item, ItemPage, SelectedRange, require_same_bucket
-from app.services.jobs.transfers import ObjectServices
 from app.services.s3.buckets import Buckets
 from app.services.storage.reader import ObjectReader
 
@@ -58,11 +58,16 @@ _LockOf = Callable[[Version, TrustedDate], ObjectLock]
 
 
 def prepare_restore(
-    call: RequestContext, job: JobDefinition, services: ObjectServices, buckets: Buckets, accounts: frozenset[str]
+    call: RequestContext,
+    job: JobDefinition,
+    services: ObjectServices,
+    access: BackupAccess,
+    buckets: Buckets,
+    accounts: frozenset[str],
 ) -> tuple[JobDefinition, Bucket | None]:
     """Choose the backup, check the request, and create the bucket if necessary. `accounts`: the canonical ids that
     exist. Returns the job, and the bucket if it existed before. Raises S3Error, CommandRefused, StoreError."""
-    access, request = services.backups(), job.request
+    request = job.request
     with access.for_request(call, request.destination, _ACTION) as backups:
         backup = backups.backup(request.backup)
         saved = _find_selected(call, access, backups, backup, request)
@@ -142,12 +147,14 @@ class _Source(NamedTuple):
 class BackupRestoration:
     """The RangeScan and the JobOperation. `undo`: None for a dry run or a new bucket."""
 
-    def __init__(self, job: JobDefinition, services: ObjectServices, undo: Snapshot | None) -> None:
+    def __init__(
+        self, job: JobDefinition, services: ObjectServices, access: BackupAccess, undo: Snapshot | None
+    ) -> None:
         self._job = job
         self._request = job.request
         self._services = services
         self._store = services.store
-        self._access = services.backups()
+        self._access = access
         self._undo = undo
         self._saved: Bucket | None = None
 

@@ -21,12 +21,12 @@ from app.services.jobs.guards import (
     require_older,
     require_same_data,
 )
+from app.services.jobs.object_services import ObjectServices
 from app.services.jobs.operations import DELETED, KeyOutcome, delete_if_present, refuse_removal
 from app.services.jobs.readability import require_readable
 from app.services.jobs.records import ABSENT, JobDefinition, KeySkipped
 from app.services.jobs.restores import Restoration, RestoreSnapshots
 from app.services.jobs.sources import Item
-from app.services.jobs.transfers import ObjectServices
 
 
 class _Deleting:

@@ -6,8 +6,8 @@ from app.core.errors import LaterRelease, Missing
 from app.core.harm import UNREADABLE
 from app.core.search import SearchFilter
 from app.core.snapshot_model import Snapshot, SnapshotDeleted
-from app.services.jobs.backup_restores import BackupRestoration
 from app.services.jobs.deletions import ObjectDeletion, Undeletion, VersionDeletion
+from app.services.jobs.object_services import ObjectServices
 from app.services.jobs.operations import Plan, Tagging
 from app.services.jobs.records import (
     BACKUP_RESTORE,
@@ -22,21 +22,17 @@ from app.services.jobs.records import (
     UNDELETE,
     JobDefinition,
 )
-from app.services.jobs.repairs import plan_repair
 from app.services.jobs.restores import Restoration, RestoreScans, RestoreSnapshots
 from app.services.jobs.sources import BucketScans, KeySelection, SelectedKeys, ThenVerified
-from app.services.jobs.transfers import ObjectServices, Transfer, transfer_selection
+from app.services.jobs.transfers import Transfer, transfer_selection
 
 
 def plan_job(services: ObjectServices, job: JobDefinition) -> Plan:
     """Raises LaterRelease for an unknown operation."""
     if job.request.operation == REPAIR:
-        return plan_repair(services, job)
+        return services.backups().plan_repair(job, services)
     if job.request.operation == BACKUP_RESTORE:
-        restore = BackupRestoration(job, services, _snapshot(services, job.undo_snapshot_id))
-        return Plan(
-            SelectedKeys(KeySelection(job.request.keys, job.request.prefixes), restore.scan), restore, nothing=""
-        )
+        return services.backups().plan_restore(job, services, _snapshot(services, job.undo_snapshot_id))
     return _plan_bucket_job(services, job)
 
 

@@ -4,8 +4,8 @@ from app.core.errors import Corrupt, DataUnavailable, S3Error
 from app.core.harm import UNREADABLE, Harm
 from app.core.model import ChunkEntry, Version
 from app.services.jobs.guards import HarmRefused
+from app.services.jobs.object_services import ObjectServices
 from app.services.jobs.records import JobDefinition
-from app.services.jobs.transfers import ObjectServices
 
 
 def unreadable_reason(services: ObjectServices, version: Version) -> str:

@@ -26,10 +26,11 @@ from app.services.backup.objects import data_key_of, verify_object
 from app.services.census.register import ACKNOWLEDGED, UNREADABLE, LossRegister, LostVersion
 from app.services.census.suspects import VersionAddress
 from app.services.context import RequestContext
+from app.services.jobs.backup_access import BackupAccess
+from app.services.jobs.object_services import ObjectServices
 from app.services.jobs.operations import KeyOutcome, Plan
 from app.services.jobs.records import ABSENT, ALL_BUCKETS, UNCHANGED, UNCHECKED, JobDefinition, Position
 from app.services.jobs.sources import Item, ItemPage, KeySelection, SelectedKeys, SelectedRange, ThenVerified, after_key
-from app.services.jobs.transfers import ObjectServices
 from app.services.lookups import all_buckets
 from app.services.storage.content_check import ContentCheck
 from app.services.storage.reader import ChunkOpener, StoredContent
@@ -41,10 +42,12 @@ _QUEUES: Final = (UNREADABLE, ACKNOWLEDGED)
 _RESTORE: Final = "Restore the object instead, without --repair."
 
 
-def prepare_repair(call: RequestContext, job: JobDefinition, services: ObjectServices) -> JobDefinition:
+def prepare_repair(
+    call: RequestContext, job: JobDefinition, services: ObjectServices, access: BackupAccess
+) -> JobDefinition:
     """Check the request. Its report names damaged objects of any account. Raises S3Error, CommandRefused."""
     require_allowed(call, AuthorizationRequest("admin:ListLosses", "arn:aws:zapfs:::losses", call.caller.account_id))
-    access, request = services.backups(), job.request
+    request = job.request
     with access.for_request(call, request.destination, _ACTION):
         if request.bucket == ALL_BUCKETS:
             return job
@@ -54,9 +57,9 @@ def prepare_repair(call: RequestContext, job: JobDefinition, services: ObjectSer
     return replace(job, bucket_id=bucket.bucket_id.hex())
 
 
-def plan_repair(services: ObjectServices, job: JobDefinition) -> Plan:
+def plan_repair(job: JobDefinition, services: ObjectServices, access: BackupAccess) -> Plan:
     """A repair covers the loss register, or reads every selected version, including those of snapshots."""
-    repair = _Repair(job, services)
+    repair = _Repair(job, services, access)
     if job.request.bucket == ALL_BUCKETS:
         return Plan(repair, repair, nothing="")
     selection = KeySelection(job.request.keys, job.request.prefixes)
@@ -64,11 +67,11 @@ def plan_repair(services: ObjectServices, job: JobDefinition) -> Plan:
 
 
 class _Repair:
-    def __init__(self, job: JobDefinition, services: ObjectServices) -> None:
+    def __init__(self, job: JobDefinition, services: ObjectServices, access: BackupAccess) -> None:
         self._request = job.request
         self._bucket_id = bytes.fromhex(job.bucket_id)
         self._services = services
-        self._access = services.backups()
+        self._access = access
         self._here = self._access.here
         self._store = self._here.store
         self._register = LossRegister(self._store)

@@ -30,6 +30,7 @@ from app.services.context import ObjectRef, RequestContext
 from app.services.jobs.duplicates import Duplicate
 from app.services.jobs.guards import HarmRefused, access_harm, encryption_harm, expiry_harm, require_allowed_harm
 from app.services.jobs.history import KeyHistory, history_at
+from app.services.jobs.object_services import ObjectServices
 from app.services.jobs.operations import DELETED, KeyOutcome, delete_if_present, is_same_object
 from app.services.jobs.readability import require_readable, unreadable_reason
 from app.services.jobs.records import (
@@ -53,7 +54,6 @@ from app.services.jobs.sources import (
     authorize_listing,
     require_same_bucket,
 )
-from app.services.jobs.transfers import ObjectServices
 
 _OUTDATED: Final = Harm(harm.OUTDATED, "keys whose version of that time may no longer exist")
 _MAY_HAVE_EXISTED: Final = Harm(harm.DELETED, "keys to delete that may have existed at that time")

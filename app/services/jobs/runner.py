@@ -35,6 +35,7 @@ from app.services.background.pauses import were_deletions_paused
 from app.services.context import Caller, RequestContext, RequestTrace
 from app.services.deferred.submitters import request_facts
 from app.services.jobs.guards import HarmRefused
+from app.services.jobs.object_services import ObjectServices
 from app.services.jobs.operations import KeyOutcome, Plan
 from app.services.jobs.plans import clean_up, plan_job
 from app.services.jobs.queue import JobQueue, QueuedJob
@@ -60,7 +61,6 @@ from app.services.jobs.records import (
 )
 from app.services.jobs.sources import Item
 from app.services.jobs.submitters import current_caller, require_unexpired
-from app.services.jobs.transfers import ObjectServices
 
 LEASE_MS: Final = 30_000
 PAGE_KEYS: Final = 500  # between two saves

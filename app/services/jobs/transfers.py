@@ -5,11 +5,9 @@ recognizes its own copy, and a move deletes its source only if that is still the
 """
 
 import json
-from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from hashlib import blake2b
-from typing import NamedTuple
 
 from app.core import limits
 from app.core.checksums import DEFAULT_ALGORITHM
@@ -24,33 +22,16 @@ from app.core.s3.headers import RENAME_CLIENT_HEADER, STANDARD, WriteOptions
 from app.core.s3.inheritance import CONSOLE_MOVE
 from app.core.s3.object_lock import lock_of_copy
 from app.core.s3.versions import least_seq
-from app.ports.metadata import MetadataStore, VersionCheck
-from app.services.auth.authorization import Authorizer
-from app.services.context import ClockAndIds, ObjectRef, RequestContext
-from app.services.jobs.backup_access import BackupAccess
-from app.services.jobs.duplicates import Duplicate, Duplicator
+from app.ports.metadata import VersionCheck
+from app.services.context import ObjectRef, RequestContext
+from app.services.jobs.duplicates import Duplicate
 from app.services.jobs.guards import expiry_harm, lifecycle_rules, older_check, require_allowed_harm, require_older
+from app.services.jobs.object_services import ObjectServices
 from app.services.jobs.operations import KeyOutcome, delete_if_present, is_same_object
 from app.services.jobs.records import MOVE, AlreadyDone, JobDefinition, JobFailed, JobRequest, KeySkipped
 from app.services.jobs.sources import Item, KeySelection, require_same_bucket
-from app.services.s3.copy import CopyPlan, ObjectCopier, ObjectRenamer, RenameRequest
-from app.services.s3.objects import NewObject, NewObjectBuilder, ObjectDeleter
-from app.services.storage.reader import ObjectReader
-
-
-class ObjectServices(NamedTuple):
-    """The services with which jobs change objects."""
-
-    store: MetadataStore
-    guard: Authorizer
-    new_objects: NewObjectBuilder
-    reader: ObjectReader
-    deleter: ObjectDeleter
-    copier: ObjectCopier
-    renamer: ObjectRenamer
-    duplicator: Duplicator
-    sources: ClockAndIds
-    backups: Callable[[], BackupAccess]
+from app.services.s3.copy import CopyPlan, RenameRequest
+from app.services.s3.objects import NewObject
 
 
 def transfer_selection(request: JobRequest) -> KeySelection:

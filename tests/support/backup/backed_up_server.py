@@ -20,7 +20,8 @@ from app.operations.node.data_dir import DataDir
 from app.services.backup.jobs import BackupJob
 from app.services.backup.objects import LiveStores
 from app.services.context import Caller
-from app.services.jobs.backup_access import BackupAccess, ContentsQuery
+from app.services.jobs.backup_access import BackupAccess
+from app.services.jobs.backup_operations import RestoresAndRepairs
 from app.services.jobs.records import JobStatus
 from tests.support.in_process_server import OWNER
 from tests.support.job_server import JobServer
@@ -64,8 +65,11 @@ class BackedUpServer(JobServer):
         with patch.object(files, "read", counted):
             yield Repository(files)
 
-    def backups(self) -> BackupAccess:
+    def access(self) -> BackupAccess:
         return BackupAccess(self.library, self.here, self.zapfs.guard)
+
+    def backups(self) -> RestoresAndRepairs:
+        return RestoresAndRepairs(self.access())
 
     def wait(self, job: BackupJob) -> BackupJob:
         while job.state == "running":
@@ -84,7 +88,7 @@ class BackedUpServer(JobServer):
 
     def listed(self, caller: Caller = OWNER, **query: Any) -> dict[str, Any]:
         query.setdefault("destination", str(self.destination))
-        return self.backups().contents(self.call()._replace(caller=caller), ContentsQuery(**query))
+        return self.backups().contents(self.call()._replace(caller=caller), query)
 
     def submit_restore(self, caller: Caller = OWNER, **options: Any) -> str:
         defaults = {"destination": str(self.destination), "target_bucket": options.get("bucket", "bucket")}

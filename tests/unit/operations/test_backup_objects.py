@@ -81,7 +81,7 @@ def test_deleted_bucket_returns_with_its_data_and_attributes(server, headers):
     delete_bucket(server)
     server.tiers.work()
     assert server.restore(dry_run=True).counts == {"restored": 3}
-    assert server.backups().live_bucket("bucket") is None
+    assert server.access().live_bucket("bucket") is None
     assert server.restore().counts == {"restored": 3}
     assert described() == before
     assert [server.get(key, headers=SSE_C if headers is SSE_C else {}) for key in stored] == [
