@@ -33,7 +33,6 @@ from app.operations.remotes import remote_clients
 from app.ports.cluster import Survivors
 from app.ports.nodes import MANAGER
 from app.services.auth.principals import PrincipalTranslator
-from app.services.backup.isolation import ISOLATED
 from app.services.cluster.admin import ClusterStatus
 from app.services.cluster.changes import ClusterChanges
 from app.services.cluster.control_plane import ManagerMembership
@@ -43,6 +42,7 @@ from app.services.cluster.rollout import Rollout
 from app.services.cluster.silences import Silences
 from app.services.health import HealthRegistry
 from app.services.iam.iam import Accounts, Iam
+from app.services.isolation import ISOLATED
 from app.services.kms import KmsKeys
 from roles.admin import admin_api, console, key_scans, live, node_health, routing
 from roles.admin.console import ConsoleDeps

@@ -15,14 +15,15 @@ from app.adapters.read_sockets import NodeReadTracker
 from app.adapters.shared_counters import OldestReads
 from app.api.admin import buckets
 from app.api.admin.app import AdminApi, AdminAuthenticator, admin_application
+from app.backup.procedures.server_backups import ServerBackups
+from app.backup.procedures.source import BackupProcess, MetadataSource
+from app.backup.services.scheduler import BackupScheduler
 from app.core import limits
 from app.core.cluster import ClusterState
 from app.core.errors import Corrupt
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.health.verdict import DEVICES
-from app.operations.backup.server_backups import ServerBackups
-from app.operations.backup.source import BackupProcess, MetadataSource
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.database import gateway_database
 from app.operations.node.credentials import command_submitter
@@ -30,14 +31,13 @@ from app.operations.node.data_dir import DataDir
 from app.ports.nodes import GATEWAY
 from app.ports.storage import ChunkStore
 from app.services.background.shared_reads import ClusterReadTracker
-from app.services.backup.isolation import IsolatedRemotes, is_isolated
-from app.services.backup.scheduler import BackupScheduler
 from app.services.cluster import census_exchange
 from app.services.cluster.admin import ClusterStatus
 from app.services.cluster.availability import quorum_conditions
 from app.services.cluster.database_binding import DatabaseBinding
 from app.services.cluster.outdated_state import StateGuard
 from app.services.healing.redundancy import BucketRedundancyChecker, ClusterView
+from app.services.isolation import IsolatedRemotes, is_isolated
 from app.services.key_harm import scan_key_harm
 from app.services.storage.storage_classes import BucketProfiles, ProfileSelector
 from roles.admin import admin_api, key_scans, live, node_health, routing
@@ -214,7 +214,7 @@ def _start_database_backups(
     settings, state = running.config.settings, deps.cluster.state
     if not (settings.metadata_url and settings.database_backup_to):
         return
-    from app.operations.backup.database_backups import DatabaseBackupDeps, DatabaseBackups
+    from app.backup.procedures.database_backups import DatabaseBackupDeps, DatabaseBackups
 
     remembered = gateway_database.RememberedMark(settings)
     own = DatabaseBackupDeps(

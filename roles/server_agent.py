@@ -15,21 +15,21 @@ from app.api.admin.endpoints import Endpoint
 from app.api.admin.health import health_endpoints
 from app.api.admin.iam import account_endpoints, identity_endpoints
 from app.api.admin.user_search import user_search_endpoints
+from app.backup.procedures.server_backups import ServerBackups
+from app.backup.procedures.source import BackupProcess, MetadataSource
 from app.core.callbacks import empty_dict, empty_tuple
 from app.core.cluster.key_deletion import key_deletion_conditions
 from app.core.health import codes
 from app.core.health.conditions import Condition
-from app.operations.backup.server_backups import ServerBackups
-from app.operations.backup.source import BackupProcess, MetadataSource
 from app.operations.clock import CLOCK_AND_IDS
 from app.operations.node import credentials
 from app.operations.node.data_dir import DataDir
 from app.operations.node.server_places import copied_files
 from app.ports.metadata import MetadataStore
-from app.services.backup.isolation import IsolatedRemotes, is_isolated, isolate_copy
 from app.services.cluster.silences import Silences
 from app.services.context import CommandSubmitter
 from app.services.iam.iam import Accounts, Iam
+from app.services.isolation import IsolatedRemotes, is_isolated, isolate_copy
 from app.services.key_harm import scan_key_harm
 from app.services.kms import KmsKeys
 from app.services.storage.storage_classes import ProfileSelector

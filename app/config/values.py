@@ -17,7 +17,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from app.core import limits
-from app.core.backup.destination import parse_destination
+from app.core.backup_destination import parse_destination
 from app.core.daily_window import parse_window
 from app.core.errors import S3Error
 from app.core.key_services import parse_service_url

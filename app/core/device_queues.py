@@ -8,7 +8,7 @@ See docs/internals/storage.md (Garbage collection).
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from app.core.backup.holds import BLOB_QUEUE, HELD_MS, TOTALS_NOTE
+from app.core.backup_holds import BLOB_QUEUE, HELD_MS, TOTALS_NOTE
 
 QUEUE_PREFIX: Final = "deletions/"
 """Followed by the number of a device."""

@@ -514,7 +514,7 @@ class MetadataStore(SnapshotStore, Protocol):
 
     def deletions_hold(self, queue: str, number: int, sizes: Mapping[bytes, int]) -> None:
         """Postpone queued deletions for a hold, and add their sizes to its total. `queue`: BLOB_QUEUE or that
-        of a tier's objects. `sizes`: bytes by id. See app/core/backup/holds.py."""
+        of a tier's objects. `sizes`: bytes by id. See app/core/backup_holds.py."""
 
     def deletions_release_step(self, queue: str, number: int, limit: int) -> int:
         """Make deletions of a hold due again; returns how many. The last step removes the hold's total."""

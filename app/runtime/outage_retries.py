@@ -6,7 +6,7 @@ from typing import Any, Final, TypeVar
 
 from gevent import sleep
 
-from app.core.backup.destination import WAITING
+from app.core.backup_destination import WAITING
 from app.core.callbacks import always_false, do_nothing
 from app.core.errors import DestinationOutage, StoreError, Unavailable
 from app.core.limits import BACKUP_LOCK_SECONDS

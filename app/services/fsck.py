@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 from app.core import limits
-from app.core.backup.holds import HELD_MS
+from app.core.backup_holds import HELD_MS
 from app.core.cluster import ClusterState
 from app.core.content_checks import verify_inline
 from app.core.encryption import stored_size

@@ -17,9 +17,10 @@ from app.api.admin.identity_import import import_endpoints
 from app.api.admin.own_access import own_access_endpoints
 from app.api.admin.probes import MetricsAccess
 from app.api.admin.remotes import remote_endpoints
+from app.backup.rules.retention import Retention
+from app.backup.services.scheduler import BackupScheduler
 from app.config.settings import OLD_NAMES, SETTINGS, Settings
 from app.core import limits
-from app.core.backup.retention import Retention
 from app.core.callbacks import empty_tuple
 from app.core.errors import Unavailable
 from app.core.health.conditions import Condition
@@ -40,7 +41,6 @@ from app.services.auth.own_access import OwnAccess
 from app.services.auth.simulator import PolicySimulator, RequestTraces
 from app.services.background.lifecycle import LifecycleSweeper
 from app.services.background.lifecycle_preview import LifecyclePreviewer
-from app.services.backup.scheduler import BackupScheduler
 from app.services.context import CommandSubmitter, RequestContext
 from app.services.limits import BucketSummaries, LimitSettings
 from app.services.remotes import RemoteSettings
@@ -53,7 +53,7 @@ from roles.node.components import Component
 from roles.node.process import WorkerProcess
 
 if TYPE_CHECKING:
-    from app.operations.backup.control_backups import ControlBackups
+    from app.backup.procedures.control_backups import ControlBackups
 
 if TYPE_CHECKING:
     from app.services.iam.identity_import import IdentityImport
@@ -169,8 +169,8 @@ def _schedule(
     leads: Callable[[], bool],
     store: MetadataStore | None,
 ) -> list["ControlBackups"]:
-    from app.operations.backup.control_backups import ControlBackups, ControlSource, ControlTarget
-    from app.operations.backup.destinations import BucketLogin  # most managers need neither
+    from app.backup.procedures.control_backups import ControlBackups, ControlSource, ControlTarget
+    from app.backup.procedures.destinations import BucketLogin  # most managers need neither
 
     settings = running.config.settings
     targets = []

@@ -3,15 +3,15 @@
 import time
 
 from app.api.admin.backups import checkpoint_endpoints, promotion_endpoints, server_backup_endpoints
+from app.backup.procedures.checkpoints import Checkpoints
+from app.backup.procedures.drill_schedule import Drills
+from app.backup.procedures.server_backups import ServerBackups
+from app.backup.procedures.source import MetadataSource
+from app.backup.services.scheduler import BackupScheduler
 from app.config.recorded import recorded_settings
 from app.core.limits import BACKUP_CHECK_SECONDS, DATABASE_BACKUP_CHECK_SECONDS, MASTER_KEYS_CHECK_SECONDS
-from app.operations.backup.checkpoints import Checkpoints
-from app.operations.backup.drill_schedule import Drills
-from app.operations.backup.server_backups import ServerBackups
-from app.operations.backup.source import MetadataSource
 from app.operations.clock import now_ms
 from app.operations.storage.server_disks import ServerDisks
-from app.services.backup.scheduler import BackupScheduler
 from roles.jobs.transfers import BackgroundDeps, live_stores
 from roles.node.components import Component
 from roles.node.process import WorkerProcess

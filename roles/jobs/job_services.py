@@ -6,17 +6,17 @@ from typing import NamedTuple
 
 import gevent
 
+from app.backup.procedures.destinations import DestinationAccess
+from app.backup.procedures.library import DestinationLibrary
+from app.backup.services.access import BackupAccess
+from app.backup.services.job_operations import RestoresAndRepairs
 from app.core.callbacks import do_nothing
-from app.operations.backup.destinations import DestinationAccess
-from app.operations.backup.library import DestinationLibrary
 from app.operations.clock import CLOCK_AND_IDS
 from app.runtime.telemetry import metrics
 from app.services.auth.acls import AclResolver
 from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import Authorizer
 from app.services.jobs.admin import Jobs, JobsDeps
-from app.services.jobs.backup_access import BackupAccess
-from app.services.jobs.backup_operations import RestoresAndRepairs
 from app.services.jobs.duplicates import Duplicator
 from app.services.jobs.object_services import ObjectServices
 from app.services.jobs.queue import JobQueue

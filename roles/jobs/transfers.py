@@ -6,6 +6,7 @@ from typing import NamedTuple
 from app.adapters.kms.local import Sealer
 from app.adapters.read_sockets import ReadSocket
 from app.adapters.shared_counters import OldestReads
+from app.backup.services.objects import LiveStores
 from app.core import limits
 from app.operations.clock import CLOCK_AND_IDS
 from app.operations.node.data_dir import DataDir
@@ -19,7 +20,6 @@ from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.auth.acls import AclResolver
 from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import Authorizer
-from app.services.backup.objects import LiveStores
 from app.services.census.suspects import FailedReads
 from app.services.limits import Quotas
 from app.services.s3.objects import NewObjectBuilder, Objects

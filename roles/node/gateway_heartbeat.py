@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 from app.adapters.cluster.client import RemoteCluster
 from app.adapters.cluster.local import StateFileMirror
+from app.backup.rules.database_backups import BackupRecord
 from app.config.settings import Settings
 from app.core import limits
-from app.core.backup.database_backups import BackupRecord
 from app.core.callbacks import empty_tuple
 from app.core.health import codes
 from app.core.health.census_report import CensusReport

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from app.core.backup.holds import BLOB_QUEUE, TOTALS_NOTE
+from app.core.backup_holds import BLOB_QUEUE, TOTALS_NOTE
 from app.core.errors import Conflict, Missing
 from app.core.model import NULL_VERSION_REF, Content, FoundBlob, RemoteObject, Task, TierState, Version
 from app.core.read_holds import CONTENT_HOLDS

@@ -13,22 +13,22 @@ from time import monotonic
 
 import pytest
 
-from app.adapters.backup import database_archive
-from app.adapters.backup.file_process import ProcessFiles
-from app.adapters.backup.shard_snapshots import open_snapshot
 from app.adapters.kms.local import Sealer
 from app.adapters.metadata import mysql, mysql_sharded_restore
 from app.adapters.metadata.database import BUCKET_COLUMNS
 from app.adapters.metadata.mysql_dump import NOT_COPIED, existing_tables, query
 from app.adapters.metadata.mysql_restore import Restore
 from app.adapters.metadata.mysql_sharded_restore import open_restore
+from app.backup.procedures.database_backups import DatabaseBackupDeps, DatabaseBackups
+from app.backup.rules.database_backups import DatabaseManifest
+from app.backup.stores import database_archive
+from app.backup.stores.file_process import ProcessFiles
+from app.backup.stores.shard_snapshots import open_snapshot
 from app.cli.command import main
 from app.config.settings import Settings
-from app.core.backup.database_backups import DatabaseManifest
 from app.core.cluster.database import DatabaseMark
 from app.core.errors import Conflict, DestinationOutage, Unavailable, WrongDatabase
 from app.core.garbage_collection import PAUSE_NOTE, Pause
-from app.operations.backup.database_backups import DatabaseBackupDeps, DatabaseBackups
 from app.operations.database import gateway_database
 from app.services.background.holds import read_holds
 from app.services.background.pauses import read_pause

@@ -13,20 +13,24 @@ from unittest.mock import patch
 import pytest
 from blake3 import blake3
 
-from app.adapters.backup import shard_snapshots
-from app.adapters.backup.chunk_map import ChunkMap
-from app.adapters.backup.files import DirectoryFiles
-from app.adapters.backup.repository import Repository
-from app.adapters.backup.shard_snapshots import open_snapshot
 from app.adapters.metadata import mysql, mysql_sharded_restore
 from app.adapters.metadata.database import BUCKET_COLUMNS
 from app.adapters.metadata.mysql_dump import DERIVED, query
 from app.adapters.metadata.mysql_restore import DatabaseInUse, Restore
 from app.adapters.metadata.mysql_sharded_restore import open_restore
 from app.adapters.metadata.store import SqliteStore
+from app.backup.procedures.chunk_restore import ChunkRestore
+from app.backup.procedures.restore_source import RestoreRequest, open_backup
+from app.backup.procedures.source import MetadataSource
+from app.backup.procedures.sql_loading import SqlTarget
+from app.backup.rules.progress import Progress
+from app.backup.stores import shard_snapshots
+from app.backup.stores.chunk_map import ChunkMap
+from app.backup.stores.files import DirectoryFiles
+from app.backup.stores.repository import Repository
+from app.backup.stores.shard_snapshots import open_snapshot
 from app.cli.command import main
 from app.config.settings import Settings
-from app.core.backup.progress import Progress
 from app.core.cluster.database import DatabaseMark
 from app.core.errors import Conflict, Missing, StoreError, Unavailable, WrongDatabase
 from app.core.garbage_collection import Pause
@@ -34,10 +38,6 @@ from app.core.model import ChunkEntry, Content, Task, make_id
 from app.core.partitions import beside, in_partition, parse_shards, partition_digest, partition_of
 from app.core.placement.cluster_map import EMPTY_PLACEMENT
 from app.core.s3.tiers import MOVE_QUEUE
-from app.operations.backup.chunk_restore import ChunkRestore
-from app.operations.backup.restore_source import RestoreRequest, open_backup
-from app.operations.backup.source import MetadataSource
-from app.operations.backup.sql_loading import SqlTarget
 from app.operations.database.gateway_database import RememberedMark
 from app.ports.metadata import Commit
 from app.ports.storage import BlobName

@@ -13,7 +13,7 @@ import pytest
 
 from app.adapters.metadata import mysql
 from app.adapters.metadata.mysql_dump import query
-from app.core.backup.holds import BLOB_QUEUE, HELD_MS, TOTALS_NOTE
+from app.core.backup_holds import BLOB_QUEUE, HELD_MS, TOTALS_NOTE
 from app.core.cluster.database import DatabaseMark
 from app.core.device_queues import queue_of
 from app.core.errors import Conflict, Missing, S3Error, StoreError, Unavailable, WrongDatabase

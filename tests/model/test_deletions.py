@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from app.core.backup.holds import BLOB_QUEUE
+from app.core.backup_holds import BLOB_QUEUE
 from app.core.errors import Unavailable
 from app.core.placement.cluster_map import blob_id_of
 from app.services.background.device_queues import device_backlogs

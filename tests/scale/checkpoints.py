@@ -24,25 +24,25 @@ from unittest.mock import Mock
 import gevent
 import pytest
 
-from app.adapters.backup.files import DirectoryFiles
-from app.adapters.backup.repository import Repository
 from app.adapters.cluster.local import StateFileFollower
 from app.adapters.kms.local import Sealer
 from app.adapters.standby.link import read_link
 from app.adapters.standby.log_files import LogFiles
 from app.adapters.standby.page_sums import PageSums
+from app.backup.procedures.checkpoints import Checkpoints
+from app.backup.procedures.server_backups import ServerBackups
+from app.backup.procedures.source import BackupProcess, MetadataSource
+from app.backup.services.jobs import BackupJob
+from app.backup.stores.files import DirectoryFiles
+from app.backup.stores.repository import Repository
 from app.core.limits import COPY_AT_START_BYTES_MAX
 from app.core.model import NULL_VERSION, Content, Version
-from app.operations.backup.checkpoints import Checkpoints
-from app.operations.backup.server_backups import ServerBackups
-from app.operations.backup.source import BackupProcess, MetadataSource
 from app.operations.clock import new_id, now_ms
 from app.operations.database import standbys
 from app.operations.node import credentials
 from app.ports.metadata import Commit
 from app.runtime.process import limit_malloc_arenas
 from app.runtime.tasks import ThreadPool
-from app.services.backup.jobs import BackupJob
 from tests.scale import goals
 from tests.scale.database_fill import bucket_name, fill_database
 from tests.support.stopped_server import Machine

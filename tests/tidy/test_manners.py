@@ -37,9 +37,10 @@ def reads_chance_or_clock(path):
 
 def test_the_core_the_services_and_the_adapters_are_handed_the_time_and_randomness():
     wrong = []
+    backup = ("app/backup/rules", "app/backup/services", "app/backup/stores")
     for path in files():
         name = name_of(path)
-        if not name.startswith(("app/core", "app/services", "app/adapters", "app/ports")):
+        if not name.startswith(("app/core", "app/services", "app/adapters", "app/ports", *backup)):
             continue
         found = reads_chance_or_clock(path)
         allowed, _ = exemptions.CLOCKS.get(name, (frozenset(), ""))

@@ -20,7 +20,7 @@ from app.adapters.metadata.database import (
 )
 from app.adapters.metadata.release import release_chunks
 from app.adapters.metadata.totals import Tally
-from app.core.backup.holds import HELD_MS
+from app.core.backup_holds import HELD_MS
 from app.core.errors import Conflict, Missing
 from app.core.limits import BLOB_QUEUE_AHEAD_MS_MAX
 from app.core.model import BlobId, ChunkEntry, ChunkId, FoundBlob, GcCounts, ReferencedBlob, RefId, Task

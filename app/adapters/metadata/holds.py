@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 
 from app.adapters.metadata.background import note_put
 from app.adapters.metadata.database import FOR_UPDATE, SqlSession
-from app.core.backup.holds import BLOB_QUEUE, HELD_MS, TOTALS_NOTE
+from app.core.backup_holds import BLOB_QUEUE, HELD_MS, TOTALS_NOTE
 from app.core.model import BlobId, RefId
 
 

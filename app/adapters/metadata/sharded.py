@@ -36,7 +36,7 @@ from app.adapters.metadata.store import SqlStore
 from app.adapters.metadata.task_partitions import QueueKind, is_distributed, queue_kind, task_partition
 from app.adapters.metadata.verified import VerifiedDatabase
 from app.core import limits
-from app.core.backup.holds import BLOB_QUEUE
+from app.core.backup_holds import BLOB_QUEUE
 from app.core.cluster import ClusterState
 from app.core.cluster.database import DatabaseMark
 from app.core.errors import Missing, StoreError, result_or_error

@@ -10,7 +10,7 @@ from app.api.admin.backups import BackupDestinationShape
 from app.api.admin.endpoints import SYSTEM_FIELDS, AdminRequest, Endpoint, Shape, build_endpoints
 from app.api.admin.harm import allowed_kinds
 from app.api.admin.jobs import NAMES_MAX, RATE_MAX, JobReportShape, job_report
-from app.core.backup.destination import BackupDestination, destination_arn, requested_destination
+from app.core.backup_destination import BackupDestination, destination_arn, requested_destination
 from app.core.errors import CommandRefused
 from app.core.limits import KEY_BYTES_MAX, LIST_KEYS_MAX
 from app.services.jobs.records import ALL_BUCKETS, BACKUP_RESTORE, REPAIR, JobRequest

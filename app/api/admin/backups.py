@@ -6,13 +6,13 @@ from typing import Any, Protocol
 
 from app.api.admin.endpoints import SYSTEM_FIELDS, AdminRequest, Endpoint, ExtraPermission, Shape, build_endpoints
 from app.api.admin.harm import HarmShape, allowed_kinds, harm_shapes
-from app.core.backup.destination import BackupDestination, destination_arn
-from app.core.backup.promotion import PromotionPreview
+from app.backup.rules.promotion import PromotionPreview
+from app.backup.services.jobs import BackupJob, BackupJobs
+from app.core.backup_destination import BackupDestination, destination_arn
 from app.core.errors import CommandRefused, Conflict
 from app.core.health.conditions import Condition
 from app.core.health.verdict import joined
 from app.core.limits import BACKUP_CANCEL_SECONDS
-from app.services.backup.jobs import BackupJob, BackupJobs
 
 _BACKUPS = "/server-backups"
 _CHECKPOINTS = "/checkpoints"

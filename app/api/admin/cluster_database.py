@@ -3,8 +3,8 @@
 from app.api.admin.endpoints import SYSTEM_FIELDS, AdminRequest, Endpoint, Shape, build_endpoints
 from app.api.admin.harm import HarmShape, harm_shapes
 from app.ports.metadata import MetadataStore
-from app.services.backup.database_harm import older_database_harm
 from app.services.cluster.database_binding import DatabaseBinding
+from app.services.database_harm import older_database_harm
 
 
 class DatabaseAcceptanceShape(Shape):

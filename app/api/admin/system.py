@@ -23,7 +23,7 @@ from app.api.admin.endpoints import (
 )
 from app.api.admin.harm import HarmShape, allowed_kinds, harm_shapes
 from app.api.admin.iam import Document, document_text
-from app.core.backup.control_backups import TargetStatus
+from app.backup.rules.control_backups import TargetStatus
 from app.core.cluster import KmsKey
 from app.core.cluster.state import PENDING_DELETION, PENDING_DESTRUCTION
 from app.core.errors import CommandRefused

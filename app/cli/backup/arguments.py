@@ -5,7 +5,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from app.core.backup.destination import FORMS
+from app.core.backup_destination import FORMS
 
 AddSettings = Callable[[argparse.ArgumentParser, list[str]], None]
 ONLINE_VERBS: Final = frozenset({"create", "status", "cancel", "prune", "promote", "drill"})

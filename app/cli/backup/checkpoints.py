@@ -5,7 +5,14 @@ import os
 from collections.abc import Sequence
 from contextlib import closing
 
-from app.adapters.backup.checkpoints import MASTER_KEY, Checkpoint
+from app.backup.procedures import master_keys, stored_checkpoints
+from app.backup.procedures.checkpoint_restore import (
+    CheckpointRestoreReport,
+    CheckpointRestoreRequest,
+    restore_checkpoint,
+    restore_control_state,
+)
+from app.backup.stores.checkpoints import MASTER_KEY, Checkpoint
 from app.cli.backup.reports import object_lines, shown_progress, tier_lines
 from app.cli.output import (
     format_harm,
@@ -20,13 +27,6 @@ from app.cli.output import (
 from app.config.settings import Settings
 from app.core.errors import Missing
 from app.core.harm import UNREADABLE, Harm, consent_flag, parse_kinds
-from app.operations.backup import master_keys, stored_checkpoints
-from app.operations.backup.checkpoint_restore import (
-    CheckpointRestoreReport,
-    CheckpointRestoreRequest,
-    restore_checkpoint,
-    restore_control_state,
-)
 from app.operations.node.data_dir import CannotStart
 from app.runtime.process import act_as_owner
 from app.runtime.tasks import ThreadPool

@@ -13,11 +13,16 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
-from app.adapters.backup.database_archive import DatabaseArchive, list_database_backups
-from app.adapters.backup.repository import MARKER, BackupListing, Repository
 from app.adapters.kms.local import Sealer
 from app.adapters.metadata.mysql_restore import DatabaseInUse
 from app.adapters.remotes import RemoteClients
+from app.backup.procedures import database_backups, destinations
+from app.backup.procedures.database_backups import DatabaseBackupDeps, DatabaseBackups
+from app.backup.procedures.database_move import move_database
+from app.backup.procedures.master_keys import with_keys_loaded
+from app.backup.rules.database_backups import DatabaseManifest
+from app.backup.stores.database_archive import DatabaseArchive, list_database_backups
+from app.backup.stores.repository import MARKER, BackupListing, Repository
 from app.cli.backup.reports import shown_progress
 from app.cli.output import (
     format_harm,
@@ -30,15 +35,10 @@ from app.cli.output import (
     print_lines,
 )
 from app.config.settings import Settings
-from app.core.backup.database_backups import DatabaseManifest
-from app.core.backup.destination import BackupDestination, parse_destination
+from app.core.backup_destination import BackupDestination, parse_destination
 from app.core.errors import Corrupt, Missing, StoreError
 from app.core.limits import BACKUP_LOCK_SECONDS
 from app.core.typed_text import decode_text
-from app.operations.backup import database_backups, destinations
-from app.operations.backup.database_backups import DatabaseBackupDeps, DatabaseBackups
-from app.operations.backup.database_move import move_database
-from app.operations.backup.master_keys import with_keys_loaded
 from app.operations.clock import now_ms
 from app.operations.database import gateway_database
 from app.operations.node import credentials, data_dir
@@ -47,7 +47,7 @@ from app.operations.remotes import CLOCKS
 from app.operations.storage import stores
 from app.runtime.process import act_as_owner
 from app.runtime.tasks import ThreadPool
-from app.services.backup.database_harm import older_database_harm
+from app.services.database_harm import older_database_harm
 from migrations.run import MigrationError
 
 

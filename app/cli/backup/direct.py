@@ -12,27 +12,27 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from app.adapters.backup import contents
-from app.adapters.backup.output_directory import OutputDirectory
-from app.adapters.backup.snapshot import object_name
 from app.adapters.kms.services import ConfiguredKeyServices
+from app.backup.procedures import master_keys
+from app.backup.procedures.direct_reading import DirectBackups, open_directly
+from app.backup.procedures.extraction import FAILED, UNCHANGED, WRITTEN, Extraction
+from app.backup.rules.ports import StoredBackup
+from app.backup.rules.progress import Progress
+from app.backup.services.access import ContentsQuery, bucket_page, object_page
+from app.backup.services.selection import SelectedObjects, advice_on_other_backups
+from app.backup.stores import contents
+from app.backup.stores.output_directory import OutputDirectory
+from app.backup.stores.snapshot import object_name
 from app.cli.backup import recovery
 from app.cli.backup.reports import shown_progress
 from app.cli.output import format_size, format_time, print_error, print_line
 from app.config.settings import Settings
 from app.core import limits
-from app.core.backup.progress import Progress
 from app.core.errors import Missing, S3Error
 from app.core.model import Bucket, Version
 from app.core.s3.versions import parse_version_id, version_text
-from app.operations.backup import master_keys
-from app.operations.backup.direct_reading import DirectBackups, open_directly
-from app.operations.backup.extraction import FAILED, UNCHANGED, WRITTEN, Extraction
 from app.operations.node.credentials import sealer_of
-from app.ports.backups import StoredBackup
 from app.runtime.tasks import ThreadPool
-from app.services.jobs.backup_access import ContentsQuery, bucket_page, object_page
-from app.services.jobs.backup_selection import SelectedObjects, advice_on_other_backups
 from app.services.jobs.sources import SelectedRange
 from app.services.kms import Keyring
 from app.services.storage.encryption import ObjectEncryption

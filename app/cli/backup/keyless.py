@@ -2,11 +2,11 @@
 
 from collections.abc import Sequence
 
-from app.adapters.backup.inventory import PackCheck, check_packs
-from app.adapters.backup.repository import Repository
+from app.backup.rules.manifests import BackupManifest
+from app.backup.stores.inventory import PackCheck, check_packs
+from app.backup.stores.repository import Repository
 from app.cli.backup.reports import shown_progress
 from app.cli.output import print_error
-from app.core.backup.manifests import BackupManifest
 from app.runtime.tasks import ThreadPool
 
 

@@ -16,7 +16,7 @@ from app.cli.admin.job_commands import JOB_COMMANDS
 from app.cli.backup.arguments import OBJECT_OPTIONS
 from app.cli.output import EXIT_INTERRUPTED, format_json, format_table, format_time, print_error, print_lines
 from app.config.settings import Settings
-from app.core.backup.destination import INDEXING, parse_destination
+from app.core.backup_destination import INDEXING, parse_destination
 
 _PATH: Final = "/v1/server-backups"
 _COLUMNS: Final = ("key", "size_bytes", "modified_ms")

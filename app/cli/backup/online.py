@@ -21,7 +21,7 @@ from app.cli.output import (
     print_lines,
 )
 from app.config.settings import Settings
-from app.core.backup.destination import parse_destination
+from app.core.backup_destination import parse_destination
 from app.core.foreign_text import shell_word
 
 _PATHS: Final = {"backup": "/v1/server-backups", "checkpoint": "/v1/checkpoints"}

@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from typing import Any, Final
 from urllib.parse import urlencode
 
+from app.backup.rules.promotion import RECENT
 from app.cli.admin.client import AdminClient, RequestRefused
 from app.cli.output import format_harm, format_json, print_error, print_lines
-from app.core.backup.promotion import RECENT
 from app.core.harm import parse_kinds
 
 _PATH: Final = "/v1/server-backups"

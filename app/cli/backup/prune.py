@@ -10,18 +10,18 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from app.adapters.backup import contents
-from app.adapters.backup.blocks import BlockStore
-from app.adapters.backup.catalog import Catalog
-from app.adapters.backup.repository import MARKER, DestinationLock, Repository
+from app.backup.procedures.pruning import PruneRules
+from app.backup.rules.manifests import BackupManifest
+from app.backup.rules.recovery_file import RecoveryFile
+from app.backup.stores import contents
+from app.backup.stores.blocks import BlockStore
+from app.backup.stores.catalog import Catalog
+from app.backup.stores.repository import MARKER, DestinationLock, Repository
 from app.cli.backup import recovery
 from app.cli.backup.reports import shown_progress
 from app.cli.output import format_harm, format_json, format_size, print_error, print_lines
 from app.config.settings import Settings
-from app.core.backup.manifests import BackupManifest
-from app.core.backup.recovery_file import RecoveryFile
 from app.core.harm import DELETED, Harm, parse_kinds
-from app.operations.backup.pruning import PruneRules
 from app.operations.clock import now_ms, trusted_date
 from app.operations.node.data_dir import CannotStart
 from app.runtime.process import act_as_owner

@@ -12,21 +12,21 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from app.adapters.backup.repository import Repository
 from app.adapters.cluster.local import StateFileFollower
 from app.adapters.kms.local import Sealer
+from app.backup.procedures import destination_keys, destinations, master_keys, stored_checkpoints
+from app.backup.procedures.destinations import BucketLogin
+from app.backup.procedures.recovery_files import RecoverySource, leave_receipt
+from app.backup.rules.recovery_file import RecoveryFile
+from app.backup.stores.repository import Repository
 from app.cli.output import print_error, print_line
 from app.config.recorded import recorded_settings, schedule_settings
 from app.config.settings import Settings
-from app.core.backup.destination import BackupDestination, parse_destination
-from app.core.backup.recovery_file import RecoveryFile
+from app.core.backup_destination import BackupDestination, parse_destination
 from app.core.errors import Corrupt, DestinationOutage, Missing, Unavailable
 from app.core.limits import MIB
 from app.core.model import iso_time
 from app.core.typed_text import decode_text, parse_time_ms
-from app.operations.backup import destination_keys, destinations, master_keys, stored_checkpoints
-from app.operations.backup.destinations import BucketLogin
-from app.operations.backup.recovery_files import RecoverySource, leave_receipt
 from app.operations.node import credentials
 from app.operations.node.data_dir import CannotStart, DataDir
 from app.operations.node.node_directory import NodeDirectory

@@ -8,8 +8,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from app.backup.rules.progress import Progress
 from app.cli.output import ProgressDisplay, format_size
-from app.core.backup.progress import Progress
 
 CLUSTER_REFUSALS: Final = {
     "backup": "in a cluster, pass the --config or --endpoint of a gateway, or of a manager of release 0.5.0 or later",

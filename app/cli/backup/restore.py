@@ -11,6 +11,11 @@ from typing import Final
 
 from app.adapters.cluster.local import StateFileWriter
 from app.adapters.metadata.verified import ACCEPT_NOTE
+from app.backup.procedures import offline, restore
+from app.backup.procedures.backup_checkpoint import as_checkpoint
+from app.backup.procedures.cluster_restore import RestoreSite, restore_into
+from app.backup.procedures.offline import ObjectList
+from app.backup.procedures.restore_source import RestoreRequest
 from app.cli.backup import checkpoints
 from app.cli.backup.reports import object_lines, shown_progress, tier_lines
 from app.cli.output import format_harm, format_time, print_error, print_line, print_lines
@@ -18,11 +23,6 @@ from app.config.settings import Settings
 from app.core.cluster.shared_settings import SettingValues
 from app.core.errors import WrongDatabase
 from app.core.harm import UNREADABLE
-from app.operations.backup import offline, restore
-from app.operations.backup.backup_checkpoint import as_checkpoint
-from app.operations.backup.cluster_restore import RestoreSite, restore_into
-from app.operations.backup.offline import ObjectList
-from app.operations.backup.restore_source import RestoreRequest
 from app.operations.clock import now_ms
 from app.operations.node import data_dir, shared_files
 from app.operations.node.data_dir import CannotStart, DataDir, DataDirInUse

@@ -8,23 +8,23 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
-from app.adapters.backup import contents, inventory
-from app.adapters.backup.blocks import BlockStore
-from app.adapters.backup.catalog import Catalog
-from app.adapters.backup.repository import MARKER, BackupListing, Repository
-from app.adapters.backup.turnover_file import read_turnover
+from app.backup.procedures.master_keys import select_keys
+from app.backup.procedures.published_holds import PublishedHolds
+from app.backup.procedures.restore import unfinished_backup
+from app.backup.procedures.restore_source import RestoreRequest
+from app.backup.rules.manifests import BackupManifest
+from app.backup.rules.progress import Progress
+from app.backup.rules.pruning import backups_before_losses
+from app.backup.stores import contents, inventory
+from app.backup.stores.blocks import BlockStore
+from app.backup.stores.catalog import Catalog
+from app.backup.stores.repository import MARKER, BackupListing, Repository
+from app.backup.stores.turnover_file import read_turnover
 from app.cli.backup import keyless, recovery, restore
 from app.cli.backup.reports import shown_progress
 from app.cli.output import format_json, format_table, print_error, print_line, print_lines
 from app.config.settings import Settings
-from app.core.backup.manifests import BackupManifest
-from app.core.backup.progress import Progress
-from app.core.backup.pruning import backups_before_losses
 from app.core.errors import Corrupt, Missing, StoreError
-from app.operations.backup.master_keys import select_keys
-from app.operations.backup.published_holds import PublishedHolds
-from app.operations.backup.restore import unfinished_backup
-from app.operations.backup.restore_source import RestoreRequest
 from app.operations.clock import now_ms, trusted_date
 from app.operations.node.data_dir import CannotStart
 from app.runtime.process import act_as_owner

@@ -10,6 +10,7 @@ from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
+from app.backup.procedures.sql_loading import SqlTarget
 from app.cli import maintenance
 from app.cli.admin.client import RequestRefused, connect
 from app.cli.admin.state_restore import RESTORE
@@ -19,7 +20,6 @@ from app.config.settings import Settings, resolve_settings
 from app.core.cluster.machines import ALONE_REASON
 from app.core.errors import StoreError
 from app.core.garbage_collection import Pause
-from app.operations.backup.sql_loading import SqlTarget
 from app.operations.clock import now_ms
 from app.operations.database.gateway_database import saved_state
 from app.operations.node.credentials import SHOWN_FILE

@@ -58,7 +58,7 @@ from app.operations.storage.known_devices import KnownDevices
 from app.runtime.durable_files import sync_directory
 from app.runtime.side_thread import call_all, call_within, map_concurrently
 from app.runtime.telemetry.tolerated import warn_on_error
-from app.services.backup.isolation import ISOLATION_NOTE
+from app.services.isolation import ISOLATION_NOTE
 from migrations.run import migrate_sqlite
 
 Say = Callable[[str], object]

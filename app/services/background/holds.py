@@ -15,7 +15,7 @@ import gevent
 from gevent.event import Event
 
 from app.core import limits
-from app.core.backup.holds import (
+from app.core.backup_holds import (
     BLOB_QUEUE,
     HELD_MS,
     HOLD_NOTE,

@@ -6,7 +6,7 @@ from dataclasses import asdict, dataclass
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from app.core.backup.destination import WAITING
+from app.core.backup_destination import WAITING
 from app.core.cluster import ClusterState
 from app.core.health import codes
 from app.core.health.conditions import Condition

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from app.core.backup.holds import HELD_MS
+from app.core.backup_holds import HELD_MS
 from app.core.errors import StoreError
 from app.core.model import BlobId, GcCounts
 from app.core.space.measurements import QueuedBlobs

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from app.core.backup.holds import HELD_MS
+from app.core.backup_holds import HELD_MS
 from app.core.errors import Full, StoreError
 from app.core.garbage_collection import PAUSE_NOTE
 from app.ports.metadata import MetadataStore

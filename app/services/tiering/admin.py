@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from app.core import limits
-from app.core.backup.holds import HELD_MS
+from app.core.backup_holds import HELD_MS
 from app.core.cluster.commands import PutTier, RemoveTier
 from app.core.cluster.remotes import Remote, Tier
 from app.core.errors import CommandRefused, Missing, Unavailable

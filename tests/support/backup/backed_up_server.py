@@ -8,20 +8,20 @@ from unittest.mock import Mock, patch
 
 import gevent
 
-from app.adapters.backup.files import DirectoryFiles
-from app.adapters.backup.repository import Repository
+from app.backup.procedures import server_backups
+from app.backup.procedures.drill_schedule import Drills
+from app.backup.procedures.library import DestinationLibrary
+from app.backup.procedures.source import BackupProcess, MetadataSource
+from app.backup.services.access import BackupAccess
+from app.backup.services.job_operations import RestoresAndRepairs
+from app.backup.services.jobs import BackupJob
+from app.backup.services.objects import LiveStores
+from app.backup.stores.files import DirectoryFiles
+from app.backup.stores.repository import Repository
 from app.config.settings import Settings
-from app.core.backup.destination import BackupDestination
-from app.operations.backup import server_backups
-from app.operations.backup.drill_schedule import Drills
-from app.operations.backup.library import DestinationLibrary
-from app.operations.backup.source import BackupProcess, MetadataSource
+from app.core.backup_destination import BackupDestination
 from app.operations.node.data_dir import DataDir
-from app.services.backup.jobs import BackupJob
-from app.services.backup.objects import LiveStores
 from app.services.context import Caller
-from app.services.jobs.backup_access import BackupAccess
-from app.services.jobs.backup_operations import RestoresAndRepairs
 from app.services.jobs.records import JobStatus
 from tests.support.in_process_server import OWNER
 from tests.support.job_server import JobServer

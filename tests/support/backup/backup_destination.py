@@ -5,17 +5,17 @@ import os
 from functools import partial
 from pathlib import Path
 
-from app.adapters.backup import contents
-from app.adapters.backup.blocks import BlockStore, KeyTreeWriter, key_of
-from app.adapters.backup.catalog import Catalog
-from app.adapters.backup.files import DirectoryFiles
-from app.adapters.backup.repository import DestinationLock, Repository
 from app.adapters.cluster.local import run_in_this_thread as run
 from app.adapters.kms.local import Sealer
-from app.core.backup.manifests import BackupManifest, CopyCounts, DatabaseSummary
-from app.core.backup.progress import Progress
-from app.core.backup.pruning import retained_backups
-from app.core.backup.retention import Retention
+from app.backup.rules.manifests import BackupManifest, CopyCounts, DatabaseSummary
+from app.backup.rules.progress import Progress
+from app.backup.rules.pruning import retained_backups
+from app.backup.rules.retention import Retention
+from app.backup.stores import contents
+from app.backup.stores.blocks import BlockStore, KeyTreeWriter, key_of
+from app.backup.stores.catalog import Catalog
+from app.backup.stores.files import DirectoryFiles
+from app.backup.stores.repository import DestinationLock, Repository
 
 SUMMARY = DatabaseSummary("own", 0, "", 0, 0, 0)
 ONLY_NEWEST = partial(retained_backups, retention=Retention(1, 0, 0))

@@ -3,8 +3,8 @@
 import time
 from collections.abc import Callable
 
+from app.backup.services.scheduler import BackupScheduler, ScheduledKind
 from app.operations import clock
-from app.services.backup.scheduler import BackupScheduler, ScheduledKind
 
 
 def step(kind: ScheduledKind, now_ms: Callable[[], int] = clock.now_ms) -> None:

@@ -10,8 +10,8 @@ from contextlib import closing, suppress
 
 import pytest
 
-from app.adapters.backup.snapshot import DatabaseRows, read_only_uri
 from app.adapters.standby.lineage_notes import advance_position
+from app.backup.stores.snapshot import DatabaseRows, read_only_uri
 from tests.support.admin_api import ask
 from tests.support.backup.backups import BUCKET, MIB, flip_bit, metric, server_at, zapfs, zapfs_json
 from tests.support.minio.minio_server import ROOT_KEYS, MinioServer

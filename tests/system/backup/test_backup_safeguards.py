@@ -6,8 +6,8 @@ import tomllib
 
 import pytest
 
-from app.adapters.backup.repository import MARKER
-from app.core.backup.manifests import decode_document, encode_document
+from app.backup.rules.manifests import decode_document, encode_document
+from app.backup.stores.repository import MARKER
 from tests.support.admin_api import ask
 from tests.support.backup.backup_cluster import cluster_at
 from tests.support.backup.backups import BUCKET, MIB, metric, server_at, zapfs, zapfs_json

@@ -12,7 +12,7 @@ import pytest
 from botocore.exceptions import ClientError
 from botocore.utils import conditionally_calculate_md5
 
-from app.core.backup.destination import PROBE_PREFIX
+from app.core.backup_destination import PROBE_PREFIX
 from tests.support.backup.backups import BUCKET, put, read_everything, store_every_kind, zapfs, zapfs_json
 from tests.support.minio.minio_server import ALIAS, ROOT_KEYS, MinioServer
 from tests.support.server import Server

@@ -14,9 +14,9 @@ import pytest
 
 from app.adapters.cluster.local import StateFileFollower, run_in_this_thread
 from app.adapters.kms.local import Sealer, key_id_of, sealing_key_id
+from app.backup.procedures.control_backups import ControlTarget
+from app.backup.procedures.destinations import BucketLogin
 from app.core.errors import Corrupt, Unavailable
-from app.operations.backup.control_backups import ControlTarget
-from app.operations.backup.destinations import BucketLogin
 from app.services.kms import sealed_secrets
 from tests.support.server import DEVELOPMENT, Server
 from tests.support.waiting import eventually, wait_until

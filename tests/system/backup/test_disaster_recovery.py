@@ -12,8 +12,8 @@ from types import SimpleNamespace
 import pytest
 from botocore.config import Config
 
-from app.adapters.backup.heartbeat import HEARTBEAT_FILE
-from app.core.backup.manifests import decode_document, encode_document
+from app.backup.rules.manifests import decode_document, encode_document
+from app.backup.stores.heartbeat import HEARTBEAT_FILE
 from tests.support.backup.backup_cluster import cluster_at
 from tests.support.backup.backups import BUCKET, put, read_everything, server_at, store_every_kind, zapfs, zapfs_json
 from tests.support.minio.minio_server import ROOT_KEYS, MinioServer

@@ -9,17 +9,17 @@ from unittest.mock import Mock
 
 import pytest
 
-from app.adapters.backup import contents
-from app.adapters.backup.blocks import BlockStore, KeyTreeWriter, key_of
-from app.adapters.backup.catalog import cached_catalog
-from app.adapters.backup.files import DirectoryFiles
 from app.adapters.cluster.local import run_in_this_thread as run
 from app.adapters.kms.local import Sealer
+from app.backup.rules.manifests import BackupManifest, encode_manifest
+from app.backup.rules.progress import Progress
+from app.backup.rules.retention import Retention, retained
+from app.backup.stores import contents
+from app.backup.stores.blocks import BlockStore, KeyTreeWriter, key_of
+from app.backup.stores.catalog import cached_catalog
+from app.backup.stores.files import DirectoryFiles
 from app.core import limits
-from app.core.backup.destination import parse_destination
-from app.core.backup.manifests import BackupManifest, encode_manifest
-from app.core.backup.progress import Progress
-from app.core.backup.retention import Retention, retained
+from app.core.backup_destination import parse_destination
 from app.core.errors import Conflict, Corrupt, Full, LaterRelease, Unavailable
 from tests.support.backup.backup_destination import ONLY_NEWEST, Destination
 
@@ -164,7 +164,7 @@ def cached_blocks(destination, **options):
 @pytest.fixture
 def cached(destination, monkeypatch):
     """Has one pack, whose index is cached and not in the sample."""
-    monkeypatch.setattr("app.adapters.backup.blocks._REREAD_PACKS", 0)
+    monkeypatch.setattr("app.backup.stores.blocks._REREAD_PACKS", 0)
     destination.back_up(1, [b"shared"])
     with cached_blocks(destination):
         return destination

@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from app.adapters.backup.mirror import TableUpdate, table_layout
+from app.backup.stores.mirror import TableUpdate, table_layout
 from app.core.errors import Unavailable
 
 

@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from app.adapters.backup.watchdog import WatchedFiles
+from app.backup.stores.watchdog import WatchedFiles
 from app.core.errors import DestinationOutage, Full, Unavailable
 from app.runtime import outage_retries
 from app.runtime.outage_retries import OUTAGE_SECONDS_MAX, OutageRetries

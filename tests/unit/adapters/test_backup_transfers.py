@@ -8,15 +8,15 @@ from collections import Counter
 import gevent
 import pytest
 
-from app.adapters.backup import combined_indexes, contents, inventory, transfers, watchdog
-from app.adapters.backup.blocks import BlockStore, key_of
-from app.adapters.backup.catalog import Catalog
-from app.adapters.backup.files import DirectoryFiles
-from app.adapters.backup.repository import Repository
 from app.adapters.cluster.local import run_in_this_thread as run
 from app.adapters.kms.local import Sealer
+from app.backup.rules.progress import Progress
+from app.backup.stores import combined_indexes, contents, inventory, transfers, watchdog
+from app.backup.stores.blocks import BlockStore, key_of
+from app.backup.stores.catalog import Catalog
+from app.backup.stores.files import DirectoryFiles
+from app.backup.stores.repository import Repository
 from app.core import limits
-from app.core.backup.progress import Progress
 from app.core.errors import Full, Unavailable
 from app.runtime.transfer_activity import report_activity
 from tests.support.backup.backup_destination import Destination

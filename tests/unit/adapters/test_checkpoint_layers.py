@@ -16,13 +16,13 @@ from unittest.mock import Mock
 import pytest
 from blake3 import blake3
 
-from app.adapters.backup import checkpoint_writer, checkpoints, live_snapshot
-from app.adapters.backup.checkpoint_writer import CheckpointPlan, CheckpointWriter
-from app.adapters.backup.layers import BLOCK_BYTES, hash_blocks
-from app.adapters.backup.live_snapshot import LiveSnapshot
-from app.core.backup.manifests import CheckpointManifest, DatabaseSummary
+from app.backup.procedures import checkpoint_copies
+from app.backup.rules.manifests import CheckpointManifest, DatabaseSummary
+from app.backup.stores import checkpoint_writer, checkpoints, live_snapshot
+from app.backup.stores.checkpoint_writer import CheckpointPlan, CheckpointWriter
+from app.backup.stores.layers import BLOCK_BYTES, hash_blocks
+from app.backup.stores.live_snapshot import LiveSnapshot
 from app.core.errors import Corrupt, Full
-from app.operations.backup import checkpoint_copies
 from migrations.run import migrate_sqlite
 from tests.support.backup.backups import flip_bit
 

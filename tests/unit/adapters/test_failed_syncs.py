@@ -10,10 +10,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from app.adapters.backup.chunk_map import finish_database
 from app.adapters.cluster.local import StateFileFollower, StateFileWriter
 from app.adapters.storage.index import Index
 from app.adapters.storage.recovery import recover
+from app.backup.stores.chunk_map import finish_database
 from app.core.cluster.commands import FoundCluster, RegisterNode
 from app.core.errors import Unavailable
 from app.operations.database import database_run

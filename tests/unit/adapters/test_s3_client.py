@@ -8,8 +8,8 @@ from unittest.mock import Mock
 import pytest
 
 from app.adapters.s3_client import S3Clients
+from app.backup.procedures.lock_renewal import renew_object_locks
 from app.core.errors import DestinationRefusal
-from app.operations.backup.lock_renewal import renew_object_locks
 from app.ports.nodes import NodeAddress
 
 

@@ -12,12 +12,12 @@ from app.adapters.kms.local import Sealer
 from app.adapters.raft import RaftConfig
 from app.adapters.storage.file_host_client import NodeIdentity
 from app.api.internal.blobs import PeerAuthentication
+from app.backup.procedures.destinations import BucketLogin
 from app.cli import command
 from app.cli.serve.local_cluster import ClusterPlan, ClusterSize, PlanOptions
 from app.cli.serve.role_plan import Member
 from app.config import settings as config_settings
 from app.core.cluster.commands import SeedKey
-from app.operations.backup.destinations import BucketLogin
 from app.operations.node.credentials import RootCredentials
 from app.services.iam.iam import CreatedKey, NewAccount
 from roles.node.inherited_config import InheritedConfig

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from app.core.backup.manifests import BackupManifest, CopyCounts, DatabaseSummary, KeyTree
-from app.core.backup.pruning import backups_before_losses, young_backups
-from app.core.backup.turnover import DAY_MS, KEPT_MS, BackupContents, NewBackup, SampledVersion, Turnover, observed
+from app.backup.rules.manifests import BackupManifest, CopyCounts, DatabaseSummary, KeyTree
+from app.backup.rules.pruning import backups_before_losses, young_backups
+from app.backup.rules.turnover import DAY_MS, KEPT_MS, BackupContents, NewBackup, SampledVersion, Turnover, observed
 from app.core.trusted_date import Gap, TrustedDate
 
 HOUR_MS = DAY_MS // 24

@@ -2,7 +2,7 @@
 
 import pytest
 
-from app.core.backup.recovery_file import RecoveryFile
+from app.backup.rules.recovery_file import RecoveryFile
 
 FILE = RecoveryFile(
     "/mnt/säfe 🔒",

@@ -2,8 +2,8 @@
 
 import pytest
 
+from app.backup.rules.database_backups import BackupRecord
 from app.config import settings
-from app.core.backup.database_backups import BackupRecord
 from app.core.limits import GIB, MIB
 from app.core.machine_budget import MachineBudget
 from app.core.memory_budgets import database_buffer_pool, galera_cache

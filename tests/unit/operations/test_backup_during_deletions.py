@@ -2,7 +2,7 @@
 
 from contextlib import closing
 
-from app.operations.backup.copying import BackupWriter
+from app.backup.procedures.copying import BackupWriter
 from app.operations.clock import now_ms
 from tests.support.backup.backed_up_server import BackedUpServer
 from tests.support.in_process_server import MIB, noise

@@ -6,17 +6,17 @@ from dataclasses import replace
 
 import pytest
 
-from app.adapters.backup import inventory
-from app.adapters.backup.blocks import key_of
-from app.adapters.backup.files import DirectoryFiles
-from app.adapters.backup.repository import MARKER, Repository
 from app.adapters.cluster.local import run_in_this_thread as run
 from app.adapters.kms.local import Sealer
 from app.adapters.metadata.store import SqliteStore
-from app.core.backup.manifests import decode_document, encode_document, encode_manifest
-from app.core.backup.progress import Progress
+from app.backup.procedures import destination_keys
+from app.backup.rules.manifests import decode_document, encode_document, encode_manifest
+from app.backup.rules.progress import Progress
+from app.backup.stores import inventory
+from app.backup.stores.blocks import key_of
+from app.backup.stores.files import DirectoryFiles
+from app.backup.stores.repository import MARKER, Repository
 from app.core.errors import Conflict, LaterRelease, Unavailable
-from app.operations.backup import destination_keys
 from migrations.run import migrate_sqlite
 from tests.support.backup.backup_destination import Destination
 from tests.support.backup.backups import flip_bit

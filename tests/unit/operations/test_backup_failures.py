@@ -11,22 +11,22 @@ from typing import Any
 import pytest
 from gevent.event import Event
 
-from app.adapters.backup.file_process import FileProcesses
-from app.adapters.backup.watchdog import CallWatchdog
 from app.adapters.metadata.store import SqliteStore
+from app.backup.procedures.destinations import DestinationAccess
+from app.backup.procedures.schedule_state import ScheduleState
+from app.backup.procedures.server_backups import ServerBackups
+from app.backup.procedures.sessions import lock_holder
+from app.backup.services.jobs import BackupJobs
+from app.backup.stores.file_process import FileProcesses
+from app.backup.stores.watchdog import CallWatchdog
 from app.config.settings import Settings
 from app.core import limits
-from app.core.backup.destination import parse_destination
+from app.core.backup_destination import parse_destination
 from app.core.errors import Conflict, Missing, Unavailable
 from app.core.health import codes
 from app.core.health.verdict import joined, judge
 from app.core.partitions import UNSHARDED
-from app.operations.backup.destinations import DestinationAccess
-from app.operations.backup.schedule_state import ScheduleState
-from app.operations.backup.server_backups import ServerBackups
-from app.operations.backup.sessions import lock_holder
 from app.operations.clock import CLOCK_AND_IDS
-from app.services.backup.jobs import BackupJobs
 from app.services.cluster.disk_status import server_status
 from migrations.run import migrate_sqlite
 from roles.admin.readiness import Readiness

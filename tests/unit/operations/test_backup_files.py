@@ -8,13 +8,13 @@ from contextlib import closing
 
 import pytest
 
-from app.adapters.backup.files import DirectoryFiles
+from app.backup.procedures import direct_reading
+from app.backup.stores.files import DirectoryFiles
 from app.cli.command import main
 from app.core import limits
 from app.core.errors import S3Error
 from app.core.limits import MIB
 from app.core.s3.versions import version_text
-from app.operations.backup import direct_reading
 from tests.support.backup.backed_up_server import BackedUpServer
 from tests.support.backup.backups import flip_bit
 from tests.support.job_server import SSE_C, SSE_KMS, SSE_S3

@@ -9,13 +9,13 @@ from dataclasses import replace
 
 import pytest
 
+from app.backup.procedures import drill, drill_schedule
 from app.core import limits
 from app.core.cluster import Limits
 from app.core.errors import CommandRefused, DestinationOutage, S3Error
 from app.core.limits import MIB
 from app.core.model import NO_LOCK, Versioning
 from app.core.s3.versions import version_ref_of, version_text
-from app.operations.backup import drill, drill_schedule
 from app.services.census.register import UNREADABLE, LossRegister, LostVersion
 from app.services.census.suspects import VersionAddress
 from app.services.s3.buckets import NewBucket

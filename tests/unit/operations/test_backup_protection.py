@@ -6,14 +6,14 @@ from dataclasses import replace
 
 import pytest
 
-from app.adapters.backup.files import DirectoryFiles
-from app.adapters.backup.repository import Repository
 from app.adapters.cluster.local import run_in_this_thread as run
-from app.core.backup.manifests import copy_name
-from app.core.backup.turnover import DAY_MS
+from app.backup.procedures import history, server_backups, turnover_watch
+from app.backup.rules.manifests import copy_name
+from app.backup.rules.turnover import DAY_MS
+from app.backup.stores.files import DirectoryFiles
+from app.backup.stores.repository import Repository
 from app.core.cluster.state import DELETED
 from app.core.trusted_date import TrustedDate
-from app.operations.backup import history, server_backups, turnover_watch
 from app.operations.clock import now_ms
 from tests.support.backup.backed_up_server import BackedUpServer
 from tests.support.backup.scheduling import step

@@ -7,8 +7,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from app.operations.backup import checkpoints
-from app.operations.backup.checkpoints import Checkpoints
+from app.backup.procedures import checkpoints
+from app.backup.procedures.checkpoints import Checkpoints
 from app.operations.clock import now_ms
 from tests.scale.checkpoints import MB, costs_at, finish, machine_at, measure, missed_counts, source_of
 from tests.support.backup.backups import flip_bit

@@ -9,20 +9,20 @@ from urllib.parse import parse_qsl
 import pytest
 from urllib3 import HTTPResponse
 
-from app.adapters.backup.files import DirectoryFiles
 from app.adapters.cluster.local import run_in_this_thread as run
 from app.adapters.node_http import KeptConnections
-from app.core.backup.control_backups import KeptBackup, backup_name, expired_backups
-from app.core.backup.retention import Retention
-from app.core.backup.schedule import Timing
+from app.backup.procedures import control_backups
+from app.backup.procedures.control_backups import ControlBackups, ControlSource, ControlTarget
+from app.backup.procedures.destinations import BucketLogin
+from app.backup.rules.control_backups import KeptBackup, backup_name, expired_backups
+from app.backup.rules.retention import Retention
+from app.backup.rules.schedule import Timing
+from app.backup.services.scheduler import BackupScheduler
+from app.backup.stores.files import DirectoryFiles
 from app.core.errors import DestinationOutage, Unavailable
 from app.core.trusted_date import TrustedDate
-from app.operations.backup import control_backups
-from app.operations.backup.control_backups import ControlBackups, ControlSource, ControlTarget
-from app.operations.backup.destinations import BucketLogin
 from app.operations.remotes import CLOCKS
 from app.runtime import outage_retries
-from app.services.backup.scheduler import BackupScheduler
 from tests.support.backup.scheduling import step
 
 HOUR, DAY, NOW = 3_600_000, 86_400_000, 1_800_000_000_000
@@ -204,6 +204,6 @@ def test_backups_beyond_the_first_page_of_a_bucket_are_listed_too(monkeypatch):
 
     files = mock_bucket(monkeypatch, respond)
     assert [name for name, _ in files.scan_names("")] == ["000", "001", "002", "003", "004"]
-    monkeypatch.setattr("app.adapters.backup.files.BACKUPS_LISTED_MAX", 4)
+    monkeypatch.setattr("app.backup.stores.files.BACKUPS_LISTED_MAX", 4)
     with pytest.raises(Unavailable, match="use another prefix"):
         files.scan_names("")

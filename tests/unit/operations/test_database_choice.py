@@ -23,7 +23,7 @@ from app.core.garbage_collection import PAUSE_NOTE, Pause
 from app.operations.database import state_files
 from app.operations.node import server_places
 from app.operations.node.data_dir import CannotStart, InvalidSetting
-from app.services.backup.isolation import is_isolated
+from app.services.isolation import is_isolated
 from tests.support.stopped_server import Machine, contents, flip, flip_text
 
 pytestmark = pytest.mark.system

@@ -9,23 +9,23 @@ from unittest.mock import Mock
 
 import pytest
 
-from app.adapters.backup.chunk_map import count_tier_deletions, finish_database
-from app.adapters.backup.files import BucketFiles, DirectoryFiles
-from app.adapters.backup.heartbeat import HEARTBEAT_FILE, read_heartbeat, read_signs, write_heartbeat
-from app.adapters.backup.repository import DestinationLock, Repository
 from app.adapters.metadata.store import SqliteStore
-from app.core.backup.destination import parse_destination
-from app.core.backup.signs_of_life import HEARTBEAT, Observations, SignOfLife
+from app.backup.procedures import heartbeats, history, promotion, server_backups
+from app.backup.procedures.history import OWNER_NOTE
+from app.backup.procedures.restore_record import RESTORE_NOTE, RestoreRecord
+from app.backup.rules.signs_of_life import HEARTBEAT, Observations, SignOfLife
+from app.backup.services import queued_deletions
+from app.backup.stores.chunk_map import count_tier_deletions, finish_database
+from app.backup.stores.files import BucketFiles, DirectoryFiles
+from app.backup.stores.heartbeat import HEARTBEAT_FILE, read_heartbeat, read_signs, write_heartbeat
+from app.backup.stores.repository import DestinationLock, Repository
+from app.core.backup_destination import parse_destination
 from app.core.cluster.remotes import Remote
 from app.core.errors import CommandRefused, Unavailable
 from app.core.model import Versioning
 from app.core.s3.replication import Destination, tasks_for
-from app.operations.backup import heartbeats, history, promotion, server_backups
-from app.operations.backup.history import OWNER_NOTE
-from app.operations.backup.restore_record import RESTORE_NOTE, RestoreRecord
 from app.operations.clock import now_ms
-from app.services.backup import queued_deletions
-from app.services.backup.isolation import ISOLATION_NOTE, is_isolated
+from app.services.isolation import ISOLATION_NOTE, is_isolated
 from app.services.replication.config import Route
 from tests.support.backup.backed_up_server import BackedUpServer
 from tests.support.backup.scheduling import step

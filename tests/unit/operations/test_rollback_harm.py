@@ -7,11 +7,11 @@ from dataclasses import replace
 
 import pytest
 
+from app.backup.procedures.rollback_harm import Rollback, control_state_harm, database_harm
 from app.core.harm import summarize
 from app.core.model import ObjectLock
 from app.core.s3 import acl
 from app.core.s3.encryption import default_encryption_document
-from app.operations.backup.rollback_harm import Rollback, control_state_harm, database_harm
 from tests.support.job_server import SSE_KMS, SSE_S3, JobServer
 
 FAR_MS = 2**42

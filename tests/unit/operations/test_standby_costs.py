@@ -236,7 +236,7 @@ def test_scrub_continues_at_its_saved_position(machine):
 def test_log_is_freed_while_a_backup_hangs(tmp_path, monkeypatch, short):
     """`short`: the disk on which the new pages would leave less than twice the reserve."""
     limit = 1 << 18
-    for module in ("adapters.metadata.sqlite", "adapters.backup.live_snapshot", "operations.backup.source"):
+    for module in ("adapters.metadata.sqlite", "backup.stores.live_snapshot", "backup.procedures.source"):
         monkeypatch.setattr(f"app.{module}.WAL_BYTES_MAX", limit)
     monkeypatch.setattr(log_files, "_SPARE_BYTES_MAX", limit)
     monkeypatch.setattr("app.core.limits.PREWRITE_BYTES", 0)  # more than the reduced limit

@@ -18,9 +18,9 @@ from app.adapters.standby import files, log_copy, records
 from app.adapters.standby.files import CONTROL_STATE
 from app.adapters.standby.link import DAMAGED, DISK_FAILED, ENDING, CopyLink, read_link
 from app.adapters.standby.wal_frames import page_offset
+from app.backup.procedures import checkpoint_restore
 from app.core.cluster import Limits, Scope, SetLimits
 from app.core.errors import Corrupt, OutcomeUnknown, Unavailable
-from app.operations.backup import checkpoint_restore
 from app.operations.database import standbys
 from app.operations.database.database_scrub import DatabaseScrub
 from app.operations.database.standby_upkeep import StandbyPlacement, StandbyUpkeep

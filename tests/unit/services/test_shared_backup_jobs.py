@@ -7,10 +7,10 @@ import pytest
 from gevent.event import Event
 
 from app.adapters.metadata.store import SqliteStore
+from app.backup.services import shared_jobs
+from app.backup.services.shared_jobs import SharedBackupJobs
 from app.core.callbacks import do_nothing
 from app.core.errors import Conflict, Unavailable
-from app.services.backup import shared_jobs
-from app.services.backup.shared_jobs import SharedBackupJobs
 from app.services.context import ClockAndIds
 from migrations.run import migrate_sqlite
 

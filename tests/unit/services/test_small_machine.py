@@ -5,10 +5,10 @@ from random import Random
 
 import pytest
 
-from app.adapters.backup import transfers
+from app.backup.procedures import copying
+from app.backup.stores import transfers
 from app.core.limits import KIB, MIB
 from app.core.machine_budget import MachineBudget
-from app.operations.backup import copying
 from app.services.context import ObjectRef
 from app.services.storage import reader
 from tests.support.backup.backed_up_server import BackedUpServer

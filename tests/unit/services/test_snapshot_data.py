@@ -6,12 +6,12 @@ from contextlib import closing
 
 import pytest
 
-from app.adapters.backup.chunk_map import ChunkMap, NamedObject, newer_objects
-from app.adapters.backup.live_snapshot import LiveSnapshot
-from app.adapters.backup.snapshot import SqliteSnapshot
 from app.adapters.metadata.buckets import BucketCache
 from app.adapters.metadata.sqlite import ReadOnlyDatabase
 from app.adapters.metadata.store import SqlStore
+from app.backup.stores.chunk_map import ChunkMap, NamedObject, newer_objects
+from app.backup.stores.live_snapshot import LiveSnapshot
+from app.backup.stores.snapshot import SqliteSnapshot
 from app.core.checksums import NOTHING_DECLARED
 from app.core.errors import CommandRefused, S3Error
 from app.core.garbage_collection import PAUSE_NOTE, Pause

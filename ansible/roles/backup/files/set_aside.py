@@ -16,10 +16,10 @@ from app.adapters.metadata import mysql
 from app.adapters.metadata.mysql_address import MysqlAddress
 from app.adapters.metadata.mysql_dump import existing_tables, query
 from app.adapters.standby.inspection import read_only
+from app.backup.procedures.restore import unfinished_backup
+from app.backup.procedures.stored_checkpoints import database_directory
 from app.config.settings import Settings, resolve_settings
 from app.core.errors import StoreError
-from app.operations.backup.restore import unfinished_backup
-from app.operations.backup.stored_checkpoints import database_directory
 from app.operations.node import data_dir
 from app.operations.storage import stores
 from app.runtime.new_directories import is_litter

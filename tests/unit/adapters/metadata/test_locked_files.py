@@ -8,8 +8,8 @@ from contextlib import closing
 
 import pytest
 
-from app.adapters.backup.live_snapshot import LiveSnapshot
 from app.adapters.standby.wal_index import WalIndex
+from app.backup.stores.live_snapshot import LiveSnapshot
 from tests.support.descriptors import open_descriptors
 from tests.support.stopped_server import Machine
 from tests.support.waiting import wait_until

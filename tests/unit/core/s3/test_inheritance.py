@@ -20,7 +20,7 @@ WRITERS = {
     "app/services/s3/copy.py:copy_by_reference": "copy",
     "app/services/bucket_migration/copier.py:_complete": "migrate",
     "app/services/bucket_migration/copier.py:_copy": "migrate",
-    "app/services/jobs/backup_restores.py:_add_marker": "snapshot restore",
+    "app/backup/services/restores.py:_add_marker": "snapshot restore",
     "app/services/jobs/duplicates.py:duplicate": "snapshot restore",
     "app/services/jobs/duplicates.py:_duplicate_parts": "snapshot restore",
     "app/services/s3/multipart.py:_publish": "complete",

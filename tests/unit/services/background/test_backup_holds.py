@@ -7,7 +7,7 @@ from contextlib import closing
 import gevent
 import pytest
 
-from app.core.backup.holds import Hold
+from app.core.backup_holds import Hold
 from app.core.errors import CommandRefused, Conflict, Unavailable
 from app.core.model import make_id
 from app.core.placement.cluster_map import blob_id_for

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from app.adapters.metadata.store import SqliteStore
-from app.core.backup.holds import Hold
+from app.core.backup_holds import Hold
 from app.core.errors import Unavailable
 from app.core.garbage_collection import Pause
 from app.core.model import ChunkEntry, FoundBlob

@@ -11,6 +11,7 @@ from typing import Any
 import gevent
 import pytest
 
+from app.backup.procedures.history import BackupHistory
 from app.core.checksums import NOTHING_DECLARED
 from app.core.errors import CommandRefused, Full, Missing, RemoteUnavailable, S3Error, s3_error_of
 from app.core.limits import MIB
@@ -27,7 +28,6 @@ from app.core.s3.migration import (
 )
 from app.core.s3.migration_rules import translate_lifecycle, translate_notifications
 from app.core.s3.versions import MIGRATION_CONFIG, version_text
-from app.operations.backup.history import BackupHistory
 from app.ports.remotes import RemoteRefusal
 from app.services.bucket_migration.admin import MigrationRequest
 from app.services.bucket_migration.read_through import ReadThrough, ReadThroughStore

@@ -27,12 +27,12 @@ from app.core.model import Bucket
 from app.core.placement.cluster_map import NodeHealth, NodeReport
 from app.core.s3.acl import POLICY_CONFIG
 from app.services.background.pauses import read_pause
-from app.services.backup.database_harm import older_database_harm
-from app.services.backup.isolation import ISOLATION_NOTE, confirm_restore, is_isolated
 from app.services.cluster.census_exchange import as_of, basis_of
 from app.services.cluster.database_binding import BindingHooks, DatabaseBinding
 from app.services.cluster.serving_gateways import ServingGateways
 from app.services.context import ClockAndIds
+from app.services.database_harm import older_database_harm
+from app.services.isolation import ISOLATION_NOTE, confirm_restore, is_isolated
 from migrations.run import migrate_sqlite
 
 SOURCES = ClockAndIds(lambda: 1_800_000_000_000, lambda: os.urandom(16))

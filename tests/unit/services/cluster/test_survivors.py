@@ -9,13 +9,13 @@ import pytest
 from app.adapters.cluster import replaced_states, state_file
 from app.adapters.cluster.backups import size_in_command
 from app.adapters.cluster.local import StateFileMirror
+from app.backup.procedures.rollback_harm import control_state_harm
 from app.core.cluster import AccessKey, Account, ClusterState, Holder, KmsKey, User, apply, commands
 from app.core.cluster.state import DELETED, DISABLED, FORMATS, INCARNATIONS
 from app.core.errors import CommandRefused
 from app.core.harm import consent_flag
 from app.core.health.silences import Silence
 from app.core.placement.cluster_map import IN, DeviceReport, NodeHealth, NodeReport, erasure_coded_profile
-from app.operations.backup.rollback_harm import control_state_harm
 from app.operations.clock import CLOCK_AND_IDS
 from app.operations.node.credentials import command_submitter
 from app.ports.cluster import Survivors

@@ -1,0 +1,94 @@
+"""Reads the objects of a backup, and verifies objects from end to end."""
+
+from collections.abc import Callable
+from contextlib import closing, suppress
+from typing import NamedTuple, Self
+
+from app.backup.rules.manifests import KEY_BYTES
+from app.backup.rules.ports import StoredBackup
+from app.backup.services.chunks import read_chunk
+from app.core.callbacks import do_nothing
+from app.core.encryption import DataKey
+from app.core.errors import Corrupt, DataUnavailable, Missing
+from app.core.model import ChunkEntry, FileSpan, Version
+from app.core.s3.encryption import SSE_C
+from app.ports.metadata import MetadataStore
+from app.ports.remotes import Remotes
+from app.ports.storage import ChunkStore
+from app.runtime.tasks import ThreadPool
+from app.services.context import ClockAndIds
+from app.services.storage.content_check import ContentCheck
+from app.services.storage.encryption import ObjectEncryption
+from app.services.storage.reader import ChunkOpener, ObjectReader
+
+
+class LiveStores(NamedTuple):
+    """The running installation. It has the tiered data of every backup, and the chunks of a metadata-only one."""
+
+    store: MetadataStore
+    chunks: ChunkStore
+    remotes: Remotes
+    offload: ThreadPool
+    sources: ClockAndIds
+
+
+def backup_reader(backup: StoredBackup, read_block: Callable[[bytes], bytes], here: LiveStores) -> ObjectReader:
+    """A reader of the backup's versions. Every chunk is verified against its id."""
+
+    def read(entry: ChunkEntry) -> bytes:
+        if not backup.manifest.metadata_only:
+            return read_block(entry.chunk_id[:KEY_BYTES])
+        with suppress(Missing, Corrupt, DataUnavailable):  # the blob may have been replaced since the backup
+            return read_chunk(ChunkOpener(backup.store, here.chunks), entry, here.offload)
+        return read_chunk(ChunkOpener(here.store, here.chunks), entry, here.offload)
+
+    def open_chunk(entry: ChunkEntry) -> _HeldChunk:
+        if len(data := read(entry)) != entry.length:
+            raise Corrupt(f"a chunk has {len(data)} bytes instead of {entry.length}")
+        return _HeldChunk(data)
+
+    return ObjectReader(backup.store, here.chunks, here.sources, lambda: here.remotes, open_chunk=open_chunk)
+
+
+class _HeldChunk:
+    """app.ports.storage.ChunkReader of bytes in memory."""
+
+    def __init__(self, data: bytes) -> None:
+        self._data = memoryview(data)
+        self.length = len(data)
+
+    def read(self, offset: int, length: int) -> memoryview:
+        return self._data[offset : offset + length]
+
+    def span(self, offset: int, length: int) -> None:
+        """There is no file."""
+
+    def close(self) -> None:
+        """There is nothing to release."""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+def data_key_of(sealing: ObjectEncryption, version: Version) -> DataKey | None:
+    """None for plaintext and for SSE-C. Raises KMS.*, Corrupt."""
+    encryption = version.attributes.encryption
+    return None if encryption is None or encryption.scheme == SSE_C else sealing.stored_data_key(version)
+
+
+def verify_object(
+    reader: ObjectReader, sealing: ObjectEncryption, version: Version, on_read: Callable[[int], object] = do_nothing
+) -> None:
+    """Read a version wherever it is stored, and apply ContentCheck. `on_read` gets the length of each piece. Raises
+    StoreError and S3Error."""
+    key = data_key_of(sealing, version)
+    for content in reader.stored_contents(version):
+        check = ContentCheck(version, content, key)
+        with closing(reader.read_content(version, content)) as pieces:
+            for piece in pieces:
+                assert not isinstance(piece, FileSpan)
+                check.update(piece)
+                on_read(len(piece))

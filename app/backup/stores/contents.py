@@ -1,0 +1,248 @@
+"""The contents of backups: storing and assembling files, verifying backups, and pruning them."""
+
+import os
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import NamedTuple, Protocol
+
+from app.adapters.cluster.local import RunBlocking
+from app.backup.rules.manifests import BackupManifest, KeyTree
+from app.backup.rules.progress import Progress
+from app.backup.stores import inventory
+from app.backup.stores.blocks import BlockStore, KeyTreeWriter, encode_block, key_of
+from app.backup.stores.files import private_opener
+from app.backup.stores.repository import DestinationLock, Repository
+from app.core.errors import Corrupt
+from app.core.limits import FILE_BLOCK_BYTES, FILE_BLOCKS_AT_ONCE, REPACK_PACKS_AT_ONCE
+
+
+class SequentialFile(Protocol):
+    """A file that is read once, from its beginning."""
+
+    def read(self, length: int, /) -> bytes:
+        """The next `length` bytes; fewer only at the end."""
+
+
+def store_file(blocks: BlockStore, file: SequentialFile, run: RunBlocking, progress: Progress) -> KeyTree:
+    """Store a file in blocks of a fixed size; only those that the destination lacks are compressed and written."""
+    tree = KeyTreeWriter(blocks)
+    while batch := run(_read_blocks, file):
+        for block in run(_encode_blocks, [data for key, data in batch if not blocks.has(key)]):
+            blocks.put(*block)
+        for key, data in batch:
+            tree.add(key)
+            progress.advance(len(data))
+    return tree.finish()
+
+
+def _read_blocks(file: SequentialFile) -> list[tuple[bytes, bytes]]:
+    batch = file.read(FILE_BLOCK_BYTES * FILE_BLOCKS_AT_ONCE)
+    pieces = (batch[start : start + FILE_BLOCK_BYTES] for start in range(0, len(batch), FILE_BLOCK_BYTES))
+    return [(key_of(data), data) for data in pieces]
+
+
+def _encode_blocks(pieces: Sequence[bytes]) -> list[tuple[bytes, bytes, int]]:
+    return [encode_block(data) for data in pieces]
+
+
+def assemble_file(blocks: BlockStore, tree: KeyTree, path: Path, progress: Progress) -> None:
+    """Write a stored file, durably. Raises Corrupt if a block is missing or damaged, OSError."""
+    catalog, absent = blocks.catalog, 0
+    catalog.want_nothing()
+    for keys in blocks.walk(tree):
+        catalog.want(keys)
+        for key in keys:
+            catalog.add_position(key, absent)
+            absent += 1
+    with open(path, "wb", opener=private_opener) as file:
+        for found in blocks.read_wanted():
+            for key, data in found:
+                for number in catalog.positions(key):
+                    file.seek(number * FILE_BLOCK_BYTES)
+                    file.write(data)
+                    absent -= 1
+                    progress.advance(len(data))
+        file.flush()
+        os.fsync(file.fileno())
+    if absent:
+        raise Corrupt(f"{absent} blocks of the database are missing or damaged")
+
+
+def read_small_file(blocks: BlockStore, tree: KeyTree) -> bytes:
+    """A stored file that fits into memory. Raises Corrupt."""
+    return b"".join(data for keys in blocks.walk(tree) for _, data in blocks.read_all(keys))
+
+
+# --- verifying
+
+
+def verify_backups(blocks: BlockStore, backups: Sequence[BackupManifest], progress: Progress) -> dict[str, str]:
+    """Read and hash every block of these backups, each once. Returns the problem of each backup, "" for none."""
+    problems = dict.fromkeys((backup.name for backup in backups), "")
+    for backup in backups:
+        try:
+            for keys in _all_keys(blocks, backup):
+                blocks.catalog.want(keys)
+        except Corrupt as error:
+            problems[backup.name] = f"its list of contents cannot be read: {error}"
+    progress.begin("verifying", blocks.catalog.wanted_bytes())
+    for found in blocks.read_wanted():
+        progress.advance(sum(len(data) for _, data in found))
+    return {
+        backup.name: problems[backup.name] or _problem(blocks, backup, blocks.catalog.is_found) for backup in backups
+    }
+
+
+def _problem(blocks: BlockStore, backup: BackupManifest, is_intact: Callable[[bytes], bool]) -> str:
+    trees = {
+        "blocks of the database": backup.database_blocks,
+        "blocks of the control state": backup.control_blocks,
+        "chunks": backup.chunk_blocks,
+    }
+    counts = {
+        what: sum(not is_intact(key) for keys in blocks.walk(tree) for key in keys) for what, tree in trees.items()
+    }
+    return "; ".join(f"{what} missing or damaged: {count}" for what, count in counts.items() if count)
+
+
+def update_inventory(repository: Repository, blocks: BlockStore, progress: Progress) -> list[str]:
+    """List the packs of an encrypted destination, under its lock and before a backup is committed. Returns the names of
+    its backups that lack blocks."""
+    if not repository.key_id:
+        return []
+    blocks.record_damage()
+    lacking = _lacking_backups(repository, blocks, progress)
+    inventory.write_inventory(repository.files, blocks, lacking)
+    return lacking
+
+
+def _lacking_backups(repository: Repository, blocks: BlockStore, progress: Progress) -> list[str]:
+    if inventory.is_inventory_intact(repository.files, blocks):
+        return []
+    return [each.name for each in repository.list_backups().backups if _lacks_blocks(blocks, each, progress)]
+
+
+def _lacks_blocks(blocks: BlockStore, backup: BackupManifest, progress: Progress) -> bool:
+    try:
+        for keys in _all_keys(blocks, backup):
+            if not all(map(blocks.catalog.has, keys)):
+                return True
+            blocks.before_write()  # renews the lock
+            progress.advance(0)
+    except Corrupt:
+        return True
+    return False
+
+
+def _all_keys(blocks: BlockStore, backup: BackupManifest) -> Iterator[list[bytes]]:
+    """The keys that a backup needs, including the blocks that list them."""
+    nodes: list[bytes] = []
+    for tree in (backup.database_blocks, backup.control_blocks, backup.chunk_blocks):
+        for keys in blocks.walk(tree, nodes.append):
+            yield [*nodes, *keys]
+            nodes.clear()
+
+
+# --- pruning
+
+
+KeptNames = Callable[[Sequence[BackupManifest]], Collection[str]]
+"""Chooses the backups to keep from all, which are given newest first."""
+
+
+class PruneResult(NamedTuple):
+    """Backups that were deleted, and the bytes by which the destination shrank."""
+
+    backups: int
+    freed_bytes: int
+
+
+def prune_backups(
+    repository: Repository, blocks: BlockStore, lock: DestinationLock, choose: KeptNames, progress: Progress
+) -> PruneResult:
+    """Delete expired backups, then the blocks that no remaining backup lists. Raises Corrupt before anything is deleted
+    unless the contents of every remaining backup are known and the newest complete one has all its blocks."""
+    backups, unreadable = repository.list_backups()
+    if unreadable:
+        raise Corrupt(f"nothing was pruned: {unreadable[0]}. Restore the file, or delete it to discard that backup")
+    names = choose(backups)
+    kept = [backup for backup in backups if backup.name in names]
+    complete = [backup for backup in kept if backup.is_complete]
+    for backup in kept:
+        try:
+            for keys in _all_keys(blocks, backup):
+                blocks.catalog.keep(keys)
+                lock.renew()
+                progress.advance(0)
+            if [backup] == complete[:1] and (problem := _problem(blocks, backup, blocks.catalog.has)):
+                raise Corrupt(problem)
+        except Corrupt as error:
+            blocks.record_damage()
+            raise Corrupt(f"nothing was pruned: backup {backup.name} is damaged ({error})") from error
+    for backup in backups:
+        if backup not in kept:
+            lock.confirm()
+            repository.remove(backup)
+    with _changing_packs(repository, blocks, lock, progress):
+        freed = _remove_unused(blocks, lock, progress)
+    for path in blocks.combine_indexes():
+        lock.confirm()
+        repository.files.remove(path)
+    return PruneResult(len(backups) - len(kept), freed)
+
+
+@contextmanager
+def _changing_packs(
+    repository: Repository, blocks: BlockStore, lock: DestinationLock, progress: Progress
+) -> Iterator[None]:
+    if not repository.key_id:
+        yield
+        return
+    lock.confirm()
+    lacking = _lacking_backups(repository, blocks, progress)
+    inventory.suspend_inventory(repository.files)
+    yield
+    inventory.write_inventory(repository.files, blocks, lacking)
+
+
+def _remove_unused(blocks: BlockStore, lock: DestinationLock, progress: Progress) -> int:
+    """Delete packs without wanted blocks first, which frees space for rewriting those that are less than half used."""
+    sparse = []
+
+    def unused_packs() -> Iterator[tuple[str, int]]:
+        for number, path in blocks.catalog.packs():
+            used = sum(block.stored for block in blocks.catalog.kept_in(number))
+            size = blocks.catalog.stored_bytes(number)
+            progress.advance(size)
+            if not used:
+                yield path, size
+            elif used * 2 < size:
+                sparse.append((number, path, size - used))
+
+    freed = blocks.remove_packs(unused_packs(), lock.confirm)
+    for start in range(0, len(sparse), REPACK_PACKS_AT_ONCE):
+        progress.advance(0)
+        freed += _rewrite(blocks, lock, sparse[start : start + REPACK_PACKS_AT_ONCE])
+    return freed
+
+
+def _rewrite(blocks: BlockStore, lock: DestinationLock, packs: Sequence[tuple[int, str, int]]) -> int:
+    """Move the wanted blocks of these packs into new ones, and read those back before the old ones are deleted."""
+    catalog = blocks.catalog
+    known = catalog.last_pack()
+    emptied = set()
+    for path, wanted, found in blocks.read_packs((path, catalog.kept_in(number)) for number, path, _ in packs):
+        if len(found) == len(wanted):
+            for block, (key, data) in zip(wanted, found, strict=True):
+                blocks.put_copy(*(encode_block(data) if block.stored < block.length else (key, data, len(data))))
+            emptied.add(path)
+    blocks.flush()
+    written = ((path, catalog.blocks_in(number)) for number, path in catalog.packs(after=known))
+    for path, wanted, found in blocks.read_packs(written):
+        if len(found) != len(wanted):
+            blocks.record_damage()
+            raise Corrupt(f"checksum mismatch after writing {path}; the packs that it should replace were kept")
+    freed = blocks.remove_packs([(path, unused) for _, path, unused in packs if path in emptied], lock.confirm)
+    blocks.record_damage()
+    return freed
