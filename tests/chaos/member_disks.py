@@ -11,7 +11,6 @@ import sys
 import time
 from contextlib import closing
 
-from app.adapters.metadata.mysql_replicas import observe_database
 from app.config.settings import Settings
 from app.core.limits import MIB
 from app.core.sick_members import Symptom
@@ -20,6 +19,7 @@ from app.operations.node.data_dir import DataDir
 from app.operations.storage import stores
 from tests.chaos.accidents.sandbox import run_in_sandbox
 from tests.support.cluster.galera import SECONDS_MAX, running_galera
+from tests.support.database_observation import observe_database
 from tests.support.server import temporary_directory
 from tests.support.storage.loop_disk import LoopDisk
 from tests.support.waiting import wait_until

@@ -11,11 +11,11 @@ import pytest
 from app.adapters.metadata import mysql
 from app.adapters.metadata.mysql import MysqlStore, parse_mysql_url
 from app.adapters.metadata.mysql_errors import UnsupportedServer
-from app.adapters.metadata.mysql_replicas import observe_database
 from app.cli.serve.local_cluster import free_ports
 from app.core.errors import OutcomeUnknown, Unavailable
 from migrations.run import migrate_mysql
 from tests.support import sql_server
+from tests.support.database_observation import observe_database
 from tests.support.metadata_values import BUCKET, bucket, inline
 from tests.support.ports import own_ports
 from tests.support.waiting import wait_until

@@ -17,7 +17,6 @@ from app.adapters.metadata import mysql
 from app.adapters.metadata.mysql_connection import prepare_session
 from app.adapters.metadata.mysql_dump import query
 from app.adapters.metadata.mysql_errors import ShardedKeyspace
-from app.adapters.metadata.mysql_replicas import observe_database
 from app.adapters.metadata.mysql_results import run_statements
 from app.cli.command import main
 from app.core.errors import Unavailable
@@ -25,6 +24,7 @@ from app.core.partitions import shard_column
 from app.ports.metadata import Completion
 from migrations.run import require_current
 from tests.support import shards, sql_server
+from tests.support.database_observation import observe_database
 from tests.support.metadata_values import BUCKET, bucket, new_id, upload, version
 from tests.support.server import Server
 from tests.support.server_fixtures import own_server as own_server

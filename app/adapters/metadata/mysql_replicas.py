@@ -4,7 +4,7 @@ A server counts as a replica only on its own word, or on that of its group's pri
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -195,12 +195,6 @@ class ShardObservers:
     def close(self) -> None:
         while self._observers:
             self._observers.popitem()[1].close()
-
-
-def observe_database(address: MysqlAddress) -> Observation:
-    """One observation with new connections. See DatabaseObserver.observe."""
-    with closing(DatabaseObserver(lambda: 0.0)) as observer:
-        return observer.observe(address)
 
 
 def observation_of(views: Sequence[ServerView]) -> Observation:

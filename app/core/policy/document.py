@@ -536,12 +536,6 @@ def malformed_policy(message: str, *path: str | int, value: str = "") -> PolicyF
     return PolicyFault(message, *path, value=value)
 
 
-def check_policy_size(text: str, chars_max: int) -> None:
-    """Raises MalformedPolicy for an identity or trust policy with more characters, blanks not counted."""
-    if sum(len(piece) for piece in text.split()) > chars_max:
-        raise malformed_policy(f"Policy size exceeds {chars_max} characters")
-
-
 @lru_cache(limits.POLICIES_PARSED_MAX)
 def parse_policy(text: str, kind: str) -> Policy:
     """The policy in a text. Raises MalformedPolicy and nothing else.

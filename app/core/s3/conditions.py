@@ -324,10 +324,6 @@ class ByteRange(NamedTuple):
         """Bytes in the range."""
         return self.stop - self.start
 
-    def content_range(self, size: int) -> str:
-        """The Content-Range header of a 206 response, for an object of `size` bytes."""
-        return f"bytes {self.start}-{self.stop - 1}/{size}"
-
 
 def parse_range(header: str | None, size: int) -> ByteRange | None:
     """The range that a `Range` header selects of `size` bytes; None = the whole object.

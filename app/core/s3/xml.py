@@ -529,8 +529,6 @@ def _write(writer: Writer, node: XmlNode) -> None:
 
 # Leaves: the allowed texts of elements.
 
-_TIME: Final = re.compile(r"\d{4}-\d{2}-\d{2}(T\d{2}:\d{2}:\d{2}(\.\d{1,9})?(Z|[+-]\d{2}:?\d{2})?)?")
-
 
 def text_leaf(least: int = 0, most: int = limits.XML_BYTES_MAX) -> Leaf:
     """A text of `least`..`most` characters, spaces included."""
@@ -579,17 +577,5 @@ def flag_leaf() -> Leaf:
         if value is None:
             raise ValueError("not a boolean")
         return value
-
-    return leaf
-
-
-def time_leaf() -> Leaf:
-    """A date or time in ISO 8601, returned unchanged (model.parse_iso_time parses it)."""
-
-    def leaf(found: str) -> str:
-        found = found.strip()
-        if not (found.isascii() and _TIME.fullmatch(found)):
-            raise ValueError("not a time")
-        return found
 
     return leaf

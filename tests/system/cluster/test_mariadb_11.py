@@ -7,11 +7,11 @@ import signal
 import pytest
 
 from app.adapters.metadata import mysql
-from app.adapters.metadata.mysql_replicas import observe_database
 from app.core.database_members import Data
 from app.core.sick_members import PEER_TABLE
 from tests.support.cluster.debian_13 import with_mariadb_11_8
 from tests.support.cluster.galera import Galera, running_galera
+from tests.support.database_observation import observe_database
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(900)

@@ -20,12 +20,13 @@ from app.adapters.metadata import mysql, mysql_connection, mysql_pool, mysql_wri
 from app.adapters.metadata.mysql import MysqlStore, Pipeline, parse_mysql_url
 from app.adapters.metadata.mysql_connection import connect_server
 from app.adapters.metadata.mysql_errors import ReadOnlyServer, UnsupportedServer, is_read_only
-from app.adapters.metadata.mysql_replicas import DatabaseObserver, observe_database
+from app.adapters.metadata.mysql_replicas import DatabaseObserver
 from app.config.settings import Settings
 from app.core.database_members import Data, Phase, Report, choose_donors
 from app.core.errors import Missing, Unavailable
 from app.operations.storage import stores
 from tests.support.cluster.galera import PASSWORD, Galera, running_galera
+from tests.support.database_observation import observe_database
 from tests.support.metadata_values import BUCKET, bucket, inline
 from tests.support.waiting import wait_until
 

@@ -13,7 +13,6 @@ from app.core.policy.document import (
     IDENTITY_POLICY,
     TRUST_POLICY,
     check_bucket_policy,
-    check_policy_size,
     parse_policy,
 )
 
@@ -189,12 +188,6 @@ def test_the_policies_every_account_has_are_well_formed():
 
 def test_a_bucket_policy_without_a_version_is_of_2008():
     assert parse_policy(json.dumps({"Statement": STATEMENT}), BUCKET_POLICY).version == "2008-10-17"
-
-
-def test_blanks_do_not_count_towards_the_size_of_an_identity_policy():
-    check_policy_size("a " * 100, 100)
-    with pytest.raises(S3Error, match="MalformedPolicy"):
-        check_policy_size("a " * 101, 100)
 
 
 @pytest.mark.parametrize(

@@ -55,7 +55,6 @@ def test_range_matches_python_slice(first, last, size):
         assert last < first
         return
     assert data[span.start : span.stop] == data[first : last + 1]
-    assert span.content_range(size) == f"bytes {span.start}-{span.stop - 1}/{size}"
 
 
 @pytest.mark.parametrize("header", ["bytes=3-1", "bytes=0-", "bytes=-1", "0-1", "bytes=0-1,2-3"])
