@@ -22,6 +22,7 @@ from app.cli.serve.role_plan import DATABASE, FILE_HOST, GATEWAY, MANAGER
 from app.config.settings import resolve_settings
 from app.core.cluster.machines import ANNOUNCED, VOTING, Machine
 from app.core.database_members import Action, Data, MemberLineage, Phase, Report, decide
+from app.core.machine_budget import MachineBudget
 from app.operations.node.data_dir import CannotStart
 from app.operations.node.node_directory import NodeDirectory
 from app.runtime import mounts
@@ -212,3 +213,11 @@ def test_recovery_file_gets_the_retired_master_keys_of_a_node(tmp_path):
     file.write_text("damaged\n")
     with pytest.raises(CannotStart, match="must contain a master key"):
         recovery._retired_keys(settings, (in_use,))
+
+
+@pytest.mark.parametrize(("cores", "workers"), [(1, 1), (2, 1), (5, 2)])
+def test_file_host_has_one_worker_for_two_cores(tmp_path, monkeypatch, cores, workers):
+    monkeypatch.setattr("app.cli.node.plan.machine_budget", lambda: MachineBudget(cores=cores, memory=2**35))
+    settings = settings_in(tmp_path)
+    enrolment.found_cluster(settings, "a", "127.0.0.1", None)
+    assert written(read_plan(settings))[FILE_HOST].workers == workers
