@@ -5,8 +5,8 @@ from contextlib import suppress
 from typing import cast
 
 from app.adapters.cluster.local import StateFileFollower
-from app.adapters.metadata.committer.gateway import GatewayCommitter
 from app.adapters.metadata.mysql import MysqlStore
+from app.adapters.metadata.mysql_committer import GatewayCommitter
 from app.config.settings import Settings
 from app.core.cluster import ClusterState
 from app.core.errors import Missing, StoreError, Unavailable

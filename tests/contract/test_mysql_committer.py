@@ -12,9 +12,9 @@ from app.adapters.metadata import objects
 from app.adapters.metadata.committer import messages
 from app.adapters.metadata.committer.channel import Channel
 from app.adapters.metadata.committer.client import SharedWrites
-from app.adapters.metadata.committer.gateway import GatewayCommitter
 from app.adapters.metadata.committer.messages import WriteRequest
 from app.adapters.metadata.mysql import MysqlStore, Pipeline
+from app.adapters.metadata.mysql_committer import GatewayCommitter
 from app.core.callbacks import do_nothing
 from app.core.errors import Conflict, Missing, Unavailable, WrongDatabase
 from app.core.partitions import partition_of
