@@ -109,12 +109,14 @@ class MachineStatus:
         ]
         running = [machine for machine in storing if view.is_file_host_up(machine)]
         drives = drives_of(view.state.placement, view.health)
+        usable = {number for number, drive in drives.items() if drive.takes_data}
         redundancy = self._cluster.redundancy()
         unconverted = set(view.roster.former_profiles) - set(view.state.placement.retired)
         if len(storing) < VOTING_NODES:
             yield _Risk(storing, "data is spread once three machines have devices")
-        elif not view.keeps_write_quorum({number for number, drive in drives.items() if drive.takes_data}):
-            yield _Risk(running, "too few devices would remain for uploads")
+        elif not view.keeps_write_quorum(usable):
+            needed = [one for one in running if any(device.number in usable for device in view.devices_of(one))]
+            yield _Risk(needed, "too few devices would remain for uploads")
         elif not redundancy["may_fail_known"]:
             yield _Risk(running, "the stored data is still being compared")
         elif not redundancy["data_hosts_may_fail"] or unconverted or not view.roster.is_spread:

@@ -106,6 +106,13 @@ def test_status_names_the_survivors_of_a_failure(three):
     assert [row["state"] for row in listing["machines"]] == ["up", "down", "up"]
 
 
+def test_machine_without_a_working_disk_may_fail(three):
+    three.machines["c"].device_ids = []
+    three.heartbeats()
+    listing = three.status.listing()
+    assert listing["summary"] == "a, b must not fail: too few devices would remain for uploads"
+
+
 def run_with_crashes(cluster, dice, rounds=60):
     """Machines and the leader take steps in any order, and the leader crashes after random commands."""
     for _ in range(rounds):
