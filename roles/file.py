@@ -30,7 +30,7 @@ from app.runtime.telemetry import metrics
 from app.runtime.telemetry.tolerated import warn_on_error
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
-from roles.storage.host_devices import open_devices
+from roles.storage.host_devices import open_devices, publish_hung_calls
 from roles.storage.node_credentials import signing_key, tls_context
 
 
@@ -42,6 +42,7 @@ def build(config: InheritedConfig) -> Application:
     opened: dict[str, IsolatedDevice] = {}
     state = _ClusterStateWaiter(running, lambda cluster_id: open_devices(running, cluster_id, opened))
     state.step()
+    publish_hung_calls(running, opened)
     # A worker that accepted connections before its devices are open would fail requests that the others could serve.
     gevent.wait([device.checked for device in opened.values()], limits.BLOB_STALL_SECONDS_MAX)
     running.lacks_disks = lambda: all(device.health().status != DEVICE_UP for device in opened.values())

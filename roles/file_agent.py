@@ -33,7 +33,7 @@ from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess, Wsgi
 from roles.storage import cluster_stores
 from roles.storage.down_disks import down_disk_conditions
-from roles.storage.host_devices import open_devices
+from roles.storage.host_devices import follow_hung_calls, open_devices
 from roles.storage.node_devices import NodeDevices, is_up
 
 _THREADS: Final = 4
@@ -91,6 +91,7 @@ class FileHost:
             return
         if not self._healing:
             open_devices(self._running, cluster_id, self._opened)
+            follow_hung_calls(self._running, self._opened)
             self._start_healing()
         placement = self._placement()
         up = {device_id for device_id, one in self._opened.items() if is_up(one)}

@@ -1,12 +1,14 @@
 """Opens the devices of a file host in each of its processes."""
 
 import time
+from collections.abc import Mapping
 
 import gevent
 
 from app.adapters.storage import recovery
 from app.adapters.storage.device import IsolatedDevice
 from app.adapters.storage.device_files import DeviceFiles
+from app.adapters.storage.hung_calls import HungCalls
 from app.core import limits
 from app.operations.node.data_dir import DataDir
 from app.operations.storage.known_devices import KnownDevices, follow_moved
@@ -22,6 +24,29 @@ def open_devices(running: WorkerProcess, cluster_id: str, opened: dict[str, Isol
     devices.open_all()
     running.at_end(devices.close)
     running.run_every("moved devices", limits.DEVICE_CHECK_SECONDS, devices.follow)
+
+
+def publish_hung_calls(running: WorkerProcess, opened: Mapping[str, IsolatedDevice]) -> None:
+    """In a worker: tell the agent about the devices that do not respond."""
+    calls = HungCalls(DataDir(running.config.settings.data_dir).hung_calls)
+
+    def step() -> None:
+        hung = {device_id for device_id, device in opened.items() if device.has_hung_call}
+        if hung != calls.published:
+            running.offload.call(calls.publish, hung)
+
+    running.run_every("hung calls", limits.DEVICE_CHECK_SECONDS, step)
+
+
+def follow_hung_calls(running: WorkerProcess, opened: Mapping[str, IsolatedDevice]) -> None:
+    """In the agent: keep a device down while a call of a worker hangs on it."""
+    calls = HungCalls(DataDir(running.config.settings.data_dir).hung_calls)
+
+    def step() -> None:
+        for device_id in calls.device_ids() & opened.keys():
+            opened[device_id].mark_hung()
+
+    running.run_every("hung calls", limits.DEVICE_CHECK_SECONDS, step)
 
 
 class _HostDevices:

@@ -374,6 +374,14 @@ class IsolatedDevice:
         """See LocalDevice."""
         return self._health
 
+    @property
+    def has_hung_call(self) -> bool:
+        return bool(self._hung)
+
+    def mark_hung(self) -> None:
+        """A call has not returned, in this process or another. Checks resume after DEVICE_RETRY_SECONDS."""
+        self._set_down(DEVICE_DOWN, f"a call did not return within {limits.DEVICE_CALL_SECONDS_MAX:g} s")
+
     def check_health(self) -> None:
         """Check that the same device is still there, open it if necessary, and take it back into use after a pause.
 
@@ -432,7 +440,7 @@ class IsolatedDevice:
         if not response.ready():
             self._hung.add(response)
             response.rawlink(self._hung.discard)
-            self._set_down(DEVICE_DOWN, f"a call did not return within {limits.DEVICE_CALL_SECONDS_MAX:g} s")
+            self.mark_hung()
             raise DeviceTimeout(
                 f"device {self.device_id}: {self._health.why}", lambda then: response.rawlink(lambda _: then())
             )

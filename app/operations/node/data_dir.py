@@ -152,6 +152,11 @@ class DataDir:
         """Each worker's socket for questions about its reads, and the start time of its oldest read."""
         return self.run / "reads"
 
+    @property
+    def hung_calls(self) -> Path:
+        """The devices on which a call of a file host's worker has not returned."""
+        return self.run / "hung-calls"
+
 
 def claim(root: Path, cluster_id: str, now_ms: int, owner: str = "") -> int:
     """Create the data directory or check its marker, and take its lock.
@@ -346,6 +351,7 @@ def create_directories(directory: DataDir) -> None:
             directory.cluster,
             directory.metrics,
             directory.reads,
+            directory.hung_calls,
         ):
             path.mkdir(parents=True, exist_ok=True)
         directory.secrets.mkdir(mode=0o700, exist_ok=True)

@@ -1,0 +1,38 @@
+"""Tells the process that reports a host's devices on which of them a call of a worker hangs.
+
+Its own checks are served from the kernel's caches, and succeed on a disk that has stopped responding.
+"""
+
+import os
+from collections.abc import Set
+from pathlib import Path
+
+
+class HungCalls:
+    """An empty file `DEVICE.PID` for each device and process, in a directory that every start empties. Methods raise
+    OSError."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self.published: Set[str] = frozenset()
+
+    def publish(self, device_ids: Set[str]) -> None:
+        """Replace the devices of this process."""
+        for device_id in device_ids:
+            self._path(device_id).touch()
+        for device_id in self.published - device_ids:
+            self._path(device_id).unlink(missing_ok=True)
+        self.published = device_ids
+
+    def device_ids(self) -> set[str]:
+        """Those of all processes. A killed process exists until its call returns."""
+        found = set()
+        for entry in self._directory.iterdir():
+            if Path("/proc", entry.suffix[1:]).exists():
+                found.add(entry.stem)
+            else:
+                entry.unlink(missing_ok=True)
+        return found
+
+    def _path(self, device_id: str) -> Path:
+        return self._directory / f"{device_id}.{os.getpid()}"
