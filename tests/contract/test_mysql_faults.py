@@ -262,8 +262,8 @@ def test_conflicting_transactions_all_commit(store: MysqlStore) -> None:
 
 
 def test_waiting_for_connection_times_out_with_error(store: MysqlStore, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(mysql_pool, "SQL_POOL_SECONDS_MAX", 0.05)
     small = MysqlStore(sql_server.shared().url(), 1)
+    monkeypatch.setattr(mysql_pool, "SQL_POOL_SECONDS_MAX", 0.05)
     blocker = sql_server.shared().connect()
     cursor = blocker.cursor()
     cursor.execute("START TRANSACTION")
