@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING, Any, Final
 from gevent.lock import Semaphore
 
 from app.adapters.cluster.local import CommandSocketClient
-from app.adapters.cluster.state_file import from_json_reader, to_json
 from app.adapters.kms.local import PurposeSealer, Sealer
 from app.api.minio.app import AdminHandler, MinioApplication
 from app.core import limits
 from app.core.errors import Corrupt, Unavailable
 from app.core.health.verdict import Verdict
 from app.core.placement.cluster_map import NodeHealth, Placement
+from app.core.typed_json import from_json_reader, to_json
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node import credentials
 from app.ports.metadata import MetadataStore

@@ -18,7 +18,6 @@ import zstandard
 
 from app.adapters.cluster import state_file
 from app.adapters.cluster.sealed_settings import open_settings
-from app.adapters.cluster.state_file import to_json
 from app.adapters.kms.local import Sealer
 from app.core.cluster import ClusterState
 from app.core.cluster.machines import NO_ROSTER, Roster
@@ -30,6 +29,7 @@ from app.core.limits import (
     BACKUP_PIECE_BYTES,
     RAFT_SNAPSHOT_BYTES_MAX,
 )
+from app.core.typed_json import to_json
 
 PURPOSE: Final = "backup"
 _MAGIC: Final = b"zapfs-backup "

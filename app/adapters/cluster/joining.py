@@ -16,11 +16,11 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from app.adapters.cluster.state_file import from_json_reader, to_json
 from app.adapters.kms.local import Random, Sealer
 from app.core.cluster.joins import JoinGrant, JoinRequest, TokenTerms
 from app.core.cluster.machines import JoinToken
 from app.core.errors import Corrupt
+from app.core.typed_json import from_json_reader, to_json
 
 JOIN_PATH: Final = "/join"
 PROBE_BYTES: Final = 32_768  # several packets of any MTU

@@ -11,9 +11,9 @@ import grpc
 
 from app.adapters import node_tls
 from app.adapters.cluster.client import Channels, ManagerAccess
-from app.adapters.cluster.state_file import from_json_reader, to_json
 from app.core.cluster.machines import Roster
 from app.core.limits import CONTROL_TRY_SECONDS_MAX
+from app.core.typed_json import from_json_reader, to_json
 from app.proto import control
 from app.proto import control_pb2 as pb
 

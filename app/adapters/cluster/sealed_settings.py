@@ -8,10 +8,10 @@ import json
 import zlib
 from typing import Final
 
-from app.adapters.cluster.state_file import from_json_reader, to_json
 from app.adapters.kms.local import Sealer
 from app.core.cluster.shared_settings import SharedSettings
 from app.core.errors import Corrupt
+from app.core.typed_json import from_json_reader, to_json
 
 _PURPOSE: Final = "shared settings"
 

@@ -15,12 +15,12 @@ import base64
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import fields, is_dataclass, replace
+from dataclasses import fields, replace
 from functools import lru_cache
 from itertools import islice
 from pathlib import Path
 from types import UnionType
-from typing import Any, Final, NamedTuple, get_args, get_origin, get_type_hints
+from typing import Any, Final, NamedTuple, get_args, get_type_hints
 
 from blake3 import blake3
 
@@ -33,7 +33,6 @@ from app.core.errors import Corrupt, Full, LaterRelease, Unavailable
 from app.core.health.silences import Silence
 from app.core.placement.cluster_map import (
     EMPTY_PLACEMENT,
-    OMITTED_IF_DEFAULT,
     Conversion,
     Device,
     GroupMap,
@@ -43,73 +42,13 @@ from app.core.placement.cluster_map import (
     Placement,
     Profile,
 )
+from app.core.typed_json import FromJson, from_json_reader, to_json
 from app.runtime.durable_files import sync_directory, write_synced
 
 _MAGIC: Final = b"zapfs-cluster "
 _HEAD_BYTES_MAX: Final = 128  # of the first line
 FileSignature = tuple[int, int, int]
 """Inode, modification time in ns and size of a file. They differ after every replacement."""
-
-
-# Frozen dataclasses as JSON values, and back, by their annotations.
-
-
-FromJson = Callable[[Any], Any]
-
-
-def to_json(value: Any) -> Any:
-    """The JSON value of a dataclass, named tuple, mapping, text, number or bytes (base64)."""
-    if isinstance(value, str | int):
-        return value
-    if isinstance(value, bytes):
-        return base64.b64encode(value).decode()
-    if isinstance(value, tuple):
-        return [to_json(item) for item in value]
-    if isinstance(value, Mapping):
-        return {name: to_json(item) for name, item in value.items()}
-    return {
-        field.name: to_json(getattr(value, field.name))
-        for field in fields(value)
-        if field.metadata != OMITTED_IF_DEFAULT or getattr(value, field.name) != field.default
-    }
-
-
-@lru_cache(maxsize=256)  # more than there are types of fields
-def from_json_reader(kind: Any) -> FromJson:
-    """A function from the JSON value to a value of type `kind`. It raises KeyError, TypeError or ValueError."""
-    if kind is bytes:
-        return lambda value: base64.b64decode(value, validate=True)
-    if kind in (str, int, bool):
-        return lambda value: _check_type(value, kind)
-    if is_dataclass(kind):
-        return _record_reader(kind)
-    if hasattr(kind, "_fields"):
-        return _named_reader(kind)
-    read_item = from_json_reader(get_args(kind)[0 if get_origin(kind) is tuple else 1])
-    if get_origin(kind) is tuple:
-        return lambda value: tuple([read_item(item) for item in value])
-    return lambda value: {name: read_item(item) for name, item in value.items()}
-
-
-def _check_type(value: Any, kind: Any) -> Any:
-    if type(value) is not kind:
-        raise TypeError(f"{type(value).__name__} instead of {kind.__name__}")
-    return value
-
-
-def _named_reader(kind: Any) -> FromJson:
-    readers = [from_json_reader(hint) for hint in get_type_hints(kind).values()]
-    return lambda value: kind(*(read(piece) for read, piece in zip(readers, value, strict=True)))
-
-
-def _record_reader(kind: Any) -> FromJson:
-    hints = get_type_hints(kind)
-    readers = {field.name: from_json_reader(hints[field.name]) for field in fields(kind)}
-
-    def read(value: Any) -> Any:
-        return kind(**{name: readers[name](piece) for name, piece in value.items()})
-
-    return read
 
 
 # The document of a state.

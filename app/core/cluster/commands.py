@@ -27,7 +27,8 @@ from app.core.cluster.state import (
     User,
 )
 from app.core.health.silences import Silence
-from app.core.placement.cluster_map import OMITTED_IF_DEFAULT, Conversion, Device, GroupMap, HealSettings, Node, Profile
+from app.core.placement.cluster_map import Conversion, Device, GroupMap, HealSettings, Node, Profile
+from app.core.typed_json import OMITTED_IF_DEFAULT
 
 # Cluster and placement. layout_transitions.py applies these.
 

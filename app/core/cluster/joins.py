@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 
 from app.core.cluster.machines import NO_ROSTER, Roster
-from app.core.placement.cluster_map import OMITTED_IF_DEFAULT
+from app.core.typed_json import OMITTED_IF_DEFAULT
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from app.core.placement.cluster_map import OMITTED_IF_DEFAULT
+from app.core.typed_json import OMITTED_IF_DEFAULT
 
 GRPC_PORT: Final = 8050
 RAFT_PORT: Final = 8051

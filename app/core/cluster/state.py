@@ -24,12 +24,13 @@ from app.core.cluster.remotes import Remote, Tier
 from app.core.health.silences import Silence
 from app.core.limits import ROLE_SESSION_SECONDS
 from app.core.model import iso_time
-from app.core.placement.cluster_map import EMPTY_PLACEMENT, OMITTED_IF_DEFAULT, Placement
+from app.core.placement.cluster_map import EMPTY_PLACEMENT, Placement
 from app.core.placement.local_disks import NODE_ID
 from app.core.policy.claims import LDAP_PROVIDER, Claims, known_claims
 from app.core.policy.conditions import canonical_key
 from app.core.policy.document import SERVICE_ACCOUNT_POLICY, AttachedPolicy, Principal, account_root
 from app.core.policy.inspection import denials_of
+from app.core.typed_json import OMITTED_IF_DEFAULT
 
 # Mappings by name. As in IAM, names that differ only in case are equal.
 

@@ -15,9 +15,7 @@ from app.core.placement.database_report import DatabaseReport
 from app.core.placement.machine_check import MachineCheck
 from app.core.placement.savings import Savings
 from app.core.space.report import SpaceSummary
-
-OMITTED_IF_DEFAULT: Final = {"omitted_if_default": True}
-"""Metadata of a field that is stored only where it is used, so that earlier releases can read everything else."""
+from app.core.typed_json import OMITTED_IF_DEFAULT
 
 # Profiles: how the chunks of a storage class are stored.
 

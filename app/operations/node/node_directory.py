@@ -5,12 +5,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
-from app.adapters.cluster.state_file import from_json_reader, to_json
 from app.core.cluster.machines import MachineReport, Move, Roster
 from app.core.cluster.shared_settings import NOTHING_SHARED, SharedSettings
 from app.core.errors import Corrupt
-from app.core.placement.cluster_map import OMITTED_IF_DEFAULT
 from app.core.placement.machine_check import MachineCheck
+from app.core.typed_json import OMITTED_IF_DEFAULT, from_json_reader, to_json
 from app.operations.node.data_dir import DataDir
 from app.runtime.durable_files import sync_directory, write_durably, write_volatile
 
