@@ -70,7 +70,7 @@ def build(config: InheritedConfig) -> Application:
     running = WorkerProcess(config, _THREADS)
     mirror = cluster_client.state_mirror(running)
     cluster = follow_managers(running, mirror=mirror)
-    control_plane.serve_commands(running, cluster)
+    control_plane.serve_commands(running, cluster, cluster.read_barrier)
     heartbeat = GatewayHeartbeat(running, cluster, mirror)
     serve_checks = _start_machine_checks(running, cluster, heartbeat)
     store, verified = gateway_database.open_verified(settings, cluster.state)
@@ -151,7 +151,8 @@ def _background_deps(
     )
     profiles = ProfileSelector(lambda: cluster.state().placement, lambda: cluster.state().tiers)
     remotes, own = remotes_and_own_store(running, cluster, sealer)
-    return BackgroundDeps(store, chunks, cluster, encryption, IsolatedRemotes(remotes, store), own, profiles, sealer)
+    isolated = IsolatedRemotes(remotes, store)
+    return BackgroundDeps(store, chunks, cluster, encryption, isolated, own, profiles, sealer, cluster.read_barrier)
 
 
 def _readiness(

@@ -13,6 +13,7 @@ from app.api.iam.request import IamUseCases
 from app.api.iam.sts import StsActions
 from app.api.s3.app import Middleware, MinioApis, S3Application, S3UseCases, operation_handlers
 from app.api.s3.request import HandlerTable, RequestRecord
+from app.api.s3.site_link import AcceptCall
 from app.api.s3.website import CorsHandler, WebsiteServer
 from app.config.settings import Settings
 from app.core import limits
@@ -62,6 +63,7 @@ from app.services.s3.multipart import MultipartUploads
 from app.services.s3.objects import NewObjectBuilder, ObjectDeleter, Objects
 from app.services.s3.tags_and_locks import ObjectLocks, ObjectTags
 from app.services.storage.encryption import ObjectEncryption
+from app.services.storage.reader import ObjectReader
 from app.services.storage.storage_classes import ProfileSelector
 from app.services.storage.writer import ObjectWriter
 from app.services.tiering.restore import ObjectRestorer
@@ -121,6 +123,7 @@ def build_application(running: WorkerProcess, deps: S3Deps) -> Application:
     naming = PrincipalTranslator(cluster, cluster.catch_up)
     remotes, profiles = _remotes(cluster, sealer), _profiles(cluster, waits=False)
     copying = CopierDeps(store, deps.chunks, AccountDirectory(cluster), encryption, profiles)
+    second_site = _second_site(running, deps, sealer, remotes)
     store = reading_through(running, copying, remotes, cluster.catch_up)
     deps = deps._replace(store=store)
     table, logs = _handler_table(running, deps, encryption, naming, remotes)
@@ -135,7 +138,7 @@ def build_application(running: WorkerProcess, deps: S3Deps) -> Application:
         table,
         authenticator,
         CLOCK_AND_IDS,
-        RequestObserver(running, logs, audit_log(running, cluster)).observe,
+        RequestObserver(running, logs, audit_log(running, cluster), cluster).observe,
         lambda request_id, error: running.log.failure("request failed", error, request_id=request_id),
         Middleware(
             settings.s3_domain,
@@ -146,10 +149,27 @@ def build_application(running: WorkerProcess, deps: S3Deps) -> Application:
             _minio_apis(running, deps, sealer, callers),
             partial(bucket_of_alias, store),
             deps.admit,
+            lambda: cluster.state().site.require_writable(),
+            second_site,
         ),
     )
     # Flask's routing would cost more than S3's own work.
     return Application(application, running, viewer_seal(sealer))
+
+
+def _second_site(running: WorkerProcess, deps: S3Deps, sealer: Sealer, remotes: RemotesOf) -> AcceptCall:
+    @cache
+    def server() -> AcceptCall:
+        from roles.jobs.site_services import build_link_server  # most servers do not need it
+
+        reader = ObjectReader(deps.store, deps.chunks, CLOCK_AND_IDS, remotes)
+        return build_link_server(running, deps.cluster, deps.store, deps.chunks, sealer, reader).accept
+
+    def accept(name: str, token: str) -> Callable[[bytes], bytes]:
+        deps.admit()
+        return server()(name, token)
+
+    return accept
 
 
 def _minio_apis(running: WorkerProcess, deps: S3Deps, sealer: Sealer, callers: CredentialStore) -> MinioApis | None:
@@ -266,8 +286,9 @@ def _remotes(cluster: Cluster, sealer: Sealer) -> RemotesOf:
 class RequestObserver:
     """Records every finished request: log, metrics, trace, audit log, and the access log of its bucket."""
 
-    def __init__(self, running: WorkerProcess, logs: AccessLogWriter, auditing: AuditLog) -> None:
+    def __init__(self, running: WorkerProcess, logs: AccessLogWriter, auditing: AuditLog, cluster: Cluster) -> None:
         settings = running.config.settings
+        self._state = cluster.state
         self._log = running.log
         self._logs = logs
         self._wanted = running.log.wants("info")
@@ -291,7 +312,7 @@ class RequestObserver:
             self._traces.add(record, now_ms)
         self._note_key(record.caller.long_term_key, now_ms)
         self._audit(record)
-        if record.bucket:
+        if record.bucket and not self._state().site.is_read_only:
             background.log_access(self._logs, record)
 
 

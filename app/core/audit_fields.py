@@ -46,7 +46,7 @@ RECORDED: Final = _names(
     "tagging-directive transition-default-minimum-object-size uploadId website-redirect-location write-offset-bytes"
 )
 WITHHELD: Final = _names(
-    "secret_key newSecretKey LDAPPassword WebIdentityToken token TokenCode SerialNumber ExternalId "
+    "master_keys secret_key newSecretKey LDAPPassword WebIdentityToken token TokenCode SerialNumber ExternalId "
     "WebIdentityAccessToken login_client_secret "
     "ContextProvider IdentityCenterInstanceArn MaxSigninSessionDuration ResetMaxSigninSessionDuration "  # unused
     "authorities "  # certificates, with which a private key is easily pasted

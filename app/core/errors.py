@@ -160,10 +160,12 @@ S3_ERRORS: Mapping[str, tuple[int, str]] = {
         409,
         "A conflicting conditional operation is currently in progress against this resource. Try again.",
     ),
+    "OwnRootKeyRequired": (403, "Only its own root key can administer a follower."),
     "OwnershipControlsNotFoundError": (404, "The bucket ownership controls were not found"),
     "PermanentRedirect": (301, "The bucket must be addressed using the specified endpoint."),
     "PreconditionFailed": (412, "At least one of the pre-conditions you specified did not hold"),
     "QuotaExceeded": (403, "The quota is exceeded."),
+    "ReadOnlySite": (403, "This site is read-only. Send changes to the primary site."),
     "ReplicationConfigurationNotFoundError": (404, "The replication configuration was not found"),
     "RequestExpired": (400, "Request has expired."),
     "RequestHeaderSectionTooLarge": (400, "Your request header section exceeds the maximum allowed size."),
@@ -303,6 +305,10 @@ class WrongDatabase(Unavailable):
     """The metadata database is empty, older than it was, or another store's. The text names the next step."""
 
 
+class ReadOnlySite(Unavailable):
+    """A transaction found that its bucket belongs to a read-only site. Nothing was changed."""
+
+
 class DataUnavailable(Unavailable):
     """Object data cannot be read or stored because too few devices work, or because it is lost."""
 
@@ -321,6 +327,7 @@ class ArchivedAtRemote(RemoteUnavailable):
 
 _STORE_ERRORS: Final[tuple[tuple[type[StoreError], str, str | None], ...]] = (
     (Overloaded, "SlowDown", None),
+    (ReadOnlySite, "ServiceUnavailable", "The bucket is read-only: it is a copy, or this site is changing its role."),
     (
         OutcomeUnknown,
         "ServiceUnavailable",

@@ -11,6 +11,7 @@ SNAPSHOTS_MAX: Final = 1_000  # of one bucket; also bounds the past rows of one 
 ORIGIN_MANUAL: Final = "manual"
 ORIGIN_SCHEDULE: Final = "schedule"
 ORIGIN_RESTORE: Final = "restore"
+ORIGIN_FOLLOWER: Final = "follower"
 
 ADDED: Final = "added"
 DELETED: Final = "deleted"

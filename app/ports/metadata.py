@@ -46,6 +46,7 @@ from app.core.placement.savings import ChunkTotals
 from app.core.s3.incomplete_uploads import IncompleteUpload
 from app.core.space.measurements import QueuedBlobs, ReleaseSample
 from app.ports.search import ObjectScans
+from app.ports.sites import SiteStore
 from app.ports.snapshots import SnapshotStore
 
 VersionCheck = Callable[[Version | None], None]
@@ -90,6 +91,9 @@ class Commit(NamedTuple):
     `placed`: the version is one of another store. It keeps its id and `seq` and goes to its place in the stack, which
     may be below others. Raises PlaceTaken in a bucket that never had versioning, when the number is taken, and for a
     null version when a newer one is there.
+
+    `site_mark`: the version is one of the primary site, and is written as by SiteStore.write with this encoded mark.
+    `check` is not called. Without it, every change of a read-only site's bucket raises ReadOnlySite.
     """
 
     version: Version
@@ -101,6 +105,7 @@ class Commit(NamedTuple):
     announce: Announce | None = None
     moved_from: tuple[bytes, VersionCheck | None] | None = None
     placed: bool = False
+    site_mark: bytes = b""
 
 
 class PartCommit(NamedTuple):
@@ -128,7 +133,7 @@ class ChunkMove(NamedTuple):
 
 
 class Completion(NamedTuple):
-    """Turn an upload into `version`. The version's ref_id is the upload's id. `seq` and `placed`: as in Commit.
+    """Turn an upload into `version`. The version's ref_id is the upload's id. Other fields as in Commit.
 
     `parts`: the chosen parts in order, each with the `ref_id` and `etag` that the caller read, and its final `start`.
     The same transaction releases the upload's other parts and removes the upload. `deleted_check`: called after
@@ -142,6 +147,7 @@ class Completion(NamedTuple):
     announce: Announce | None = None
     deleted_check: VersionCheck | None = None
     placed: bool = False
+    site_mark: bytes = b""
 
 
 class Append(NamedTuple):
@@ -230,6 +236,9 @@ class MetadataStore(SnapshotStore, Protocol):
 
     def scans(self) -> ObjectScans:
         """The scans for search and folder sizes."""
+
+    def sites(self) -> SiteStore:
+        """The operations of a primary and its follower."""
 
     def by_shard(self) -> Mapping[Shard, "MetadataStore"]:
         """For each shard, a store whose sweeps, scans of buckets and leases use only that shard. Notes stay shared."""

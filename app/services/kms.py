@@ -29,6 +29,7 @@ from app.core.cluster import (
 )
 from app.core.cluster.commands import ScheduleKmsKeyDestruction
 from app.core.cluster.restrictions import UNRESTRICTED, Restrictions
+from app.core.cluster.site import SEALED_AS as SITE_SECRET
 from app.core.cluster.state import (
     CHECKED_KEY_DELETION,
     DELETED,
@@ -382,12 +383,14 @@ def resealed_state(
 
 
 def sealed_secrets(state: ClusterState) -> Iterator[SealedSecret]:
-    """Every secret in a state: of the access keys of accounts and their users, and of remotes."""
+    """Every secret in a state: of the access keys of accounts and their users, of remotes, and of the second site."""
     for account in list(state.accounts.values()):
         for key in _access_keys_of(account):
             yield SealedSecret(key.access_key, key.sealed_secret)
     for remote in list(state.remotes.values()):
         yield SealedSecret(remote.secret_name, remote.sealed_secret)
+    if state.site.sealed_key:
+        yield SealedSecret(SITE_SECRET, state.site.sealed_key)
 
 
 def _access_keys_of(account: Account) -> Iterator[AccessKey]:

@@ -16,7 +16,7 @@ from app.services.iam.external_users import ExternalUsers
 from app.services.iam.policy_review import bucket_policies
 from roles.admin.auditing import audit_log
 from roles.control.identity_providers import build_directory, build_issuers, directory_roles
-from roles.node.components import Component
+from roles.node.components import Component, unless_read_only
 from roles.node.process import WorkerProcess
 
 if TYPE_CHECKING:
@@ -46,5 +46,5 @@ def start(running: WorkerProcess, cluster: Cluster, store: MetadataStore) -> Com
 
     users = ExternalUsers(command_submitter(cluster, CLOCK_AND_IDS))
     check = DirectoryCheck(users, directory, trusted_now_ms, report, names, roles)
-    running.run_every("LDAP users", settings.ldap_check_interval_s, check.run).run_now()
+    running.run_every("LDAP users", settings.ldap_check_interval_s, unless_read_only(cluster, check.run)).run_now()
     return Component("sign-in", [sign_in_test_endpoint(build_test)], conditions=lambda: check.conditions)

@@ -5,6 +5,7 @@ A new control state begins with a backup (restore_from) or with the accounts of 
 
 import json
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -14,7 +15,7 @@ from app.adapters.cluster.seed_file import SeedFile
 from app.adapters.kms.local import Sealer, sealing_key_id
 from app.config.secret_files import read_secret_file
 from app.config.settings import Settings
-from app.core.callbacks import empty_tuple
+from app.core.callbacks import do_nothing, empty_tuple
 from app.core.cluster import AccessKey, Account, ClusterState, Command, Outcome, Who, build_state
 from app.core.cluster.restore_transitions import why_in_use
 from app.core.errors import CommandRefused, Corrupt
@@ -36,10 +37,10 @@ from roles.control.root_keys import RootKeys
 from roles.node.process import WorkerProcess
 
 
-def serve_commands(running: WorkerProcess, cluster: Cluster) -> None:
+def serve_commands(running: WorkerProcess, cluster: Cluster, read_barrier: Callable[[], object] = do_nothing) -> None:
     """Submit the commands of this node's workers, which come by a local socket. Raises Unavailable."""
     directory = DataDir(running.config.settings.data_dir).cluster
-    server = CommandSocketServer(directory, cluster, lambda error: running.log.failure("command failed", error))
+    server = CommandSocketServer(directory, cluster, partial(running.log.failure, "command failed"), read_barrier)
     running.at_end(server.close)
 
 
@@ -61,7 +62,7 @@ def prepare_control_state(
         root = RootKeys(settings, directory, sealer, sources).install(cluster, say)
         KmsKeys(command_submitter(cluster, sources), sealer.seal_material, settings.region).ensure()
         apply_seed(cluster, sealer, sources, settings, say)
-        if settings.oidc_create_provider and settings.oidc_issuer:
+        if settings.oidc_create_provider and settings.oidc_issuer and not cluster.state().site.is_read_only:
             _add_oidc_provider(command_submitter(cluster, sources), settings, say)
         return root
     finally:

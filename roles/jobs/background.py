@@ -52,7 +52,7 @@ from roles.jobs.extensions import minio_extensions
 from roles.jobs.notification_targets import event_targets
 from roles.jobs.transfers import BackgroundDeps, build_transfers
 from roles.node.clock import clock_guard
-from roles.node.components import Component
+from roles.node.components import Component, unless_read_only
 from roles.node.process import WorkerProcess
 
 if TYPE_CHECKING:
@@ -100,13 +100,16 @@ def start(running: WorkerProcess, deps: BackgroundDeps, is_muted: Callable[[], b
     from roles.jobs import bucket_migration as migration
     from roles.jobs import replication, tiers
     from roles.jobs.durable_jobs import DurableJobs
+    from roles.jobs.sites import SecondSite
 
     settings, store = running.config.settings, deps.store
     transitions = _transitions(running, deps)
     lifecycle = _lifecycle(running, deps, transitions)
-    running.run_every_until_idle("lifecycle", _check_interval_s(settings), lifecycle.turn)
+    running.run_every_until_idle(
+        "lifecycle", _check_interval_s(settings), unless_read_only(deps.cluster, lifecycle.turn)
+    )
     transfers = build_transfers(running, deps)
-    inventories = start_inventories(running, store, transfers.objects)
+    inventories = start_inventories(running, store, transfers.objects, deps.cluster)
     _start_key_deletion(running, deps)
     pending = PendingWork(store, time.monotonic)
     running.run_job("pending work", pending_work.CHECK_SECONDS, pending.check)
@@ -115,7 +118,8 @@ def start(running: WorkerProcess, deps: BackgroundDeps, is_muted: Callable[[], b
     checks = {"replication": stopped_routes, "inventory": inventories.stop_reasons, "notification": stopped_events}
     tiering = tiers.start(running, deps, transfers, transitions, lease_holder(settings), pending)
     moving = migration.start(running, deps, lease_holder(settings), [*event_targets(settings)], pending)
-    jobs = DurableJobs(running, deps, transfers, snapshot_service(running, deps), lease_holder(settings), pending)
+    snapshots = snapshot_service(running, deps)
+    jobs = DurableJobs(running, deps, transfers, snapshots, lease_holder(settings), pending)
     return [
         Component(
             "lifecycle", lifecycle_endpoints(LifecycleStatus(store, lifecycle)), partial(lifecycle_gauges, lifecycle)
@@ -127,6 +131,7 @@ def start(running: WorkerProcess, deps: BackgroundDeps, is_muted: Callable[[], b
         replicating,
         tiering,
         moving,
+        *SecondSite(running, deps, transfers, snapshots, lease_holder(settings)).components,
     ]
 
 
@@ -136,13 +141,15 @@ def _check_interval_s(settings: Settings) -> float:
     return min(every_s, settings.lifecycle_day_s / _DEBUG_TURNS) if settings.lifecycle_day_s else every_s
 
 
-def start_inventories(running: WorkerProcess, store: MetadataStore, objects: Objects) -> InventoryWriter:
+def start_inventories(
+    running: WorkerProcess, store: MetadataStore, objects: Objects, cluster: Cluster
+) -> InventoryWriter:
     """An inventory that has begun is written without waiting for further checks."""
     settings = running.config.settings
     clock = LifecycleClock(settings.lifecycle_day_s * 1000)
     failed = running.failure_reporter("inventory", "inventory failed")
     inventories = InventoryWriter(store, objects, CLOCK_AND_IDS, lease_holder(settings), clock, failed)
-    running.run_every_until_idle("inventory", _check_interval_s(settings), inventories.turn)
+    running.run_every_until_idle("inventory", _check_interval_s(settings), unless_read_only(cluster, inventories.turn))
     return inventories
 
 
@@ -150,7 +157,7 @@ def _start_rule_checks(running: WorkerProcess, deps: BackgroundDeps, checks: Map
     logs = partial(log_stop_reasons, deps.store, AccountDirectory(deps.cluster), running.config.settings.region, now_ms)
     stopped = StoppedRules(deps.store, deps.cluster.state, now_ms, {**checks, "logging": logs})
     running.run_every("bucket rules", CHECK_SECONDS, stopped.run).run_now()
-    return Component("bucket rules", conditions=lambda: stopped.conditions)
+    return Component("bucket rules", conditions=unless_read_only(deps.cluster, lambda: stopped.conditions, ()))
 
 
 def _start_notifications(

@@ -33,7 +33,7 @@ from app.services.replication.sender import ReplicaSender
 from app.services.replication.worker import ReplicationDeps, Replicator
 from roles.admin.nodes import nodes_of_server
 from roles.jobs.transfers import BackgroundDeps, Transfers
-from roles.node.components import Component
+from roles.node.components import Component, unless_read_only
 from roles.node.process import WorkerProcess
 
 _OWN: Final = "this server"
@@ -108,7 +108,8 @@ def start(
     running.at_end(replicator.close)
     signal = pending.signal([QUEUE_PREFIX], [RESYNCS])
     running.run_on_signal("replication", limits.REPLICATION_TURN_SECONDS, replicator.turn, signal)
-    running.run_every("replication owners", limits.COUNT_SECONDS, replicator.bind_earlier_rules).run_now()
+    bind = unless_read_only(deps.cluster, replicator.bind_earlier_rules)
+    running.run_every("replication owners", limits.COUNT_SECONDS, bind).run_now()
 
     status = ReplicationStatus(deps.store, CLOCK_AND_IDS, deps.own_store, access)
     running.run_every("replication backlog", limits.COUNT_SECONDS, status.measure).run_now()

@@ -29,7 +29,7 @@ from app.services.snapshots.worker import SnapshotWorker, WorkerSettings
 from roles.jobs import background
 from roles.jobs.transfers import BackgroundDeps
 from roles.node.clock import clock_guard
-from roles.node.components import Component
+from roles.node.components import Component, unless_read_only
 from roles.node.process import WorkerProcess
 
 _SECONDS: Final = 20.0  # well below the shortest interval of a schedule
@@ -39,7 +39,7 @@ def start(running: WorkerProcess, deps: BackgroundDeps, sealer: Sealer) -> Compo
     """Start taking scheduled snapshots and deleting expired ones."""
     store, snapshots = deps.store, background.snapshot_service(running, deps)
     worker = _worker(running, deps, snapshots)
-    taking = running.run_job("snapshot schedules", _SECONDS, worker.take_due)
+    taking = running.run_job("snapshot schedules", _SECONDS, unless_read_only(deps.cluster, worker.take_due))
     running.run_every_until_idle("snapshot expiry", _SECONDS, worker.expire)
     buckets = BucketSummaries(store, deps.cluster)
     diff = SnapshotDiff(store, Authorizer(store, AccountDirectory(deps.cluster)))
@@ -51,7 +51,9 @@ def start(running: WorkerProcess, deps: BackgroundDeps, sealer: Sealer) -> Compo
         *status_endpoints(store.snapshot_latest, worker),
         *older_gateway_endpoints(partial(forget_gateway, store)),
     ]
-    return Component("snapshots", endpoints, partial(_gauges, worker), worker.conditions)
+    return Component(
+        "snapshots", endpoints, partial(_gauges, worker), unless_read_only(deps.cluster, worker.conditions, ())
+    )
 
 
 def _worker(running: WorkerProcess, deps: BackgroundDeps, snapshots: Snapshots) -> SnapshotWorker:

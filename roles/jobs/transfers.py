@@ -8,6 +8,7 @@ from app.adapters.read_sockets import ReadSocket
 from app.adapters.shared_counters import OldestReads
 from app.backup.services.objects import LiveStores
 from app.core import limits
+from app.core.callbacks import do_nothing
 from app.operations.clock import CLOCK_AND_IDS
 from app.operations.node.data_dir import DataDir
 from app.ports.cluster import Cluster
@@ -42,13 +43,14 @@ class BackgroundDeps(NamedTuple):
     own_store: Callable[..., RemoteStore]
     profiles: ProfileSelector
     sealer: Sealer
+    read_barrier: Callable[[], object] = do_nothing  # brings the control state up to date
 
 
 class Transfers(NamedTuple):
     """The services that move objects to and from remotes.
 
     `objects`: writes and reads objects here, in the name of any caller. `outgoing`: sends versions to remotes.
-    `reader`, `writer`: of their bytes alone.
+    `reader`, `writer`: of their bytes alone. `builder`: of new versions.
     """
 
     objects: Objects
@@ -56,6 +58,7 @@ class Transfers(NamedTuple):
     remotes: Remotes
     reader: ObjectReader
     writer: ObjectWriter
+    builder: NewObjectBuilder
 
 
 def live_stores(running: WorkerProcess, deps: BackgroundDeps) -> LiveStores:
@@ -106,4 +109,5 @@ def build_transfers(running: WorkerProcess, deps: BackgroundDeps) -> Transfers:
         deps.remotes,
         reader,
         blobs,
+        builder,
     )

@@ -94,6 +94,8 @@ class _Creator:
         """Try to create the rest. A shared database is used only once it is bound: from then on the store refuses one
         that is empty, older or foreign, so the buckets never make such a database look like the right one."""
         state, settings = self._cluster.state(), self._settings
+        if state.site.is_read_only:  # its buckets are those of the other site
+            self._pending = []
         root = self._root() if self._pending else None
         for name in list(self._pending):
             if root is None or ((settings.metadata_url or settings.node_id) and not state.database_id):

@@ -258,7 +258,7 @@ class LargeBucket:
         """Started as by a server. The seconds are its CPU time, its pauses and the intervals for which it waits."""
         self._store.config_put(self._bucket_id, "inventory", "all", INVENTORY_GRAMMAR.canonical(_INVENTORY), 9)
         running = Mock(config=Mock(settings=Settings()), failure_reporter=lambda *_: sys.exit)
-        background.start_inventories(running, self._store, self._zapfs.objects)
+        background.start_inventories(running, self._store, self._zapfs.objects, self._zapfs.accounts)
         ((method, (_, interval_s, turn), _),) = running.method_calls
         self.cost.clear()
         waits_s: list[float] = []

@@ -17,6 +17,10 @@ CLOCKS: dict[str, tuple[frozenset[str], str]] = {
         frozenset({"os.urandom", "time.monotonic"}),
         "its mark needs a value no other process would choose, and its memory an end; neither reaches a stored byte",
     ),
+    "app/adapters/metadata/site_marks.py": (
+        frozenset({"os.urandom", "time.time_ns"}),
+        "a change is named and dated within its transaction, which may run in the committer",
+    ),
     "app/adapters/standby/log_copy.py": (
         frozenset({"time.monotonic"}),
         "bounds the wait for standbys; it dates nothing",

@@ -23,6 +23,7 @@ from app.core.cluster import ClusterState
 from app.core.cluster.machines import NO_ROSTER, Roster
 from app.core.cluster.origin import NO_ORIGIN
 from app.core.cluster.shared_settings import NOTHING_SHARED, SharedSettings
+from app.core.cluster.site import NO_SITE
 from app.core.errors import Corrupt
 from app.core.limits import (
     BACKUP_HEAD_BYTES_MAX,
@@ -46,6 +47,7 @@ class BackupFormat:
     def encode(self, state: ClusterState, now_ms: int) -> bytes:
         """The backup of a state."""
         contents = replace(state, outcomes={}, managers={}, staged=None, restored="", imported="", origin=NO_ORIGIN)
+        contents = replace(contents, site=NO_SITE)  # a restored copy is neither a primary nor a follower
         shared = state.roster.settings  # the machines, like the managers, are not restored
         contents = replace(
             contents, roster=Roster(1, settings=shared) if shared.version else NO_ROSTER, machine_reports={}

@@ -49,6 +49,7 @@ RunBlocking = Callable[..., Any]
 
 SOCKET: Final = "commands"
 _TRIES: Final = 2
+_BARRIER: Final = b"barrier"  # sent instead of a command
 _LENGTH: Final = struct.Struct(">I")
 
 
@@ -368,6 +369,15 @@ class CommandSocketClient:
         self.wait_for_version(int(reply["version"]))
         return Outcome(str(reply["error"]), str(reply["message"]))
 
+    def read_barrier(self) -> None:
+        """Wait until the state here has every change that was acknowledged before the call. Raises Unavailable."""
+        reply = self._exchange(_BARRIER)
+        if "away" in reply:
+            raise Unavailable(str(reply["away"]))
+        self.wait_for_version(int(reply["version"]))
+        if self.state().version < int(reply["version"]):
+            raise Unavailable(f"timed out waiting for version {reply['version']} of the control state")
+
     def close(self) -> None:
         """Does nothing: every command has a connection of its own."""
 
@@ -402,8 +412,16 @@ class CommandSocketClient:
 class CommandSocketServer:
     """Receives commands of the node's workers and submits them. One per node."""
 
-    def __init__(self, directory: Path, cluster: Cluster, on_error: Callable[[BaseException], object]) -> None:
-        """Raises Unavailable when the socket cannot be created. `on_error` is called with unexpected exceptions."""
+    def __init__(
+        self,
+        directory: Path,
+        cluster: Cluster,
+        on_error: Callable[[BaseException], object],
+        read_barrier: Callable[[], object] = do_nothing,
+    ) -> None:
+        """Raises Unavailable when the socket cannot be created. `on_error` is called with unexpected exceptions.
+        `read_barrier`: brings the state of `cluster` up to date."""
+        self._read_barrier = read_barrier
         self._cluster = cluster
         self._on_error = on_error
         self._free = threading.BoundedSemaphore(COMMAND_SOCKET_CONNECTIONS_MAX)
@@ -447,6 +465,9 @@ class CommandSocketServer:
 
     def _submit(self, document: bytes) -> dict[str, str | int]:
         try:
+            if document == _BARRIER:
+                self._read_barrier()
+                return {"version": self._cluster.state().version}
             outcome = self._cluster.submit(state_file.decode_command(document))
         except StoreError as error:
             if isinstance(error, Corrupt):

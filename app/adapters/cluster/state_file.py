@@ -2,8 +2,9 @@
 
 The state is one document, which is replaced as a whole. Format 4: a line `zapfs-cluster 4 <BLAKE3 of the rest, hex>`,
 then lines of JSON: the head, the placement, one line per account, one per KMS key. Format 5 is the same with a level of
-formats above 0, so that managers of release 0.1.0 refuse it. Older documents are read too: format 3 (without limits),
-format 2 (also without placement and cluster) and format 1 (one JSON object with accounts only).
+formats above 0, so that managers of release 0.1.0 refuse it. Format 6 has a second site, whose follower an earlier
+release would not serve. Older documents are read too: format 3 (without limits), format 2 (also without placement and
+cluster) and format 1 (one JSON object with accounts only).
 
 A damaged file raises Corrupt. It is never treated as empty. One with a valid checksum that cannot be read is of a
 later release, and raises LaterRelease.
@@ -28,6 +29,7 @@ from app.core.cluster import Account, ClusterState, Command, Entity, KmsKey, Lim
 from app.core.cluster.machines import MachineReport, Roster
 from app.core.cluster.origin import NO_ORIGIN, Origin
 from app.core.cluster.remotes import Remote, Tier
+from app.core.cluster.site import NO_SITE, Site
 from app.core.cluster.state import ENTITY_FIELDS, FORMATS, Staged, without_indices
 from app.core.errors import Corrupt, Full, LaterRelease, Unavailable
 from app.core.health.silences import Silence
@@ -102,6 +104,8 @@ class StateCodec:
         if state.roster.revision:
             head["roster"] = to_json(state.roster)
             head["machine_reports"] = to_json(state.machine_reports)
+        if state.site != NO_SITE:
+            head["site"] = to_json(state.site)
         if state.staged is not None:
             staged = StateCodec().encode(state.staged.contents).decode("ascii")
             head["staged"] = [state.staged.restore_id, state.staged.pieces, staged]
@@ -109,7 +113,7 @@ class StateCodec:
             self._placement = state.placement, _json(placement_to_json(state.placement))
         lines = [_json(head), self._placement[1], *(account.line for account in self._lines.values())]
         lines += [_json(to_json(key)) for key in state.kms_keys.values()]
-        return _add_checksum(b"5" if state.formats else b"4", b"\n".join(lines))
+        return _add_checksum(_form_of(state), b"\n".join(lines))
 
     def _line(self, account: Account) -> _AccountLine:
         known = self._lines.get(account.name)
@@ -171,6 +175,7 @@ class StateCodec:
             formats=int(head.get("formats", 0)),
             remotes={name: _remote(value) for name, value in head.get("remotes", {}).items()},
             tiers={name: _tier(value) for name, value in head.get("tiers", {}).items()},
+            site=from_json_reader(Site)(head.get("site", {})),
             staged=_staged(head.get("staged")),
         )
 
@@ -178,6 +183,12 @@ class StateCodec:
         if line != self._placement[1]:
             self._placement = placement_from_json(json.loads(line)), line
         return self._placement[0]
+
+
+def _form_of(state: ClusterState) -> bytes:
+    if state.site.role:
+        return b"6"
+    return b"5" if state.formats else b"4"
 
 
 def _encode_entity(entity: Entity, known: _AccountLine | None) -> tuple[Entity, bytes]:
@@ -237,8 +248,8 @@ def verify_checksum(document: bytes) -> tuple[bytes, bytes]:
     form, _, checksum = head.removeprefix(_MAGIC).partition(b" ")
     if not head.startswith(_MAGIC) or checksum != blake3(body).hexdigest().encode():
         raise Corrupt("checksum mismatch")
-    if form not in (b"1", b"2", b"3", b"4", b"5"):
-        raise LaterRelease(f"format {form.decode(errors='replace')}; this release reads up to 5")
+    if form not in (b"1", b"2", b"3", b"4", b"5", b"6"):
+        raise LaterRelease(f"format {form.decode(errors='replace')}; this release reads up to 6")
     return form, body
 
 

@@ -14,11 +14,13 @@ from itertools import groupby
 from operator import itemgetter
 from time import monotonic
 
+from app.adapters.metadata import site_marks
 from app.adapters.metadata.database import BUCKET_COLUMNS, FOR_UPDATE, Row, SqlSession, bucket_of, bucket_row
 from app.core.errors import Conflict, Missing
 from app.core.limits import BUCKETS_REMEMBERED_MAX, BUCKETS_REMEMBERED_SECONDS
 from app.core.model import Bucket, BucketId, RefId, Usage, Versioning
 from app.core.s3.versions import MIGRATION_CONFIG
+from app.core.site_changes import MARK_CONFIG
 from app.core.snapshot_model import BucketHasSnapshots
 from app.runtime import disk_space
 
@@ -36,7 +38,7 @@ def create(db: SqlSession, bucket: Bucket) -> None:
     if taken is not None:
         raise Conflict(f"the bucket name {bucket.name} is taken")
     db.execute(f"INSERT INTO bucket ({BUCKET_COLUMNS}) VALUES (?{', ?' * (_WIDTH - 1)})", bucket_row(bucket))
-    _configs_write(db, bucket.bucket_id, {}, bucket.configs)
+    write_configs(db, bucket.bucket_id, {}, bucket.configs)
 
 
 def count_buckets(db: SqlSession, owner: str) -> int:
@@ -49,10 +51,31 @@ def get(db: SqlSession, name: str) -> Bucket:
     return _read_one(db, "b.name = ?", name)
 
 
+def by_id(db: SqlSession, bucket_id: BucketId) -> Bucket:
+    """Raises Missing."""
+    return _read_one(db, "b.bucket_id = ?", bucket_id)
+
+
 def require(db: SqlSession, bucket_id: BucketId, lock: str = FOR_UPDATE) -> None:
     """Lock the bucket's row until the transaction ends. Raises Missing. `lock`: FOR_UPDATE or FOR_SHARE."""
     if db.execute(f"SELECT 1 FROM bucket WHERE bucket_id = ?{lock}", (bucket_id,)).fetchone() is None:
         raise Missing("the bucket does not exist")
+
+
+def lock_mark(db: SqlSession, bucket_id: BucketId) -> bytes | None:
+    """As `require`. Returns the bucket's mark for a second site."""
+    require(db, bucket_id)
+    try:
+        return get_config(db, bucket_id, MARK_CONFIG, "")
+    except Missing:
+        return None
+
+
+def _begin_change(db: SqlSession, bucket_id: BucketId) -> None:
+    """Lock a bucket whose settings are about to change, and tell its follower. Raises Missing, ReadOnlySite."""
+    mark = lock_mark(db, bucket_id)
+    site_marks.require_writable(mark)
+    site_marks.record(db, mark, bucket_id)
 
 
 def amend(db: SqlSession, bucket_id: BucketId, change: Callable[[Bucket], Bucket]) -> Bucket:
@@ -61,8 +84,8 @@ def amend(db: SqlSession, bucket_id: BucketId, change: Callable[[Bucket], Bucket
     Raises Missing, and Conflict when versioning would be turned off again: old versions remain. Only a bucket that has
     moved in from a store without versioning can turn it off, once no key has a delete marker.
     """
-    require(db, bucket_id)
-    before = _read_one(db, "b.bucket_id = ?", bucket_id)
+    _begin_change(db, bucket_id)
+    before = by_id(db, bucket_id)
     after = change(before)
     if after.versioning is Versioning.OFF is not before.versioning and not _has_moved_in(db, before, after):
         raise Conflict("versioning cannot be disabled, only suspended")
@@ -74,8 +97,12 @@ def amend(db: SqlSession, bucket_id: BucketId, change: Callable[[Bucket], Bucket
             "UPDATE bucket SET versioning = ?, object_lock = ? WHERE bucket_id = ?",
             (after.versioning.value, locked, bucket_id),
         )
-    _configs_write(db, bucket_id, before.configs, after.configs)
-    return _read_one(db, "b.bucket_id = ?", bucket_id)
+    write_configs(db, bucket_id, _without_mark(before.configs), _without_mark(after.configs))
+    return by_id(db, bucket_id)
+
+
+def _without_mark(configs: Mapping[str, bytes]) -> dict[str, bytes]:
+    return {kind: document for kind, document in configs.items() if kind != MARK_CONFIG}
 
 
 def _has_moved_in(db: SqlSession, before: Bucket, after: Bucket) -> bool:
@@ -87,7 +114,12 @@ def _has_moved_in(db: SqlSession, before: Bucket, after: Bucket) -> bool:
 
 def delete(db: SqlSession, bucket_id: BucketId) -> None:
     """Delete an empty bucket. Raises Missing, BucketHasSnapshots, and Conflict while it has a version or an upload."""
-    require(db, bucket_id)
+    _begin_change(db, bucket_id)
+    delete_rows(db, bucket_id)
+
+
+def delete_rows(db: SqlSession, bucket_id: BucketId) -> None:
+    """As `delete`, for a bucket that is locked."""
     _require_no_snapshots(db, bucket_id)
     for table in ("obj_version", "upload"):
         if db.execute(f"SELECT 1 FROM {table} WHERE bucket_id = ? LIMIT 1", (bucket_id,)).fetchone() is not None:
@@ -136,9 +168,7 @@ def _bucket(rows: list[Row]) -> Bucket:
     return bucket_of(rows[0][:_WIDTH], configs)
 
 
-def _configs_write(
-    db: SqlSession, bucket_id: BucketId, before: Mapping[str, bytes], after: Mapping[str, bytes]
-) -> None:
+def write_configs(db: SqlSession, bucket_id: BucketId, before: Mapping[str, bytes], after: Mapping[str, bytes]) -> None:
     """Write only the configurations that differ."""
     for kind in before.keys() - after.keys():
         db.execute("DELETE FROM bucket_config WHERE bucket_id = ? AND kind = ? AND name = ''", (bucket_id, kind))
@@ -171,7 +201,7 @@ def get_config(db: SqlSession, bucket_id: BucketId, kind: str, name: str) -> byt
 
 def put_config(db: SqlSession, bucket_id: BucketId, kind: str, name: str, document: bytes, limit: int) -> None:
     """Write a configuration. Raises Missing without the bucket, Conflict when it has `limit` others of this kind."""
-    require(db, bucket_id)
+    _begin_change(db, bucket_id)
     ((others,),) = db.execute(
         "SELECT count(*) FROM bucket_config WHERE bucket_id = ? AND kind = ? AND name <> ? AND name <> ''",
         (bucket_id, kind, name),
@@ -186,6 +216,7 @@ def put_config(db: SqlSession, bucket_id: BucketId, kind: str, name: str, docume
 
 def delete_config(db: SqlSession, bucket_id: BucketId, kind: str, name: str) -> None:
     """Delete a configuration. Raises Missing."""
+    _begin_change(db, bucket_id)
     deleted = db.execute(
         "DELETE FROM bucket_config WHERE bucket_id = ? AND kind = ? AND name = ?", (bucket_id, kind, name)
     )

@@ -10,7 +10,7 @@ from functools import lru_cache, partial
 from operator import itemgetter
 from typing import Any, Final
 
-from app.adapters.metadata import buckets, references, totals, version_stacks
+from app.adapters.metadata import buckets, references, site_marks, totals, version_stacks
 from app.adapters.metadata.database import FOR_SHARE, VALUE_COLUMNS, Row, SqlSession
 from app.adapters.metadata.mysql_dialect import Repeated, with_shard_column
 from app.core.limits import SQL_STATEMENTS_MAX
@@ -40,7 +40,10 @@ _SELECT: Final = re.compile(rf"SELECT (?P<columns>[\w, ]+) FROM (?P<table>\w+){_
 _DELETE: Final = re.compile(rf"DELETE FROM (?!upload )(?P<table>\w+){_WHERE}")
 _UPDATE: Final = re.compile(rf"UPDATE (?P<table>\w+) (?P<assignment>SET \w+ = \d){_WHERE}")
 _COPY: Final = re.compile(rf"(?P<head>INSERT INTO [^?:]* FROM) (?P<table>\w+){_WHERE} ON CONFLICT DO NOTHING")
-_BUCKET: Final = f"SELECT versioning, epoch, newest_snapshot FROM bucket WHERE bucket_id = ?{FOR_SHARE}"
+_BUCKET: Final = (
+    f"SELECT b.versioning, b.epoch, b.newest_snapshot, m.document FROM bucket b {site_marks.JOIN} "
+    f"WHERE b.bucket_id = ?{FOR_SHARE}"
+)
 _HEAD: Final = f"SELECT born, seq, {VALUE_COLUMNS} FROM obj_head WHERE bucket_id = ? AND key = ?{FOR_SHARE}"
 _TERM: Final = "? * (document >= ?)"
 _ADD_TERMS: Final = totals.ADD.replace(_TERM, "?")

@@ -26,11 +26,13 @@ from app.adapters.metadata.version_stacks import (
     apply_current_delete,
     insert_announced,
     insert_version,
+    plan_copy,
     plan_current_delete,
     plan_insert,
     put_tasks,
     queue_tasks,
     read_stack,
+    read_stack_at_any_site,
     remove_version,
     stack_from_result,
     stack_query,
@@ -70,10 +72,13 @@ def commit(db: SqlSession, commit: Commit) -> Version:
     """
     version = commit.version
     db.lock_keys(version.bucket_id, version.key, *(() if commit.moved_from is None else commit.moved_from[:1]))
-    stack = read_stack(db, version.bucket_id, version.key)
-    if commit.check is not None:
-        commit.check(stack.head)
-    insert = plan_insert(db, stack, version, commit.replaced_check, commit.placed)
+    if commit.site_mark:
+        insert = plan_copy(db, version, commit.site_mark, commit.replaced_check)
+    else:
+        stack = read_stack(db, version.bucket_id, version.key)
+        if commit.check is not None:
+            commit.check(stack.head)
+        insert = plan_insert(db, stack, version, commit.replaced_check, commit.placed)
     source_delete = None if commit.moved_from is None else _plan_source_delete(db, commit)
     references.commit_content(db, commit.content, commit.uploaded, commit.pinned)
     stored = insert_announced(db, insert, commit.announce)
@@ -127,9 +132,8 @@ def replication_amend(
 ) -> None:
     """Change the replication state of a version or delete marker. Raises Missing."""
     db.lock_keys(version.bucket_id, version.key)
-    stack_rows = stack_query(db, version.bucket_id, version.key)
+    stack = read_stack_at_any_site(db, version.bucket_id, version.key)
     found = version_at(db, version.bucket_id, version.key, VersionRef(version.seq, version.version_id))
-    stack = stack_from_result(version.bucket_id, version.key, stack_rows)
     if found.seq != version.seq:
         raise Missing("the null version was replaced")
     amended = found._replace(attributes=replace(found.attributes, replication=amend(found.attributes.replication)))

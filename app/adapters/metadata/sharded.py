@@ -25,6 +25,7 @@ from app.adapters.metadata import (
     quarantine,
     references,
     release,
+    sites,
     snapshots,
     space,
     totals,
@@ -215,6 +216,9 @@ class ShardedStore(SqlStore):
             self._of(bucket.bucket_id).change(buckets.create, bucket)
         else:
             self._database.change(bucket_names.create_in_first, bucket)
+
+    def _register_name(self, bucket: Bucket) -> None:
+        self._database.change(sites.register_name, bucket)
 
     def _read_bucket(self, name: str) -> Bucket:
         partition = self._named.get(name, 0 if self._is_whole() else None)

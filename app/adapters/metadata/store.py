@@ -34,6 +34,7 @@ from app.adapters.metadata.buckets import BucketCache
 from app.adapters.metadata.committer.client import SharingDatabase
 from app.adapters.metadata.database import BucketResolver, Database
 from app.adapters.metadata.search import SqlScans
+from app.adapters.metadata.sites import SqlSites
 from app.adapters.metadata.sqlite import SqliteDatabase
 from app.adapters.metadata.verified import VerifiedDatabase
 from app.core.callbacks import always_false
@@ -65,6 +66,7 @@ from app.core.partitions import UNSHARDED, Shard, beside
 from app.core.placement.savings import ChunkTotals
 from app.core.s3.incomplete_uploads import IncompleteUpload
 from app.core.s3.listing import ScanBudget
+from app.core.site_changes import MARK_CONFIG, RETIRED_CONFIG
 from app.core.snapshot_model import DataHolder, DiffPage, HolderCursor, Snapshot
 from app.core.space.measurements import QueuedBlobs, ReleaseSample
 from app.ports.metadata import (
@@ -122,6 +124,16 @@ class SqlStore:
     def scans(self) -> SqlScans:
         return SqlScans(self._of)
 
+    def sites(self) -> SqlSites:
+        return SqlSites(self._of, self._read_all, self._register_name, self._namespace.invalidate)
+
+    def _read_all(self, query: Callable[..., T], *args: object) -> list[T]:
+        """The result of a query on each shard."""
+        return [self._database.read(query, *args)]
+
+    def _register_name(self, bucket: Bucket) -> None:
+        """Give the name of a follower's bucket its partition. SQLite has none."""
+
     def change_stamp(self) -> int | None:
         return self._database.change_stamp()
 
@@ -131,7 +143,9 @@ class SqlStore:
 
     def bucket_create(self, bucket: Bucket) -> None:
         try:
-            self._insert_bucket(bucket)
+            # A copy of another bucket's mark would claim that its changes have always been queued.
+            configs = {kind: each for kind, each in bucket.configs.items() if kind not in (MARK_CONFIG, RETIRED_CONFIG)}
+            self._insert_bucket(replace(bucket, configs=configs))
         finally:
             self._namespace.invalidate()
 

@@ -11,9 +11,10 @@ from app.core.s3.minio_events import watch_queue
 from app.core.s3.replication import DIVERGED_PREFIX
 from app.core.s3.replication import QUEUE_PREFIX as REPLICATION_QUEUE
 from app.core.s3.tiers import MOVE_QUEUE, OBJECT_QUEUE, RESTORE_QUEUE
+from app.core.site_changes import QUEUE_PREFIX as SITE_CHANGES
 from app.ports.metadata import EVENT_QUEUE
 
-_BY_ID: Final = (MOVE_QUEUE, RESTORE_QUEUE, OBJECT_QUEUE, CONTENT_HOLDS, SWEEP_QUEUE, ACTIVE_UPLOADS)
+_BY_ID: Final = (MOVE_QUEUE, RESTORE_QUEUE, OBJECT_QUEUE, CONTENT_HOLDS, SWEEP_QUEUE, ACTIVE_UPLOADS, SITE_CHANGES)
 _BY_BUCKET: Final = (REPLICATION_QUEUE, DIVERGED_PREFIX)  # followed by the bucket's id in hexadecimal
 _EVENTS: Final = (EVENT_QUEUE, watch_queue(""))
 

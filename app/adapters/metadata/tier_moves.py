@@ -66,7 +66,7 @@ def _locked(db: SqlSession, version: Version) -> tuple[version_stacks.VersionSta
     """The owner of the version's data as it is now, locked. Raises Missing, Conflict when another one has its place."""
     key, place = (version.bucket_id, version.key), version_ref_of(version)
     db.lock_keys(*key)
-    stack = version_stacks.read_stack(db, *key)
+    stack = version_stacks.read_stack_at_any_site(db, *key)
     try:
         return stack, version_reads.holder(db, *key, place, version.ref_id)
     except Missing:

@@ -18,7 +18,7 @@ from app.adapters.metadata.database import (
     upload_row,
 )
 from app.adapters.metadata.row_sets import execute_for, padded
-from app.adapters.metadata.version_stacks import insert_announced, plan_insert, read_stack
+from app.adapters.metadata.version_stacks import VersionInsert, insert_announced, plan_copy, plan_insert, read_stack
 from app.core.errors import Conflict, Missing
 from app.core.model import (
     BucketId,
@@ -120,13 +120,7 @@ def complete_upload(db: SqlSession, completion: Completion) -> Version:
     version, upload_id = completion.version, completion.version.ref_id
     db.lock_keys(version.bucket_id, version.key)
     _, key_deleted = _lock_upload(db, upload_id)
-    stack = read_stack(db, version.bucket_id, version.key)
-    if completion.check is not None:
-        completion.check(stack.head)
-    if completion.deleted_check is not None and key_deleted:
-        completion.deleted_check(stack.head)
-    version = version._replace(part_count=len(completion.parts))
-    insert = plan_insert(db, stack, version, completion.replaced_check, completion.placed)
+    insert = _plan_completion(db, completion, key_deleted)
     stored = {
         number: (ref_id, etag)
         for number, ref_id, etag in db.execute(
@@ -141,6 +135,18 @@ def complete_upload(db: SqlSession, completion: Completion) -> Version:
     _release_unchosen(db, upload_id, stored)
     db.execute("DELETE FROM upload WHERE upload_id = ?", (upload_id,))
     return insert_announced(db, insert, completion.announce)
+
+
+def _plan_completion(db: SqlSession, completion: Completion, key_deleted: bool) -> VersionInsert:
+    version = completion.version._replace(part_count=len(completion.parts))
+    if completion.site_mark:
+        return plan_copy(db, version, completion.site_mark, completion.replaced_check)
+    stack = read_stack(db, version.bucket_id, version.key)
+    if completion.check is not None:
+        completion.check(stack.head)
+    if completion.deleted_check is not None and key_deleted:
+        completion.deleted_check(stack.head)
+    return plan_insert(db, stack, version, completion.replaced_check, completion.placed)
 
 
 def abort_upload(db: SqlSession, upload_id: RefId) -> None:

@@ -126,6 +126,15 @@ def version_at_or_none(db: SqlSession, bucket_id: BucketId, key: bytes, place: V
     return None if row is None else version_of(bucket_id, key, SEQ_MAX - row[0], row[2:], bool(row[1]))
 
 
+def version_numbered(db: SqlSession, bucket_id: BucketId, key: bytes, seq: int) -> Version | None:
+    """The version or delete marker with this number, whatever its id."""
+    row = db.execute(
+        f"SELECT delete_marker, {VALUE_COLUMNS} FROM obj_version WHERE bucket_id = ? AND key = ? AND seq_down = ?",
+        (bucket_id, key, SEQ_MAX - seq),
+    ).fetchone()
+    return None if row is None else version_of(bucket_id, key, seq, row[1:], bool(row[0]))
+
+
 def version_at_with_content(
     db: SqlSession, bucket_id: BucketId, key: bytes, place: VersionRef
 ) -> tuple[Version, ContentPage | None]:

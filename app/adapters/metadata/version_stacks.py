@@ -6,7 +6,7 @@ The rules of objects.py apply.
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from app.adapters.metadata import background, buckets, past, tiers
+from app.adapters.metadata import background, buckets, past, site_marks, tiers
 from app.adapters.metadata.database import (
     FOR_SHARE,
     SEQ_MAX,
@@ -16,7 +16,7 @@ from app.adapters.metadata.database import (
     version_of,
     version_values,
 )
-from app.adapters.metadata.version_reads import HEAD_VALUES, newest_or_none, version_at_or_none
+from app.adapters.metadata.version_reads import HEAD_VALUES, newest_or_none, version_at_or_none, version_numbered
 from app.core.errors import Missing, PlaceTaken
 from app.core.model import (
     NULL_VERSION,
@@ -41,7 +41,8 @@ _ENABLED = Versioning.ENABLED.value
 
 _MARKS = ", ?" * (VALUE_COLUMNS.count(",") + 1)
 STACK_QUERY = (
-    f"SELECT b.versioning, b.epoch, b.newest_snapshot, h.born, h.seq, {HEAD_VALUES} FROM bucket b "
+    f"SELECT b.versioning, b.epoch, b.newest_snapshot, m.document, h.born, h.seq, {HEAD_VALUES} FROM bucket b "
+    f"{site_marks.JOIN} "
     f"LEFT JOIN obj_head h ON h.bucket_id = b.bucket_id AND h.key = ? WHERE b.bucket_id = ?{FOR_SHARE}"
 )
 _PUT_HEAD = f"REPLACE INTO obj_head (bucket_id, key, born, seq, {VALUE_COLUMNS}) VALUES (?, ?, ?, ?{_MARKS})"
@@ -55,7 +56,8 @@ _NEWEST = "SELECT seq_down, modified_ms FROM obj_version WHERE bucket_id = ? AND
 class VersionStack(NamedTuple):
     """A key at the start of a change. `head`: its current version, None when there is none or a delete marker.
 
-    `epoch`: the bucket's present one. `born`: the epoch of the head, None unless a snapshot has it.
+    `epoch`: the bucket's present one. `born`: the epoch of the head, None unless a snapshot has it. `site_mark`: the
+    bucket's, None without a second site.
     """
 
     bucket_id: BucketId
@@ -64,6 +66,7 @@ class VersionStack(NamedTuple):
     head: Version | None
     epoch: int
     born: int | None
+    site_mark: bytes | None
 
 
 class StackMarks(NamedTuple):
@@ -104,8 +107,22 @@ class CurrentDelete(NamedTuple):
 
 
 def read_stack(db: SqlSession, bucket_id: BucketId, key: bytes) -> VersionStack:
-    """Read a key's stack and lock its bucket against changes. The key must be locked. Raises Missing."""
+    """Read a key's stack and lock its bucket against changes. The key must be locked. Raises Missing,
+    ReadOnlySite."""
     return stack_from_result(bucket_id, key, stack_query(db, bucket_id, key))
+
+
+def read_stack_at_any_site(db: SqlSession, bucket_id: BucketId, key: bytes) -> VersionStack:
+    """As `read_stack`, for a change that concerns only this site: where data is stored, or where it was sent."""
+    return _stack_of(bucket_id, key, stack_query(db, bucket_id, key))
+
+
+def read_copied_stack(db: SqlSession, bucket_id: BucketId, key: bytes, site_mark: bytes) -> VersionStack:
+    """As `read_stack`, for the copier of a follower. Its versions may be older or newer than the bucket's versioning,
+    so their places are recorded as in a bucket that has it."""
+    stack = read_stack_at_any_site(db, bucket_id, key)
+    site_marks.require_mark(stack.site_mark, site_mark)
+    return stack._replace(versioning=_ENABLED)
 
 
 def stack_query(db: SqlSession, bucket_id: BucketId, key: bytes) -> Result:
@@ -114,15 +131,22 @@ def stack_query(db: SqlSession, bucket_id: BucketId, key: bytes) -> Result:
 
 
 def stack_from_result(bucket_id: BucketId, key: bytes, result: Result) -> VersionStack:
-    """The stack from the result of `stack_query`. Raises Missing when the bucket does not exist."""
+    """The stack from the result of `stack_query`. Raises Missing when the bucket does not exist, ReadOnlySite."""
+    stack = _stack_of(bucket_id, key, result)
+    if stack.site_mark is not None:
+        site_marks.require_writable(stack.site_mark)
+    return stack
+
+
+def _stack_of(bucket_id: BucketId, key: bytes, result: Result) -> VersionStack:
     row = result.fetchone()
     if row is None:
         raise Missing("the bucket does not exist")
-    versioning, epoch, newest_snapshot, born, seq = row[:5]
+    versioning, epoch, newest_snapshot, site_mark, born, seq = row[:6]
     if seq is None:
-        return VersionStack(bucket_id, key, versioning, None, epoch, None)
-    head = version_of(bucket_id, key, seq, row[5:])
-    return VersionStack(bucket_id, key, versioning, head, epoch, born if born < newest_snapshot else None)
+        return VersionStack(bucket_id, key, versioning, None, epoch, None, site_mark)
+    head = version_of(bucket_id, key, seq, row[6:])
+    return VersionStack(bucket_id, key, versioning, head, epoch, born if born < newest_snapshot else None, site_mark)
 
 
 def plan_insert(
@@ -144,6 +168,24 @@ def plan_insert(
     return insert
 
 
+def plan_copy(db: SqlSession, version: Version, site_mark: bytes, replaced_check: VersionCheck | None) -> VersionInsert:
+    """Plan the insert of a version of the primary. That has no other version with this number, and no second null
+    version, so such versions are removed here first. Raises as `read_copied_stack`."""
+    key = (version.bucket_id, version.key)
+    stack = read_copied_stack(db, *key, site_mark)
+    if stack.head is None and newest_or_none(db, *key) is None:
+        is_null_marker = version.delete_marker and version.version_id == NULL_VERSION
+        return VersionInsert(version, stack, None, NO_MARKS, StackMarks(version.seq) if is_null_marker else NO_MARKS)
+    null = version_at_or_none(db, *key, NULL_VERSION_REF) if version.version_id == NULL_VERSION else None
+    rivals = {each.seq: each for each in (null, version_numbered(db, *key, version.seq)) if each is not None}
+    for rival in rivals.values():
+        if replaced_check is not None:
+            replaced_check(rival)
+        remove_version(db, stack, rival)
+        stack = read_copied_stack(db, *key, site_mark)
+    return _plan_placed_insert(db, stack, version)
+
+
 def insert_version(db: SqlSession, insert: VersionInsert) -> Version:
     """Carry out a planned insert, and release the version that it replaces."""
     version = insert.version
@@ -162,6 +204,8 @@ def insert_version(db: SqlSession, insert: VersionInsert) -> Version:
     if insert.after is not insert.before:
         _marks_write(db, key, insert.before, insert.after)
     tiers.queue_move(db, version)
+    if insert.stack.site_mark is not None:
+        site_marks.record(db, insert.stack.site_mark, *key, version.seq, *([replaced.seq] if replaced else ()))
     return version
 
 
@@ -186,6 +230,7 @@ def apply_current_delete(db: SqlSession, delete: CurrentDelete, announce: Announ
         _delete_head(db, delete.removed.bucket_id, delete.removed.key)
         buckets.add_usage(db, delete.removed.bucket_id, -1, -delete.removed.size)
         _delete_version_row(db, delete.stack, delete.removed, kept)
+        _record_change(db, delete.stack, delete.removed)
         queue_tasks(db, announce, delete.removed)
     return Deletion(delete.removed)
 
@@ -195,6 +240,7 @@ def remove_version(db: SqlSession, stack: VersionStack, version: Version) -> Non
     key = (stack.bucket_id, stack.key)
     buckets.add_usage(db, stack.bucket_id, -1, -version.size)
     _delete_version_row(db, stack, version, _keep_head(db, stack) if _is_head(stack, version) else None)
+    _record_change(db, stack, version)
     before = after = NO_MARKS if stack.versioning == _OFF else _marks_read(db, key)
     if version.version_id == NULL_VERSION:
         after = after._replace(null_seq=0)
@@ -217,6 +263,7 @@ def remove_version(db: SqlSession, stack: VersionStack, version: Version) -> Non
 def update_version(db: SqlSession, stack: VersionStack, old: Version, version: Version) -> None:
     """Write the columns of the existing version `old`, also in `obj_head` when it is current."""
     buckets.add_usage(db, version.bucket_id, 0, version.size - old.size)
+    _record_change(db, stack, version)
     where = (version.bucket_id, version.key)
     is_tracked = stack.born is not None or (stack.epoch and version.size != old.size)  # see `current_before`
     if is_tracked and _is_head(stack, old) and not is_same_in_snapshots(old, version):
@@ -234,6 +281,10 @@ def update_version(db: SqlSession, stack: VersionStack, old: Version, version: V
         f"UPDATE obj_head SET {assignments} WHERE bucket_id = ? AND key = ? AND seq = ?",
         (*values, *where, version.seq),
     )
+
+
+def _record_change(db: SqlSession, stack: VersionStack, version: Version) -> None:
+    site_marks.record(db, stack.site_mark, stack.bucket_id, stack.key, version.seq)
 
 
 def _is_head(stack: VersionStack, version: Version) -> bool:

@@ -31,6 +31,7 @@ from app.api.admin.probes import MetricsAccess, Probes
 from app.core.auth import sigv4
 from app.core.callbacks import do_nothing
 from app.core.cluster import find_access_key_holder
+from app.core.cluster.site import FOLLOWER, OWN_KEY_REQUIRED
 from app.core.errors import CommandRefused, Conflict, Full, Missing, RemoteUnavailable, S3Error, StoreError, Unavailable
 from app.core.limits import ADMIN_BODY_BYTES_MAX
 from app.core.policy.evaluation import Effect
@@ -50,6 +51,10 @@ _FAILED_LOGIN_CODES: Final = frozenset(
 _BEARER: Final = "bearer "
 _BEARER_THROTTLE_KEY: Final = "bearer tokens"  # all bearer tokens share one throttle; no access key has this name
 _UNAVAILABLE: Final = "the database or another service is unavailable; the server log has the cause"
+_OWN_KEY_ONLY: Final = (
+    "This site is a follower, which only its own root key can administer. Use that key, or run the command on one of "
+    "its machines. Users, keys and buckets are changed at the primary."
+)
 _OPERATORS_ONLY: Final = "This operation requires the operator's account."
 
 
@@ -108,6 +113,7 @@ class AdminAuthenticator:
                 action = f"DryRun{action}"
             call = AdminRequest(context, account, path_parameters, request.args, body, content)
             note_parameters(context.stages, endpoint, call)
+            self._require_own_key(endpoint, context.caller)
             require_permissions(context, endpoint, account_id, path_parameters, body)
             result = _run_handler(endpoint, call)
             note_result(context.stages, endpoint, result)
@@ -120,6 +126,14 @@ class AdminAuthenticator:
             self.record(context, action, resource, status, error)
         response.headers["x-amz-request-id"] = context.request_id
         return response
+
+    def _require_own_key(self, endpoint: Endpoint, caller: Caller) -> None:
+        """Whoever controls the primary can create any identity at its follower, so those may only read here."""
+        site = self._cluster.state().site
+        if site.role != FOLLOWER or endpoint.method == "GET":
+            return
+        if not (caller.root and caller.long_term_key in site.own_keys):
+            raise S3Error(OWN_KEY_REQUIRED, _OWN_KEY_ONLY)
 
     def _new_context(self) -> RequestContext:
         request_id = self._sources.new_id()[-8:].hex().upper()

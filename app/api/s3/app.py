@@ -42,11 +42,13 @@ from app.api.s3.request import (
     respond_in_time,
 )
 from app.api.s3.restore import RestoreHandlers
+from app.api.s3.site_link import AcceptCall, respond_to_site
 from app.api.s3.website import CorsHandler
 from app.api.wsgi import Environ, Request, Response, StartResponse
 from app.core import limits
 from app.core.audit_fields import RECORDED, folded
 from app.core.auth.sigv4 import SignedRequest
+from app.core.callbacks import do_nothing
 from app.core.errors import Conflict, Full, S3Error, StoreError, Unavailable, s3_error_of
 from app.core.model import BodyPiece, FileSpan
 from app.core.s3 import control, operations
@@ -54,6 +56,7 @@ from app.core.s3.compatibility import Extensions
 from app.core.s3.operations import PREFLIGHTS, TAKES_CONTENT, Operation
 from app.core.s3.parameters import refuse_unimplemented, without_empty_headers
 from app.core.s3.xml import control_error_document, error_document
+from app.core.site_changes import LINK_HEADER
 from app.core.snapshot_rules import ALIAS_SUFFIX
 from app.services.auth.acls import BucketAccess, BucketPolicies, ObjectAcls
 from app.services.auth.authentication import VERIFIED_ANONYMOUS, AccountDirectory, Authenticator, VerifiedCaller
@@ -94,7 +97,8 @@ class Middleware:
 
     `domains`: in lower case; their sub-domains are buckets. `query`: IAM and STS. `follow_state`: brings the control
     state up to date. `bucket_of_alias`: the name of a snapshot's bucket, "" if unknown. None leaves a part out.
-    `admit` raises S3Error while the control state is outdated; `query` has its own.
+    `admit` raises S3Error while the control state is outdated; `query` has its own. `admit_write` raises it at a
+    read-only site. `second_site`: accepts the calls of the other site.
     """
 
     domains: Sequence[str] = ()
@@ -105,6 +109,8 @@ class Middleware:
     minio: MinioApis | None = None
     bucket_of_alias: Callable[[str], str] | None = None
     admit: Callable[[], None] | None = None
+    admit_write: Callable[[], None] = do_nothing
+    second_site: AcceptCall | None = None
 
 
 NO_MIDDLEWARE: Final = Middleware()
@@ -202,6 +208,10 @@ class S3Application:
             return health.pieces
         if self._middleware.follow_state is not None:
             self._middleware.follow_state()
+        if request.method == "POST" and LINK_HEADER in request.headers and self._middleware.second_site is not None:
+            response = respond_to_site(self._middleware.second_site, request)
+            wsgi.send_head(response, start_response)
+            return response.pieces
         begun, new_id = perf_counter(), self._sources.new_id()
         host_id = b2a_base64(new_id, newline=False).decode("ascii")
         state = _RequestState(request, new_id[-8:].hex().upper(), host_id, begun, self._sources.now_ms())
@@ -269,6 +279,7 @@ class S3Application:
         effective = _with_checked_headers(effective)
         call = self._request_context(state, effective, secure)
         if request.method not in ("GET", "HEAD", "OPTIONS"):
+            self._middleware.admit_write()
             call = call.at(self._sources.date())
         if operation.name == operations.LISTEN and operation.name not in self._handler_table.handlers:
             Extensions.OFF.require("Watching for events", "NotImplemented")

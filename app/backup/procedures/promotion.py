@@ -18,7 +18,7 @@ from app.backup.stores.watchdog import CallWatchdog
 from app.core import limits
 from app.core.backup_destination import parse_destination
 from app.core.cluster import ClusterState
-from app.core.errors import Missing, StoreError
+from app.core.errors import CommandRefused, Missing, StoreError
 from app.core.garbage_collection import RESTORE_PAUSE, RESTORED_DATABASE
 from app.core.harm import summarize
 from app.core.model import iso_time
@@ -47,6 +47,8 @@ class Promotion:
         """Changes nothing at any destination. The copy remembers what it has seen there."""
         state = self._source.cluster.state()
         scheduled = self._source.settings.server_backup_to
+        if state.site.is_read_only and not is_isolated(self._store):
+            raise CommandRefused("InvalidState", "This is a read-only site. POST /v1/site/promote promotes it.")
         if not (is_isolated(self._store) or state.origin.is_copy):
             return PromotionPreview(
                 OriginalStatus(promotion.NONE, "this installation is not an isolated copy"), (), scheduled

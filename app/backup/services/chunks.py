@@ -16,14 +16,19 @@ def read_chunk(opener: ChunkOpener, entry: ChunkEntry, offload: ThreadPool) -> b
     with opener.open(entry) as reader:
         starts = range(0, entry.length, limits.SLICE_BYTES)
         data = b"".join([reader.read(start, min(limits.SLICE_BYTES, entry.length - start)) for start in starts])
+    verify_chunk(data, entry, offload)
+    return data
+
+
+def verify_chunk(data: bytes, entry: ChunkEntry, offload: ThreadPool) -> None:
+    """Raises Corrupt unless these are the bytes of the chunk."""
     hashing = hasher(CHUNK_ID_ALGORITHM)
     if len(data) > limits.BLOB_SLICE_BYTES:
         offload.call(hashing.update, memoryview(data))
     else:
         hashing.update(memoryview(data))
-    if not is_digest_of(entry.chunk_id, hashing.digest()):
+    if len(data) != entry.length or not is_digest_of(entry.chunk_id, hashing.digest()):
         raise Corrupt("checksum mismatch")
-    return data
 
 
 def is_readable(chunks: ChunkStore, entry: ChunkEntry, fragments: int) -> bool:

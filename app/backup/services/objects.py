@@ -42,15 +42,15 @@ def backup_reader(backup: StoredBackup, read_block: Callable[[bytes], bytes], he
             return read_chunk(ChunkOpener(backup.store, here.chunks), entry, here.offload)
         return read_chunk(ChunkOpener(here.store, here.chunks), entry, here.offload)
 
-    def open_chunk(entry: ChunkEntry) -> _HeldChunk:
+    def open_chunk(entry: ChunkEntry) -> HeldChunk:
         if len(data := read(entry)) != entry.length:
             raise Corrupt(f"a chunk has {len(data)} bytes instead of {entry.length}")
-        return _HeldChunk(data)
+        return HeldChunk(data)
 
     return ObjectReader(backup.store, here.chunks, here.sources, lambda: here.remotes, open_chunk=open_chunk)
 
 
-class _HeldChunk:
+class HeldChunk:
     """app.ports.storage.ChunkReader of bytes in memory."""
 
     def __init__(self, data: bytes) -> None:

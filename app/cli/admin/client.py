@@ -10,9 +10,10 @@ import ssl
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from http import HTTPStatus
 from http.client import HTTPException
 from ipaddress import ip_address
@@ -44,6 +45,8 @@ from app.config.settings import DEFAULT_DATA_DIR, SETTINGS, Settings
 from app.config.values import Bind
 from app.config.volume import find_data_dir
 from app.core.auth import sigv4
+from app.core.callbacks import do_nothing
+from app.core.cluster.site import OWN_KEY_REQUIRED
 from app.core.cluster.versions import CONFIRM_HEADER, UNCONFIRMED_HEADER
 from app.core.errors import StoreError
 from app.core.foreign_text import Verbatim, printable
@@ -107,6 +110,7 @@ class AdminClient:
         self._endpoint = endpoint.rstrip("/")
         self._identity = identity
         self._region = region
+        self.own_identity: Callable[[], AdminCredentials | None] = do_nothing  # for a follower that refuses the other
         self._opener = urllib.request.build_opener(_NoRedirects, urllib.request.HTTPSHandler(context=trust))
 
     def request(self, method: str, path: str, content: Mapping[str, Any] | None = None) -> Any:
@@ -133,6 +137,16 @@ class AdminClient:
 
     def request_bytes(self, method: str, path: str, body: bytes = b"") -> bytes:
         """The body of the response. Raises RequestRefused."""
+        try:
+            return self._send(method, path, body)
+        except RequestRefused as error:
+            own = self.own_identity() if str(error).startswith(OWN_KEY_REQUIRED) else None
+            if own is None:
+                raise
+        self._identity = own
+        return self._send(method, path, body)
+
+    def _send(self, method: str, path: str, body: bytes) -> bytes:
         request = urllib.request.Request(  # noqa: S310 -- the operator's own endpoint
             self._endpoint + path, body or None, self._headers(method, path, body), method=method
         )
@@ -481,6 +495,7 @@ def connect(given: argparse.Namespace, settings: Settings) -> AdminClient:
     local = recorded if is_named or not identity else ServerAddress()
     endpoint = given.endpoint or profile.endpoint or os.environ.get(ENDPOINT_VARIABLE)
     ca_file = given.ca_file or profile.ca_file or os.environ.get(CA_VARIABLE)
+    endpoint_is_given = bool(endpoint)
     trust = None
     is_default = False
     here = ServerAddress() if endpoint else recorded
@@ -501,6 +516,8 @@ def connect(given: argparse.Namespace, settings: Settings) -> AdminClient:
     if is_local and is_stopped(directory) and is_stopped(settings.data_dir):  # another server may have its address now
         raise Absent(f"the server of {directory} is unreachable: it is not running")
     clients = [AdminClient(url, identity, settings.region, trust) for url in urls]
+    if not (endpoint_is_given or profile.identity.access_key):
+        clients[0].own_identity = partial(_installed_root, settings, recorded)
     return clients[0] if len(clients) == 1 else FailoverClient(" or ".join(urls), clients)
 
 
@@ -573,6 +590,14 @@ def _root_credentials(settings: Settings, local: ServerAddress) -> AdminCredenti
             return AdminCredentials(*keys)
         raise
     return AdminCredentials(root.access_key, root.secret_key)
+
+
+def _installed_root(settings: Settings, local: ServerAddress) -> AdminCredentials | None:
+    """The first root key in the data directory, which at a follower is its own. The configured one may be shared."""
+    try:
+        return _root_credentials(settings, local)
+    except CannotStart:
+        return None
 
 
 def _local_endpoint(settings: Settings, local: ServerAddress, here: ServerAddress) -> str:

@@ -8,7 +8,7 @@ from typing import Any, Final
 from app.core.backup_destination import FORMS
 
 AddSettings = Callable[[argparse.ArgumentParser, list[str]], None]
-ONLINE_VERBS: Final = frozenset({"create", "status", "cancel", "prune", "promote", "drill"})
+ONLINE_VERBS: Final = frozenset({"create", "status", "cancel", "prune", "promote", "drill", "follow"})
 """These send requests to the admin API of a running server. The others read files themselves."""
 DATABASE_VERBS: Final = frozenset({"backup", "backups", "verify", "restore"})
 OBJECT_OPTIONS: Final = (
@@ -78,6 +78,7 @@ def _add_backup(verbs: Any, connection: argparse.ArgumentParser, add_settings: A
         "--disable-keys", action="store_true", help="disable all access keys of the backup, including those of root"
     )
     _add_remote_prune(prune)
+    _add_follow(verbs, connection)
     _add_promote(verbs, connection)
     recovery = _parser(verbs, "recovery-file", "write the file with the keys and credentials that a restore needs")
     recovery.add_argument("file", type=Path, metavar="FILE", help="the file to write; an existing one keeps its keys")
@@ -115,14 +116,35 @@ def _add_remote_prune(prune: argparse.ArgumentParser) -> None:
     prune.set_defaults(master_key_file=None)
 
 
+def _add_follow(verbs: Any, connection: argparse.ArgumentParser) -> None:
+    text = "make this installation a read-only copy of another site, or show the status of the two"
+    follow = _parser(verbs, "follow", text, connection)
+    follow.add_argument("primary", nargs="?", metavar="URL", help="the S3 endpoint of the site to follow")
+    follow.add_argument(
+        "--recovery-file", type=Path, metavar="FILE", help="the primary's recovery file; - reads standard input"
+    )
+    _add_key_file(follow, "the primary's master key file, instead of its recovery file")
+    follow.add_argument("--site-ca-file", metavar="FILE", help="additional certificates (PEM) to trust for URL")
+    follow.add_argument("--rate", metavar="SIZE", help="the most bytes per second to read from the primary; 0 for all")
+    follow.add_argument("--dry-run", action="store_true", help="only show what this site would lose")
+    follow.add_argument(
+        "--allow", action="append", metavar="KIND[,KIND]", help="accept these kinds of harm, which --dry-run shows"
+    )
+    follow.add_argument("--no-wait", action="store_true", help="do not wait for the first copy")
+    follow.add_argument("--compare", action="store_true", help="at the follower: compare all buckets now")
+    follow.add_argument("--stop", action="store_true", help="at the primary: forget the other site")
+
+
 def _add_promote(verbs: Any, connection: argparse.ArgumentParser) -> None:
-    text = "allow a restored server to write to the original server's tiers, targets and backups"
+    text = "make a follower the primary, or let a restored server write to the original's tiers, targets and backups"
     promote = _parser(verbs, "promote", text, connection)
     promote.add_argument("--dry-run", action="store_true", help="only show the original's state and the harm")
     promote.add_argument(
         "--allow", action="append", metavar="KIND[,KIND]", help="accept these kinds of harm, which --dry-run shows"
     )
     promote.add_argument("--force", action="store_true", help="promote although the original may still be running")
+    promote.add_argument("--address", metavar="URL", help="at a follower: its S3 endpoint, for the primary to follow")
+    promote.add_argument("--site-ca-file", metavar="FILE", help="additional certificates (PEM) to trust for --address")
 
 
 def _add_object_options(listing: argparse.ArgumentParser, restore: argparse.ArgumentParser) -> None:

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from app.cli.admin import client as admin
 from app.cli.admin.client import AdminClient, RequestRefused, ServerUnavailable
-from app.cli.backup import promote
+from app.cli.backup import promote, site
 from app.cli.backup.reports import CLUSTER_REFUSALS, shown_progress, tier_lines
 from app.cli.backup.status import attention_lines, backup_status, print_status
 from app.cli.output import (
@@ -39,6 +39,10 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
             status = backup_status(client) if given.command == "backup" else client.request("GET", path)
             print_status(status, as_json=given.json)
             return 0
+        if given.verb == "follow":
+            return site.follow(client, given)
+        if given.verb == "promote" and site.is_read_only(site.site_status(client)):
+            return site.promote(client, given)
         if given.verb == "promote":
             return promote.run(client, given)
         if given.verb == "cancel":

@@ -73,6 +73,12 @@ def open_destination(given: argparse.Namespace, settings: Settings, offload: Thr
     return OpenedDestination(destination, repository, keys, file, login)
 
 
+def given_master_keys(given: argparse.Namespace) -> tuple[bytes, ...]:
+    """The keys of --recovery-file and --master-key-file."""
+    recovered = _read(given.recovery_file).master_keys if given.recovery_file else ()
+    return (*recovered, *(master_keys.read_key_file(given.master_key_file) if given.master_key_file else ()))
+
+
 def own_keys(settings: Settings) -> list[bytes]:
     """The master keys of this node, if it has any."""
     return master_keys.available_keys(_in_use(settings))

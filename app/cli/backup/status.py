@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from app.cli.admin.client import AdminClient, RequestRefused
+from app.cli.backup.site import site_status, status_lines
 from app.cli.output import format_fields, format_json, format_table, print_lines
 
 _JOB_COLUMNS: Final = ("kind", "started_ms", "state", "phase", "done_bytes", "total_bytes", "destination", "error")
@@ -31,7 +32,9 @@ def backup_status(client: AdminClient) -> Json:
         status, kinds = {}, [_Schedule("objects", note=f"unknown: {error}"), *_database(client)]
     else:
         kinds = [_of_server("objects", status), *_checkpoints(client)]
-    return {**status, "kinds": [each._asdict() for each in (*kinds, *_control_state(client))]}
+    second_site = site_status(client)
+    status = {**status, "kinds": [each._asdict() for each in (*kinds, *_control_state(client))]}
+    return {**status, "site": second_site} if second_site else status
 
 
 def print_status(status: Json, *, as_json: bool) -> None:
@@ -39,13 +42,15 @@ def print_status(status: Json, *, as_json: bool) -> None:
     if as_json:
         print_lines([format_json(status)])
         return
-    fields = {name: value for name, value in status.items() if name not in ("jobs", "kinds")}
+    fields = {name: value for name, value in status.items() if name not in ("jobs", "kinds", "site")}
     print_lines(format_fields(fields) if fields else [])
     if jobs := status.get("jobs"):
         newest = {job["kind"] == "drill": job for job in reversed(jobs)}.values()  # a drill hides no backup
         print_lines(["", *format_table(jobs, _JOB_COLUMNS), *(line for job in newest for line in attention_lines(job))])
     if "kinds" in status:
         print_lines([*([""] if fields else []), *format_table(status["kinds"])])
+    if "site" in status:
+        print_lines(["", "second site", *status_lines(status["site"])])
 
 
 def attention_lines(job: Json) -> Iterator[str]:

@@ -12,6 +12,7 @@ from app.core.cluster.machines import MachineReport, Roster
 from app.core.cluster.origin import NO_ORIGIN, Origin
 from app.core.cluster.people import SignInRules
 from app.core.cluster.remotes import Remote, Tier
+from app.core.cluster.site import Site
 from app.core.cluster.state import (
     NO_LIMITS,
     AccessKey,
@@ -707,6 +708,38 @@ class RemoveTier:
 RemoteCommand = PutRemote | RemoveRemote | PutTier | RemoveTier
 
 
+# The second site. site_transitions.py applies these. They need SECOND_SITE.
+
+
+@dataclass(frozen=True, slots=True)
+class SetSite:
+    """Replaces the value `old` (else ConcurrentModification). `root_keys`: added to the root account."""
+
+    command_id: str
+    old: Site
+    new: Site
+    root_keys: tuple[AccessKey, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class EndFollowedImport:
+    """Ends a restore at a follower: its accounts, KMS keys and limits replace those in force.
+
+    `stamp`: of the site. `digest`: the primary's, of these contents. `deletion_ms`: when KMS keys are destroyed that
+    the primary no longer has.
+    """
+
+    command_id: str
+    restore_id: str
+    pieces: int
+    stamp: str
+    digest: str
+    deletion_ms: int
+
+
+SiteCommand = SetSite | EndFollowedImport
+
+
 # Secrets encrypted under a new master key.
 
 
@@ -872,6 +905,7 @@ Command = (
     | LayoutCommand
     | ManagerCommand
     | RestoreCommand
+    | SiteCommand
 )
 
 

@@ -18,6 +18,7 @@ from app.core.cluster.commands import (
     RestoreRemotes,
 )
 from app.core.cluster.merging import with_imported, with_survivor
+from app.core.cluster.site import FOLLOWER
 from app.core.cluster.state import (
     DEFAULT_KMS_ALIAS,
     ENTITY_FIELDS,
@@ -41,6 +42,8 @@ def why_in_use(state: ClusterState) -> str:
 
 def why_has_identities(state: ClusterState) -> str:
     """Names the identities that exist besides the root account; "" without any."""
+    if state.site.role:
+        return "it has a second site"
     if any(not account.root for account in state.accounts.values()):
         return "it has accounts"
     for account in state.accounts.values():
@@ -70,7 +73,8 @@ def why_not_empty(state: ClusterState) -> str:
 
 
 def _begin_restore(state: ClusterState, command: BeginRestore) -> ClusterState:
-    _check_empty(state, command.is_import)
+    if not (command.is_import and state.site.role == FOLLOWER):  # only EndFollowedImport can end that one
+        _check_empty(state, command.is_import)
     if not command.is_import and bool(state.cluster_id) != bool(command.cluster_id):
         text = (
             "A cluster backup can only be restored into a cluster, and a single-server backup only into a single "
@@ -171,11 +175,16 @@ def _with_restored_map(placement: Placement, restored: RestoredMap) -> Placement
     return replace(placement, current=current, pending=pending)
 
 
+def complete_restore(state: ClusterState, restore_id: str, pieces: int) -> ClusterState:
+    """The contents of a restore, without indices. Raises Refused unless all of its pieces were received."""
+    staged = _staged_restore(state, restore_id)
+    if staged.pieces != pieces:
+        raise Refused("RestoreIncomplete", f"{staged.pieces} of {pieces} pieces were received.")
+    return staged.contents
+
+
 def _end_restore(state: ClusterState, command: EndRestore) -> ClusterState:
-    staged = _staged_restore(state, command.restore_id)
-    if staged.pieces != command.pieces:
-        raise Refused("RestoreIncomplete", f"{staged.pieces} of {command.pieces} pieces were received.")
-    contents = staged.contents
+    contents = complete_restore(state, command.restore_id, command.pieces)
     _check_empty(state, bool(contents.imported))
     if contents.imported:
         silences = contents.silences or state.silences

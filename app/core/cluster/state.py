@@ -21,6 +21,7 @@ from app.core.cluster.people import (
     member_rule,
 )
 from app.core.cluster.remotes import Remote, Tier
+from app.core.cluster.site import NO_SITE, Site
 from app.core.health.silences import Silence
 from app.core.limits import ROLE_SESSION_SECONDS
 from app.core.model import iso_time
@@ -524,10 +525,12 @@ MINIO_VERSION_IDS: Final = 8
 """Level of formats: a migration from MinIO numbers versions so that they are shown with MinIO's ids."""
 SHARED_SETTINGS: Final = 9
 """Level of formats: the shared settings in the roster and in the machines' reports. Managers follow new addresses."""
+SECOND_SITE: Final = 10
+"""Level of formats: the field `site` and its commands, marks of buckets, and the queue of changes."""
 SERVER_FORMATS: Final = 7
 """The level that a server with devices records; a higher one would prevent a rollback at the first start. It selects
 the rules of the layout, but limits no feature: see `ClusterState.all_nodes_read`."""
-FORMATS: Final = SHARED_SETTINGS
+FORMATS: Final = SECOND_SITE
 """The newest level of formats that this release reads. A form that the release before cannot read gets the next level,
 and is written only if `ClusterState.all_nodes_read` it. 0: what commit 4eb2e79 reads."""
 
@@ -580,6 +583,7 @@ class ClusterState:
     origin: Origin = NO_ORIGIN
     roster: Roster = NO_ROSTER
     machine_reports: Mapping[str, MachineReport] = field(default_factory=dict)  # by machine name
+    site: Site = NO_SITE
 
     @property
     def is_single_server(self) -> bool:

@@ -23,6 +23,8 @@ from app.core.cluster.layout_transitions import with_upgraded_layout
 from app.core.cluster.machine_transitions import MACHINE_TRANSITIONS
 from app.core.cluster.remotes import SEALED_AS
 from app.core.cluster.restore_transitions import RESTORE_TRANSITIONS
+from app.core.cluster.site import SEALED_AS as SITE_SECRET
+from app.core.cluster.site_transitions import SITE_TRANSITIONS, refuse_at_read_only_site, with_root_keys_of_start
 from app.core.cluster.state import (
     ENABLED,
     NO_LIMITS,
@@ -92,6 +94,7 @@ def apply(state: ClusterState, command: Command) -> tuple[ClusterState, Outcome]
     if known is not None:
         return state, known
     try:
+        refuse_at_read_only_site(state, command)
         changed, outcome = _TRANSITIONS[type(command)](state, command), Outcome()
     except Refused as refused:
         changed, outcome = state, refused.outcome
@@ -154,7 +157,8 @@ def _put_root(state: ClusterState, command: commands.PutRoot) -> ClusterState:
         _check_new_account(state, command.account)
         return _with_account(state, replace(command.account, root=True))
     stripped = without_entries(state.by_access_key, *(key.access_key for key in old.keys))
-    return _with_account(replace(state, by_access_key=stripped), replace(old, keys=command.account.keys))
+    changed = _with_account(replace(state, by_access_key=stripped), replace(old, keys=command.account.keys))
+    return with_root_keys_of_start(changed, command.account.keys)
 
 
 def _with_account(state: ClusterState, account: Account) -> ClusterState:
@@ -356,6 +360,8 @@ def reseal(state: ClusterState, command: commands.Reseal) -> ClusterState:
         if secret.name.startswith(SEALED_AS):
             state = remote_transitions.reseal_remote(state, secret)
             continue
+        if (secret.name, secret.old) == (SITE_SECRET, state.site.sealed_key):
+            state = replace(state, site=replace(state.site, sealed_key=secret.sealed))
         holder = state.by_access_key.get(secret.name)
         if holder is not None:
             keys = tuple(
@@ -400,4 +406,5 @@ _TRANSITIONS: Final[Mapping[type, Callable[[ClusterState, Any], ClusterState]]] 
     commands.RemoveSilence: _remove_silence,
     **remote_transitions.REMOTE_TRANSITIONS,
     **RESTORE_TRANSITIONS,
+    **SITE_TRANSITIONS,
 }

@@ -506,6 +506,49 @@ SERVER_ISOLATED: Final = ConditionKind(
     "run `zapfs backup promote` only if this server replaces the original",
     is_public=True,
 )
+FORMER_PRIMARY_WRITABLE: Final = ConditionKind(
+    "former_primary_writable",
+    WARNING,
+    "the former primary has not learned of the promotion, so it accepts writes too if it runs",
+    "keep clients away from it until this site reaches it. If it is lost for good, run `zapfs backup follow --stop`",
+)
+SITE_DEMOTED: Final = ConditionKind(
+    "site_demoted",
+    WARNING,
+    "this site is read-only, because its follower was promoted",
+    "direct the clients to the other site, and follow it with `zapfs backup follow`; see docs/second-site.md",
+    blocks=WRITES,
+)
+FOLLOWER_STOPPED: Final = ConditionKind(
+    "follower_stopped",
+    WARNING,
+    "the follower has stopped, because the primary was restored or no longer knows it",
+    "promote the follower to keep its copy, or repeat `zapfs backup follow` there; see docs/second-site.md",
+)
+FOLLOWER_LAGGING: Final = ConditionKind(
+    "follower_lagging",
+    WARNING,
+    "the follower is more than a minute behind the primary",
+    "check the link, and run `zapfs backup follow` at the follower for the cause",
+)
+FOLLOWER_IDENTITIES_OUTDATED: Final = ConditionKind(
+    "follower_identities_outdated",
+    WARNING,
+    "changes of users, keys or policies have not reached the follower, so revoked keys can still read there",
+    "restore the link, or stop the follower until then",
+)
+FOLLOWER_KEYS_FAILING: Final = ConditionKind(
+    "follower_keys_failing",
+    WARNING,
+    "the follower cannot copy some keys",
+    "fix the cause, or delete these objects at the primary",
+)
+FOLLOWER_DIFFERS: Final = ConditionKind(
+    "follower_differs",
+    WARNING,
+    "the follower has found objects that differ from the primary's",
+    "check both sites for damage or a break-in, then run `zapfs backup follow --compare` at the follower",
+)
 STATE_ROLLED_BACK: Final = ConditionKind(
     "state_rolled_back",
     WARNING,
@@ -740,6 +783,19 @@ SINGLE_POINT_OF_FAILURE: Final = ConditionKind(
     "a component has no redundancy",
     "add redundancy, or keep backups on another machine; see docs/layouts.md",
     has_field=True,
+)
+SITE_READ_ONLY: Final = ConditionKind(
+    "site_read_only",
+    INFO,
+    "this site is a follower, so it refuses writes",
+    "write to the primary. To switch, run `zapfs backup promote` here",
+    blocks=WRITES,
+)
+FOLLOWER_FIRST_COPY: Final = ConditionKind(
+    "follower_first_copy",
+    INFO,
+    "the follower is making its first copy, and cannot take over yet",
+    "wait; `zapfs backup follow` shows the progress at the follower",
 )
 CLOCK_UNCONFIRMED: Final = ConditionKind(
     "clock_unconfirmed",

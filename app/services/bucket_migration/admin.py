@@ -250,6 +250,7 @@ class Migrations:
         return empty
 
     def _create(self, migration: Migration, adopted: AdoptedBucket, empty: Bucket | None) -> None:
+        self._parts.state().site.require_writable()
         unversioned = adopted.versioning.value == "Off"
         now_ms = self._parts.sources.now_ms()
         moving = MovingBucket(migration.name, migration.remote, adopted.name, now_ms, unversioned, adopted.disordered)

@@ -176,6 +176,19 @@ def submit_restore(
     is_import: bool = False,
 ) -> None:
     """Submit all commands of a restore. Raises CommandRefused, Unavailable, Full."""
+    pieces = stage_restore(commands, contents, size_of, restore_id, is_import=is_import)
+    commands.submit(lambda command_id: EndRestore(command_id, restore_id, pieces))
+
+
+def stage_restore(
+    commands: CommandSubmitter,
+    contents: ClusterState,
+    size_of: Callable[[Any], int],
+    restore_id: str,
+    *,
+    is_import: bool,
+) -> int:
+    """As `submit_restore`, without the command that puts the contents in force. Returns the number of pieces."""
     state = commands.cluster.state()
 
     def submit(command: RestoreCommand) -> None:
@@ -189,7 +202,7 @@ def submit_restore(
     submit(replace(begin, is_import=is_import, silences=silences, origin=contents.origin))
     for piece in pieces:
         submit(piece)
-    submit(EndRestore("", restore_id, len(pieces)))
+    return len(pieces)
 
 
 def begin_restore_command(contents: ClusterState, restore_id: str) -> BeginRestore:

@@ -76,6 +76,7 @@ class Jobs:
     def submit(self, call: RequestContext, request: JobRequest) -> JobStatus:
         """Queue a job. A restore takes its undo snapshot, and a clone creates its bucket, before this returns."""
         _check_request(request)
+        self._deps.state().site.require_writable()
         call = call.at(self._sources.date())
         if request.filter.get("modified_max_ms", NUMBER_MAX) < NUMBER_MAX and not call.date.is_trusted:
             raise CommandRefused("ClockJumped", f"A job cannot select objects by their age: {call.date.doubt}.")

@@ -39,7 +39,8 @@ class Duplicate(NamedTuple):
     """The version to write. `attributes`: complete except for the encryption, which follows from the source's.
     `check`: the precondition on the key. `ignores_quota`: the write is allowed above a quota. `is_verified`: the
     caller has read the source's local data. `placed`: the version keeps the source's id, place and time, and replaces
-    no other."""
+    no other. `site_mark`: it is a version of the primary site instead (see Commit), to which no quota applies, and
+    `check` gets each version that it replaces."""
 
     bucket: Bucket
     key: bytes
@@ -50,6 +51,7 @@ class Duplicate(NamedTuple):
     ignores_quota: bool = False
     is_verified: bool = False
     placed: bool = False
+    site_mark: bytes = b""
 
 
 class Duplicator:
@@ -82,11 +84,8 @@ class Duplicator:
         """Durable and visible on return; the caller has authorized it. Raises Missing or Conflict when the source's
         bytes were released meanwhile, QuotaExceeded, Full, KMS.*, and what the check raises."""
         self._writer.require_space()
-        is_copied = not self._can_share(source, wanted)
-        if source.part_count or is_copied:  # before work that the check would waste
-            wanted.check(self._current(wanted))
-        if not self._shares_chunks:
-            self._new_objects.quotas.check(call, wanted.bucket, source.size, 1)
+        if not wanted.site_mark:
+            self._check_early(call, source, wanted)
         if source.part_count:
             self._duplicate_parts(call, source, wanted)
             return
@@ -98,9 +97,26 @@ class Duplicator:
             unlocked, announce = _replaced_check(call, wanted), write_tasks(call, wanted.bucket, wanted.write)
             pending.commit(
                 lambda written, uploaded, pinned: self._store.commit(
-                    Commit(version, written, wanted.check, uploaded, pinned, unlocked, announce, placed=wanted.placed)
+                    Commit(
+                        version,
+                        written,
+                        wanted.check,
+                        uploaded,
+                        pinned,
+                        unlocked,
+                        announce,
+                        placed=wanted.placed,
+                        site_mark=wanted.site_mark,
+                    )
                 )
             )
+
+    def _check_early(self, call: RequestContext, source: Version, wanted: Duplicate) -> None:
+        """Before work that a refusal would waste."""
+        if source.part_count or not self._can_share(source, wanted):
+            wanted.check(self._current(wanted))
+        if not self._shares_chunks:
+            self._new_objects.quotas.check(call, wanted.bucket, source.size, 1)
 
     def _dated(self, call: RequestContext, version: Version, wanted: Duplicate) -> tuple[RequestContext, Version]:
         return (call, version) if wanted.placed else dated_at_commit(self._writer, call, wanted.bucket, version)
@@ -176,7 +192,9 @@ class Duplicator:
             call, version = self._dated(call, version, wanted)
             unlocked, announce = _replaced_check(call, wanted), write_tasks(call, bucket, wanted.write)
             self._store.complete_upload(
-                Completion(version, parts, wanted.check, unlocked, announce, placed=wanted.placed)
+                Completion(
+                    version, parts, wanted.check, unlocked, announce, placed=wanted.placed, site_mark=wanted.site_mark
+                )
             )
         except BaseException:
             with suppress(Missing):
@@ -206,4 +224,6 @@ def _replaced_check(call: RequestContext, wanted: Duplicate) -> VersionCheck | N
     def refuse(_: Version | None) -> None:
         raise PlaceTaken("the key has another null version")
 
+    if wanted.site_mark:
+        return wanted.check
     return refuse if wanted.placed else replacing_check(call, wanted.bucket)

@@ -165,6 +165,7 @@ class Buckets:
         AccessDenied, InvalidBucketAclWithObjectOwnership.
         """
         bucket = self._new_bucket(call, name, settings)
+        self._guard.directory.state().site.require_writable()
         if self._store.buckets_count(bucket.owner) >= limits.BUCKETS_PER_ACCOUNT_MAX:
             raise self._name_taken_error(call, name) if self.own(call, name) else S3Error("TooManyBuckets")
         bucket = self._store.bucket_place(bucket, source_id)

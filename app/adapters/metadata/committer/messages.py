@@ -39,6 +39,7 @@ ERRORS: Final[tuple[type[errors.StoreError], ...]] = (  # subclasses first
     errors.Full,
     errors.Corrupt,
     errors.OutcomeUnknown,
+    errors.ReadOnlySite,
     errors.Unavailable,
 )
 

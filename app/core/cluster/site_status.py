@@ -1,0 +1,175 @@
+"""The progress of a follower, the status that both sites derive from it, and the requests of operators."""
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from app.core.cluster.site import FOLLOWER, FORMER, HANDOVER, PRIMARY, Site
+from app.core.harm import Harm
+from app.core.health import codes
+from app.core.health.conditions import Condition
+from app.core.model import iso_time
+
+LAG_SECONDS_MAX: Final = 60
+_IDENTITIES_LAG_MS_MAX: Final = 15_000
+
+
+class Progress(NamedTuple):
+    """A follower stores it and reports it to the primary, so its fields cannot be renamed."""
+
+    term: str = ""
+    turn: int = 0  # of the last page of changes
+    queue: str = ""  # the primary's; when that changes, all buckets are compared
+    era: int = 0  # of the follower's database
+    complete_ms: int = 0  # every write acknowledged before this time is at the follower; 0 during the first copy
+    contact_ms: int = 0  # when the sites last exchanged a message
+    problem: str = ""  # why the last pass failed
+    is_refused: bool = False  # the problem needs an operator
+    failing_keys: int = 0
+    failure: str = ""  # of one of them
+    is_comparing: bool = False
+    is_behind: bool = False  # a comparison is expected to find differences
+    audit_ms: int = 0  # when the last comparison of all buckets began
+    total_versions: int = 0  # at the primary, at that time
+    total_bytes: int = 0
+    differences: int = 0  # found since that time
+    difference: str = ""  # the last of them
+    identities: str = ""  # in a report: as in Site
+    identities_ms: int = 0  # at the primary: when a report last had the present users and keys
+
+
+class SiteStatus(NamedTuple):
+    """The fields are described by SiteShape of the admin API."""
+
+    role: str = ""
+    other_site: str = ""
+    since_ms: int = 0
+    complete_ms: int = 0
+    lag_s: int = 0
+    contact_ms: int = 0
+    is_silent: bool = False
+    problem: str = ""
+    is_refused: bool = False
+    is_first_copy: bool = False
+    is_comparing: bool = False
+    is_changing: bool = False
+    awaits_other_site: bool = False
+    is_forced: bool = False
+    has_undelivered_identities: bool = False
+    failing_keys: int = 0
+    failure: str = ""
+    compared_ms: int = 0
+    differences: int = 0
+    difference: str = ""
+    bytes_per_s: int = 0
+    versions: int = 0
+    stored_bytes: int = 0
+    total_versions: int = 0
+    total_bytes: int = 0
+
+    @property
+    def has_follower(self) -> bool:
+        """Whether one of the two sites follows the other."""
+        return self.role in (PRIMARY, HANDOVER, FOLLOWER) and not self.is_forced
+
+
+class FollowRequest(NamedTuple):
+    """`master_keys`: of the primary. They are not stored."""
+
+    url: str
+    authorities: str
+    master_keys: tuple[bytes, ...]
+    bytes_per_s: int = 0
+    allow: tuple[str, ...] = ()
+    dry_run: bool = False
+
+
+class PromoteRequest(NamedTuple):
+    """`url`, `authorities`: the follower's own address."""
+
+    url: str = ""
+    authorities: str = ""
+    allow: tuple[str, ...] = ()
+    force: bool = False
+    dry_run: bool = False
+
+
+class SitePreview(NamedTuple):
+    """The fields are described by SitePreviewShape of the admin API."""
+
+    harm: tuple[Harm, ...]
+    is_planned: bool = False
+    evidence: str = ""
+    complete_ms: int = 0
+    generated_key: str = ""
+    unfollowed_keys: tuple[str, ...] = ()
+
+
+def status_of(site: Site, progress: Progress, identities: str, now_ms: int) -> SiteStatus:
+    """`identities`: the present digest of a primary."""
+    basic = SiteStatus(site.role, site.peer.url, site.since_ms, site.complete_ms)
+    if site.role in ("", FORMER):
+        return basic
+    if site.peer_role == FORMER:
+        return basic._replace(awaits_other_site=True, is_forced=True)
+    has_reported = bool(progress.contact_ms)
+    is_outdated = site.role == PRIMARY and has_reported and progress.identities != identities
+    return basic._replace(
+        complete_ms=progress.complete_ms,
+        lag_s=max(0, now_ms - (progress.complete_ms or site.since_ms)) // 1000,
+        contact_ms=progress.contact_ms,
+        is_silent=now_ms - (progress.contact_ms or site.since_ms) > LAG_SECONDS_MAX * 1000,
+        problem=progress.problem,
+        is_refused=progress.is_refused,
+        is_first_copy=not progress.complete_ms,
+        is_comparing=progress.is_comparing,
+        is_changing=site.role == HANDOVER or bool(site.switch_until_ms),
+        awaits_other_site=bool(site.peer_role),
+        has_undelivered_identities=is_outdated
+        and now_ms - (progress.identities_ms or site.since_ms) > _IDENTITIES_LAG_MS_MAX,
+        failing_keys=progress.failing_keys,
+        failure=progress.failure,
+        compared_ms=progress.audit_ms,
+        differences=progress.differences,
+        difference=progress.difference,
+        bytes_per_s=site.bytes_per_s,
+        total_versions=progress.total_versions,
+        total_bytes=progress.total_bytes,
+    )
+
+
+def role_conditions(site: Site) -> Iterator[Condition]:
+    """Those that need no database."""
+    if site.role == FOLLOWER:
+        yield codes.SITE_READ_ONLY()
+    elif site.role == HANDOVER:
+        yield codes.SITE_DEMOTED(
+            "this site is read-only, because its follower is taking over",
+            remedy="wait for the switch. If the follower is lost, run `zapfs backup promote --force --allow deleted`",
+        )
+    elif site.role == FORMER:
+        yield codes.SITE_DEMOTED()
+
+
+def follower_conditions(status: SiteStatus) -> Iterator[Condition]:
+    """The same at both sites, as far as the follower can report."""
+    cause = f": {status.problem}" if status.problem else ""
+    if status.awaits_other_site and status.is_forced:
+        yield codes.FORMER_PRIMARY_WRITABLE(f"{codes.FORMER_PRIMARY_WRITABLE.summary}{cause}")
+    if not status.has_follower:
+        return
+    extent = f"its copy is complete up to {iso_time(status.complete_ms)}"
+    if status.is_first_copy:
+        extent = "its first copy is not complete"
+    if status.is_refused:
+        yield codes.FOLLOWER_STOPPED(f"the follower has stopped, and {extent}{cause}")
+    elif status.is_first_copy and not (status.is_silent and (status.problem or status.role != FOLLOWER)):
+        yield codes.FOLLOWER_FIRST_COPY()
+    elif status.lag_s > LAG_SECONDS_MAX:
+        cause = cause or (": it does not contact the primary" if status.is_silent and status.role != FOLLOWER else "")
+        yield codes.FOLLOWER_LAGGING(f"the follower is behind, and {extent}{cause}")
+    if status.has_undelivered_identities:
+        yield codes.FOLLOWER_IDENTITIES_OUTDATED()
+    if status.failing_keys:
+        yield codes.FOLLOWER_KEYS_FAILING(f"the follower cannot copy {status.failing_keys} keys; {status.failure}")
+    if status.differences:
+        yield codes.FOLLOWER_DIFFERS(f"the follower has found {status.differences} differences; {status.difference}")

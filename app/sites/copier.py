@@ -1,0 +1,339 @@
+"""Brings keys of the follower to the state that the primary has sent for them.
+
+The newest version is written first, and absent ones are removed last, oldest first. So an object that is only
+overwritten never disappears, and no old version becomes current. If a version cannot be copied, nothing is removed.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Final, NamedTuple
+
+import gevent
+from gevent.pool import Pool
+
+from app.backup.services.objects import LiveStores
+from app.core import limits
+from app.core.content_checks import verify_inline
+from app.core.encryption import stored_size, xor_ids
+from app.core.errors import CommandRefused, ReadOnlySite, S3Error, StoreError
+from app.core.foreign_text import inert, quoted
+from app.core.model import Attributes, Bucket, Content, Version
+from app.core.partitions import beside
+from app.core.s3.headers import STANDARD
+from app.core.s3.inheritance import REPLICATE
+from app.core.s3.object_lock import COMPLIANCE
+from app.core.s3.versions import CLOCK_SKEW_MS
+from app.core.site_changes import BucketMark
+from app.core.trusted_date import TrustedDate
+from app.ports.sites import KeyState, KeyWrite, Place, StoredVersion
+from app.runtime.processors import machine_budget
+from app.services.backoff import Backoff
+from app.services.context import SYSTEM
+from app.services.jobs.duplicates import Duplicate, Duplicator
+from app.services.s3.objects import NewObjectBuilder
+from app.services.storage.writer import ObjectWriter
+from app.sites.bucket_copies import BucketCopies, is_compliance_locked
+from app.sites.link import LinkFailed
+from app.sites.messages import identity
+from app.sites.primary_objects import MeteredLink, PrimaryObject
+
+REQUEST_ID: Final = "follower"
+"""Names the uploads of the copier."""
+KEY_ERRORS: Final = (StoreError, S3Error, CommandRefused)
+_SMALL_BYTES_MAX: Final = limits.MIB  # of a key; more is copied in the background
+_SMALL_AT_ONCE: Final = 32  # each waits for one round trip
+_LARGE_AT_ONCE: Final = 6  # each has up to four chunks in memory
+_KEYS_PER_TRANSACTION: Final = 125
+_RETRY_MS_FIRST: Final = 500
+_RETRY_MS_MAX: Final = 60_000
+_FAILURES_REPORTED: Final = 3  # of a key. The first are usual: its version was replaced while it was read
+_REASONS_MAX: Final = 1_000
+
+
+class CopierDeps(NamedTuple):
+    """What writes objects at the follower."""
+
+    here: LiveStores
+    writer: ObjectWriter
+    builder: NewObjectBuilder
+
+
+@dataclass(slots=True)
+class _Plan:
+    """What differs in one key."""
+
+    key: bytes
+    added: list[StoredVersion] = field(default_factory=list)  # newest first
+    amended: list[Version] = field(default_factory=list)
+    removed: list[int] = field(default_factory=list)
+    changes_head: bool = False
+    must_wait: bool = False  # for the end of a retention, which the primary's clock has reached already
+
+    @property
+    def is_empty(self) -> bool:
+        return not (self.added or self.amended or self.removed)
+
+
+class KeyFailures:
+    """The keys that could not be copied, each with the time of its next attempt."""
+
+    def __init__(self, now_ms: Callable[[], int]) -> None:
+        self._backoff = Backoff(now_ms, _RETRY_MS_FIRST, _RETRY_MS_MAX)
+        self._reasons: dict[Place, str] = {}
+        self.is_waiting = self._backoff.is_waiting
+
+    def fail(self, place: Place, bucket: str, error: Exception) -> None:
+        """Raises the error if it concerns all keys."""
+        if isinstance(error, LinkFailed | ReadOnlySite):
+            raise error
+        self._backoff.fail(place)
+        name = quoted(f"{bucket}/{place[1].decode(errors='replace')}")
+        self._reasons[place] = f"{name}: {inert(getattr(error, 'message', str(error)))}"
+        if len(self._reasons) > _REASONS_MAX:
+            del self._reasons[next(iter(self._reasons))]
+
+    def succeed(self, place: Place) -> None:
+        """Forget the failures of a key."""
+        self._backoff.succeed(place)
+        self._reasons.pop(place, None)
+
+    def among(self, places: Iterable[Place]) -> tuple[int, str]:
+        """How many of these keys keep failing, and the reason of one."""
+        failing = [place for place in places if self._backoff.failures(place) >= _FAILURES_REPORTED]
+        return len(failing), next(filter(None, map(self._reasons.get, failing)), "")
+
+
+class KeyCopier:
+    """`kept(bucket, key)`: is told of each change that a COMPLIANCE lock has prevented."""
+
+    def __init__(
+        self,
+        deps: CopierDeps,
+        link: MeteredLink,
+        buckets: BucketCopies,
+        mark: BucketMark,
+        kept: Callable[[Bucket, bytes], object],
+    ) -> None:
+        self._deps = deps
+        self._link = link
+        self._buckets = buckets
+        self._mark = mark
+        self._kept = kept
+        self._rows = deps.here.store.sites()
+        self._sources = deps.here.sources
+        share = 4 if machine_budget().is_small else 1
+        self._small = Pool(_SMALL_AT_ONCE // share)
+        self._large = Pool(-(-_LARGE_AT_ONCE // share))
+        self._running: set[Place] = set()
+        self.failures = KeyFailures(self._sources.now_ms)
+
+    def close(self) -> None:
+        """Stop all transfers."""
+        self._small.kill()
+        self._large.kill()
+
+    def wait(self) -> None:
+        """Return when the transfers in the background have ended."""
+        self._large.join()
+
+    def copy(self, bucket: Bucket, states: Sequence[KeyState]) -> set[bytes]:
+        """Returns the keys that have their state now. Large ones continue in the background, and are found to be
+        complete when their change is read again. Raises LinkFailed and ReadOnlySite, and StoreError if nothing here can
+        be read."""
+        bucket_id = bucket.bucket_id
+        due = [state for state in states if not self._is_deferred((bucket_id, state.key))]
+        wanted = {(bucket_id, each.key): {*each.absent, *(one.version.seq for one in each.versions)} for each in due}
+        ours = {state.key: state for state in self._rows.key_states(wanted, with_data=False)}
+        date = self._sources.date()
+        plans = self._preserved(bucket, [self._plan(bucket, state, ours[state.key], date) for state in due])
+        done = {plan.key for plan in plans if plan.is_empty}
+        inline: list[_Plan] = []
+        small: list[_Plan] = []
+        large: list[_Plan] = []
+        for plan in plans:
+            if plan.is_empty:
+                continue
+            if all(self._is_in_database(bucket, stored) for stored in plan.added):
+                inline.append(plan)
+            else:
+                is_small = sum(version.size for version, _ in plan.added) <= _SMALL_BYTES_MAX
+                (small if is_small else large).append(plan)
+        for start in range(0, len(inline), _KEYS_PER_TRANSACTION):
+            done |= self._write_together(bucket, inline[start : start + _KEYS_PER_TRANSACTION])
+        done |= self._copy_small(bucket, small)
+        for plan in large:
+            self._running.add((bucket_id, plan.key))
+            self._large.spawn(self._copy_large, bucket, plan)
+        for key in done:
+            self.failures.succeed((bucket_id, key))
+        return done - {plan.key for plan in plans if plan.must_wait}
+
+    def _is_deferred(self, place: Place) -> bool:
+        return place in self._running or self.failures.is_waiting(place)
+
+    # --- planning
+
+    def _plan(self, bucket: Bucket, theirs: KeyState, ours: KeyState, date: TrustedDate) -> _Plan:
+        plan = _Plan(theirs.key)
+        own = {version.seq: version for version, _ in ours.versions}
+        for stored in theirs.versions:
+            mine = own.get(stored.version.seq)
+            if mine is None or identity(mine) != identity(stored.version):
+                plan.added.append(stored)
+            elif (attributes := self._amended(bucket, mine, stored.version.attributes, date)) != mine.attributes:
+                plan.amended.append(mine._replace(attributes=attributes))
+        for mine in filter(None, map(own.get, theirs.absent)):
+            if not is_compliance_locked(mine, date):
+                plan.removed.append(mine.seq)
+            elif 0 < mine.attributes.lock.until_ms - date.now_ms <= CLOCK_SKEW_MS:
+                plan.must_wait = True
+            else:
+                self._kept(bucket, plan.key)
+        if ours.versions and not plan.is_empty:
+            head = ours.versions[0].version
+            stays = bool(theirs.versions) and identity(theirs.versions[0].version) == identity(head)
+            is_amended = any(version.seq == head.seq for version in plan.amended)
+            plan.changes_head = not head.delete_marker and (is_amended or not stays)
+        return plan
+
+    def _amended(self, bucket: Bucket, mine: Version, theirs: Attributes, date: TrustedDate) -> Attributes:
+        if mine.delete_marker:
+            return mine.attributes
+        attributes = _followed(theirs, mine.attributes)
+        old = mine.attributes.lock
+        is_weaker = theirs.lock.mode != COMPLIANCE or theirs.lock.until_ms < old.until_ms
+        if is_weaker and is_compliance_locked(mine, date):
+            self._kept(bucket, mine.key)
+            return replace(attributes, lock=theirs.lock._replace(mode=old.mode, until_ms=old.until_ms))
+        return attributes
+
+    def _preserved(self, bucket: Bucket, plans: list[_Plan]) -> list[_Plan]:
+        """The plans that may be carried out. No current object changes without its snapshot."""
+        keys = [plan.key for plan in plans if plan.changes_head]
+        try:
+            if keys:
+                self._buckets.preserve(bucket, keys)
+        except KEY_ERRORS as error:
+            for key in keys:
+                self.failures.fail((bucket.bucket_id, key), bucket.name, error)
+            return [plan for plan in plans if not plan.changes_head]
+        return plans
+
+    def _refuse_locked(self, date: TrustedDate, version: Version | None) -> None:
+        if version is not None and is_compliance_locked(version, date):
+            raise CommandRefused("ObjectLocked", "another version with this number has a COMPLIANCE lock here")
+
+    # --- versions without chunks
+
+    def _is_in_database(self, bucket: Bucket, stored: StoredVersion) -> bool:
+        version, page = stored
+        if version.delete_marker:
+            return True
+        if page is None or page.inline is None or version.part_count or not version.attributes.is_here:
+            return False
+        storage_class = version.attributes.storage_class
+        return len(page.inline) <= self._deps.builder.profiles.options_for(bucket, storage_class).inline_bytes
+
+    def _write_together(self, bucket: Bucket, plans: Sequence[_Plan]) -> set[bytes]:
+        """In one transaction, or one by one if that fails."""
+        try:
+            writes = [
+                KeyWrite(
+                    plan.key, [self._with_content(bucket, each) for each in plan.added], plan.amended, plan.removed
+                )
+                for plan in plans
+            ]
+            if any(write.added for write in writes):
+                self._deps.writer.require_space(limits.INLINE_BYTES_MAX)
+            self._write(bucket, writes)
+        except KEY_ERRORS as error:
+            if len(plans) > 1 and not isinstance(error, ReadOnlySite):
+                return set[bytes]().union(*(self._write_together(bucket, [plan]) for plan in plans))
+            self.failures.fail((bucket.bucket_id, plans[0].key), bucket.name, error)
+            return set()
+        return {plan.key for plan in plans}
+
+    def _write(self, bucket: Bucket, writes: Sequence[KeyWrite]) -> None:
+        self._rows.write(bucket.bucket_id, self._mark, writes, partial(self._refuse_locked, self._sources.date()))
+
+    def _with_content(self, bucket: Bucket, stored: StoredVersion) -> tuple[Version, Content | None]:
+        """The version with a content id of this site. Raises Corrupt."""
+        version, page = stored
+        attributes = _followed(version.attributes, None)
+        if page is None or page.inline is None or version.delete_marker:
+            return version._replace(attributes=attributes), None
+        ref_id = beside(self._sources.new_id(), bucket.bucket_id)
+        if attributes.encryption is None:
+            verify_inline(page.inline, version.size, version.checksum, version.etag)
+        else:
+            verify_inline(page.inline, stored_size(version.size), None, "")
+            mask = xor_ids(ref_id, version.ref_id)
+            encryption = self._deps.builder.sealing.for_shared_frames(version, bucket, version.key, mask)
+            attributes = replace(attributes, encryption=encryption)
+        return version._replace(ref_id=ref_id, attributes=attributes), Content(ref_id, len(page.inline), page.inline)
+
+    # --- versions with chunks
+
+    def _copy_small(self, bucket: Bucket, plans: Sequence[_Plan]) -> set[bytes]:
+        """All attempts end before an error is raised, so that none overtakes a later state of its key."""
+        attempts = [self._small.spawn(self._copy_key, bucket, plan, is_patient=False) for plan in plans]
+        gevent.joinall(attempts)
+        return {plan.key for plan, attempt in zip(plans, attempts, strict=True) if attempt.get()}
+
+    def _copy_large(self, bucket: Bucket, plan: _Plan) -> None:
+        place = bucket.bucket_id, plan.key
+        try:
+            self._copy_key(bucket, plan, is_patient=True)
+        except (LinkFailed, ReadOnlySite):
+            pass  # the next pass fails in the same way, and reports it
+        finally:
+            self._running.discard(place)
+
+    def _copy_key(self, bucket: Bucket, plan: _Plan, *, is_patient: bool) -> bool:
+        try:
+            for stored in plan.added:
+                if self._is_in_database(bucket, stored):
+                    self._write(bucket, [KeyWrite(plan.key, [self._with_content(bucket, stored)])])
+                else:
+                    self._duplicate(bucket, stored, is_patient=is_patient)
+            if plan.amended or plan.removed:
+                self._write(bucket, [KeyWrite(plan.key, (), plan.amended, plan.removed)])
+        except KEY_ERRORS as error:
+            self.failures.fail((bucket.bucket_id, plan.key), bucket.name, error)
+            return False
+        return True
+
+    def _duplicate(self, bucket: Bucket, stored: StoredVersion, *, is_patient: bool) -> None:
+        here, writer, builder = self._deps
+        version = stored.version
+        reader = PrimaryObject(self._link, here, stored.page, is_patient=is_patient)
+        duplicator = Duplicator(here.store, reader, writer, builder, shares_chunks=False)
+        wanted = Duplicate(
+            bucket,
+            version.key,
+            version.owner,
+            _followed(version.attributes, None),
+            REPLICATE,
+            partial(self._refuse_locked, self._sources.date()),
+            ignores_quota=True,
+            placed=True,
+            site_mark=self._mark.encode(),
+        )
+        duplicator.duplicate(self._sources.call(SYSTEM, REQUEST_ID), version, wanted)
+
+
+def _followed(theirs: Attributes, ours: Attributes | None) -> Attributes:
+    """The primary's attributes, except those that each site has for itself: the tier, and where replicas were sent."""
+    if ours is None and theirs.tier is None and not theirs.replication.sent:
+        return theirs
+    storage_class = theirs.storage_class
+    if theirs.tier is not None or (ours is not None and ours.tier is not None):
+        storage_class = STANDARD if ours is None else ours.storage_class
+    return replace(
+        theirs,
+        storage_class=storage_class,
+        tier=None if ours is None else ours.tier,
+        encryption=theirs.encryption if ours is None else ours.encryption,
+        replication=theirs.replication._replace(sent=() if ours is None else ours.replication.sent),
+    )

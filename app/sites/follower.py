@@ -1,0 +1,210 @@
+"""The passes of a follower over the primary's queue, and the time up to which they prove its copy complete.
+
+A pass that began at 12:00:05 has read every change that was committed by then. If it applied them all, the copy is
+complete up to 12:00:05. If a change of 12:00:02 is left, because its object is large or fails, the copy is complete up
+to 12:00:02. An unfinished comparison holds the time back in the same way.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from time import monotonic
+from typing import Any, Final
+
+from app.core import limits
+from app.core.cluster.site import Site
+from app.core.errors import CommandRefused, Missing, StoreError
+from app.core.foreign_text import inert, quoted
+from app.core.model import Bucket, BucketId
+from app.core.site_changes import UNKNOWN_MS, Change
+from app.ports.sites import KeyState, Place
+from app.services.snapshots.admin import Snapshots
+from app.sites import messages
+from app.sites.bucket_copies import BucketCopies
+from app.sites.comparisons import AUDIT, AUDIT_CHANGE_MS, Comparisons, oldest_comparison_ms, request_comparison
+from app.sites.copier import KEY_ERRORS, REQUEST_ID, CopierDeps, KeyCopier
+from app.sites.identities import IdentityImport
+from app.sites.link import LinkRefused
+from app.sites.local_site import LocalSite
+from app.sites.messages import ChangesPage, PassCursor
+from app.sites.primary_objects import MeteredLink
+
+AUDIT_MS: Final = 7 * 86_400_000  # between two comparisons of all buckets
+_LEFT_MAX: Final = 10_000  # keys that a pass may leave while comparisons queue further ones
+_BUSY_CHANGES: Final = 250  # after a pass with so many, the next begins at once
+
+
+@dataclass(slots=True)
+class _Pass:
+    """What one pass has seen so far."""
+
+    began_ms: int
+    began_s: float
+    oldest_left_ms: int = AUDIT
+    applied: int = 0
+    left: set[Place] = field(default_factory=set)
+
+
+class Follower:
+    """The work of one copier. It ends when the site's mark changes. Methods raise StoreError and CommandRefused.
+
+    `drained_s`: the monotonic time before which the primary had nothing that is not here.
+    """
+
+    def __init__(
+        self, local: LocalSite, site: Site, deps: CopierDeps, snapshots: Snapshots, public_keys: Collection[str] = ()
+    ) -> None:
+        assert site.mark is not None
+        self.site = site
+        self.progress = local.progress(site)
+        self.drained_s = float("-inf")
+        self.link = local.link(site, lambda: self.progress.turn)
+        self.identities = IdentityImport(local, public_keys)
+        self._local = local
+        self._store = local.store
+        self._metered = MeteredLink(self.link, lambda: local.site.bytes_per_s)
+        self._buckets = BucketCopies(local, snapshots, site.mark)
+        self.copier = KeyCopier(deps, self._metered, self._buckets, site.mark, self._note_kept)
+        self._suspects: dict[Place, str] = {}
+        self._comparisons = Comparisons(
+            local.store, self._metered, self._buckets, self.copier.failures, self._suspects.__setitem__
+        )
+        self._confirmed: list[bytes] = []
+        self._confirmed_queue = ""
+        self._has_leftovers = True
+
+    def step(self) -> bool:
+        """One pass, and some comparing. Returns whether more work is waiting."""
+        try:
+            current = self._run_pass()
+            self._abort_leftovers(current)
+            if self._local.now_ms() - (self.progress.audit_ms or self.site.since_ms) > AUDIT_MS:
+                request_comparison(self._store, AUDIT)
+            queued = self._comparisons.step(self._begin_comparing_all) if len(current.left) < _LEFT_MAX else 0
+        except (StoreError, CommandRefused) as error:
+            reason = inert(getattr(error, "message", str(error)))
+            self._update(problem=reason, is_refused=isinstance(error, LinkRefused))
+            raise
+        finally:
+            self._save()
+        oldest_ms = oldest_comparison_ms(self._store)
+        return bool(queued) or current.applied >= _BUSY_CHANGES or (not current.left and oldest_ms not in (None, AUDIT))
+
+    def _update(self, **fields: Any) -> None:
+        self.progress = self.progress._replace(**fields)
+
+    def _save(self) -> None:
+        if self._local.site.mark == self.site.mark:  # otherwise the note is of another copier by now
+            self._local.save_progress(self.progress)
+
+    # --- a pass
+
+    def _run_pass(self) -> _Pass:
+        if self.progress.era != self._local.era:  # a restored shard may lack what the note of the first one claims
+            request_comparison(self._store, UNKNOWN_MS)
+            self._update(era=self._local.era, complete_ms=0)
+        current = _Pass(self._local.now_ms(), monotonic())
+        cursor = PassCursor()
+        while True:
+            fields = self._metered.call("changes", cursor, self._confirmed_queue, self._confirmed)
+            page = messages.from_fields(ChangesPage, fields)
+            cursor = PassCursor(*page.cursor)
+            self._confirmed = []
+            self._confirmed_queue = cursor.queue
+            if page.has_gap or cursor.queue != self.progress.queue:
+                request_comparison(self._store, UNKNOWN_MS)
+            try:
+                self._apply(page, current)
+            finally:
+                # Only now, so that a backup of this site never has a turn without its changes.
+                self._update(turn=page.turn, queue=cursor.queue, contact_ms=self._local.now_ms())
+            if page.is_last:
+                self._end_pass(current, cursor.began_ms)
+                return current
+            self._save()
+
+    def _apply(self, page: ChangesPage, current: _Pass) -> None:
+        """Users and bucket settings come first, so that no object arrives before the policy that protects it."""
+        self.identities.ensure(self.link, self.site, page.identities)
+        if not self._local.site.identities:
+            raise CommandRefused("Unavailable", "the primary cannot send its users and keys, because it has no quorum")
+        changes = defaultdict[BucketId, list[Change]](list)
+        for change in map(Change._make, page.changes):
+            changes[change.bucket_id].append(change)
+        states = defaultdict[BucketId, list[KeyState]](list)
+        for state in map(messages.key_state_of, page.keys):
+            states[state.bucket_id].append(state)
+        for bucket_id, settings in page.buckets:
+            done = self._apply_to_bucket(bucket_id, settings, changes[bucket_id], states[bucket_id])
+            for change in changes[bucket_id]:
+                place = bucket_id, change.key
+                if change.made_ms != AUDIT_CHANGE_MS:
+                    self._suspects.pop(place, None)  # it was on its way when the audit saw it
+                if change.key in done:
+                    self._confirmed.append(change.change_id)
+                    current.applied += 1
+                else:
+                    current.oldest_left_ms = min(current.oldest_left_ms, change.made_ms)
+                    current.left.add(place if b"" in done else (bucket_id, b""))
+
+    def _apply_to_bucket(
+        self, bucket_id: BucketId, settings: Any, changes: Sequence[Change], states: Sequence[KeyState]
+    ) -> set[bytes]:
+        """The keys that are done. The empty one stands for the settings."""
+        theirs = messages.settings_of(settings)
+        try:
+            before, bucket = self._buckets.follow(bucket_id, theirs)
+        except KEY_ERRORS as error:
+            self.copier.failures.fail((bucket_id, b""), theirs.bucket.name if theirs else bucket_id.hex(), error)
+            return set()
+        self.copier.failures.succeed((bucket_id, b""))
+        if bucket is None:
+            return {b"", *(change.key for change in changes)}
+        if any(not change.key and change.made_ms == UNKNOWN_MS for change in changes):
+            request_comparison(self._store, bucket.created_ms if before is None else UNKNOWN_MS, bucket_id)
+        return {b"", *self.copier.copy(bucket, states)}
+
+    def _end_pass(self, current: _Pass, primary_began_ms: int) -> None:
+        """The time is the earlier by the clocks of both sites."""
+        comparing_ms = oldest_comparison_ms(self._store)
+        held_ms = min(current.oldest_left_ms, AUDIT if comparing_ms is None else comparing_ms)
+        proven_ms = min(current.began_ms, primary_began_ms, held_ms)
+        is_drained = bool(primary_began_ms) and held_ms == AUDIT
+        if self.progress.complete_ms or is_drained or proven_ms >= self.site.since_ms:  # or else it is the first copy
+            self._update(complete_ms=max(self.progress.complete_ms, proven_ms))
+        if is_drained:
+            self.drained_s = current.began_s
+        for (_, key), bucket in self._suspects.items():
+            self._note_difference(bucket, key, "differed from the primary's, and is copied again")
+        self._suspects.clear()
+        failing, reason = self.copier.failures.among(current.left)
+        self._update(failing_keys=failing, failure=reason, problem="", is_refused=False)
+        self._update(is_comparing=comparing_ms is not None, is_behind=comparing_ms not in (None, AUDIT))
+
+    # --- comparisons
+
+    def _begin_comparing_all(self) -> None:
+        found = self.link.hello()
+        self._update(total_versions=found.versions, total_bytes=found.stored_bytes)
+        self._update(audit_ms=self._local.now_ms(), differences=0, difference="", is_comparing=True)
+
+    def _note_kept(self, bucket: Bucket, key: bytes) -> None:
+        self._note_difference(bucket.name, key, "is kept for its COMPLIANCE lock, which the primary has not respected")
+
+    def _note_difference(self, bucket: str, key: bytes, what: str) -> None:
+        name = quoted(f"{bucket}/{key.decode(errors='replace')}")
+        self._update(differences=self.progress.differences + 1, difference=f"{name} {what}")
+
+    def _abort_leftovers(self, current: _Pass) -> None:
+        """The uploads of a copier that was killed. Until their objects are complete, their chunks save transfers."""
+        if not self._has_leftovers or current.left:
+            return
+        after = b""
+        while page := self._store.uploads_walk(after, limits.SWEEP_ROWS):
+            for upload in page:
+                if upload.initiator.endswith(f"/{REQUEST_ID}") and upload.initiated_ms < current.began_ms:
+                    with suppress(Missing):
+                        self._store.upload_abort(upload.upload_id)
+            after = page[-1].upload_id
+        self._has_leftovers = False

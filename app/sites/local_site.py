@@ -1,0 +1,138 @@
+"""The role of this site in the control state, and the marks of its buckets, which must agree with it."""
+
+import json
+from base64 import b64decode, b64encode
+from collections.abc import Callable
+from dataclasses import replace
+from time import monotonic
+from typing import Any, Final
+
+from app.adapters.kms.local import Sealer
+from app.core.cluster import AccessKey, ClusterState
+from app.core.cluster.commands import SetSite
+from app.core.cluster.database import era_of
+from app.core.cluster.site import FOLLOWER, SEALED_AS, Site, SiteAddress
+from app.core.cluster.site_status import Progress
+from app.ports.metadata import MetadataStore
+from app.ports.nodes import NodeHttp
+from app.services.context import CommandSubmitter
+from app.services.lookups import read_note
+from app.sites.link import Link
+from app.sites.messages import from_fields
+
+PROGRESS_NOTE: Final = "site/progress"
+"""At a follower, its Progress. At a primary, the one that it last reported."""
+PROBE_NOTE: Final = "site/probe"
+LINK_TOKEN: Final = "link."  # noqa: S105 -- a prefix
+MASTER_TOKEN: Final = "master."  # noqa: S105 -- a prefix
+
+
+class LocalSite:
+    """Methods raise StoreError and CommandRefused. `read_barrier()`: brings the control state up to date."""
+
+    def __init__(
+        self,
+        store: MetadataStore,
+        commands: CommandSubmitter,
+        sealer: Sealer,
+        read_barrier: Callable[[], object],
+        http: NodeHttp,
+    ) -> None:
+        self.store = store
+        self.rows = store.sites()
+        self.commands = commands
+        self.sealer = sealer
+        self.read_barrier = read_barrier
+        self.http = http
+        self.now_ms = commands.now_ms
+
+    @property
+    def state(self) -> ClusterState:
+        """The newest control state of this process."""
+        return self.commands.cluster.state()
+
+    @property
+    def site(self) -> Site:
+        """The role in that state."""
+        return self.state.site
+
+    @property
+    def era(self) -> int:
+        """Changes when a restored database is accepted."""
+        return era_of(self.state.database_position)
+
+    def new_name(self) -> str:
+        """For a term, a queue or a stamp."""
+        return self.commands.identities.random(8).hex()
+
+    # --- the role
+
+    def change(self, old: Site, **fields: Any) -> None:
+        """Change fields of the site, unless it has changed since `old`. The marks follow with `apply_marks`."""
+        self.replace(old, replace(old, **fields))
+
+    def replace(self, old: Site, new: Site, root_keys: tuple[AccessKey, ...] = ()) -> None:
+        """As `change`, with a whole value."""
+        if (new.role, new.queue, new.copier) != (old.role, old.queue, old.copier) and new.role:
+            new = replace(new, stamp=self.new_name())
+        self.commands.submit(lambda command_id: SetSite(command_id, old, new, root_keys))
+
+    def begin_following(self, old: Site, new: Site) -> None:
+        """Become a follower. Without a root key that the other site lacks, one is generated."""
+        root = self.state.operator
+        own_keys = tuple(key.access_key for key in root.keys if key.access_key in new.own_keys) if root else ()
+        generated: tuple[AccessKey, ...] = ()
+        if not any(key.active for key in (root.keys if root else ()) if key.access_key in own_keys):
+            name = self.commands.identities.access_key()
+            sealed = self.sealer.seal(name, self.commands.identities.secret_key())
+            generated = (AccessKey(name, sealed, created_ms=self.now_ms()),)
+            own_keys = (name, *own_keys)
+        following = replace(new, role=FOLLOWER, since_ms=self.now_ms(), queue=self.new_name(), own_keys=own_keys)
+        self.replace(old, following, generated)
+
+    def apply_marks(self, seconds: float) -> bool:
+        """Give the buckets the mark of this site's role. False if that is not certain yet for all that existed before.
+
+        Marks are read before the control state, and are replaced only if they are unchanged. So a process that is
+        paused or outdated cannot undo a later role."""
+        deadline_s = monotonic() + seconds
+        site = self.site
+        differing = self.rows.marks_other_than(site.mark)
+        if not differing:
+            return True
+        self.read_barrier()
+        if self.site.mark != site.mark:
+            return False
+        is_certain = True
+        for seen in differing:
+            if monotonic() > deadline_s:
+                return False
+            is_certain &= self.rows.mark_replace(seen, site.mark, is_source=site.role != FOLLOWER)
+        return is_certain
+
+    # --- the link
+
+    def seal_key(self, key: bytes) -> bytes:
+        """The value of Site.sealed_key."""
+        return self.sealer.seal(SEALED_AS, b64encode(key).decode())
+
+    def link_token(self, site: Site) -> str:
+        """The bearer token that both sites accept."""
+        return LINK_TOKEN + b64decode(self.sealer.unseal(SEALED_AS, site.sealed_key)).hex()
+
+    def link(self, site: Site, turn: Callable[[], int] = int, address: SiteAddress | None = None) -> Link:
+        """To the other site."""
+        return Link(self.http, address or site.peer, self.link_token(site), site.term, turn)
+
+    # --- the progress of the follower
+
+    def progress(self, site: Site) -> Progress:
+        """Of the present term."""
+        found = read_note(self.store, PROGRESS_NOTE, lambda note: from_fields(Progress, json.loads(note)), Progress())
+        if found.term == site.term:
+            return found
+        return Progress(site.term, queue=site.term, era=self.era, complete_ms=site.complete_ms)
+
+    def save_progress(self, progress: Progress) -> None:
+        """Durable on return."""
+        self.store.note_put(PROGRESS_NOTE, json.dumps(progress._asdict()).encode())
