@@ -1,0 +1,1 @@
+"""Two sites, the links between them, and their ledger."""
