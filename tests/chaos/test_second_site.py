@@ -71,7 +71,7 @@ def fail_back(pair):
     a.await_status(lambda status: status["role"] == "former" and not status["is_changing"])
     assert error_code(a.s3(APPLICATION).put_object, Bucket=BUCKET, Key="late") == "ReadOnlySite"
     harms = a.json(*pair.following(b), "--dry-run", code=1)["harm"]
-    assert any(harm["count"] and not harm["allowed"] for harm in harms), harms
+    assert any(harm["total"] and not harm["allowed"] for harm in harms), harms
     a.zapfs(*pair.following(b), "--allow", "deleted")
 
     a.s3(APPLICATION).head_object(Bucket=BUCKET, Key="only-at-the-follower")
