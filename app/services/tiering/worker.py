@@ -51,6 +51,7 @@ from app.services.background.lifecycle import AnnouncementMaker, StorageClassTra
 from app.services.background.pauses import read_pause
 from app.services.backoff import Backoff
 from app.services.context import SYSTEM, ClockAndIds, RequestContext, RequestTrace
+from app.services.due_tasks import DueTasks
 from app.services.leases import Lease
 from app.services.lookups import all_buckets
 from app.services.replication.resync import awaits_replication
@@ -130,6 +131,7 @@ class TierWorker:
         self._settings = settings
         self._lanes: dict[str, gevent.Greenlet] = {}  # by storage class
         self._busy: set[bytes] = set()
+        self._due_moves = DueTasks(store)
         self._backoff = Backoff(sources.now_ms, limits.BACKOFF_MS_FIRST, _AWAY_MS)  # of tiers whose queues fail
         self._away_until_ms: dict[str, int] = {}  # remotes that did not respond
         self._noted_ms: dict[str, int] = {}
@@ -216,8 +218,14 @@ class TierWorker:
         return [
             (kind + storage_class, task, work)
             for kind, work in works
-            for task in self._store.tasks_due(kind + storage_class, now_ms, limit, is_hint=True)
+            for task in self._due_in(kind, storage_class, now_ms, limit)
         ]
+
+    def _due_in(self, kind: str, storage_class: str, now_ms: int, limit: int) -> list[Task]:
+        """Only moves never wait for long. The other queues have distant dates on purpose, such as a restore's end."""
+        if kind == MOVE_QUEUE:
+            return self._due_moves.of(kind + storage_class, now_ms, limit)
+        return self._store.tasks_due(kind + storage_class, now_ms, limit, is_hint=True)
 
     def _leave_to_others(self) -> None:
         """Give up the lease while a remote does not respond: another process may reach it."""

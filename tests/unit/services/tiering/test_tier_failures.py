@@ -9,7 +9,8 @@ from gevent.event import Event
 
 from app.core import limits
 from app.core.errors import ArchivedAtRemote, CommandRefused, Corrupt, Missing, S3Error, s3_error_of
-from app.core.model import FOR_GOOD
+from app.core.model import FOR_GOOD, Task
+from app.core.s3.tiers import MOVE_QUEUE
 from app.ports.remotes import RemoteRefusal
 from app.services.fsck import ConsistencyCheck
 from app.services.tiering.admin import TierOptions
@@ -49,6 +50,19 @@ def test_local_data_stays_while_the_tier_does_not_return_it(tiers, error):
     tiers.zapfs.later(3600)
     tiers.work()
     assert (tiers.zapfs.get(b"k"), tiers.zapfs.blob_count(), len(list(tiers.remote.objects()))) == (DATA, 0, 1)
+
+
+@pytest.mark.parametrize("failing", [[], [b"failing"]], ids=["alone", "behind a move that keeps failing"])
+def test_a_move_that_was_dated_by_a_fast_clock_does_not_wait(tiers, failing):
+    store = tiers.zapfs.store
+    queue = MOVE_QUEUE + "COLD"
+    tiers.put(DATA)
+    (task,) = store.tasks_due(queue, 2**60, 10)
+    store.tasks_put(queue, [task._replace(due_ms=task.due_ms + 365 * 86_400_000)])
+    store.tasks_put(queue, [Task(name, task.due_ms + 3_000_000, b"unreadable") for name in failing])
+    tiers.work()
+    assert (tiers.current().attributes.is_here, tiers.zapfs.get(b"k")) == (False, DATA)
+    assert tiers.failures == []
 
 
 def test_local_data_stays_when_the_tier_returns_other_data_under_the_right_etag(tiers):
