@@ -265,6 +265,39 @@ groups:
             The server does not create backups or replicate. If it replaces the original, run `zapfs backup promote`.
           runbook_url: docs/monitoring.md#objects-are-at-risk
 
+      - alert: ZapfsFollowerBehind
+        expr: max by (job) (zapfs_condition{code=~"follower_stopped|follower_lagging|follower_identities_outdated"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The second site of {{ $labels.job }} is not current"
+          description: >-
+            A failover would lose recent writes, and revoked keys may still read at the follower. `zapfs backup follow`
+            at the follower shows the cause.
+          runbook_url: docs/monitoring.md#objects-are-at-risk
+
+      - alert: ZapfsFollowerIncomplete
+        expr: max by (job, code) (zapfs_condition{code=~"follower_keys_failing|follower_differs"})
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Objects differ between {{ $labels.job }} and its second site"
+          description: >-
+            The follower cannot copy some keys, or its comparison has found differences. `zapfs backup follow` names a
+            key and the reason.
+          runbook_url: docs/monitoring.md#objects-are-at-risk
+
+      - alert: ZapfsFailoverUnfinished
+        expr: max by (job, code) (zapfs_condition{code=~"former_primary_writable|site_demoted"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The failover of {{ $labels.job }} is not finished"
+          description: >-
+            The former primary does not follow the promoted site, and accepts writes until it learns of the promotion.
+            Direct all clients to the promoted site, then run `zapfs backup follow` at the former primary.
+          runbook_url: docs/monitoring.md#objects-are-at-risk
+
       - alert: ZapfsDatabaseSuspect
         expr: >-
           max by (job) (zapfs_gc_too_many_orphans) > 0 or max by (job) (zapfs_gc_references_without_owner) > 0

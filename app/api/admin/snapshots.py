@@ -46,7 +46,8 @@ class NewSnapshotShape(Shape):
 
 class SnapshotShape(Shape):
     """A snapshot. `alias`, `id_alias`: bucket names under which S3 clients read it. `expires`: when it is deleted.
-    `locked_until`: it cannot be deleted before; both are "" for none. `origin`: manual, schedule or restore."""
+    `locked_until`: it cannot be deleted before; both are "" for none. `origin`: manual, schedule, restore or
+    follower."""
 
     name: str
     alias: str

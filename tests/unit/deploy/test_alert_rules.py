@@ -125,6 +125,13 @@ CASES: Mapping[str, Case] = {
         1, {"zapfs_database_integrity_failed": "1+0x9"}, {"zapfs_database_integrity_failed": "0+0x9"}
     ),
     "ZapfsServerIsolated": Case(60, {"zapfs_server_isolated": "1+0x70"}, {"zapfs_server_isolated": "1+0x50 0+0x20"}),
+    "ZapfsFollowerBehind": condition("follower_lagging", 5),
+    "ZapfsFollowerBehind when it has stopped": condition("follower_stopped", 5),
+    "ZapfsFollowerBehind with revocations": condition("follower_identities_outdated", 5),
+    "ZapfsFollowerIncomplete": condition("follower_keys_failing", 15),
+    "ZapfsFollowerIncomplete after a comparison": condition("follower_differs", 15),
+    "ZapfsFailoverUnfinished": condition("former_primary_writable", 5),
+    "ZapfsFailoverUnfinished at the former primary": condition("site_demoted", 5),
     "ZapfsDatabaseSuspect": Case(1, {"zapfs_gc_too_many_orphans": "1+0x9"}, {"zapfs_gc_too_many_orphans": "0+0x9"}),
     "ZapfsSnapshotOverdue": Case(
         5, {"zapfs_snapshot_schedules_overdue": "1+0x20"}, {"zapfs_snapshot_schedules_overdue": "1 1 0+0x20"}
