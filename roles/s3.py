@@ -115,11 +115,7 @@ def build_application(running: WorkerProcess, deps: S3Deps) -> Application:
     sessions = SessionTokenReader(tokens.open, trusted_now_ms, cluster.wait_for_version)
     callers = CredentialStore(cluster, sealer.unseal, sessions)
     authenticator = Authenticator(callers, running.offload)
-    services = build_key_services(running, cluster.state)
-    keyring = Keyring(
-        cluster.state, sealer.open_material, cluster.catch_up, services, Restrictions(settings.kms_key_accounts)
-    )
-    encryption = ObjectEncryption(keyring, os.urandom, over_http=settings.sse_c_over_http or settings.dev)
+    encryption = _encryption(running, cluster, sealer)
     naming = PrincipalTranslator(cluster, cluster.catch_up)
     remotes, profiles = _remotes(cluster, sealer), _profiles(cluster, waits=False)
     copying = CopierDeps(store, deps.chunks, AccountDirectory(cluster), encryption, profiles)
@@ -155,6 +151,15 @@ def build_application(running: WorkerProcess, deps: S3Deps) -> Application:
     )
     # Flask's routing would cost more than S3's own work.
     return Application(application, running, viewer_seal(sealer))
+
+
+def _encryption(running: WorkerProcess, cluster: CommandSocketClient, sealer: Sealer) -> ObjectEncryption:
+    settings = running.config.settings
+    services = build_key_services(running, cluster.state)
+    keyring = Keyring(
+        cluster.state, sealer.open_material, cluster.catch_up, services, Restrictions(settings.kms_key_accounts)
+    )
+    return ObjectEncryption(keyring, os.urandom, over_http=settings.sse_c_over_http or settings.dev)
 
 
 def _second_site(running: WorkerProcess, deps: S3Deps, sealer: Sealer, remotes: RemotesOf) -> AcceptCall:

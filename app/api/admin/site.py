@@ -120,7 +120,9 @@ class SiteActions(Protocol):
 
 
 def site_endpoints(actions: Callable[[], SiteActions], status: Callable[[], SiteStatus]) -> list[Endpoint]:
-    """`actions` is called for each change, so that other installations need not load its code."""
+    """Nodes with the metadata database serve them.
+
+    `actions` is called for each change, so that other installations need not load its code."""
 
     def show(_: AdminRequest) -> SiteShape:
         return SiteShape(**status()._asdict())

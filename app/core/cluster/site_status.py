@@ -73,7 +73,7 @@ class SiteStatus(NamedTuple):
 
 
 class FollowRequest(NamedTuple):
-    """`master_keys`: of the primary. They are not stored."""
+    """A request to follow another site. `master_keys`: of the primary. They are not stored."""
 
     url: str
     authorities: str
@@ -84,7 +84,7 @@ class FollowRequest(NamedTuple):
 
 
 class PromoteRequest(NamedTuple):
-    """`url`, `authorities`: the follower's own address."""
+    """A request to become the primary. `url`, `authorities`: the follower's own address."""
 
     url: str = ""
     authorities: str = ""
@@ -105,7 +105,7 @@ class SitePreview(NamedTuple):
 
 
 def status_of(site: Site, progress: Progress, identities: str, now_ms: int) -> SiteStatus:
-    """`identities`: the present digest of a primary."""
+    """The status, without what needs a scan of the buckets. `identities`: the present digest of a primary."""
     basic = SiteStatus(site.role, site.peer.url, site.since_ms, site.complete_ms)
     if site.role in ("", FORMER):
         return basic
