@@ -130,7 +130,7 @@ class AdminAuthenticator:
     def _require_own_key(self, endpoint: Endpoint, caller: Caller) -> None:
         """Whoever controls the primary can create any identity at its follower, so those may only read here."""
         site = self._cluster.state().site
-        if site.role != FOLLOWER or endpoint.method == "GET":
+        if site.role != FOLLOWER or endpoint.method == "GET" or endpoint.only_reads:
             return
         if not (caller.root and caller.long_term_key in site.own_keys):
             raise S3Error(OWN_KEY_REQUIRED, _OWN_KEY_ONLY)

@@ -457,6 +457,7 @@ def preview_endpoints(
             preview_lifecycle,
             body=LifecyclePreviewBody,
             response=LifecyclePreviewShape,
+            only_reads=True,
             body_bytes_max=LIFECYCLE_BYTES_MAX,
         ),
         Endpoint(
@@ -468,6 +469,7 @@ def preview_endpoints(
             preview_access,
             body=AccessPreviewBody,
             response=AccessPreviewShape,
+            only_reads=True,
         ),
     ]
 

@@ -113,6 +113,7 @@ class Endpoint:
     `operation`: operationId in the OpenAPI document, needed where several endpoints share an action.
     `s3_permissions`: the S3 permissions that the handler itself requires. If set, a call needs no Allow for the admin
     action, but a Deny of it still applies unless `deniable` is False.
+    `only_reads`: a POST that reads this installation and changes nothing. A follower admits it like a GET.
     """
 
     method: str
@@ -133,6 +134,7 @@ class Endpoint:
     operation: str = ""
     s3_permissions: str = ""
     deniable: bool = True
+    only_reads: bool = False
 
     @property
     def rule(self) -> str:

@@ -45,5 +45,6 @@ def own_access_endpoints(access: OwnAccess) -> list[Endpoint]:
             response=OwnAccessShape,
             s3_permissions="no permission",
             deniable=False,
+            only_reads=True,
         )
     ]

@@ -118,6 +118,7 @@ def search_endpoints(search: Search) -> list[Endpoint]:
             body=SearchShape,
             response=FoundShape,
             s3_permissions=f"{_LISTING}; a condition on headers or tags also s3:GetObject or s3:GetObjectTagging",
+            only_reads=True,
         ),
         Endpoint(
             "GET",

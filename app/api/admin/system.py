@@ -527,6 +527,7 @@ def simulation_endpoints(simulator: PolicySimulator) -> list[Endpoint]:
             simulate,
             body=QuestionShape,
             response=ForetoldShape,
+            only_reads=True,
         )
     ]
 
