@@ -56,6 +56,7 @@ PAGES: Final = {
     "tiers": "/tiers",
     "remotes": "/remotes",
     "backups": "/backups",
+    "second-site": "/second-site",
     "keys": "/keys",
     "health": "/health",
     "losses": "/health/losses",

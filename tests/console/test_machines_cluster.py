@@ -30,6 +30,7 @@ SECTIONS = {
     "Remotes": "There are no remotes yet.",
     "KMS keys": "Create",
     "Backups": "Database backups",
+    "Second site": "There is no second site yet",
 }
 
 

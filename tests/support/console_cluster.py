@@ -16,10 +16,12 @@ from app.api.admin.app import AdminApi, AdminAuthenticator, admin_application
 from app.api.admin.cluster import cluster_endpoints, manager_endpoints
 from app.api.admin.machines import machine_endpoints
 from app.api.admin.probes import Probes
+from app.api.admin.site import site_endpoints
 from app.api.console.context import ConsoleParts, SessionKey
 from app.api.console.site import Authenticators, add_console
 from app.core.cluster import AccessKey, Account, Outcome, PutRoot
 from app.core.cluster.commands import FoundCluster, GroupsMoved, PutManagerAddress, RegisterNode
+from app.core.cluster.site_status import SiteStatus
 from app.core.placement.cluster_map import (
     IN,
     DeviceReport,
@@ -62,12 +64,14 @@ class SignedIn(CredentialStore):
 class ConsoleCluster:
     """A simulated cluster with a console.
 
-    `flask`: the console, where root is signed in. Every host has `disks` disks.
+    `flask`: the console, where root is signed in. Every host has `disks` disks. `second_site`: the status
+    that the API reports.
     """
 
     def __init__(self, directory: Path, hosts: int, disks: int, zones: int = 1) -> None:
         self.writer = StateFileWriter(directory, create=True)
         self.nodes: dict[str, NodeHealth] = {}
+        self.second_site = SiteStatus()
         self.manager_ids = ["manager-1", "manager-2", "manager-10"]
         root = Account("000000000001", "a" * 64, "root", "", 1, (AccessKey(ACCESS, b"sealed"),), root=True)
         for command in (PutRoot("root", root), FoundCluster("found", "c" * 32, 64)):
@@ -165,6 +169,7 @@ class ConsoleCluster:
             *cluster_endpoints(self.status, self.changes, Rehearsal(submitter, self)),
             *manager_endpoints(ManagerMembership(self)),
             *machine_endpoints(machines, None),
+            *site_endpoints(None, lambda: self.second_site),
         ]
         gate = AdminAuthenticator(self.writer, store, sources)
         flask = admin_application(gate, AdminApi(Probes(str, lambda: (b"", "")), endpoints), _raise)

@@ -12,7 +12,7 @@ from app.api.console.buckets import index as buckets
 from app.api.console.context import ConsoleContext
 from app.api.console.objects import changes, contents, details, searches, uploads
 from app.api.console.objects import index as objects
-from app.api.console.operations import keys, migration_plan, migrations, remotes, replication, tiers
+from app.api.console.operations import keys, migration_plan, migrations, remotes, replication, second_site, tiers
 from app.api.console.people import access, accounts, bucket_access, holders, managed_policies, own_keys, providers
 from app.api.console.people import index as people
 from app.api.console.snapshots import contents as snapshot_contents
@@ -194,6 +194,7 @@ PAGES: Final[Sequence[Page]] = (
     Page("GET", "/backups/contents", backup_contents.show_contents),
     Page("POST", "/backups/restore", backup_contents.preview),
     Page("POST", "/backups/restore/start", backup_contents.restore),
+    Page("GET", "/second-site", second_site.show_status),
 )
 MENU: Final[Sequence[MenuSection]] = (
     MenuSection("overview", "/overview", overview.is_visible),
@@ -208,6 +209,7 @@ MENU: Final[Sequence[MenuSection]] = (
     MenuSection("tiers", "/tiers", _may("ListTiers"), group="data"),
     MenuSection("remotes", "/remotes", _may("ListRemotes"), group="data"),
     MenuSection("backups", "/backups", backups.is_visible, group="data"),
+    MenuSection("second_site", "/second-site", _may("GetSite"), group="data"),
     MenuSection("keys", "/keys", _may("ListKmsKeys"), group="system"),
     MenuSection("health", "/health", conditions.is_visible, group="system"),
     MenuSection("machines", "/machines", machines.is_visible, group="system"),

@@ -1,1 +1,1 @@
-"""Pages for operators: migration, remotes, replication, tiers, KMS keys and backups."""
+"""Pages for operators: migration, remotes, replication, tiers, KMS keys, backups and the second site."""
