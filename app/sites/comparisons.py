@@ -50,7 +50,10 @@ def oldest_comparison_ms(store: MetadataStore) -> int | None:
 
 
 class Comparisons:
-    """`suspect(place, bucket name)`: gets each key that an audit has found to differ, which may still be queued."""
+    """`suspect(place, bucket name)`: gets each key that an audit has found to differ, which may still be queued.
+
+    `failing`: the buckets whose comparison failed, or waited for its next attempt, in the last step.
+    """
 
     def __init__(
         self,
@@ -65,12 +68,14 @@ class Comparisons:
         self._buckets = buckets
         self._failures = failures
         self._suspect = suspect
+        self.failing: set[Place] = set()
 
     def step(self, began: Callable[[], object]) -> int:
         """Compare for about a second. Returns the keys that were queued. `began` is called when a comparison of all
         buckets begins. Raises StoreError."""
         deadline_s = monotonic() + _STEP_SECONDS
         queued = 0
+        self.failing = set()
         for first in self._store.tasks_due(_QUEUE, EVERY_ROW, _STEP_BUCKETS):
             if first.task_id == _ALL:
                 began()
@@ -83,10 +88,16 @@ class Comparisons:
                 try:
                     task, count = self._compare_page(task)
                 except KEY_ERRORS as error:
-                    self._failures.fail((first.task_id, b""), first.task_id.hex(), error)
+                    self._failures.fail((first.task_id, b""), self._name_of(first.task_id), error)
                     break
                 queued += count
+            if task is not None:
+                self.failing.add((first.task_id, b""))
         return queued
+
+    def _name_of(self, bucket_id: BucketId) -> str:
+        bucket = self._store.sites().bucket(bucket_id)
+        return bucket_id.hex() if bucket is None else bucket.name
 
     def _list_buckets(self, task: Task) -> None:
         """Those of both sites."""

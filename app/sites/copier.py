@@ -129,9 +129,10 @@ class KeyCopier:
         self.failures = KeyFailures(self._sources.now_ms)
 
     def close(self) -> None:
-        """Stop all transfers."""
+        """Stop all transfers. Further ones may follow."""
         self._small.kill()
         self._large.kill()
+        self._running.clear()
 
     def wait(self) -> None:
         """Return when the transfers in the background have ended."""

@@ -24,7 +24,9 @@ _SECONDS_MAX: Final = 20.0  # well below the time for which the command waits
 _ONLY_HERE: Final = "versions that only this site has; a snapshot keeps the current ones for two days"
 _SUPERSEDED: Final = "older versions that the other site has deleted or replaced since its promotion"
 _KEYS: Final = "access keys that the other site does not have"
-_MATERIAL: Final = "KMS keys that were rotated at both sites, so that objects written here since cannot be decrypted"
+_MATERIAL: Final = (
+    "KMS keys with a rotation that the other site lacks, so that objects written here since cannot be decrypted"
+)
 
 
 class Divergence:

@@ -88,8 +88,10 @@ class Follower:
             raise
         finally:
             self._save()
-        oldest_ms = oldest_comparison_ms(self._store)
-        return bool(queued) or current.applied >= _BUSY_CHANGES or (not current.left and oldest_ms not in (None, AUDIT))
+        if queued or current.applied >= _BUSY_CHANGES:
+            return True
+        is_stuck = bool(current.left or self._comparisons.failing)
+        return not is_stuck and oldest_comparison_ms(self._store) not in (None, AUDIT)
 
     def _update(self, **fields: Any) -> None:
         self.progress = self.progress._replace(**fields)
@@ -112,6 +114,8 @@ class Follower:
             cursor = PassCursor(*page.cursor)
             self._confirmed = []
             self._confirmed_queue = cursor.queue
+            if cursor.queue != self.progress.queue:
+                self.copier.close()  # a transfer that ended after the comparison could bring back a deleted object
             if page.has_gap or cursor.queue != self.progress.queue:
                 request_comparison(self._store, UNKNOWN_MS)
             try:
@@ -178,7 +182,7 @@ class Follower:
         for (_, key), bucket in self._suspects.items():
             self._note_difference(bucket, key, "differed from the primary's, and is copied again")
         self._suspects.clear()
-        failing, reason = self.copier.failures.among(current.left)
+        failing, reason = self.copier.failures.among(current.left | self._comparisons.failing)
         self._update(failing_keys=failing, failure=reason, problem="", is_refused=False)
         self._update(is_comparing=comparing_ms is not None, is_behind=comparing_ms not in (None, AUDIT))
 

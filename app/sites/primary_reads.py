@@ -15,7 +15,7 @@ from app.core import limits
 from app.core.cluster.site import Site
 from app.core.errors import Missing, Unavailable
 from app.core.model import BucketId, ChunkEntry, RefId
-from app.core.site_changes import QUEUE_PREFIX, RETIRED_CONFIG, Change
+from app.core.site_changes import MARK_CONFIG, QUEUE_PREFIX, RETIRED_CONFIG, Change
 from app.ports.sites import Place
 from app.runtime.tasks import ThreadPool, take_turn
 from app.runtime.telemetry.tolerated import warn
@@ -29,7 +29,7 @@ from app.sites.messages import ChangesPage, PassCursor
 CHANGES_PAGE: Final = 500  # each may have 16 KiB of inline data
 VERSIONS_PAGE: Final = 1_000
 _TURN_NOTE: Final = "site/turn"
-_MARKING_SECONDS: Final = 5.0  # at the beginning of one pass
+_MARKING_SECONDS: Final = 5.0  # in one call
 
 
 class PrimaryReads:
@@ -155,10 +155,20 @@ class PrimaryReads:
 
     def _versions(self, bucket_id: BucketId, key: bytes, seq: int | None) -> tuple[Row | None, list[Row]]:
         """The settings, and the fingerprints of the next versions."""
+        self._require_marked(bucket_id)
         page = self._store.versions_scan(bucket_id, key, seq, None, VERSIONS_PAGE)
         take_turn(len(page))
         settings = self._settings(bucket_id, with_named=not key)
         return settings, [(version.key, version.seq, messages.fingerprint(version)) for version in page]
+
+    def _require_marked(self, bucket_id: BucketId) -> None:
+        """The follower is about to create this bucket, so its deletion must be queued."""
+        bucket = self._rows.bucket(bucket_id)
+        mark = self._local.site.mark
+        if bucket is None or RETIRED_CONFIG in bucket.configs or mark is None:
+            return
+        if bucket.configs.get(MARK_CONFIG) != mark.encode() and not self._local.apply_marks(_MARKING_SECONDS):
+            raise Unavailable("the changes of this bucket are not queued yet")
 
     def compare(self, places: Sequence[tuple[BucketId, bytes, int]]) -> list[Row | None]:
         """The identity of the version at each place, None where there is none."""

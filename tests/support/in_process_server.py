@@ -103,11 +103,14 @@ class InProcessServer:
         pool: BufferPool | None = None,
         remotes: Remotes | None = None,
         url: str = "",
+        *,
+        accounts: Accounts | None = None,
+        first_id: int = 1,
     ) -> None:
         self.url = url or (shards.url_for(root) if shards.IS_FOR_ALL else "")
         ensure_database(root / "zapfs.db")
         self.now_ms = 1_800_000_000_000
-        numbers = itertools.count(1)
+        numbers = itertools.count(first_id)
         self.clock: ClockGuard | None = None  # without it, every date is trusted
         self.sources = ClockAndIds(
             lambda: self.now_ms,
@@ -117,7 +120,7 @@ class InProcessServer:
         self.store = MysqlStore(self.url, 8) if self.url else SqliteStore(root / "zapfs.db")
         self.chunks = chunks or MemoryStore()
         self.offload = ThreadPool(4)
-        self.accounts = Accounts()
+        self.accounts = accounts or Accounts()
         self.sealing = ObjectEncryption(Keyring(self.accounts.state, self.accounts.sealer.open_material), urandom)
         directory = AccountDirectory(self.accounts)
         ownership = AclResolver(directory)

@@ -1,0 +1,111 @@
+"""Which users, keys and settings follow, and which tokens the link accepts."""
+
+from dataclasses import replace
+
+import pytest
+
+from app.core.cluster import AddKey, Create, Limits, RemoveKey, Scope, SetLimits, User
+from app.core.cluster.commands import PutRemote
+from app.core.cluster.machines import NO_ROSTER, Roster, SealedSettings
+from app.core.cluster.site import SiteAddress
+from app.core.cluster.site_status import FollowRequest
+from app.core.cluster.state import Holder
+from app.core.errors import CommandRefused
+from app.sites.identities import fetch_identities
+from app.sites.link import Link, LinkRefused
+from app.sites.local_site import LINK_TOKEN, MASTER_TOKEN
+from tests.support.identity.identities import text
+from tests.support.remotes.memory_remote import REMOTE
+from tests.support.sites.s3_view import error_code
+
+MIA = Holder("root", "mia")
+
+
+def add_user(server) -> None:
+    policy = text({"Effect": "Allow", "Action": "s3:GetObject", "Resource": "*"})
+    server.submit(Create, "root", User("mia", "AIDA1", 1, inline={"read": policy}))
+    server.submit(AddKey, MIA, server.new_key("MIA"))
+
+
+def test_a_user_reads_at_the_follower_with_the_same_secret_and_policy(pair):
+    add_user(pair.primary)
+    pair.round()
+    follower = pair.follower
+    assert follower.send("GET", "/bucket/k", key="MIA").body == b"first"
+    assert error_code(follower.send("GET", "/bucket", key="MIA")) == "AccessDenied"
+    (key,) = follower.state().accounts["root"].users["mia"].keys
+    assert follower.sealer.unseal("MIA", key.sealed_secret) == "secret of MIA"
+
+
+def test_a_revocation_is_reported_until_it_arrives_and_outlasts_a_promotion(pair):
+    add_user(pair.primary)
+    pair.round()
+    pair.primary.submit(RemoveKey, MIA, "MIA")
+    pair.later(16)
+    assert pair.primary.conditions() == ["follower_identities_outdated"]
+    pair.round()
+    assert pair.primary.conditions() == []
+    pair.promote_by_force()
+    assert error_code(pair.primary.send("GET", "/bucket/k", key="MIA")) == "InvalidAccessKeyId"
+
+
+def test_the_follower_refuses_changes_of_users(pair):
+    with pytest.raises(CommandRefused, match="read-only follower"):
+        add_user(pair.follower)
+
+
+def test_the_own_root_key_of_a_site_is_not_exported_after_a_switch(pair):
+    assert pair.follower.site.own_keys == ("ROOT-second",)
+    pair.switch()
+    pair.drain()
+    (generated,) = pair.follower.site.own_keys
+    assert pair.primary.state().by_access_key.keys() == {"ROOT-first", "ROOT-second"}
+    assert pair.follower.state().by_access_key.keys() == {"ROOT-first", generated}
+    pair.switch()
+    pair.drain()
+    assert pair.follower.state().by_access_key.keys() == {"ROOT-first", "ROOT-second"}
+
+
+@pytest.mark.parametrize("holder", [Holder("root"), MIA])
+def test_the_primary_cannot_replace_the_own_root_key_of_the_follower(pair, holder):
+    add_user(pair.primary)
+    own = pair.follower.state().operator.keys[0]
+    pair.primary.submit(AddKey, holder, pair.primary.new_key(own.access_key))
+    pair.drain()
+    assert pair.follower.state().by_access_key[own.access_key] == Holder("root")
+    assert [key for key in pair.follower.state().operator.keys if key.access_key == own.access_key] == [own]
+
+
+def test_limits_follow_but_the_roster_with_its_settings_and_the_remotes_do_not(pair):
+    primary = pair.primary
+    settings = SealedSettings(version=1, full=b"certificates and backup settings")
+    primary.control._state = replace(primary.state(), roster=Roster(1, settings=settings))
+    primary.submit(PutRemote, REMOTE, True)
+    primary.submit(SetLimits, Scope("bucket", "bucket"), Limits(objects=5))
+    pair.drain()
+    _, sent = fetch_identities(pair.follower.local.link(pair.follower.site), pair.follower.sealer)
+    for state in (sent, pair.follower.state()):
+        assert state.limits == {"bucket/bucket": Limits(objects=5)}
+        assert (state.roster, state.remotes) == (NO_ROSTER, {})
+
+
+def test_a_wrong_token_is_refused(pair):
+    site = pair.follower.site
+    for token in ("", "é", LINK_TOKEN, LINK_TOKEN + "00" * 32, MASTER_TOKEN, MASTER_TOKEN + "00" * 60):
+        for call in ("hello", "identities"):
+            with pytest.raises(LinkRefused):
+                Link(pair.network, site.peer, token, site.term).call(call)
+
+
+def test_following_needs_the_master_key_of_the_primary(unpaired):
+    request = FollowRequest(unpaired.primary.address, "", (unpaired.follower.master_key,))
+    with pytest.raises(CommandRefused, match="master key is not one of this site"):
+        unpaired.follower.admin.follow(request)
+    assert (unpaired.primary.site.role, unpaired.follower.site.role) == ("", "")
+
+
+def test_the_key_of_the_link_reads_nothing_at_the_follower(pair):
+    link = pair.follower.local.link(pair.follower.site, address=SiteAddress(pair.follower.address))
+    assert link.hello().role == "follower"
+    with pytest.raises(LinkRefused):
+        link.call("buckets", b"")
