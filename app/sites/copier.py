@@ -42,6 +42,7 @@ REQUEST_ID: Final = "follower"
 """Names the uploads of the copier."""
 KEY_ERRORS: Final = (StoreError, S3Error, CommandRefused)
 _SMALL_BYTES_MAX: Final = limits.MIB  # of a key; more is copied in the background
+_SMALL_PARTS_MAX: Final = 8  # each takes a round trip, and every append adds one
 _SMALL_AT_ONCE: Final = 32  # each waits for one round trip
 _LARGE_AT_ONCE: Final = 6  # each has up to four chunks in memory
 _KEYS_PER_TRANSACTION: Final = 125
@@ -73,6 +74,13 @@ class _Plan:
     @property
     def is_empty(self) -> bool:
         return not (self.added or self.amended or self.removed)
+
+    @property
+    def is_small(self) -> bool:
+        """Whether a pass can wait for it."""
+        size = sum(version.size for version, _ in self.added)
+        parts = sum(version.part_count for version, _ in self.added)
+        return size <= _SMALL_BYTES_MAX and parts <= _SMALL_PARTS_MAX
 
 
 class KeyFailures:
@@ -158,8 +166,7 @@ class KeyCopier:
             if all(self._is_in_database(bucket, stored) for stored in plan.added):
                 inline.append(plan)
             else:
-                is_small = sum(version.size for version, _ in plan.added) <= _SMALL_BYTES_MAX
-                (small if is_small else large).append(plan)
+                (small if plan.is_small else large).append(plan)
         for start in range(0, len(inline), _KEYS_PER_TRANSACTION):
             done |= self._write_together(bucket, inline[start : start + _KEYS_PER_TRANSACTION])
         done |= self._copy_small(bucket, small)
@@ -278,8 +285,19 @@ class KeyCopier:
 
     def _copy_small(self, bucket: Bucket, plans: Sequence[_Plan]) -> set[bytes]:
         """All attempts end before an error is raised, so that none overtakes a later state of its key."""
-        attempts = [self._small.spawn(self._copy_key, bucket, plan, is_patient=False) for plan in plans]
+        errors: list[StoreError] = []
+
+        def copy_unless_stopped(plan: _Plan) -> bool:
+            try:
+                return not errors and self._copy_key(bucket, plan, is_patient=False)
+            except (LinkFailed, ReadOnlySite) as error:
+                errors.append(error)  # each further key would wait for the same timeout
+                return False
+
+        attempts = [self._small.spawn(copy_unless_stopped, plan) for plan in plans]
         gevent.joinall(attempts)
+        if errors:
+            raise errors[0]
         return {plan.key for plan, attempt in zip(plans, attempts, strict=True) if attempt.get()}
 
     def _copy_large(self, bucket: Bucket, plan: _Plan) -> None:

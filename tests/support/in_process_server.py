@@ -186,7 +186,7 @@ class InProcessServer:
 
     def check(self, tiers: TierCheck | None = None) -> None:
         report = ConsistencyCheck(self.store, self.chunks, self.sources, lambda line: None, tiers).run()
-        assert report.findings == []
+        assert report.findings == [], report.findings
 
     def close(self) -> None:
         self.store.close()

@@ -37,14 +37,15 @@ SEALED = EncryptionRequest({"x-amz-server-side-encryption": "AES256"})
 
 
 class Tiers:
-    """A server with two tiers, and the worker that moves its versions there."""
+    """A server with two tiers, and the worker that moves its versions there. `server`: an existing one."""
 
-    def __init__(self, root: Path, remote: MemoryRemote) -> None:
+    def __init__(self, root: Path, remote: MemoryRemote, server: InProcessServer | None = None) -> None:
         self.remote = remote
-        self.zapfs = zapfs = InProcessServer(root, remotes=remote)
+        self.zapfs = zapfs = server or InProcessServer(root, remotes=remote)
         self.known = {tier.storage_class: tier for tier in (COLD, FROZEN)}
         zapfs.drafts.profiles = profiles = ProfileSelector(lambda: EMPTY_PLACEMENT, lambda: self.known)
-        zapfs.buckets.create(zapfs.call(), "bucket", NewBucket())
+        if server is None:
+            zapfs.buckets.create(zapfs.call(), "bucket", NewBucket())
         self.failures: list[str] = []
         objects = TierObjects(zapfs.reading, remote, zapfs.sources.new_id, lambda _: None)
         transitions = StorageClassTransitions(zapfs.store, {"STANDARD", "STANDARD_IA"}, None, profiles)

@@ -79,7 +79,7 @@ class SiteServer:
         self.control = _ControlState(self.master_key)
         self.state = self.control.state
         self.sealer = self.control.sealer
-        self.remote = MemoryRemote("cold")
+        self.remote = MemoryRemote("cold", "frozen")
         self.tiers = SimpleNamespace(restorer=None, remote=self.remote)
         self.zapfs = _Server(root, clock, self.control, self.remote, url)
         self.store = self.zapfs.store

@@ -3,6 +3,7 @@
 import pytest
 
 from app.core.errors import CommandRefused, ReadOnlySite, Unavailable
+from app.sites import copier
 from app.sites.link import LinkFailed
 from tests.support.in_process_server import noise
 
@@ -78,3 +79,22 @@ def test_a_renamed_object_is_not_transferred_again(pair):
     pair.drain()
     pair.assert_same()
     assert pair.network.calls.count("chunk") == 1
+
+
+def test_a_link_that_fails_amid_small_transfers_ends_the_pass_at_once_and_quietly(pair, monkeypatch, capfd):
+    attempts = []
+
+    def lose_chunks(name: str) -> None:
+        if name == "chunk":
+            attempts.append(name)
+            raise Unavailable("the link is cut")
+
+    monkeypatch.setattr(copier, "_SMALL_AT_ONCE", 4)
+    pair.follower.start_agent()
+    for number in range(12):
+        pair.primary.ok("PUT", f"/bucket/{number}", noise(17_000))
+    pair.network.before = lose_chunks
+    with pytest.raises(LinkFailed):
+        pair.round()
+    assert 1 <= len(attempts) <= 4
+    assert "Traceback" not in capfd.readouterr().err

@@ -1,0 +1,71 @@
+"""Objects that change while they are transferred, and transfers that must not delay a pass."""
+
+import gevent
+import pytest
+from gevent.event import Event
+
+from app.core.callbacks import do_nothing
+from app.sites import copier
+from tests.support.in_process_server import noise
+from tests.support.metadata_values import drain
+
+
+def append(server, data: bytes) -> None:
+    size = server.ok("HEAD", "/bucket/log").headers["Content-Length"]
+    server.ok("PUT", "/bucket/log", data, {"x-amz-write-offset-bytes": size})
+
+
+def append_again(server) -> None:
+    append(server, b"more")
+
+
+def delete_and_release(server) -> None:
+    server.ok("DELETE", "/bucket/log")
+    drain(server.store, server.local.now_ms())
+
+
+def rename(server) -> None:
+    server.ok("PUT", "/bucket/renamed?renameObject", headers={"x-amz-rename-source": "log"})
+    drain(server.store, server.local.now_ms())
+
+
+@pytest.mark.parametrize("change", [append_again, delete_and_release, rename])
+def test_an_object_with_parts_may_change_before_any_call_of_its_transfer(pair, change):
+    for position in range(1, 5):
+        pair.primary.ok("PUT", "/bucket/log", b"first")
+        append(pair.primary, noise(17_000, position))
+        pair.network.calls.clear()
+
+        def intercept(_: str, position: int = position) -> None:
+            if len(pair.network.calls) == position:
+                pair.network.before = do_nothing
+                change(pair.primary)
+
+        pair.network.before = intercept
+        pair.copy()
+        assert pair.network.before is do_nothing
+        pair.drain()
+        pair.assert_same()
+    assert pair.follower.store.uploads_walk(b"", 1) == []
+
+
+def test_a_pass_does_not_wait_for_a_small_object_of_many_appends(pair):
+    pair.primary.ok("PUT", "/bucket/log", b"first")
+    for _ in range(10):
+        append_again(pair.primary)
+    may_end = Event()
+    pair.network.before = lambda name: name != "page" or may_end.wait()
+    with gevent.Timeout(20):
+        pair.copy()
+    may_end.set()
+    pair.drain()
+    pair.assert_same()
+
+
+def test_a_large_object_that_is_overwritten_before_every_pass_does_not_stop_the_time(pair, monkeypatch):
+    monkeypatch.setattr(copier, "_SMALL_BYTES_MAX", 0)
+    for number in range(5):
+        pair.primary.ok("PUT", "/bucket/k", noise(17_000, number))
+        written_ms = pair.clock.now_ms
+        pair.round()
+    assert pair.follower.status().complete_ms == written_ms
