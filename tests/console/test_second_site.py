@@ -83,7 +83,7 @@ def test_only_the_own_root_key_administers_the_follower(server, users):
     admin = Person(server, users["admin"])
     assert "only its own root key can administer" in admin.post("remotes", data={"csrf": admin.csrf, **form}).text
     root = Person(server, OWN_ROOT)
-    assert "does not exist" in root.post("remotes", data={"csrf": root.csrf, **form}).text
+    assert "absent cannot be found" in root.post("remotes", data={"csrf": root.csrf, **form}).text
 
 
 def test_the_page_needs_the_permission_to_get_the_site(server, users):

@@ -2,7 +2,7 @@
 
 import subprocess
 import sys
-from dataclasses import fields
+from dataclasses import fields, replace
 from pathlib import Path
 
 import pytest
@@ -22,6 +22,8 @@ from app.core.cluster import (
     build_state,
     find_access_key_holder,
 )
+from app.core.cluster.site import FOLLOWER, Site, SiteAddress
+from app.core.cluster.state import FORMATS
 from app.core.errors import Corrupt, Full, LaterRelease, Missing, Unavailable
 from tests.support.cluster.control_states import TAKEN, account, full_state
 
@@ -223,10 +225,23 @@ def test_a_file_of_the_third_form_reads(tmp_path):
     assert state_file.StateCodec().decode(document) == state
 
 
+def test_only_a_state_with_a_site_role_has_format_6():
+    plain = replace(full_state(), formats=FORMATS)
+    site = Site(FOLLOWER, term="term", sealed_key=b"\xff", peer=SiteAddress("https://east"), own_keys=("AKOWN",))
+    for state, head in (
+        (plain, b"zapfs-cluster 5 "),
+        (replace(plain, site=Site(own_keys=("AKOWN",))), b"zapfs-cluster 5 "),
+        (replace(plain, site=site), b"zapfs-cluster 6 "),
+    ):
+        document = state_file.StateCodec().encode(state)
+        assert document.startswith(head)
+        assert state_file.StateCodec().decode(document) == state
+
+
 def test_state_from_later_release_is_rejected_entirely(tmp_path):
     whole = state_file.StateCodec().encode(full_state())
-    later = whole.replace(b"zapfs-cluster 4", b"zapfs-cluster 6", 1)
-    with pytest.raises(LaterRelease, match="format 6"):
+    later = whole.replace(b"zapfs-cluster 4", b"zapfs-cluster 7", 1)
+    with pytest.raises(LaterRelease, match="format 7"):
         state_file.StateCodec().decode(later)
     body = whole.partition(b"\n")[2].replace(b'"groups":', b'"troops":')
     with pytest.raises(LaterRelease, match="not a control state"):

@@ -35,7 +35,7 @@ from app.core.cluster.machines import (
     Roster,
     SealedSettings,
 )
-from app.core.cluster.state import SHARED_SETTINGS
+from app.core.cluster.state import FORMATS
 from app.core.errors import CommandRefused, Unavailable
 from app.core.placement.cluster_map import DeviceReport, NodeHealth, NodeRelease, NodeReport, RedundancyCounts
 from app.core.placement.database_report import GALERA, SYNCED, UNREACHABLE, DatabaseMember, DatabaseReport
@@ -91,7 +91,7 @@ class SimulatedCluster(ZonedState):
 
     def __init__(self, devices: int = 1) -> None:
         self.commands_left: int | None = None
-        super().__init__(SHARED_SETTINGS, groups=8)
+        super().__init__(FORMATS, groups=8)
         self.clock_ms = 0
         self.converts = True
         self.firewalls: dict[tuple[str, str], set[int]] = {}  # the blocked ports, by source and target address

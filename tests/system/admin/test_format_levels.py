@@ -29,7 +29,7 @@ NEED_OTHER_SETUPS = {
     "DATABASE_POSITIONS": "tests/system/cluster/test_cluster_database.py",  # only gateways record them
     "MACHINES": "tests/system/cluster/test_node_command.py",  # only `zapfs node` has them
     "SHARED_SETTINGS": "tests/chaos/node_settings.py",  # only `zapfs node` has them
-    "SECOND_SITE": "tests/system/backup/test_second_site.py",  # needs two installations
+    "SECOND_SITE": "tests/chaos/test_second_site.py",  # needs two installations
     "SPREAD_BUCKETS": "tests/chaos/resharding/installation.py",  # only a MySQL database has partitions
     "DEVICE_REPLACEMENT": "tests/unit/services/cluster/test_changes.py",  # `disk replace` of a server does not ask
     "INCARNATIONS": "tests/system/backup/test_restore_layouts.py",  # restores on all three layouts

@@ -2,6 +2,7 @@
 
 import json
 import os
+from types import SimpleNamespace
 
 import pytest
 
@@ -18,7 +19,7 @@ ROOT_KEYS = {"ZAPFS_ROOT_ACCESS_KEY": "root-user", "ZAPFS_ROOT_SECRET_KEY": "roo
 def directory(tmp_path, monkeypatch):
     for name in [name for name in os.environ if name.startswith("ZAPFS_")]:
         monkeypatch.delenv(name)
-    monkeypatch.setattr(client, "AdminClient", lambda url, *_: url)
+    monkeypatch.setattr(client, "AdminClient", lambda url, *_: SimpleNamespace(url=url))
     monkeypatch.setattr(client, "_root_credentials", lambda *_: client.AdminCredentials("stored", "secret"))
     monkeypatch.chdir(tmp_path)
     root = tmp_path / "server"
@@ -41,7 +42,7 @@ def address(monkeypatch, variables, directory=None):
     words = ["admin", "user", "list", *(["--data-dir", str(directory)] if directory else [])]
     settings = {name: value for name, value in variables.items() if name not in ("ZAPFS_TOKEN", "ZAPFS_ENDPOINT")}
     flags = {"data_dir": str(directory)} if directory else {}
-    return client.connect(build_parser().parse_args(words), resolve_settings(flags, settings))
+    return client.connect(build_parser().parse_args(words), resolve_settings(flags, settings)).url
 
 
 @pytest.mark.parametrize(
