@@ -146,10 +146,9 @@ class KeyCopier:
         """Return when the transfers in the background have ended."""
         self._large.join()
 
-    def copy(self, bucket: Bucket, states: Sequence[KeyState]) -> set[bytes]:
-        """Returns the keys that have their state now. Large ones continue in the background, and are found to be
-        complete when their change is read again. Raises LinkFailed and ReadOnlySite, and StoreError if nothing here can
-        be read."""
+    def copy(self, bucket: Bucket, states: Sequence[KeyState], arrived: Callable[[bytes], object]) -> set[bytes]:
+        """Returns the keys that have their state now. Large ones continue in the background, and `arrived` gets each
+        of them once it has its state. Raises LinkFailed and ReadOnlySite, and StoreError if nothing can be read."""
         bucket_id = bucket.bucket_id
         due = [state for state in states if not self._is_deferred((bucket_id, state.key))]
         wanted = {(bucket_id, each.key): {*each.absent, *(one.version.seq for one in each.versions)} for each in due}
@@ -172,7 +171,7 @@ class KeyCopier:
         done |= self._copy_small(bucket, small)
         for plan in large:
             self._running.add((bucket_id, plan.key))
-            self._large.spawn(self._copy_large, bucket, plan)
+            self._large.spawn(self._copy_large, bucket, plan, arrived)
         for key in done:
             self.failures.succeed((bucket_id, key))
         return done - {plan.key for plan in plans if plan.must_wait}
@@ -300,10 +299,13 @@ class KeyCopier:
             raise errors[0]
         return {plan.key for plan, attempt in zip(plans, attempts, strict=True) if attempt.get()}
 
-    def _copy_large(self, bucket: Bucket, plan: _Plan) -> None:
+    def _copy_large(self, bucket: Bucket, plan: _Plan, arrived: Callable[[bytes], object]) -> None:
         place = bucket.bucket_id, plan.key
         try:
-            self._copy_key(bucket, plan, is_patient=True)
+            if self._copy_key(bucket, plan, is_patient=True):
+                self.failures.succeed(place)
+                if not plan.must_wait:
+                    arrived(plan.key)
         except (LinkFailed, ReadOnlySite):
             pass  # the next pass fails in the same way, and reports it
         finally:

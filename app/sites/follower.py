@@ -9,6 +9,7 @@ from collections import defaultdict
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from time import monotonic
 from typing import Any, Final
 
@@ -72,6 +73,7 @@ class Follower:
         )
         self._confirmed: list[bytes] = []
         self._confirmed_queue = ""
+        self._transferred: set[bytes] = set()  # changes that were applied in the background
         self._has_leftovers = True
 
     def step(self) -> bool:
@@ -116,6 +118,7 @@ class Follower:
             self._confirmed_queue = cursor.queue
             if cursor.queue != self.progress.queue:
                 self.copier.close()  # a transfer that ended after the comparison could bring back a deleted object
+                self._transferred.clear()
             if page.has_gap or cursor.queue != self.progress.queue:
                 request_comparison(self._store, UNKNOWN_MS)
             try:
@@ -145,7 +148,8 @@ class Follower:
                 place = bucket_id, change.key
                 if change.made_ms != AUDIT_CHANGE_MS:
                     self._suspects.pop(place, None)  # it was on its way when the audit saw it
-                if change.key in done:
+                if change.key in done or change.change_id in self._transferred:
+                    self._transferred.discard(change.change_id)
                     self._confirmed.append(change.change_id)
                     current.applied += 1
                 else:
@@ -167,7 +171,11 @@ class Follower:
             return {b"", *(change.key for change in changes)}
         if any(not change.key and change.made_ms == UNKNOWN_MS for change in changes):
             request_comparison(self._store, bucket.created_ms if before is None else UNKNOWN_MS, bucket_id)
-        return {b"", *self.copier.copy(bucket, states)}
+        return {b"", *self.copier.copy(bucket, states, partial(self._note_transferred, changes))}
+
+    def _note_transferred(self, changes: Sequence[Change], key: bytes) -> None:
+        """They are confirmed when they are read again, even if the key has newer changes by then."""
+        self._transferred.update(change.change_id for change in changes if change.key == key)
 
     def _end_pass(self, current: _Pass, primary_began_ms: int) -> None:
         """The time is the earlier by the clocks of both sites."""
