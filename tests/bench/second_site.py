@@ -33,7 +33,7 @@ from tests.bench.metadata import ETAG, MARIADB, OWNER, new_id
 from tests.support import sql_server
 from tests.support.admin_api import ask
 from tests.support.server import Server, temporary_directory
-from tests.support.sites.pair import ServerSite, now_ms, running_pair
+from tests.support.sites.real_sites import ServerSite, now_ms, running_pair
 from tests.support.wire.signer import Signer
 
 BYTES = 4096

@@ -4,7 +4,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from tests.support.cluster.node_machines import node_machines
-from tests.support.sites.pair import ClusterSite, now_ms, running_pair
+from tests.support.sites.real_sites import ClusterSite, now_ms, running_pair
 from tests.support.sites.timed_ledger import TimedLedger
 from tests.support.wire.signer import Credentials
 

@@ -11,7 +11,7 @@ from typing import Any
 from botocore.exceptions import BotoCoreError, ClientError
 
 from tests.chaos.ledger import ABSENT
-from tests.support.sites.pair import now_ms
+from tests.support.sites.real_sites import now_ms
 from tests.support.waiting import wait_until
 
 _SIZES = (0, 100, 100, 40_000, 40_000, 1_500_000)

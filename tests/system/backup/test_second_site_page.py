@@ -7,7 +7,7 @@ import pytest
 from tests.support.backup.backups import BUCKET, read_everything, store_every_kind
 from tests.support.preloaded import install_aws
 from tests.support.shell import Shell, tree_digests
-from tests.support.sites.pair import running_pair
+from tests.support.sites.real_sites import running_pair
 from tests.system.recovery_page import blocks, run_line
 
 pytestmark = pytest.mark.timeout(900)
