@@ -50,8 +50,9 @@ def oldest_comparison_ms(store: MetadataStore) -> int | None:
 
 
 class Comparisons:
-    """`suspect(place, bucket name)`: gets each key that an audit has found to differ, which may still be queued.
+    """Runs the requested comparisons.
 
+    `suspect(place, bucket name)`: gets each key that an audit has found to differ, which may still be queued.
     `failing`: the buckets whose comparison failed, or waited for its next attempt, in the last step.
     """
 

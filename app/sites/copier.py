@@ -113,7 +113,7 @@ class KeyFailures:
 
 
 class KeyCopier:
-    """`kept(bucket, key)`: is told of each change that a COMPLIANCE lock has prevented."""
+    """Applies the states of keys. `kept(bucket, key)`: gets each change that a COMPLIANCE lock has prevented."""
 
     def __init__(
         self,

@@ -100,7 +100,7 @@ def fetch_identities(
 
 
 class IdentityImport:
-    """`omitted`: access keys whose secret is public."""
+    """Puts the primary's identities in force at a follower. `omitted`: access keys whose secret is public."""
 
     def __init__(self, local: LocalSite, omitted: Collection[str]) -> None:
         self._local = local

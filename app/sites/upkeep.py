@@ -25,7 +25,7 @@ _STEP_SECONDS: Final = 2.0
 class Upkeep:
     """Every gateway runs one. Methods raise StoreError and CommandRefused. `warn(event, reason)` writes to the log.
 
-    `peer_problem`: why the other site has not been told of a promotion yet.
+    `peer_problem`: why the other site has not learned of a promotion yet.
     """
 
     def __init__(self, local: LocalSite, warn: Callable[[str, str], object]) -> None:

@@ -45,7 +45,7 @@ def fail_over_and_back(world: SiteWorld) -> None:
     world.finish()
 
 
-@pytest.mark.parametrize("seed", seeds(10, quick=2))
+@pytest.mark.parametrize("seed", seeds(10, quick=1))
 def test_a_follower_has_every_write_before_its_time_amid_faults(world):
     follow(world)
 

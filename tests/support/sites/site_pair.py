@@ -5,9 +5,11 @@ from pathlib import Path
 import pytest
 
 from app.adapters.metadata import site_marks
+from app.core.callbacks import do_nothing
 from app.core.cluster.site import FOLLOWER, PRIMARY
 from app.core.cluster.site_status import FollowRequest, PromoteRequest, SitePreview
 from app.core.harm import DELETED
+from app.sites import link
 from tests.support.sites.network import SiteNetwork
 from tests.support.sites.s3_view import s3_view
 from tests.support.sites.site_server import SharedClock, SiteServer
@@ -22,6 +24,7 @@ class SitePair:
         self.clock = SharedClock()
         self.network = SiteNetwork()
         patch.setattr(site_marks, "time_ns", lambda: self.clock.now_ms * 1_000_000)
+        patch.setattr(link, "context_with", do_nothing)  # there is no TLS, and loading the system's CAs is slow
         self.primary = SiteServer(root / "first", self.clock, self.network, urls[0])
         self.follower = SiteServer(root / "second", self.clock, self.network, urls[1])
 
