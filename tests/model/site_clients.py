@@ -37,7 +37,7 @@ _WEIGHTS = {
 
 
 class SiteClients:
-    """`accepted`: counts the successful changes by kind. `changed()`: is called after every request."""
+    """Sends them. `accepted`: counts the successful changes by kind. `changed()`: is called after every request."""
 
     def __init__(self, chance: random.Random, changed: Callable[[], object]) -> None:
         self._chance = chance

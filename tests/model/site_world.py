@@ -52,7 +52,7 @@ def _shrink_limits(patch: pytest.MonkeyPatch) -> None:
 
 
 class SiteWorld:
-    """`events`: counts what has happened, so that a test can require it."""
+    """One run. `events`: counts its steps and faults."""
 
     def __init__(self, root: Path, patch: pytest.MonkeyPatch, seed: int, urls: tuple[str, str] = ("", "")) -> None:
         _shrink_limits(patch)

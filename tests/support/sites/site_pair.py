@@ -18,7 +18,7 @@ _ROUNDS_MAX = 200
 
 
 class SitePair:
-    """`primary` and `follower` have no role until `follow` is called. `urls`: of their MySQL databases."""
+    """The sites have no role until `follow` is called. `urls`: of their MySQL databases, if any."""
 
     def __init__(self, root: Path, patch: pytest.MonkeyPatch, urls: tuple[str, str] = ("", "")) -> None:
         self.clock = SharedClock()
