@@ -237,7 +237,8 @@ def _named_configs(db: SqlSession, bucket_id: BucketId) -> list[NamedConfig]:
 
 def _usage(db: SqlSession) -> Usage:
     ((objects, size),) = db.execute(
-        f"SELECT coalesce(sum(b.objects), 0), coalesce(sum(b.bytes), 0) FROM bucket_usage b {site_marks.JOIN} "
+        "SELECT coalesce(sum(u.objects), 0), coalesce(sum(u.bytes), 0) "
+        f"FROM bucket b JOIN bucket_usage u ON u.bucket_id = b.bucket_id {site_marks.JOIN} "
         "WHERE m.document IS NULL OR m.document <> ?",
         (_RETIRED,),
     ).fetchall()

@@ -72,6 +72,15 @@ def test_a_copier_that_was_replaced_while_it_was_paused_cannot_write(pair):
     pair.assert_same()
 
 
+def test_the_status_counts_each_version_once_beside_the_totals_of_chunks(pair):
+    while pair.primary.store.totals_count_step(100):
+        pass
+    before = pair.primary.admin.status(is_detailed=True)
+    pair.primary.ok("PUT", "/bucket/large", noise(300_000))
+    after = pair.primary.admin.status(is_detailed=True)
+    assert (after.versions - before.versions, after.stored_bytes - before.stored_bytes) == (1, 300_000)
+
+
 def test_a_renamed_object_is_not_transferred_again(pair):
     pair.primary.ok("PUT", "/bucket/large", noise(300_000))
     pair.drain()
