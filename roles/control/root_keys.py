@@ -6,11 +6,13 @@ secret gets in again. A key that an operator replaced, deactivated or deleted is
 
 import os
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
 from app.adapters.kms.local import Sealer
 from app.config.settings import DEV_ACCESS_KEY, DEV_SECRET_KEY, Settings
 from app.core.cluster import AccessKey, Account, Command, Holder, PutRoot, RemoveKey
+from app.core.cluster.site import FOLLOWER
 from app.operations.node import credentials
 from app.operations.node.credentials import HISTORY_FILE, RootCredentials, root_account
 from app.operations.node.data_dir import DataDir, InvalidSetting
@@ -84,8 +86,13 @@ class RootKeys:
         if account is None or not self._has_key(account, RootCredentials(DEV_ACCESS_KEY, DEV_SECRET_KEY)):
             return None
         history.forget(DEV_ACCESS_KEY)
-        if any(key.active for key in account.keys if key.access_key != DEV_ACCESS_KEY):
-            command = RemoveKey(self._sources.new_id().hex(), Holder(account.name), DEV_ACCESS_KEY)
+        site = cluster.state().site
+        own = (key for key in account.keys if site.role != FOLLOWER or key.access_key in site.own_keys)
+        others = tuple(key for key in own if key.access_key != DEV_ACCESS_KEY)
+        if any(key.active for key in others):
+            command: Command = RemoveKey(self._sources.new_id().hex(), Holder(account.name), DEV_ACCESS_KEY)
+            if site.is_read_only:  # it accepts no command that a request could send too
+                command = PutRoot(command.command_id, replace(account, keys=others))
             self._submit(cluster, command, DEV_ACCESS_KEY)
             return None
         fresh = credentials.generate_root(self._directory, self._sealer)

@@ -37,8 +37,6 @@ def refuse_at_read_only_site(state: ClusterState, command: Command) -> None:
     site = state.site
     if not site.is_read_only or type(command) not in _FOLLOWED_COMMANDS or isinstance(command, commands.PutRoot):
         return
-    if isinstance(command, commands.RemoveKey) and state.operator and command.holder == Holder(state.operator.name):
-        return
     if not (site.role == FOLLOWER and isinstance(command, _KEY_RECOVERY)):
         raise Refused(READ_ONLY, site.refusal)
 

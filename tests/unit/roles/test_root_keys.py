@@ -1,6 +1,7 @@
 """Root's access keys over restarts: what an operator did to them stays done, and no lockout is permanent."""
 
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -9,6 +10,8 @@ import pytest
 from app.adapters.cluster.local import StateFileFollower, StateFileWriter
 from app.config.settings import DEV_ACCESS_KEY, DEV_SECRET_KEY, Settings
 from app.core.cluster import AccessKey, AddKey, Holder, RemoveKey, SetKeyActive
+from app.core.cluster.commands import SetSite
+from app.core.cluster.site import FOLLOWER, NO_SITE, Site
 from app.operations.clock import CLOCK_AND_IDS
 from app.operations.node import credentials
 from app.operations.node.credentials import HISTORY_FILE, RootCredentials, root_account
@@ -112,6 +115,19 @@ def test_the_development_key_goes_with_development(tmp_path):
     own = replaced(tmp_path, DEV_ACCESS_KEY, lambda name, key: SetKeyActive(name, Holder("root"), key, True))
     assert begin(tmp_path, None) == own
     assert keys_of(tmp_path) == {own.access_key: True}
+
+
+@pytest.mark.parametrize("has_own_key", [False, True])
+def test_a_follower_drops_the_development_key_and_keeps_a_key_of_its_own(tmp_path, has_own_key):
+    begin(tmp_path, **DEV)
+    other = replaced(tmp_path, DEV_ACCESS_KEY, lambda name, key: SetKeyActive(name, Holder("root"), key, True))
+    site = Site(FOLLOWER, own_keys=(other.access_key if has_own_key else DEV_ACCESS_KEY,))
+    with closing(StateFileWriter(DataDir(tmp_path).cluster)) as writer:
+        assert not writer.submit(SetSite("follow", NO_SITE, site)).error
+    in_force = begin(tmp_path, None)
+    assert (in_force == other) == has_own_key
+    assert keys_of(tmp_path) == {in_force.access_key: True}
+    assert StateFileFollower(DataDir(tmp_path).cluster).state().site.own_keys == (in_force.access_key,)
 
 
 def test_generated_credentials_survive_a_start_that_was_cut_short_and_are_kept_no_longer(tmp_path):

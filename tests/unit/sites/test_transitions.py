@@ -56,16 +56,15 @@ def test_a_change_of_a_site_that_has_changed_meanwhile_is_refused(unpaired):
 
 
 @pytest.mark.parametrize("role", [FOLLOWER, HANDOVER, FORMER])
-def test_a_read_only_site_refuses_changes_except_the_removal_of_a_root_key(unpaired, role):
+def test_a_read_only_site_refuses_changes_even_of_its_root_keys(unpaired, role):
     server = unpaired.primary
-    server.submit(AddKey, Holder("root"), server.new_key("STOLEN"))
+    server.submit(AddKey, Holder("root"), server.new_key("OWN"))
     server.submit(SetSite, NO_SITE, Site(role))
     assert refusal(server, AddKey, Holder("root"), server.new_key("NEW")) == READ_ONLY
     assert refusal(server, SetLimits, Scope("all"), Limits(objects=1)) == READ_ONLY
     with pytest.raises(CommandRefused, match="read-only"):
         server.kms.rotate(SSE_S3_KEY)
-    server.submit(RemoveKey, Holder("root"), "STOLEN")
-    assert "STOLEN" not in server.state().by_access_key
+    assert refusal(server, RemoveKey, Holder("root"), "OWN") == READ_ONLY
 
 
 def test_root_keys_from_a_start_of_the_follower_are_its_own_and_the_others_return(pair):
