@@ -487,7 +487,8 @@ def connect(given: argparse.Namespace, settings: Settings) -> AdminClient:
         settings = server_places.with_database(settings)  # after a failover, the address and keys are on a disk
     name = given.profile or os.environ.get(PROFILE_VARIABLE, "")
     profile = _load_profile(name) if name else _Profile("", AdminCredentials())
-    identity = _unless_empty(profile.identity) or _from_environment() or _given_root(settings)
+    chosen = _unless_empty(profile.identity) or _from_environment()
+    identity = chosen or _given_root(settings)
     has_flag = bool(vars(given).get("data_dir"))
     has_bind = bool(os.environ.get(_BIND_VARIABLE))
     is_named = (has_flag or directory != find_data_dir(DEFAULT_DATA_DIR.absolute())) and not has_bind
@@ -495,7 +496,7 @@ def connect(given: argparse.Namespace, settings: Settings) -> AdminClient:
     local = recorded if is_named or not identity else ServerAddress()
     endpoint = given.endpoint or profile.endpoint or os.environ.get(ENDPOINT_VARIABLE)
     ca_file = given.ca_file or profile.ca_file or os.environ.get(CA_VARIABLE)
-    endpoint_is_given = bool(endpoint)
+    is_explicit = bool(endpoint or chosen)
     trust = None
     is_default = False
     here = ServerAddress() if endpoint else recorded
@@ -516,7 +517,7 @@ def connect(given: argparse.Namespace, settings: Settings) -> AdminClient:
     if is_local and is_stopped(directory) and is_stopped(settings.data_dir):  # another server may have its address now
         raise Absent(f"the server of {directory} is unreachable: it is not running")
     clients = [AdminClient(url, identity, settings.region, trust) for url in urls]
-    if not (endpoint_is_given or profile.identity.access_key):
+    if not is_explicit:
         clients[0].own_identity = partial(_installed_root, settings, recorded)
     return clients[0] if len(clients) == 1 else FailoverClient(" or ".join(urls), clients)
 

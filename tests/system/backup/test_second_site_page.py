@@ -3,9 +3,11 @@
 import re
 
 import pytest
+from botocore.exceptions import ClientError
 
 from tests.support.backup.backups import BUCKET, read_everything, store_every_kind
 from tests.support.preloaded import install_aws
+from tests.support.server import sdk_client
 from tests.support.shell import Shell, tree_digests
 from tests.support.sites.real_sites import running_pair
 from tests.system.recovery_page import blocks, run_line
@@ -107,3 +109,16 @@ def test_restic_continues_at_the_follower_after_a_planned_switch_and_back(pair, 
     back_up_and_prune(pair.a, b"third")
     restic(pair.a, "restore", "latest", "--target", "back")
     assert tree_digests(tmp_path / "back/tree") == tree_digests(tree)
+
+
+def test_the_root_key_of_the_primary_changes_nothing_at_the_follower(pair):
+    a, b = pair.a, pair.b
+    b.zapfs(*pair.following(a))
+    keys = {"aws_access_key_id": a.root.access_key, "aws_secret_access_key": a.root.secret_key}
+    iam = sdk_client("iam", endpoint_url=b.server.endpoint, region_name="us-east-1", **keys)
+    with pytest.raises(ClientError, match="ReadOnlySite"):
+        iam.delete_access_key(AccessKeyId=b.root.access_key)
+    b.server.environment = {"ZAPFS_ACCESS_KEY": a.root.access_key, "ZAPFS_SECRET_KEY": a.root.secret_key}
+    assert "OwnRootKeyRequired" in b.zapfs("backup", "promote", "--force", "--allow", "deleted", code=1)
+    b.server.environment = {}
+    b.zapfs("backup", "follow", "--compare")
