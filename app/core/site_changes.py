@@ -45,7 +45,7 @@ def parse_mark(document: bytes) -> BucketMark:
     return BucketMark(stamp, mode != "w", queue)
 
 
-class Change(NamedTuple):
+class QueuedChange(NamedTuple):
     """Names versions of one key, but has none of their state, so that applying it again is harmless. With an empty key,
     it names the settings of the bucket."""
 
@@ -61,7 +61,7 @@ class Change(NamedTuple):
         return Task(self.change_id, self.made_ms, self.bucket_id + bytes([len(self.seqs)]) + numbers + self.key)
 
     @classmethod
-    def of(cls, task: Task) -> "Change":
+    def of(cls, task: Task) -> "QueuedChange":
         """The inverse of `queued`."""
         body = task.body
         end = _ID_BYTES + 1 + body[_ID_BYTES] * _SEQ.size

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol
 
 from app.core.model import Bucket, BucketId, Content, ContentPage, Usage, Version
-from app.core.site_changes import BucketMark, Change
+from app.core.site_changes import BucketMark, QueuedChange
 
 Place = tuple[BucketId, bytes]
 """A key with its bucket."""
@@ -23,7 +23,7 @@ class MarkedBucket(NamedTuple):
     mark: bytes | None
 
 
-class StoredVersion(NamedTuple):
+class VersionWithPage(NamedTuple):
     """A version with page 0 of its content, read together because an overwrite deletes inline data at once."""
 
     version: Version
@@ -35,7 +35,7 @@ class KeyState(NamedTuple):
 
     bucket_id: BucketId
     key: bytes
-    versions: tuple[StoredVersion, ...]  # newest first; empty if the key has no version
+    versions: tuple[VersionWithPage, ...]  # newest first; empty if the key has no version
     absent: tuple[int, ...]  # the other requested numbers, oldest first
 
 
@@ -64,10 +64,10 @@ class SiteStore(Protocol):
     def newest_change_ms(self, queue: str) -> int:
         """The latest time in a queue; -1 if it is empty."""
 
-    def changes(self, queue: str, after: tuple[int, bytes], until_ms: int, limit: int) -> list[Change]:
+    def changes(self, queue: str, after: tuple[int, bytes], until_ms: int, limit: int) -> list[QueuedChange]:
         """Changes by time and id, after this time and id."""
 
-    def changes_add(self, queue: str, changes: Sequence[Change]) -> None:
+    def changes_add(self, queue: str, changes: Sequence[QueuedChange]) -> None:
         """Queue changes of one bucket. Their ids are ignored."""
 
     def changes_skip(self, queue: str, after: tuple[int, bytes], count: int) -> tuple[int, bytes] | None:

@@ -18,7 +18,7 @@ from app.services.jobs.queue import JobQueue
 from app.sites.comparisons import AUDIT, request_comparison
 from app.sites.divergence import Divergence
 from app.sites.identities import FollowedIdentities
-from app.sites.link import Link, LinkFailed, LinkRefused, checked_address
+from app.sites.link import LinkFailed, LinkRefused, SiteLink, checked_address
 from app.sites.local_site import MASTER_TOKEN, PROBE_NOTE, LocalSite
 from app.sites.messages import ATTACH_PURPOSE, Hello
 from app.sites.upkeep import Upkeep
@@ -41,7 +41,7 @@ class SiteAdmin:
         self._identities = FollowedIdentities(local)
 
     def status(self, *, is_detailed: bool = False) -> SiteStatus:
-        """`is_detailed`: with what needs a scan of the buckets."""
+        """The status of both sites. `is_detailed`: with what needs a scan of the buckets."""
         local = self._local
         state = local.state
         site = state.site
@@ -101,12 +101,12 @@ class SiteAdmin:
         if JobQueue(local.store).unfinished():
             raise CommandRefused("InvalidState", "This site has unfinished jobs. Cancel them: `zapfs admin job list`.")
 
-    def _connect(self, address: SiteAddress, master_keys: Sequence[bytes]) -> tuple[Link, Hello]:
+    def _connect(self, address: SiteAddress, master_keys: Sequence[bytes]) -> tuple[SiteLink, Hello]:
         """A recovery file has the master keys of older backups too."""
         refusal = "no master key was given"
         for key in master_keys:
             proof = Sealer(key, os.urandom).box(ATTACH_PURPOSE).seal(b"%d" % self._local.now_ms())
-            link = Link(self._local.http, address, MASTER_TOKEN + proof.hex())
+            link = SiteLink(self._local.http, address, MASTER_TOKEN + proof.hex())
             try:
                 found = link.hello()
             except LinkRefused as error:
@@ -132,7 +132,7 @@ class SiteAdmin:
             raise CommandRefused("NotEmpty", text)
         return ()
 
-    def _divergence(self, link: Link, found: Hello) -> Sequence[Harm]:
+    def _divergence(self, link: SiteLink, found: Hello) -> Sequence[Harm]:
         site = self._local.site
         copied_ms = 0
         if site.role == FORMER:
@@ -191,7 +191,7 @@ class SiteAdmin:
             return self._force(site, request, "the primary responds, but --force was given")
         return self._switch(site, request, link, found)
 
-    def _switch(self, site: Site, request: PromoteRequest, link: Link, found: Hello) -> SitePreview:
+    def _switch(self, site: Site, request: PromoteRequest, link: SiteLink, found: Hello) -> SitePreview:
         local = self._local
         progress = local.progress(site)
         if progress.failing_keys:

@@ -23,7 +23,7 @@ from app.services.background.pauses import read_pause
 from app.services.lookups import configured_buckets
 from app.services.snapshots.admin import Snapshots
 from app.sites.local_site import LocalSite
-from app.sites.messages import BucketSettings
+from app.sites.messages import FollowedBucket
 
 KEPT_MS: Final = 48 * 3_600_000
 SNAPSHOT_MS: Final = 900_000
@@ -42,7 +42,7 @@ class BucketCopies:
         self._snapshots = snapshots
         self._mark = mark
 
-    def follow(self, bucket_id: BucketId, theirs: BucketSettings | None) -> tuple[Bucket | None, Bucket | None]:
+    def follow(self, bucket_id: BucketId, theirs: FollowedBucket | None) -> tuple[Bucket | None, Bucket | None]:
         """Give a bucket the primary's settings, or retire it. Returns it before and after, None where it is absent."""
         ours = self._rows.bucket(bucket_id)
         if ours is not None and RETIRED_CONFIG in ours.configs:

@@ -26,7 +26,7 @@ from app.core.s3.object_lock import COMPLIANCE
 from app.core.s3.versions import CLOCK_SKEW_MS
 from app.core.site_changes import BucketMark
 from app.core.trusted_date import TrustedDate
-from app.ports.sites import KeyState, KeyWrite, Place, StoredVersion
+from app.ports.sites import KeyState, KeyWrite, Place, VersionWithPage
 from app.runtime.processors import machine_budget
 from app.services.backoff import Backoff
 from app.services.context import SYSTEM
@@ -52,7 +52,7 @@ _FAILURES_REPORTED: Final = 3  # of a key. The first are usual: its version was 
 _REASONS_MAX: Final = 1_000
 
 
-class CopierDeps(NamedTuple):
+class KeyCopierDeps(NamedTuple):
     """What writes objects at the follower."""
 
     here: LiveStores
@@ -65,7 +65,7 @@ class _Plan:
     """What differs in one key."""
 
     key: bytes
-    added: list[StoredVersion] = field(default_factory=list)  # newest first
+    added: list[VersionWithPage] = field(default_factory=list)  # newest first
     amended: list[Version] = field(default_factory=list)
     removed: list[int] = field(default_factory=list)
     changes_head: bool = False
@@ -117,7 +117,7 @@ class KeyCopier:
 
     def __init__(
         self,
-        deps: CopierDeps,
+        deps: KeyCopierDeps,
         link: MeteredLink,
         buckets: BucketCopies,
         mark: BucketMark,
@@ -233,7 +233,7 @@ class KeyCopier:
 
     # --- versions without chunks
 
-    def _is_in_database(self, bucket: Bucket, stored: StoredVersion) -> bool:
+    def _is_in_database(self, bucket: Bucket, stored: VersionWithPage) -> bool:
         version, page = stored
         if version.delete_marker:
             return True
@@ -264,7 +264,7 @@ class KeyCopier:
     def _write(self, bucket: Bucket, writes: Sequence[KeyWrite]) -> None:
         self._rows.write(bucket.bucket_id, self._mark, writes, partial(self._refuse_locked, self._sources.date()))
 
-    def _with_content(self, bucket: Bucket, stored: StoredVersion) -> tuple[Version, Content | None]:
+    def _with_content(self, bucket: Bucket, stored: VersionWithPage) -> tuple[Version, Content | None]:
         """The version with a content id of this site. Raises Corrupt."""
         version, page = stored
         attributes = _followed(version.attributes, None)
@@ -325,7 +325,7 @@ class KeyCopier:
             return False
         return True
 
-    def _duplicate(self, bucket: Bucket, stored: StoredVersion, *, is_patient: bool) -> None:
+    def _duplicate(self, bucket: Bucket, stored: VersionWithPage, *, is_patient: bool) -> None:
         here, writer, builder = self._deps
         version = stored.version
         reader = PrimaryObject(self._link, here, stored.page, is_patient=is_patient)

@@ -16,7 +16,7 @@ from app.runtime.tasks import take_turn
 from app.sites import messages
 from app.sites.bucket_copies import is_compliance_locked
 from app.sites.identities import fetch_identities
-from app.sites.link import Link
+from app.sites.link import SiteLink
 from app.sites.local_site import LocalSite
 from app.sites.primary_reads import CHANGES_PAGE
 
@@ -32,7 +32,7 @@ _MATERIAL: Final = (
 class Divergence:
     """One preview. `copied_ms`: the other site got every write before this time; 0 if that is unknown."""
 
-    def __init__(self, local: LocalSite, link: Link, copied_ms: int) -> None:
+    def __init__(self, local: LocalSite, link: SiteLink, copied_ms: int) -> None:
         self._local = local
         self._link = link
         self._copied_ms = copied_ms

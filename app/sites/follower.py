@@ -18,14 +18,14 @@ from app.core.cluster.site import Site
 from app.core.errors import CommandRefused, Missing, StoreError
 from app.core.foreign_text import inert, quoted
 from app.core.model import Bucket, BucketId
-from app.core.site_changes import UNKNOWN_MS, Change
+from app.core.site_changes import UNKNOWN_MS, QueuedChange
 from app.ports.sites import KeyState, Place
 from app.services.snapshots.admin import Snapshots
 from app.sites import messages
 from app.sites.bucket_copies import BucketCopies
 from app.sites.comparisons import AUDIT, AUDIT_CHANGE_MS, Comparisons, oldest_comparison_ms, request_comparison
-from app.sites.copier import KEY_ERRORS, REQUEST_ID, CopierDeps, KeyCopier
-from app.sites.identities import IdentityImport
+from app.sites.copier import KEY_ERRORS, REQUEST_ID, KeyCopier, KeyCopierDeps
+from app.sites.identities import IdentityCopier
 from app.sites.link import LinkRefused
 from app.sites.local_site import LocalSite
 from app.sites.messages import ChangesPage, PassCursor
@@ -54,14 +54,14 @@ class Follower:
     """
 
     def __init__(
-        self, local: LocalSite, site: Site, deps: CopierDeps, snapshots: Snapshots, public_keys: Collection[str] = ()
+        self, local: LocalSite, site: Site, deps: KeyCopierDeps, snapshots: Snapshots, public_keys: Collection[str] = ()
     ) -> None:
         assert site.mark is not None
         self.site = site
         self.progress = local.progress(site)
         self.drained_s = float("-inf")
         self.link = local.link(site, lambda: self.progress.turn)
-        self.identities = IdentityImport(local, public_keys)
+        self.identities = IdentityCopier(local, public_keys)
         self._local = local
         self._store = local.store
         self._metered = MeteredLink(self.link, lambda: local.site.bytes_per_s)
@@ -136,8 +136,8 @@ class Follower:
         self.identities.ensure(self.link, self.site, page.identities)
         if not self._local.site.identities:
             raise CommandRefused("Unavailable", "the primary cannot send its users and keys, because it has no quorum")
-        changes = defaultdict[BucketId, list[Change]](list)
-        for change in map(Change._make, page.changes):
+        changes = defaultdict[BucketId, list[QueuedChange]](list)
+        for change in map(QueuedChange._make, page.changes):
             changes[change.bucket_id].append(change)
         states = defaultdict[BucketId, list[KeyState]](list)
         for state in map(messages.key_state_of, page.keys):
@@ -157,7 +157,7 @@ class Follower:
                     current.left.add(place if b"" in done else (bucket_id, b""))
 
     def _apply_to_bucket(
-        self, bucket_id: BucketId, settings: Any, changes: Sequence[Change], states: Sequence[KeyState]
+        self, bucket_id: BucketId, settings: Any, changes: Sequence[QueuedChange], states: Sequence[KeyState]
     ) -> set[bytes]:
         """The keys that are done. The empty one stands for the settings."""
         theirs = messages.settings_of(settings)
@@ -173,7 +173,7 @@ class Follower:
             request_comparison(self._store, bucket.created_ms if before is None else UNKNOWN_MS, bucket_id)
         return {b"", *self.copier.copy(bucket, states, partial(self._note_transferred, changes))}
 
-    def _note_transferred(self, changes: Sequence[Change], key: bytes) -> None:
+    def _note_transferred(self, changes: Sequence[QueuedChange], key: bytes) -> None:
         """They are confirmed when they are read again, even if the key has newer changes by then."""
         self._transferred.update(change.change_id for change in changes if change.key == key)
 

@@ -14,7 +14,7 @@ from app.services.leases import Lease
 from app.sites import messages
 from app.sites.follower import Follower
 from app.sites.local_site import LocalSite
-from app.sites.messages import Standing
+from app.sites.messages import ReportResponse
 
 _LEASE: Final = "site"
 _LEASE_MS: Final = 30_000  # after the failure of a gateway, another one continues within this time
@@ -72,7 +72,7 @@ class Following:
         progress = follower.progress._replace(identities=site.identities)
         wants_handover = bool(site.switch_until_ms)
         fields = follower.link.call("report", progress._asdict(), site.revision, wants_handover)
-        standing = messages.from_fields(Standing, fields)
+        standing = messages.from_fields(ReportResponse, fields)
         follower.identities.ensure(follower.link, site, standing.identities)
         if not standing.is_handed_over:
             self._handed_over = None

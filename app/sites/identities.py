@@ -19,7 +19,7 @@ from app.core.cluster.site import Site
 from app.core.key_services import held_material
 from app.core.limits import KMS_DELETION_DAYS_MIN
 from app.services.cluster.backups import stage_restore
-from app.sites.link import Link
+from app.sites.link import SiteLink
 from app.sites.local_site import LocalSite
 
 KEY_KEPT_MS: Final = KMS_DELETION_DAYS_MIN * 86_400_000
@@ -88,7 +88,7 @@ def _resealed(contents: ClusterState, old: Sealer, new: Sealer, omitted: Collect
 
 
 def fetch_identities(
-    link: Link, sealer: Sealer, known: str = "", omitted: Collection[str] = ()
+    link: SiteLink, sealer: Sealer, known: str = "", omitted: Collection[str] = ()
 ) -> tuple[str, ClusterState | None]:
     """The primary's digest, and its identities under this site's master key; None if the digest is `known`."""
     transfer_key = os.urandom(32)
@@ -99,7 +99,7 @@ def fetch_identities(
     return digest, _resealed(BackupFormat(transfer).decode(document), transfer, sealer, omitted)
 
 
-class IdentityImport:
+class IdentityCopier:
     """Puts the primary's identities in force at a follower. `omitted`: access keys whose secret is public."""
 
     def __init__(self, local: LocalSite, omitted: Collection[str]) -> None:
@@ -107,7 +107,7 @@ class IdentityImport:
         self._omitted = omitted
         self._turn = Semaphore()
 
-    def ensure(self, link: Link, site: Site, digest: str) -> None:
+    def ensure(self, link: SiteLink, site: Site, digest: str) -> None:
         """On return, the identities in force are at least as new as those of `digest`. Raises StoreError,
         CommandRefused."""
         local = self._local

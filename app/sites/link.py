@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 from urllib3.exceptions import HTTPError
 
 from app.adapters.client_tls import context_with
+from app.core.callbacks import always_zero
 from app.core.cluster.site import SiteAddress
 from app.core.errors import CommandRefused, Corrupt, Missing, Unavailable
 from app.core.foreign_text import inert
@@ -60,11 +61,11 @@ def _is_loopback(host: str) -> bool:
         return host == "localhost"
 
 
-class Link:
+class SiteLink:
     """Every call raises LinkFailed, and the StoreError of the other site. `turn()`: see Ask."""
 
     def __init__(
-        self, http: NodeHttp, address: SiteAddress, token: str, term: str = "", turn: Callable[[], int] = int
+        self, http: NodeHttp, address: SiteAddress, token: str, term: str = "", turn: Callable[[], int] = always_zero
     ) -> None:
         self._http = http
         self._address = NodeAddress(address.url, authorities=address.authorities)

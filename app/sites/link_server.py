@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from app.core import limits
 from app.core.cluster.site import FOLLOWER, FORMER, HANDOVER, PRIMARY, Site, SiteAddress
-from app.core.cluster.site_status import Progress
+from app.core.cluster.site_status import FollowerProgress
 from app.core.cluster.state import SECOND_SITE
 from app.core.errors import CommandRefused, Corrupt, S3Error, StoreError, Unavailable
 from app.core.s3.versions import MIGRATION_CONFIG
@@ -23,7 +23,7 @@ from app.sites import messages
 from app.sites.identities import FollowedIdentities
 from app.sites.link import checked_address
 from app.sites.local_site import LINK_TOKEN, MASTER_TOKEN, PROBE_NOTE, LocalSite
-from app.sites.messages import ATTACH_PURPOSE, Ask, Hello, Standing
+from app.sites.messages import ATTACH_PURPOSE, Ask, Hello, ReportResponse
 from app.sites.primary_reads import PrimaryReads
 
 _TOKEN_VALID_MS: Final = 900_000  # the clock skew that signatures tolerate
@@ -172,8 +172,10 @@ class LinkServer:
         if (found.role, found.term) != (FOLLOWER, site.term):
             raise CommandRefused("InvalidInput", f"{address.url} is not the address of the follower")
 
-    def _report(self, fields: dict[str, Any], revision: int, wants_handover: bool) -> Standing:
-        """`revision`: of the follower's site, so that a delayed report cannot end a later handover."""
+    def _report(self, fields: dict[str, Any], revision: int, wants_handover: bool) -> ReportResponse:
+        """Store the progress, and begin or end a handover.
+
+        `revision`: of the follower's site, so that a delayed report cannot end a later handover."""
         local = self._local
         site = local.site
         if wants_handover and revision > site.peer_revision:
@@ -181,7 +183,7 @@ class LinkServer:
         elif not wants_handover and site.role == HANDOVER and revision > site.peer_revision:
             local.change(site, role=PRIMARY, peer_revision=revision)
         digest = self._identities.digest(local.state)
-        reported = messages.from_fields(Progress, fields)
+        reported = messages.from_fields(FollowerProgress, fields)
         matched_ms = local.now_ms() if reported.identities == digest else local.progress(site).identities_ms
         local.save_progress(reported._replace(term=site.term, contact_ms=local.now_ms(), identities_ms=matched_ms))
         has_changed = local.site.role != site.role
@@ -190,7 +192,7 @@ class LinkServer:
             local.apply_marks(_MARKING_SECONDS)
         is_asked = wants_handover and (site.role, site.peer_revision) == (HANDOVER, revision)
         settle_s = 0.0 if local.state.is_single_server else limits.CONTROL_LAG_SECONDS_MAX
-        return Standing(digest, is_asked and not local.rows.marks_other_than(site.mark), settle_s)
+        return ReportResponse(digest, is_asked and not local.rows.marks_other_than(site.mark), settle_s)
 
     def _demote(self, role: str, term: str, complete_ms: int, url: str, authorities: str) -> None:
         """The caller has been promoted."""

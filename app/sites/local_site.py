@@ -8,20 +8,21 @@ from time import monotonic
 from typing import Any, Final
 
 from app.adapters.kms.local import Sealer
+from app.core.callbacks import always_zero
 from app.core.cluster import AccessKey, ClusterState
 from app.core.cluster.commands import SetSite
 from app.core.cluster.database import era_of
 from app.core.cluster.site import FOLLOWER, SEALED_AS, Site, SiteAddress
-from app.core.cluster.site_status import Progress
+from app.core.cluster.site_status import FollowerProgress
 from app.ports.metadata import MetadataStore
 from app.ports.nodes import NodeHttp
 from app.services.context import CommandSubmitter
 from app.services.lookups import read_note
-from app.sites.link import Link
+from app.sites.link import SiteLink
 from app.sites.messages import from_fields
 
 PROGRESS_NOTE: Final = "site/progress"
-"""At a follower, its Progress. At a primary, the one that it last reported."""
+"""At a follower, its progress. At a primary, the one that it last reported."""
 PROBE_NOTE: Final = "site/probe"
 LINK_TOKEN: Final = "link."  # noqa: S105 -- a prefix
 MASTER_TOKEN: Final = "master."  # noqa: S105 -- a prefix
@@ -120,19 +121,21 @@ class LocalSite:
         """The bearer token that both sites accept."""
         return LINK_TOKEN + b64decode(self.sealer.unseal(SEALED_AS, site.sealed_key)).hex()
 
-    def link(self, site: Site, turn: Callable[[], int] = int, address: SiteAddress | None = None) -> Link:
+    def link(self, site: Site, turn: Callable[[], int] = always_zero, address: SiteAddress | None = None) -> SiteLink:
         """To the other site."""
-        return Link(self.http, address or site.peer, self.link_token(site), site.term, turn)
+        return SiteLink(self.http, address or site.peer, self.link_token(site), site.term, turn)
 
     # --- the progress of the follower
 
-    def progress(self, site: Site) -> Progress:
+    def progress(self, site: Site) -> FollowerProgress:
         """Of the present term."""
-        found = read_note(self.store, PROGRESS_NOTE, lambda note: from_fields(Progress, json.loads(note)), Progress())
+        found = read_note(
+            self.store, PROGRESS_NOTE, lambda note: from_fields(FollowerProgress, json.loads(note)), FollowerProgress()
+        )
         if found.term == site.term:
             return found
-        return Progress(site.term, queue=site.term, era=self.era, complete_ms=site.complete_ms)
+        return FollowerProgress(site.term, queue=site.term, era=self.era, complete_ms=site.complete_ms)
 
-    def save_progress(self, progress: Progress) -> None:
+    def save_progress(self, progress: FollowerProgress) -> None:
         """Durable on return."""
         self.store.note_put(PROGRESS_NOTE, json.dumps(progress._asdict()).encode())

@@ -24,7 +24,7 @@ from app.core.model import Bucket, BucketId, ContentPage, Version
 from app.core.s3.notifications import WATCH_CONFIG
 from app.core.s3.versions import MIGRATION_CONFIG
 from app.core.site_changes import MARK_CONFIG
-from app.ports.sites import KeyState, NamedConfig, StoredVersion
+from app.ports.sites import KeyState, NamedConfig, VersionWithPage
 
 M = TypeVar("M")
 
@@ -81,7 +81,7 @@ class ChangesPage(NamedTuple):
     buckets: Any  # the id, and `settings_row` or None for a deleted bucket
 
 
-class Standing(NamedTuple):
+class ReportResponse(NamedTuple):
     """The primary's response to a report."""
 
     identities: str
@@ -89,7 +89,7 @@ class Standing(NamedTuple):
     settle_s: float  # how long a gateway may still create buckets after that
 
 
-class BucketSettings(NamedTuple):
+class FollowedBucket(NamedTuple):
     """A bucket of the primary. `named`: None if they were not read."""
 
     bucket: Bucket
@@ -124,11 +124,11 @@ def settings_row(bucket: Bucket, named: list[NamedConfig] | None) -> Row:
     return bucket_row(bucket), configs, named
 
 
-def settings_of(row: Row | None) -> BucketSettings | None:
+def settings_of(row: Row | None) -> FollowedBucket | None:
     """The inverse of `settings_row`."""
     if row is None:
         return None
-    return BucketSettings(bucket_of(row[0], row[1]), None if row[2] is None else list(row[2]))
+    return FollowedBucket(bucket_of(row[0], row[1]), None if row[2] is None else list(row[2]))
 
 
 def page_row(page: ContentPage) -> Row:
@@ -151,10 +151,10 @@ def key_state_of(row: Row) -> KeyState:
     return KeyState(bucket_id, key, tuple(_stored_version(bucket_id, key, each) for each in versions), absent)
 
 
-def _stored_version(bucket_id: BucketId, key: bytes, row: Row) -> StoredVersion:
+def _stored_version(bucket_id: BucketId, key: bytes, row: Row) -> VersionWithPage:
     seq, delete_marker, values, page = row
     version = version_of(bucket_id, key, seq, values, delete_marker)
-    return StoredVersion(version, page and page_of(version.ref_id, page))
+    return VersionWithPage(version, page and page_of(version.ref_id, page))
 
 
 def identity(version: Version) -> tuple[object, ...]:

@@ -17,7 +17,7 @@ from app.core.partitions import HASH_BYTES, is_digest_of
 from app.ports.metadata import MetadataStore
 from app.services.storage.reader import ByteStream, ChunkOpener, ObjectReader, StoredContent
 from app.sites import messages
-from app.sites.link import Link, LinkFailed, LinkRefused
+from app.sites.link import LinkFailed, LinkRefused, SiteLink
 
 _LOOKUP_BYTES_MIN: Final = 256 * limits.KIB  # a smaller chunk is fetched without looking for it here
 _OUTAGE_SECONDS_MAX: Final = 600.0  # that a large transfer waits for the link, instead of beginning again later
@@ -28,7 +28,7 @@ _BURST_SECONDS: Final = 1.0
 class MeteredLink:
     """A link whose responses count towards `bytes_per_s()`, which is 0 for no limit."""
 
-    def __init__(self, link: Link, bytes_per_s: Callable[[], int]) -> None:
+    def __init__(self, link: SiteLink, bytes_per_s: Callable[[], int]) -> None:
         self._link = link
         self._bytes_per_s = bytes_per_s
         self._debt_bytes = 0.0

@@ -15,7 +15,7 @@ from app.core import limits
 from app.core.cluster.site import Site
 from app.core.errors import Missing, Unavailable
 from app.core.model import BucketId, ChunkEntry, RefId
-from app.core.site_changes import MARK_CONFIG, QUEUE_PREFIX, RETIRED_CONFIG, Change
+from app.core.site_changes import MARK_CONFIG, QUEUE_PREFIX, RETIRED_CONFIG, QueuedChange
 from app.ports.sites import Place
 from app.runtime.tasks import ThreadPool, take_turn
 from app.runtime.telemetry.tolerated import warn
@@ -140,7 +140,9 @@ class PrimaryReads:
     def _requeue(self, bucket_id: BucketId, made_ms: int, keys: Sequence[tuple[bytes, Sequence[int]]]) -> None:
         """Queue the differences that a comparison has found. Without a queue, the comparison begins again anyway."""
         if (queue := self._local.site.queue) and keys:
-            self._rows.changes_add(queue, [Change(b"", made_ms, bucket_id, key, tuple(seqs)) for key, seqs in keys])
+            self._rows.changes_add(
+                queue, [QueuedChange(b"", made_ms, bucket_id, key, tuple(seqs)) for key, seqs in keys]
+            )
 
     # --- buckets and versions
 

@@ -16,7 +16,7 @@ from app.ports.storage import ChunkStore
 from app.services.snapshots.admin import Snapshots
 from app.services.storage.reader import ChunkOpener, ObjectReader
 from app.sites.admin import SiteAdmin
-from app.sites.copier import CopierDeps
+from app.sites.copier import KeyCopierDeps
 from app.sites.follower import Follower
 from app.sites.following import Following
 from app.sites.identities import FollowedIdentities
@@ -38,7 +38,7 @@ def start_site_work(
     """Start the tasks of every role. Each does nothing while the site has another."""
     settings = running.config.settings
     local = _local_site(deps.store, deps.cluster, deps.sealer, deps.read_barrier)
-    copying = CopierDeps(live_stores(running, deps), transfers.writer, transfers.builder)
+    copying = KeyCopierDeps(live_stores(running, deps), transfers.writer, transfers.builder)
 
     def make_follower(site: Site) -> Follower:
         return Follower(local, site, copying, snapshots, () if settings.dev else (DEV_ACCESS_KEY,))

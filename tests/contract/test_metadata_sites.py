@@ -8,7 +8,7 @@ import pytest
 from app.core.callbacks import do_nothing
 from app.core.errors import Missing, ReadOnlySite
 from app.core.model import Attributes, Usage, Versioning
-from app.core.site_changes import MARK_CONFIG, QUEUE_PREFIX, RETIRED_MARK, UNKNOWN_MS, BucketMark, Change
+from app.core.site_changes import MARK_CONFIG, QUEUE_PREFIX, RETIRED_MARK, UNKNOWN_MS, BucketMark, QueuedChange
 from app.ports.sites import KeyWrite
 from tests.support.metadata_values import BUCKET, FIRST_BUCKET, bucket, inline, marker
 from tests.support.version_stacks import K, data_of, delete, fresh, put, remove, stack, switch
@@ -95,8 +95,8 @@ def test_every_change_of_a_bucket_is_queued_and_keeps_its_mark(store):
 def test_the_changes_of_all_shards_are_paged_by_time(store):
     rows = store.sites()
     store.bucket_create(bucket("first", FIRST_BUCKET))
-    rows.changes_add("q", [Change(b"", made_ms, BUCKET, K, (made_ms,)) for made_ms in (1, 3, 4, 9)])
-    rows.changes_add("q", [Change(b"", made_ms, FIRST_BUCKET, K, (made_ms,)) for made_ms in (2, 5)])
+    rows.changes_add("q", [QueuedChange(b"", made_ms, BUCKET, K, (made_ms,)) for made_ms in (1, 3, 4, 9)])
+    rows.changes_add("q", [QueuedChange(b"", made_ms, FIRST_BUCKET, K, (made_ms,)) for made_ms in (2, 5)])
     first = rows.changes("q", START, 5, 3)
     second = rows.changes("q", (first[-1].made_ms, first[-1].change_id), 5, 3)
     assert [[change.made_ms for change in page] for page in (first, second)] == [[1, 2, 3], [4, 5]]

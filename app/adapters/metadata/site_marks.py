@@ -11,7 +11,7 @@ from app.adapters.metadata.database import SqlSession
 from app.core.errors import ReadOnlySite
 from app.core.model import BucketId, make_id
 from app.core.partitions import beside
-from app.core.site_changes import MARK_CONFIG, QUEUE_PREFIX, Change, parse_mark
+from app.core.site_changes import MARK_CONFIG, QUEUE_PREFIX, QueuedChange, parse_mark
 
 JOIN: Final = f"LEFT JOIN bucket_config m ON m.bucket_id = b.bucket_id AND m.kind = '{MARK_CONFIG}' AND m.name = ''"
 """Gives a row `b` of `bucket` its mark, `m.document`. A subquery would not see a change that it has waited for."""
@@ -35,10 +35,10 @@ def record(db: SqlSession, mark: bytes | None, bucket_id: BucketId, key: bytes =
     if mark is not None:
         parsed = parse_mark(mark)
         if parsed.queue and not parsed.is_read_only:
-            enqueue(db, parsed.queue, Change(b"", time_ns() // 1_000_000, bucket_id, key, seqs))
+            enqueue(db, parsed.queue, QueuedChange(b"", time_ns() // 1_000_000, bucket_id, key, seqs))
 
 
-def enqueue(db: SqlSession, queue: str, change: Change) -> None:
+def enqueue(db: SqlSession, queue: str, change: QueuedChange) -> None:
     """Queue a change under a new id."""
     change_id = beside(make_id(time_ns() // 1_000_000, urandom(10)), change.bucket_id)
     db.execute(_QUEUE, (QUEUE_PREFIX + queue, *change._replace(change_id=change_id).queued()))

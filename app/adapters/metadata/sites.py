@@ -15,9 +15,17 @@ from app.adapters.metadata.version_reads import first_page, version_numbered
 from app.core.errors import Conflict, Missing
 from app.core.model import NULL_VERSION, Bucket, BucketId, Task, Usage, Version
 from app.core.partitions import partition_of
-from app.core.site_changes import MARK_CONFIG, QUEUE_PREFIX, RETIRED_MARK, UNKNOWN_MS, BucketMark, Change, parse_mark
+from app.core.site_changes import (
+    MARK_CONFIG,
+    QUEUE_PREFIX,
+    RETIRED_MARK,
+    UNKNOWN_MS,
+    BucketMark,
+    QueuedChange,
+    parse_mark,
+)
 from app.ports.metadata import VersionCheck
-from app.ports.sites import KeyState, KeyWrite, MarkedBucket, NamedConfig, Place, StoredVersion
+from app.ports.sites import KeyState, KeyWrite, MarkedBucket, NamedConfig, Place, VersionWithPage
 
 T = TypeVar("T")
 
@@ -62,11 +70,11 @@ class SqlSites:
     def newest_change_ms(self, queue: str) -> int:
         return int(max(self._read_all(_newest_change_ms, QUEUE_PREFIX + queue)))
 
-    def changes(self, queue: str, after: tuple[int, bytes], until_ms: int, limit: int) -> list[Change]:
+    def changes(self, queue: str, after: tuple[int, bytes], until_ms: int, limit: int) -> list[QueuedChange]:
         pages = self._read_all(_changes, QUEUE_PREFIX + queue, after, until_ms, limit)
-        return [Change.of(task) for task in sorted(chain(*pages), key=attrgetter("due_ms", "task_id"))[:limit]]
+        return [QueuedChange.of(task) for task in sorted(chain(*pages), key=attrgetter("due_ms", "task_id"))[:limit]]
 
-    def changes_add(self, queue: str, changes: Sequence[Change]) -> None:
+    def changes_add(self, queue: str, changes: Sequence[QueuedChange]) -> None:
         self._of(changes[0].bucket_id).change(_add_changes, queue, changes)
 
     def changes_skip(self, queue: str, after: tuple[int, bytes], count: int) -> tuple[int, bytes] | None:
@@ -144,7 +152,7 @@ def _replace_mark(db: SqlSession, seen: MarkedBucket, mark: BucketMark | None, i
     buckets.write_configs(db, seen.bucket_id, old, {} if mark is None else {MARK_CONFIG: mark.encode()})
     recorded_in = "" if seen.mark is None else parse_mark(seen.mark).queue
     if is_source and mark is not None and mark.queue not in ("", recorded_in):
-        site_marks.enqueue(db, mark.queue, Change(b"", UNKNOWN_MS, seen.bucket_id, b"", ()))
+        site_marks.enqueue(db, mark.queue, QueuedChange(b"", UNKNOWN_MS, seen.bucket_id, b"", ()))
     return True
 
 
@@ -174,7 +182,7 @@ def _changes(db: SqlSession, queue: str, after: tuple[int, bytes], until_ms: int
     return [Task(*row) for row in rows]
 
 
-def _add_changes(db: SqlSession, queue: str, changes: Sequence[Change]) -> None:
+def _add_changes(db: SqlSession, queue: str, changes: Sequence[QueuedChange]) -> None:
     for change in changes:
         site_marks.enqueue(db, queue, change)
 
@@ -214,13 +222,13 @@ def _key_states(db: SqlSession, wanted: dict[Place, set[int]], query: str) -> li
     return states
 
 
-def _is_null(stored: StoredVersion) -> bool:
+def _is_null(stored: VersionWithPage) -> bool:
     return stored.version.version_id == NULL_VERSION
 
 
-def _stored(place: Place, row: Row) -> StoredVersion:
+def _stored(place: Place, row: Row) -> VersionWithPage:
     version = version_of(*place, SEQ_MAX - row[0], row[6:], bool(row[1]))
-    return StoredVersion(version, first_page(version.ref_id, row[2:6]))
+    return VersionWithPage(version, first_page(version.ref_id, row[2:6]))
 
 
 def _bucket_or_none(db: SqlSession, bucket_id: BucketId) -> Bucket | None:

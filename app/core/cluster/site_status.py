@@ -13,7 +13,7 @@ LAG_SECONDS_MAX: Final = 60
 _IDENTITIES_LAG_MS_MAX: Final = 15_000
 
 
-class Progress(NamedTuple):
+class FollowerProgress(NamedTuple):
     """A follower stores it and reports it to the primary, so its fields cannot be renamed."""
 
     term: str = ""
@@ -104,7 +104,7 @@ class SitePreview(NamedTuple):
     unfollowed_keys: tuple[str, ...] = ()
 
 
-def status_of(site: Site, progress: Progress, identities: str, now_ms: int) -> SiteStatus:
+def status_of(site: Site, progress: FollowerProgress, identities: str, now_ms: int) -> SiteStatus:
     """The status, without what needs a scan of the buckets. `identities`: the present digest of a primary."""
     basic = SiteStatus(site.role, site.peer.url, site.since_ms, site.complete_ms)
     if site.role in ("", FORMER):

@@ -24,7 +24,7 @@ def now_ms() -> int:
 
 
 class Site(ABC):
-    """`root`: the keys with which it was installed. `link`: how the other site reaches it."""
+    """One installation. `root`: the keys with which it was installed. `link`: how the other site reaches it."""
 
     root: Credentials
     master_key: Path
@@ -149,7 +149,7 @@ class ClusterSite(Site):
 
 
 class Pair:
-    """`a` is the first primary. `ca_file`: signed the certificates of both links."""
+    """Two sites, of which `a` is the first primary. `ca_file`: signed the certificates of both links."""
 
     def __init__(self, a: Any, b: Any, ca_file: Path) -> None:
         self.a = a

@@ -22,7 +22,7 @@ from app.services.snapshots.admin import Snapshots
 from app.services.snapshots.worker import SnapshotWorker, WorkerSettings
 from app.services.storage.reader import ChunkOpener
 from app.sites.admin import SiteAdmin
-from app.sites.copier import CopierDeps
+from app.sites.copier import KeyCopierDeps
 from app.sites.follower import Follower
 from app.sites.following import Following
 from app.sites.identities import FollowedIdentities
@@ -114,7 +114,7 @@ class SiteServer:
     def _make_follower(self, site: Site) -> Follower:
         zapfs = self.zapfs
         here = LiveStores(self.store, zapfs.chunks, self.remote, zapfs.offload, zapfs.sources)
-        return Follower(self.local, site, CopierDeps(here, zapfs.blobs, zapfs.drafts), self.snapshots)
+        return Follower(self.local, site, KeyCopierDeps(here, zapfs.blobs, zapfs.drafts), self.snapshots)
 
     def close(self) -> None:
         self.following.close()

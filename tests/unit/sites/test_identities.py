@@ -12,7 +12,7 @@ from app.core.cluster.site_status import FollowRequest
 from app.core.cluster.state import Holder
 from app.core.errors import CommandRefused
 from app.sites.identities import fetch_identities
-from app.sites.link import Link, LinkRefused
+from app.sites.link import LinkRefused, SiteLink
 from app.sites.local_site import LINK_TOKEN, MASTER_TOKEN
 from tests.support.identity.identities import text
 from tests.support.remotes.memory_remote import REMOTE
@@ -94,7 +94,7 @@ def test_a_wrong_token_is_refused(pair):
     for token in ("", "é", LINK_TOKEN, LINK_TOKEN + "00" * 32, MASTER_TOKEN, MASTER_TOKEN + "00" * 60):
         for call in ("hello", "identities"):
             with pytest.raises(LinkRefused):
-                Link(pair.network, site.peer, token, site.term).call(call)
+                SiteLink(pair.network, site.peer, token, site.term).call(call)
 
 
 def test_following_needs_the_master_key_of_the_primary(unpaired):

@@ -5,11 +5,11 @@ from dataclasses import replace
 import pytest
 
 from app.core.cluster.site import FOLLOWER, FORMER, HANDOVER, PRIMARY, Site
-from app.core.cluster.site_status import Progress, follower_conditions, role_conditions, status_of
+from app.core.cluster.site_status import FollowerProgress, follower_conditions, role_conditions, status_of
 
 NOW_MS = 1_800_000_000_000
 LONG_AGO_MS = NOW_MS - 3_600_000
-CURRENT = Progress(complete_ms=NOW_MS - 1_000, contact_ms=NOW_MS, identities="digest", identities_ms=NOW_MS)
+CURRENT = FollowerProgress(complete_ms=NOW_MS - 1_000, contact_ms=NOW_MS, identities="digest", identities_ms=NOW_MS)
 
 
 def codes(role: str, **changes: object) -> list[str]:
@@ -48,7 +48,10 @@ def test_only_the_primary_reports_identities_that_are_late():
 
 def test_the_lag_is_counted_from_the_proven_time_and_is_never_negative():
     site = Site(FOLLOWER, since_ms=LONG_AGO_MS)
-    lags = [status_of(site, Progress(complete_ms=each), "", NOW_MS).lag_s for each in (0, NOW_MS - 5_000, NOW_MS + 9)]
+    lags = [
+        status_of(site, FollowerProgress(complete_ms=each), "", NOW_MS).lag_s
+        for each in (0, NOW_MS - 5_000, NOW_MS + 9)
+    ]
     assert lags == [3_600, 5, 0]
 
 
