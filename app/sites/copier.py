@@ -10,6 +10,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 import gevent
+from gevent.lock import Semaphore
 from gevent.pool import Pool
 
 from app.backup.services.objects import LiveStores
@@ -45,6 +46,7 @@ _SMALL_BYTES_MAX: Final = limits.MIB  # of a key; more is copied in the backgrou
 _SMALL_PARTS_MAX: Final = 8  # each takes a round trip, and every append adds one
 _SMALL_AT_ONCE: Final = 32  # each waits for one round trip
 _LARGE_AT_ONCE: Final = 6  # each has up to four chunks in memory
+_LARGE_WAITING_MAX: Final = 256  # with more, the pass waits too
 _KEYS_PER_TRANSACTION: Final = 125
 _RETRY_MS_FIRST: Final = 500
 _RETRY_MS_MAX: Final = 60_000
@@ -132,7 +134,8 @@ class KeyCopier:
         self._sources = deps.here.sources
         share = 4 if machine_budget().is_small else 1
         self._small = Pool(_SMALL_AT_ONCE // share)
-        self._large = Pool(-(-_LARGE_AT_ONCE // share))
+        self._large = Pool(_LARGE_WAITING_MAX)
+        self._large_slots = Semaphore(-(-_LARGE_AT_ONCE // share))
         self._running: set[Place] = set()
         self.failures = KeyFailures(self._sources.now_ms)
 
@@ -302,7 +305,9 @@ class KeyCopier:
     def _copy_large(self, bucket: Bucket, plan: _Plan, arrived: Callable[[bytes], object]) -> None:
         place = bucket.bucket_id, plan.key
         try:
-            if self._copy_key(bucket, plan, is_patient=True):
+            with self._large_slots:
+                has_arrived = self._copy_key(bucket, plan, is_patient=True)
+            if has_arrived:
                 self.failures.succeed(place)
                 if not plan.must_wait:
                     arrived(plan.key)

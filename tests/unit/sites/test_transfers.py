@@ -62,6 +62,22 @@ def test_a_pass_does_not_wait_for_a_small_object_of_many_appends(pair):
     pair.assert_same()
 
 
+def test_small_objects_arrive_while_large_ones_wait_for_their_turn(pair, monkeypatch):
+    monkeypatch.setattr(copier, "_SMALL_BYTES_MAX", 0)
+    may_end = Event()
+    pair.network.before = lambda name: name != "chunk" or may_end.wait()
+    for number in range(10):
+        pair.primary.ok("PUT", f"/bucket/large{number}", noise(17_000, number))
+    with gevent.Timeout(20):
+        pair.copy()
+        pair.primary.ok("PUT", "/bucket/small", b"small")
+        pair.copy()
+    pair.follower.ok("HEAD", "/bucket/small")
+    may_end.set()
+    pair.drain()
+    pair.assert_same()
+
+
 def test_a_large_object_that_is_overwritten_before_every_pass_does_not_stop_the_time(pair, monkeypatch):
     monkeypatch.setattr(copier, "_SMALL_BYTES_MAX", 0)
     for number in range(5):
