@@ -76,7 +76,9 @@ class BucketCopies:
         """Take a locked snapshot, if one is due, before the current objects of these keys are changed."""
         now_ms = self._local.now_ms()
         own = [each for each in self._snapshots.of_bucket(bucket) if each.origin == ORIGIN_FOLLOWER]
-        recent = [each for each in own if 0 <= now_ms - each.created_ms < _HOUR_MS]
+        since_ms = self._local.site.since_ms  # earlier snapshots lack what this site wrote as the primary
+        first_ms = max(now_ms - _HOUR_MS, since_ms if since_ms <= now_ms else 0)
+        recent = [each for each in own if first_ms <= each.created_ms <= now_ms]
         if recent and now_ms - recent[-1].created_ms < SNAPSHOT_MS:
             if len(recent) >= _SNAPSHOTS_PER_HOUR:
                 return

@@ -75,6 +75,21 @@ def test_a_former_primary_previews_its_own_writes_and_keeps_them_in_a_snapshot(p
     assert former.ok("GET", f"/{alias_of(snapshot)}/lost").body == b"only here"
 
 
+def test_a_failback_takes_its_snapshot_despite_recent_ones_of_an_earlier_role(pair):
+    for number in range(6):
+        pair.primary.ok("PUT", "/bucket/k", b"%d" % number)
+        pair.round()
+    pair.switch()
+    former = pair.primary
+    former.ok("PUT", "/bucket/lost", b"only here")
+    pair.promote_by_force()
+    pair.primary.upkeep.tell_peer()
+    pair.follow(DELETED)
+    pair.drain()
+    *_, snapshot = former.snapshots.of_bucket(former.store.bucket_get("bucket"))
+    assert former.ok("GET", f"/{alias_of(snapshot)}/lost").body == b"only here"
+
+
 def test_a_rotation_that_only_the_former_primary_has_needs_its_own_consent(pair):
     pair.primary.kms.rotate(SSE_S3_KEY)
     pair.promote_by_force()
