@@ -82,11 +82,12 @@ class SiteAdmin:
         term = local.new_name()
         _refusing(lambda: link.call("attach", key, term))
         root = local.state.operator
-        new_keys = tuple(each.access_key for each in root.keys) if root and not is_related else site.own_keys
-        own_keys = tuple(name for name in new_keys if name not in found.root_keys)
+        own_keys = site.own_keys
+        if root and not is_related:
+            own_keys = tuple(each.access_key for each in root.keys if each.access_key not in found.root_keys)
         following = Site(term=term, sealed_key=local.seal_key(key), peer=address, own_keys=own_keys)
         local.begin_following(site, replace(following, bytes_per_s=request.bytes_per_s))
-        return preview._replace(generated_key=next((name for name in local.site.own_keys if name not in new_keys), ""))
+        return preview._replace(generated_key=next((name for name in local.site.own_keys if name not in own_keys), ""))
 
     def _require_ready(self) -> None:
         local = self._local
@@ -229,9 +230,8 @@ class SiteAdmin:
     def _reclaim(self, site: Site, request: PromoteRequest) -> SitePreview:
         """A primary that was made read-only, and whose successor is lost."""
         harm = Harm(DELETED, "writes at the other site since it took over, which are missing here", 0, complete=False)
-        preview = SitePreview(
-            summarize([harm], request.allow), evidence="the other site is the primary, or about to be"
-        )
+        evidence = "the other site is the primary, or about to be. If it runs, both sites will accept writes"
+        preview = SitePreview(summarize([harm], request.allow), evidence=evidence)
         if not request.force:
             text = (
                 "The other site has taken over, or is doing so. To switch back, follow it first: zapfs backup follow."

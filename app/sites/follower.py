@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from app.core import limits
 from app.core.cluster.site import Site
-from app.core.errors import CommandRefused, Missing, StoreError
+from app.core.errors import CommandRefused, Missing, StoreError, Unavailable
 from app.core.foreign_text import inert, quoted
 from app.core.model import Bucket, BucketId
 from app.core.site_changes import UNKNOWN_MS, QueuedChange
@@ -135,7 +135,7 @@ class Follower:
         """Users and bucket settings come first, so that no object arrives before the policy that protects it."""
         self.identities.ensure(self.link, self.site, page.identities)
         if not self._local.site.identities:
-            raise CommandRefused("Unavailable", "the primary cannot send its users and keys, because it has no quorum")
+            raise Unavailable("the primary cannot send its users and keys, because it has no quorum")
         changes = defaultdict[BucketId, list[QueuedChange]](list)
         for change in map(QueuedChange._make, page.changes):
             changes[change.bucket_id].append(change)

@@ -16,6 +16,7 @@ from app.adapters.kms.local import Sealer
 from app.core.cluster import AccessKey, Account, ClusterState, KmsKey
 from app.core.cluster.commands import EndFollowedImport
 from app.core.cluster.site import Site
+from app.core.errors import CommandRefused, Unavailable
 from app.core.key_services import held_material
 from app.core.limits import KMS_DELETION_DAYS_MIN
 from app.services.cluster.backups import stage_restore
@@ -117,9 +118,18 @@ class IdentityCopier:
             digest, contents = fetch_identities(link, local.sealer, local.site.identities, self._omitted)
             if contents is None:
                 return
-            restore_id = local.commands.identities.random(16).hex()
-            pieces = stage_restore(local.commands, contents, size_in_command, restore_id, is_import=True)
-            deletion_ms = local.now_ms() + KEY_KEPT_MS
-            local.commands.submit(
-                lambda command_id: EndFollowedImport(command_id, restore_id, pieces, site.stamp, digest, deletion_ms)
-            )
+            try:
+                self._import(site, digest, contents)
+            except CommandRefused as error:
+                if local.site.stamp == site.stamp:
+                    raise
+                raise Unavailable("the role of this site has changed during an import of users and keys") from error
+
+    def _import(self, site: Site, digest: str, contents: ClusterState) -> None:
+        commands = self._local.commands
+        restore_id = commands.identities.random(16).hex()
+        pieces = stage_restore(commands, contents, size_in_command, restore_id, is_import=True)
+        deletion_ms = commands.now_ms() + KEY_KEPT_MS
+        commands.submit(
+            lambda command_id: EndFollowedImport(command_id, restore_id, pieces, site.stamp, digest, deletion_ms)
+        )

@@ -90,9 +90,9 @@ class SiteLink:
             with closing(self._http.send(self._address, "POST", "/", headers, body)) as response:
                 length = response.headers.get("content-length", "")
                 if LINK_HEADER not in response.headers or not length.isdigit() or int(length) > _RESPONSE_BYTES_MAX:
-                    raise LinkFailed(
-                        f"{url} is not the S3 endpoint of a running ZapFS 0.6.0 or later (HTTP {response.status})"
-                    )
+                    hint = "; if it uses TLS, begin the address with https://" if url.startswith("http:") else ""
+                    text = f"{url} is not the S3 endpoint of a running ZapFS 0.6.0 or later (HTTP {response.status})"
+                    raise LinkFailed(text + hint)
                 content = response.read()
         except (HTTPError, OSError) as error:
             raise LinkFailed(f"the connection to {url} was lost: {inert(str(error))}") from error

@@ -54,6 +54,8 @@ def _set_site(state: ClusterState, command: SetSite) -> ClusterState:
     if state.site != command.old:
         raise Refused("ConcurrentModification", "The role of this site has changed meanwhile. Try again.")
     site = replace(command.new, revision=state.site.revision + 1) if command.new.role else command.new
+    if state.site.role == FOLLOWER and site.stamp != state.site.stamp:
+        state = replace(state, staged=None)  # an import that can no longer end
     root = state.operator
     if root is None or not command.root_keys:
         return replace(state, site=site)

@@ -4,13 +4,15 @@ from dataclasses import replace
 
 import pytest
 
-from app.core.cluster import AddKey, Create, Limits, RemoveKey, Scope, SetLimits, User
+from app.core.cluster import AddKey, Create, Holder, Limits, RemoveKey, Scope, SetLimits, User
 from app.core.cluster.commands import PutRemote
 from app.core.cluster.machines import NO_ROSTER, Roster, SealedSettings
 from app.core.cluster.site import SiteAddress
-from app.core.cluster.site_status import FollowRequest
+from app.core.cluster.site_status import FollowRequest, PromoteRequest
 from app.core.cluster.state import Holder
-from app.core.errors import CommandRefused
+from app.core.errors import CommandRefused, Unavailable
+from app.core.harm import DELETED
+from app.sites import identities
 from app.sites.identities import fetch_identities
 from app.sites.link import LinkRefused, SiteLink
 from app.sites.local_site import LINK_TOKEN, MASTER_TOKEN
@@ -109,3 +111,28 @@ def test_the_key_of_the_link_reads_nothing_at_the_follower(pair):
     assert link.hello().role == "follower"
     with pytest.raises(LinkRefused):
         link.call("buckets", b"")
+
+
+def test_following_again_keeps_an_own_root_key_whose_name_the_primary_has_too(pair):
+    (own,) = pair.follower.site.own_keys
+    pair.primary.submit(AddKey, Holder("root"), pair.primary.new_key(own))
+    pair.drain()
+    assert not pair.follow().generated_key
+    assert pair.follower.site.own_keys == (own,)
+
+
+def test_a_promotion_during_an_import_ends_it_and_leaves_nothing_staged(pair, monkeypatch):
+    follower = pair.follower
+    stage = identities.stage_restore
+
+    def stage_then_promote(*arguments, **options):
+        pieces = stage(*arguments, **options)
+        follower.admin.promote(PromoteRequest(allow=(DELETED,), force=True))
+        return pieces
+
+    monkeypatch.setattr(identities, "stage_restore", stage_then_promote)
+    pair.primary.submit(AddKey, Holder("root"), pair.primary.new_key("LATE"))
+    with pytest.raises(Unavailable, match="role of this site has changed"):
+        follower.following.report()
+    assert follower.state().staged is None
+    assert "LATE" not in follower.state().by_access_key
