@@ -60,7 +60,7 @@ def lag(root: Path, seconds: float) -> dict[str, float]:
         primary = pair.a.server
         primary.client().create_bucket(Bucket="bench")
         shot = Shot(primary.s3_port, "PUT", CLIENTS, 5, "/bench/capacity", signer=Signer(pair.a.root), body_bytes=BYTES)
-        capacity = measure(shot, primary.pids()).rate
+        capacity = max(measure(shot, primary.pids()).rate for _ in range(3))  # the first includes the warm-up
         pair.a.link.delay_s = DELAY_S
         pair.b.zapfs(*pair.following(pair.a))
         rate = capacity / 2 / CLIENTS

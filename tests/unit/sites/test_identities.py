@@ -9,7 +9,6 @@ from app.core.cluster.commands import PutRemote
 from app.core.cluster.machines import NO_ROSTER, Roster, SealedSettings
 from app.core.cluster.site import SiteAddress
 from app.core.cluster.site_status import FollowRequest, PromoteRequest
-from app.core.cluster.state import Holder
 from app.core.errors import CommandRefused, Unavailable
 from app.core.harm import DELETED
 from app.sites import identities
