@@ -16,6 +16,8 @@ from gevent import monkey
 
 _FLOCK: Final = struct.Struct("hhqqi4x")  # struct flock: type, whence, start, length, pid
 _F_OFD_GETLK: Final = 36  # unlike F_GETLK, it reports this process's locks too; some builds of Python lack the name
+_F_OFD_SETLK: Final = 37
+_SHARED_RANGE: Final = (0x4000_0002, 510)  # the start and length of SQLite's shared lock on a database
 
 
 @dataclass(slots=True)
@@ -64,6 +66,13 @@ def close_deleted() -> None:
             _shared.remove(each)
     for each in finished:
         os.close(each.fd)  # outside the lock, since it frees the file's blocks
+
+
+def keep_log(fd: int, *, is_kept: bool) -> None:
+    """Take or release the shared lock of a connection to the database `fd`. The last connection deletes the log when
+    it closes, and with this lock none is the last. Raises OSError."""
+    kind = fcntl.F_RDLCK if is_kept else fcntl.F_UNLCK
+    fcntl.fcntl(fd, _F_OFD_SETLK, _FLOCK.pack(kind, os.SEEK_SET, *_SHARED_RANGE, 0))
 
 
 def idle_descriptors() -> set[int]:

@@ -20,6 +20,7 @@ from typing import Final
 from app.adapters.standby import records, set_aside
 from app.adapters.standby.copy_check import describe_damage
 from app.adapters.standby.link import DAMAGED, DISK_FAILED, CopyLink, commits_stopped, link_path
+from app.adapters.standby.locked_files import keep_log
 from app.adapters.standby.page_scrub import PageScrub
 from app.adapters.standby.page_sums import SUFFIX
 from app.adapters.standby.witness import WITNESS_FILE, read_evidence
@@ -59,6 +60,12 @@ class HeldFiles:
         for path in self._paths:
             with suppress(FileNotFoundError):
                 self._held[path] = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+
+    def keep_log(self, *, is_kept: bool) -> None:
+        """Workers that all exit at once must not delete the log, which would be taken for an accident and be put back
+        over that of their successors. Raises OSError."""
+        if self._directory.database in self._held:
+            keep_log(self._held[self._directory.database], is_kept=is_kept)
 
     def sync_database(self) -> None:
         """Raise OSError if a write to the database file has failed. Linux reports that to every descriptor that was
@@ -156,6 +163,8 @@ class DatabaseScrub:
         with suppress(OSError, StoreError):  # the first step reports it
             self._held.hold()
             self._small.invalid()
+        with warn_on_error("log of the database not protected from the exit of all workers", OSError):
+            self._held.keep_log(is_kept=True)
         self._thread.start()
 
     def stop(self) -> None:
@@ -164,6 +173,7 @@ class DatabaseScrub:
         self.halt()
         with warn_on_error("files of the database not checked before the stop", OSError):
             self.damage = self.damage or self._lost_files()
+            self._held.keep_log(is_kept=False)
 
     def halt(self) -> None:
         """End the thread."""

@@ -17,7 +17,7 @@ import pytest
 from tests.support.live_files import read_tree, remove_tree
 from tests.support.ports import free_port
 from tests.support.processes import masters
-from tests.support.server import ROOT, Server, clean_environment, pids_of_group
+from tests.support.server import ROOT, Server, clean_environment, parents_of, pids_of_group
 from tests.support.waiting import SECONDS_MAX, eventually
 from tests.support.wire.signer import UNSIGNED, Credentials
 
@@ -380,6 +380,28 @@ def test_a_worker_that_dies_is_replaced_and_the_server_serves_on(own_server):
     assert eventually(lambda: len(set(server.worker_pids()) - before) == len(before))
     assert eventually(lambda: server.admin_get("/ready")[0] == 200)
     assert server.client().list_buckets()["Buckets"] == []
+
+
+def test_workers_that_all_exit_at_once_leave_the_log_of_the_database_in_place(own_server):
+    server = own_server(workers=1)
+    server.client().create_bucket(Bucket="before")
+    log = server.data_dir / "metadata/zapfs.db-wal"
+    workers = server.worker_pids()
+    parents = set(parents_of(workers).values())
+    with log.open("rb") as opened:
+        for pid in parents:
+            os.kill(pid, signal.SIGSTOP)  # so that no replacement opens the database meanwhile
+        for pid in workers:
+            os.kill(pid, signal.SIGTERM)
+            assert eventually(lambda pid=pid: pid not in server.pids())
+        for pid in parents:
+            os.kill(pid, signal.SIGCONT)
+        assert os.fstat(opened.fileno()).st_nlink == 1
+    server.client().create_bucket(Bucket="after")
+    server.stop()
+    assert not log.exists()
+    assert not (server.data_dir / "set-aside").exists()
+    assert [bucket["Name"] for bucket in server.start().client().list_buckets()["Buckets"]] == ["after", "before"]
 
 
 def test_health_command_succeeds_while_server_runs(own_server):
