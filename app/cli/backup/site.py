@@ -203,6 +203,9 @@ def promote(client: AdminClient, given: argparse.Namespace) -> int:
     if given.dry_run:
         return int(not all(harm["allowed"] for harm in preview["harm"]))
     status = _await(client, lambda status: not status["is_changing"])
+    if preview["is_planned"] and (status["is_forced"] or not status["role"]):
+        print_error("the planned switch did not finish, because another command has promoted this site by force")
+        return 1
     if preview["is_planned"] and status["role"] != FOLLOWER:
         deadline_s = time.monotonic() + _PEER_SECONDS_MAX
         status = _await(client, lambda status: not status["awaits_other_site"] or time.monotonic() > deadline_s)
