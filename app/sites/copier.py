@@ -19,7 +19,7 @@ from app.core.content_checks import verify_inline
 from app.core.encryption import stored_size, xor_ids
 from app.core.errors import CommandRefused, ReadOnlySite, S3Error, StoreError
 from app.core.foreign_text import inert, quoted
-from app.core.model import Attributes, Bucket, Content, Version
+from app.core.model import Attributes, Bucket, Content, Version, Versioning
 from app.core.partitions import beside
 from app.core.s3.headers import STANDARD
 from app.core.s3.inheritance import REPLICATE
@@ -48,6 +48,7 @@ _SMALL_AT_ONCE: Final = 32  # each waits for one round trip
 _LARGE_AT_ONCE: Final = 6  # each has up to four chunks in memory
 _LARGE_WAITING_MAX: Final = 256  # with more, the pass waits too
 _KEYS_PER_TRANSACTION: Final = 125
+_NEWER_MAX: Final = 1_000  # versions of a key that are removed before their own changes arrive
 _RETRY_MS_FIRST: Final = 500
 _RETRY_MS_MAX: Final = 60_000
 _FAILURES_REPORTED: Final = 3  # of a key. The first are usual: its version was replaced while it was read
@@ -154,8 +155,11 @@ class KeyCopier:
         of them once it has its state. Raises LinkFailed and ReadOnlySite, and StoreError if nothing can be read."""
         bucket_id = bucket.bucket_id
         due = [state for state in states if not self._is_deferred((bucket_id, state.key))]
-        wanted = {(bucket_id, each.key): {*each.absent, *(one.version.seq for one in each.versions)} for each in due}
-        ours = {state.key: state for state in self._rows.key_states(wanted, with_data=False)}
+        ours = self._own_states(due)
+        if bucket.versioning is not Versioning.OFF:
+            widened = [self._with_newer_absent(state, ours[state.key]) for state in due]
+            ours |= self._own_states([new for new, old in zip(widened, due, strict=True) if new is not old])
+            due = widened
         date = self._sources.date()
         plans = self._preserved(bucket, [self._plan(bucket, state, ours[state.key], date) for state in due])
         done = {plan.key for plan in plans if plan.is_empty}
@@ -183,6 +187,20 @@ class KeyCopier:
         return place in self._running or self.failures.is_waiting(place)
 
     # --- planning
+
+    def _own_states(self, states: Sequence[KeyState]) -> dict[bytes, KeyState]:
+        wanted = {each[:2]: {*each.absent, *(one.version.seq for one in each.versions)} for each in states}
+        return {state.key: state for state in self._rows.key_states(wanted, with_data=False)} if wanted else {}
+
+    def _with_newer_absent(self, theirs: KeyState, ours: KeyState) -> KeyState:
+        """No version above the primary's newest exists there. Its own change may come later, but without it that
+        version would become current here."""
+        newest = theirs.versions[0].version.seq if theirs.versions else 0
+        if not ours.versions or ours.versions[0].version.seq <= newest:
+            return theirs
+        own = self._deps.here.store.versions_scan(theirs.bucket_id, theirs.key, None, theirs.key + b"\0", _NEWER_MAX)
+        absent = {*theirs.absent, *(version.seq for version in own if version.seq > newest)}
+        return theirs if len(absent) == len(theirs.absent) else theirs._replace(absent=tuple(sorted(absent)))
 
     def _plan(self, bucket: Bucket, theirs: KeyState, ours: KeyState, date: TrustedDate) -> _Plan:
         plan = _Plan(theirs.key)

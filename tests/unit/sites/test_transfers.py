@@ -5,6 +5,7 @@ import pytest
 from gevent.event import Event
 
 from app.core.callbacks import do_nothing
+from app.core.site_changes import QUEUE_PREFIX
 from app.sites import copier
 from tests.support.in_process_server import noise
 from tests.support.metadata_values import drain
@@ -85,3 +86,19 @@ def test_a_large_object_that_is_overwritten_before_every_pass_does_not_stop_the_
         written_ms = pair.clock.now_ms
         pair.round()
     assert pair.follower.status().complete_ms == written_ms
+
+
+def test_a_deleted_older_version_does_not_become_current_before_its_change_arrives(pair):
+    primary = pair.primary
+    primary.ok(
+        "PUT", "/bucket?versioning", b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
+    )
+    written = [primary.ok("PUT", "/bucket/k", body).headers["x-amz-version-id"] for body in (b"1", b"2", b"3")]
+    pair.drain()
+    pair.round()
+    primary.ok("DELETE", f"/bucket/k?versionId={written[1]}")
+    queue = QUEUE_PREFIX + primary.site.queue
+    primary.store.tasks_done(queue, [task.task_id for task in primary.store.tasks_scan(queue, b"", 100)])
+    primary.ok("DELETE", f"/bucket/k?versionId={written[2]}")
+    pair.round()
+    assert pair.follower.ok("GET", "/bucket/k").body == b"1"
