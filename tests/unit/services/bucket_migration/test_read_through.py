@@ -26,6 +26,7 @@ PASSED_THROUGH = {
         chunk_totals totals_count_step totals_reset chunks_sample chunk_references
         shrink_step versions_walk chunks_walk buckets_configured has_tasks prefixes_in_use change_stamp
         objects_count_step blobs_measure buckets_objects outbox_sample quarantine_oldest_ms database_server_bytes""",
+    "a follower copies only local objects": "sites",
     "does not concern objects": """tasks_put tasks_add tasks_due tasks_get tasks_scan tasks_done tasks_finish
         task_amend tasks_count note_get note_put notes_scan lease_take is_disk_full close tasks_update by_shard
         bucket_place""",
