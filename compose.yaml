@@ -1,4 +1,4 @@
-# `docker compose up` in this directory starts a single server; see docs/containers.md.
+# `docker compose up` in this directory starts a single server; see docs/reference/containers.md.
 # This is deploy/docker/compose.yaml with other relative paths. Older versions of Compose cannot include a file.
 name: zapfs
 

@@ -1,7 +1,7 @@
 ---
 # Restores a backup from zapfs_backup_to: onto fresh hosts, into an installation without objects, or after the loss of
 # the database. It installs what is missing, and deletes nothing. If the original is lost, run promote.yml next.
-#   -e recovery_file=FILE      a recovery file from backup.yml; docs/ansible.md has the other options
+#   -e recovery_file=FILE      a recovery file from backup.yml; docs/reference/ansible.md has the other options
 #
 # Without a recovery file, it restores a lost database and lost managers, on old or new hosts. A database and a control state
 # that are in use are not changed. Specify one or both of:
@@ -113,7 +113,7 @@
     - name: Fail if the control state is lost and has no backup
       ansible.builtin.fail:
         msg: >-
-          {{ 'the managers are lost, but other nodes survive. Recover the managers first (docs/recovery.md), or add -e set_aside=true'
+          {{ 'the managers are lost, but other nodes survive. Recover the managers first (docs/reference/recovery.md), or add -e set_aside=true'
           if recovery_file is defined else 'the managers are lost too, and a database backup does not contain the control state. Add -e backup=FOLDER' }}
       when:
         - recovery_file is not defined or restore_survivors.stdout | length > 0

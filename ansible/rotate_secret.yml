@@ -21,7 +21,7 @@
       ansible.builtin.fail:
         msg: >-
           this playbook rotates the cluster secret in {{ zapfs_secrets_file }}, but the inventory sets its own. Follow the steps for
-          your own secret in docs/ansible.md
+          your own secret in docs/reference/ansible.md
       when: hostvars[inventory_hostname].keys() | intersect(['zapfs_cluster_secret', 'zapfs_cluster_secret_secondary']) | length > 0
     - name: Check the releases
       ansible.builtin.include_role:

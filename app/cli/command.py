@@ -409,7 +409,7 @@ def _add_member_verbs(verbs: "argparse._SubParsersAction[_Parser]") -> None:
         "serve",
         help="run a member of a cluster's replicated database",
         description="Run and supervise one MariaDB Galera server. Requires the secrets ZAPFS_CLUSTER_SECRET and "
-        "ZAPFS_DATABASE_PASSWORD. See docs/database.md.",
+        "ZAPFS_DATABASE_PASSWORD. See docs/reference/database.md.",
     )
     own = [name for name, setting in SETTINGS.items() if DATABASE_MEMBER in setting.metadata["roles"]]
     _add_settings(serve, ["data_dir", "log_level", *own])

@@ -1,6 +1,6 @@
 """`zapfs database status` and `accept`, and `zapfs migrate` for the data directory of a `zapfs server`.
 
-Manual: docs/recovery.md.
+Manual: docs/reference/recovery.md.
 """
 
 import argparse

@@ -312,7 +312,7 @@ def _zones(report: Row | None) -> list[str]:
         "managers {managers}".format(**may_fail),
     ]
     if report["without_zone"]:
-        lines.append(f"the zone of {', '.join(report['without_zone'])} is unknown; see docs/zones.md")
+        lines.append(f"the zone of {', '.join(report['without_zone'])} is unknown; see docs/reference/zones.md")
     return [f"zones       {line}" for line in lines]
 
 

@@ -10,9 +10,10 @@ _TASKS: Final = {
     "run a cluster": ("node", "cluster", "manager", "metadata", "file"),
 }
 _MINIO: Final = """\
-replace MinIO (docs/minio.md):
+replace MinIO (docs/reference/minio.md):
   zapfs server /data                   start with MinIO's arguments, and take
-                                       over its volume (docs/takeover.md)
+                                       over its volume
+                                       (docs/reference/takeover.md)
   zapfs migrate --delete-minio-files   free the space after a takeover
   zapfs admin migrate                  copy from a running MinIO or S3 server
   zapfs mc                             run the mc commands of init scripts

@@ -16,7 +16,7 @@ _CREDENTIALS: Final = (BACKUPS, (SERVER, MANAGER, GATEWAY))
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackupSettings:
-    """See docs/backup.md."""
+    """See docs/reference/backup.md."""
 
     # --- backups of a whole server or cluster
     server_backup_to: str = setting(
@@ -25,7 +25,7 @@ class BackupSettings:
         "",
         "DESTINATION",
         "Destination of the scheduled backups of a server or cluster, including object data: a directory, "
-        "remote:NAME/BUCKET[/PREFIX], or the URL of a bucket. See docs/backup.md.",
+        "remote:NAME/BUCKET[/PREFIX], or the URL of a bucket. See docs/reference/backup.md.",
     )
     server_backup_metadata_only: bool = setting(
         _OF_BOTH,
@@ -99,7 +99,7 @@ class BackupSettings:
         "",
         "DESTINATION",
         "Destination of scheduled backups of the database in metadata_url: the URL of a bucket, "
-        "remote:NAME/BUCKET[/PREFIX], or a directory that all gateways mount. See docs/partial-backups.md.",
+        "remote:NAME/BUCKET[/PREFIX], or a directory that all gateways mount. See docs/reference/partial-backups.md.",
     )
     database_backup_interval_s: int = setting(
         _OF_GATEWAY, form.whole_number(1, 2_678_400), 21_600, "seconds", "Interval between database backups.", rare=True

@@ -62,7 +62,7 @@ class BucketSettings(KeySettings):
         (),
         "NAME,...",
         "Buckets that are created for the root account at each start, before the server is ready. Existing buckets are "
-        "not changed. See docs/declared-state.md.",
+        "not changed. See docs/reference/declared-state.md.",
     )
     anonymous_access: tuple[str, ...] = setting(
         (BUCKETS, S3_ROLES),
@@ -87,7 +87,7 @@ class BucketSettings(KeySettings):
         "none",
         "none|zstd",
         "Compress new data. Data that does not compress is stored and served as usual. With devices, it applies when "
-        "the storage class STANDARD is defined for them. See docs/compression.md.",
+        "the storage class STANDARD is defined for them. See docs/reference/compression.md.",
     )
     encrypt_by_default: bool = setting(
         (BUCKETS, S3_ROLES),
@@ -111,7 +111,7 @@ class BucketSettings(KeySettings):
         False,
         BOOLEAN,
         "If the volume has the data of a MinIO server with one drive, serve and copy its buckets and users. MinIO's "
-        "files are not changed. See docs/takeover.md.",
+        "files are not changed. See docs/reference/takeover.md.",
     )
     minio_takeover_from: Path | None = setting(
         (BUCKETS, (SERVER,)),

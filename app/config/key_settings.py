@@ -60,7 +60,7 @@ class KeySettings(ClusterSettings):
         form.kms_services,
         (),
         "NAME URL TOKEN_FILE,...",
-        "External key services, such as Vault, that hold KMS keys. See docs/encryption-keys.md.",
+        "External key services, such as Vault, that hold KMS keys. See docs/reference/encryption-keys.md.",
         rare=True,
     )
     kms_key_accounts: tuple[str, ...] = setting(
@@ -68,7 +68,7 @@ class KeySettings(ClusterSettings):
         form.account_restrictions,
         (),
         "KEY ACCOUNT...,...",
-        "Restricts KMS keys to the buckets of these accounts. See docs/rule-permissions.md.",
+        "Restricts KMS keys to the buckets of these accounts. See docs/reference/rule-permissions.md.",
         rare=True,
     )
     iam_seed: Path | None = setting(

@@ -43,7 +43,7 @@ class ListenerSettings(SignInSettings):
         (),
         "PATH,...",
         "Directories in which objects are stored, one per disk. Required on a file host. A server with several "
-        "devices survives the loss of a disk; see docs/disks.md.",
+        "devices survives the loss of a disk; see docs/reference/disks.md.",
         old="device",
     )
     index_dir: Path | None = setting(
@@ -52,7 +52,7 @@ class ListenerSettings(SignInSettings):
         None,
         "PATH",
         "Existing directory on an SSD for the indexes of the devices. By default, each device stores its own index; "
-        "see docs/sizing.md.",
+        "see docs/reference/sizing.md.",
     )
     standby_dirs: tuple[str, ...] = setting(
         (ADDRESSES, (SERVER,)),
@@ -60,7 +60,7 @@ class ListenerSettings(SignInSettings):
         (),
         "PATH,...",
         "Existing directories, one per SSD, that are preferred to the devices for the standbys of the database. "
-        "See docs/disks.md.",
+        "See docs/reference/disks.md.",
     )
     s3_bind: Bind = setting(
         (ADDRESSES, S3_ROLES),
@@ -162,7 +162,7 @@ class ListenerSettings(SignInSettings):
         "Use the public development credentials. The server can then listen only on loopback addresses.",
     )
 
-    # --- TLS, see docs/tls.md
+    # --- TLS, see docs/reference/tls.md
     tls_certificates: tuple[str, ...] = setting(
         (TLS, ROLES),
         form.files,

@@ -17,7 +17,7 @@ _OF_MEMBER: Final = (MEMBERS, (DATABASE_MEMBER,))
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemberSettings(BackupSettings):
-    """See docs/database.md."""
+    """See docs/reference/database.md."""
 
     database_members: tuple[str, ...] = setting(
         _OF_MEMBER,

@@ -1,4 +1,4 @@
-"""Describes the settings: the text of `zapfs ROLE --help`, and the page docs/settings.md.
+"""Describes the settings: the text of `zapfs ROLE --help`, and the page docs/reference/settings.md.
 
 `python -m app.config.reference` regenerates the page, and the names in the Helm chart's schema. Tests compare both
 with the settings.
@@ -14,8 +14,8 @@ from app.config.declaration import DATABASE_MEMBER
 from app.config.settings import ACCEPTED_NAMES, ROLES, SETTINGS, SUBJECTS, flag_of, plain_value, variable_of
 from app.config.values import UNITS
 
-PAGE: Final = Path(__file__).resolve().parents[2] / "docs" / "settings.md"
-CHART_SCHEMA: Final = PAGE.parents[1] / "deploy" / "helm" / "zapfs" / "values.schema.json"
+PAGE: Final = Path(__file__).resolve().parents[2] / "docs/reference/settings.md"
+CHART_SCHEMA: Final = PAGE.parents[2] / "deploy" / "helm" / "zapfs" / "values.schema.json"
 _COLUMN: Final = 32
 SWITCHES: Final = ("dev", "bootstrap")
 """Flags without a value."""
@@ -102,7 +102,7 @@ def shown_default(name: str) -> str:
 
 
 def settings_page() -> str:
-    """The whole page docs/settings.md."""
+    """The whole page docs/reference/settings.md."""
     lines = [_HEAD, "## By role", "", "Rarely used settings are in *italics*.", ""]
     roles = (*ROLES, DATABASE_MEMBER)
     lines += ["| subject | " + " | ".join(f"`zapfs {role}`" for role in roles) + " |", "|---|" + "---|" * len(roles)]

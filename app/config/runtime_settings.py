@@ -65,14 +65,14 @@ class RuntimeSettings(BucketSettings):
         (),
         "ARN URL [TOKEN_FILE],...",
         "Webhooks and message brokers that bucket notifications can refer to by ARN. TOKEN_FILE contains a bearer "
-        "token or a password. See docs/events.md.",
+        "token or a password. See docs/reference/events.md.",
     )
     notification_target_accounts: tuple[str, ...] = setting(
         (LOGS, S3_ROLES),
         form.account_restrictions,
         (),
         "ARN ACCOUNT...,...",
-        "Restricts notification targets to the buckets of these accounts. See docs/rule-permissions.md.",
+        "Restricts notification targets to the buckets of these accounts. See docs/reference/rule-permissions.md.",
         rare=True,
     )
     notification_retention_days: int = setting(
@@ -206,7 +206,8 @@ class RuntimeSettings(BucketSettings):
         form.whole_number(0, _EXPIRY_SECONDS_MAX),
         None,
         "seconds",
-        "Multipart uploads that get no part for this long are aborted. 0 means never. See docs/garbage-collection.md.",
+        "Multipart uploads that get no part for this long are aborted. 0 means never. "
+        "See docs/reference/garbage-collection.md.",
         shown_default="never, but see `minio_upload_expiry_s`",
     )
     minio_upload_expiry_s: int = setting(

@@ -2,8 +2,8 @@
 subject, default, unit and description. Their classes form one chain, whose order is that of the help.
 
 A flag wins over an environment variable (ZAPFS_NAME), that over the TOML file, that over a systemd credential, and that
-over the default. Only roles/ and app/cli read settings. `zapfs ROLE --help` and docs/settings.md are made from the
-declarations (reference.py): regenerate the page after a change.
+over the default. Only roles/ and app/cli read settings. `zapfs ROLE --help` and docs/reference/settings.md are made
+from the declarations (reference.py): regenerate the page after a change.
 """
 
 import base64

@@ -40,7 +40,7 @@ TLS_HEADER: Final = "zapfs-tls"
 TLS_OFF: Final = "off"
 TLS_PREFER: Final = "prefer"
 TLS_REQUIRE: Final = "require"
-"""The values of the setting node_tls; see docs/tls.md."""
+"""The values of the setting node_tls; see docs/reference/tls.md."""
 
 ID_BYTES: Final = 16
 NAME_BYTES: Final = 64

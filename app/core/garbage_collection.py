@@ -1,6 +1,6 @@
 """Values and rules of garbage collection: the pause, the quarantine's limit, and jumps of the clock.
 
-Manual: docs/garbage-collection.md.
+Manual: docs/reference/garbage-collection.md.
 """
 
 import json

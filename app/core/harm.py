@@ -1,7 +1,7 @@
 """The harm that a destructive command would do, and the guard that refuses harm which was not allowed.
 
 A command computes one list of `Harm`. Its dry run and the console show that list, and the command itself passes it to
-`require_consent`. Manual: docs/recovery.md#previews
+`require_consent`. Manual: docs/reference/recovery.md#previews
 """
 
 from collections.abc import Collection, Iterable, Mapping

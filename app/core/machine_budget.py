@@ -1,4 +1,4 @@
-"""Divides a machine among its worker processes, so that their totals stay bounded. Manual: docs/sizing.md."""
+"""Divides a machine among its worker processes, so that their totals stay bounded. Manual: docs/reference/sizing.md."""
 
 from typing import Final, NamedTuple
 

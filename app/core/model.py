@@ -200,7 +200,7 @@ NOT_REPLICATED: Replication = Replication()
 
 
 class RemoteObject(NamedTuple):
-    """An object at a remote that has the bytes of a version here, as they are stored (docs/tiers.md).
+    """An object at a remote that has the bytes of a version here, as they are stored (docs/reference/tiers.md).
 
     `object_id`: the store remembers the object under it until it is deleted. `version_id`: "" where the remote's bucket
     has no versioning. `etag`: the remote's, in quotes.

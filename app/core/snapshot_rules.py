@@ -1,6 +1,6 @@
 """Names of snapshots, the bucket names under which S3 clients read them, and their schedules.
 
-Manual: docs/snapshots.md
+Manual: docs/reference/snapshots.md
 """
 
 import json

@@ -1,4 +1,4 @@
-"""The date by which data is stamped, locked and deleted. Manual: docs/garbage-collection.md."""
+"""The date by which data is stamped, locked and deleted. Manual: docs/reference/garbage-collection.md."""
 
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple

@@ -1,4 +1,4 @@
-"""The options that operations read. Each has the name and meaning of a setting (docs/settings.md).
+"""The options that operations read. Each has the name and meaning of a setting (docs/reference/settings.md).
 
 They are protocols, so roles and commands pass their settings, and an operation can read only those listed here.
 """

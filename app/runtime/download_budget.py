@@ -1,4 +1,4 @@
-"""The memory that the downloads of one process hold for their clients. Manual: docs/sizing.md.
+"""The memory that the downloads of one process hold for their clients. Manual: docs/reference/sizing.md.
 
 A piece cannot be taken back while it is being sent, and a slow client may need minutes for it. If downloads waited for
 each other's pieces, slow clients would therefore stop all others. Instead, each download has a *place*, which pays for

@@ -1,4 +1,4 @@
-"""Waits out the outages of a backup destination, for all kinds of backup. Manual: docs/backup.md#outages"""
+"""Waits out the outages of a backup destination, for all kinds of backup. Manual: docs/reference/backup.md#outages"""
 
 from collections.abc import Callable
 from time import monotonic

@@ -1,4 +1,4 @@
-"""Finds the data that deleting a KMS key makes unreadable. Manual: docs/encryption-keys.md#deleting-a-key"""
+"""Finds the data that deleting a KMS key makes unreadable. Manual: docs/reference/encryption-keys.md#deleting-a-key"""
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress

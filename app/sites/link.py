@@ -45,7 +45,10 @@ def checked_address(url: str, authorities: str) -> SiteAddress:
     if not is_valid or parts.path.strip("/") or parts.query or parts.fragment or "@" in parts.netloc:
         raise CommandRefused("InvalidInput", "The address must be an S3 endpoint, https://HOST[:PORT], without a path.")
     if parts.scheme == "http" and not _is_loopback(parts.hostname or ""):
-        text = "Secrets cross the link between the sites, so the address must begin with https://. See docs/tls.md."
+        text = (
+            "Secrets cross the link between the sites, so the address must begin with https://. "
+            "See docs/reference/tls.md."
+        )
         raise CommandRefused("InvalidInput", text)
     try:
         context_with(authorities)

@@ -67,7 +67,7 @@ HEALTHCHECK --interval=30s --timeout=10s --start-period=168h CMD ["zapfs", "heal
 ENTRYPOINT ["zapfs"]
 CMD ["server"]
 
-# Replaces minio/minio, minio/mc and bitnami/minio (docs/minio.md). Like MinIO's, it starts as root in /, its sh is bash,
+# Replaces minio/minio, minio/mc and bitnami/minio (docs/reference/minio.md). Like MinIO's, it starts as root in /, its sh is bash,
 # and it has no health check, which an init container would never pass. The server gives up root where it can.
 FROM zapfs AS minio
 USER root

@@ -1,4 +1,4 @@
-# Applies state.toml in the directory STATE_DIR to the server of compose.yaml; see docs/declared-state.md.
+# Applies state.toml in the directory STATE_DIR to the server of compose.yaml; see docs/reference/declared-state.md.
 #   STATE_DIR=$PWD/state docker compose -f deploy/docker/compose.yaml -f deploy/docker/apply.yaml up -d
 services:
   # Exits once the file is applied. It reads the root credentials from the server's volume.

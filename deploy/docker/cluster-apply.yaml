@@ -1,4 +1,4 @@
-# Applies state.toml in the directory STATE_DIR to the cluster of cluster.yaml; see docs/declared-state.md.
+# Applies state.toml in the directory STATE_DIR to the cluster of cluster.yaml; see docs/reference/declared-state.md.
 #   STATE_DIR=$PWD/state docker compose -f deploy/docker/cluster.yaml -f deploy/docker/cluster-apply.yaml up -d
 services:
   # Exits once the file is applied.

@@ -1,5 +1,5 @@
 # The database of cluster.yaml in projects that were created with release 0.2.0 or earlier: one MariaDB server.
-# docs/containers.md describes how to convert it to three members.
+# docs/reference/containers.md describes how to convert it to three members.
 services:
   database:
     image: ${MARIADB_IMAGE:-docker.io/library/mariadb:11.8}

@@ -1,4 +1,4 @@
-# Three nodes on one machine, with a load balancer. Each container runs all roles of a machine (docs/cluster.md).
+# Three nodes on one machine, with a load balancer. Each container runs all roles of a machine (docs/reference/cluster.md).
 #   docker build -f deploy/docker/Dockerfile --target node -t zapfs-node .
 #   docker compose -f deploy/docker/nodes.yaml up -d
 # S3 is on port 8082, and the web console at http://127.0.0.1:8060/. To print the root credentials:

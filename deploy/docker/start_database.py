@@ -2,7 +2,7 @@
 
 The member keeps its files in VOLUME/member. MariaDB's official image keeps a single server's files in VOLUME itself.
 With CONVERT_DATABASE=true, this script moves those files to the member, which then converts them. Without it, the
-script refuses such a volume. Manual: docs/containers.md.
+script refuses such a volume. Manual: docs/reference/containers.md.
 """
 
 import fcntl
@@ -47,7 +47,7 @@ def _check_conversion(volume: Path, *, may_convert: bool) -> None:
     if not may_convert:
         raise Refused(
             f"{volume} contains the database of a single MariaDB server. Run that server again, or convert it as "
-            "described in docs/containers.md or docs/kubernetes.md"
+            "described in docs/reference/containers.md or docs/reference/kubernetes.md"
         )
     if (volume / MEMBER / "mysql").exists() or (volume / MEMBER / "converting" / SYSTEM_TABLESPACE).exists():
         raise Refused(f"{volume} contains the databases of both a single server and a member; remove one of them")

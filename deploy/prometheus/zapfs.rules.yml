@@ -1,6 +1,6 @@
 # Alerts for ZapFS. They select jobs whose names contain "zapfs". Use one job per cluster or standalone server.
-# docs/monitoring.md explains how to use this file and how to respond to each alert.
-# Each health condition (docs/health.md) raises one alert. The other terms of those alerts cover nodes before 0.4.0.
+# docs/reference/monitoring.md explains how to use this file and how to respond to each alert.
+# Each health condition (docs/reference/health.md) raises one alert. The other terms of those alerts cover nodes before 0.4.0.
 groups:
   - name: zapfs
     rules:
@@ -17,7 +17,7 @@ groups:
           description: >-
             No server or gateway of {{ $labels.job }} is ready. Check /ready on each node for the reason. If a node does
             not respond, start its service or machine.
-          runbook_url: docs/monitoring.md#clients-are-affected
+          runbook_url: docs/reference/monitoring.md#clients-are-affected
 
       - alert: ZapfsRequestsFail
         expr: >-
@@ -34,7 +34,7 @@ groups:
           description: >-
             These requests return 5xx. Those refused by a rate limit or under overload are not counted. Search the log
             for "status": 5 to find the error code and reason of each.
-          runbook_url: docs/monitoring.md#clients-are-affected
+          runbook_url: docs/reference/monitoring.md#clients-are-affected
 
       - alert: ZapfsCertificateExpired
         expr: max by (job, subject) (zapfs_condition{code="certificate_expired"})
@@ -44,7 +44,7 @@ groups:
           summary: "A TLS certificate of {{ $labels.job }} has expired"
           description: >-
             Clients reject it. `zapfs admin check` names the file. Renew it; the server reloads it automatically.
-          runbook_url: docs/monitoring.md#clients-are-affected
+          runbook_url: docs/reference/monitoring.md#clients-are-affected
 
       - alert: ZapfsWritesUnavailable
         expr: >-
@@ -56,7 +56,7 @@ groups:
           summary: "{{ $labels.job }} cannot store new objects"
           description: >-
             Disks are full or down. Run `zapfs admin status` or `zapfs admin cluster status` to see which.
-          runbook_url: docs/monitoring.md#clients-are-affected
+          runbook_url: docs/reference/monitoring.md#clients-are-affected
 
       # --- objects are at risk
 
@@ -72,7 +72,7 @@ groups:
           description: >-
             Too many of their copies or fragments are on unavailable disks. Bring back any of those disks, and do not
             declare them lost.
-          runbook_url: docs/monitoring.md#objects-are-at-risk
+          runbook_url: docs/reference/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsRedundancyCritical
         expr: >-
@@ -86,7 +86,7 @@ groups:
           description: >-
             Some chunks have no redundancy left. Bring back the disks and hosts that are down, and do not replace
             working ones.
-          runbook_url: docs/monitoring.md#objects-are-at-risk
+          runbook_url: docs/reference/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsRedundancyReduced
         expr: >-
@@ -99,7 +99,7 @@ groups:
           description: >-
             {{ $value }} chunks are missing copies or fragments, and repair has not rebuilt them. Repair may be too
             slow, or the working disks may be full.
-          runbook_url: docs/monitoring.md#objects-are-at-risk
+          runbook_url: docs/reference/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsDatabaseNotCopied
         expr: >-
@@ -112,7 +112,7 @@ groups:
           description: >-
             The database is on one disk only. If that disk fails, all object names, accounts and keys are lost. The
             server creates a standby as soon as another working disk has enough space.
-          runbook_url: docs/monitoring.md#objects-are-at-risk
+          runbook_url: docs/reference/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsMetadataProblem
         expr: >-
@@ -124,7 +124,7 @@ groups:
           summary: "The database of {{ $labels.job }} is damaged, or a gateway cannot serve"
           description: >-
             `zapfs admin status` shows the problem and the next step. In a cluster, use `zapfs admin cluster status`.
-          runbook_url: docs/monitoring.md#objects-are-at-risk
+          runbook_url: docs/reference/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsMetadataSingleCopy
         expr: >-
@@ -137,7 +137,7 @@ groups:
           description: >-
             Object data tolerates the loss of a host, but the metadata does not. Add a synchronous database replica, and
             run three managers.
-          runbook_url: docs/monitoring.md#objects-are-at-risk
+          runbook_url: docs/reference/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsSinglePointOfFailure
         expr: max by (job, component) (zapfs_single_point_of_failure{component!="database"}) > 0
@@ -147,7 +147,7 @@ groups:
           summary: "{{ $labels.job }} has a single point of failure: {{ $labels.component }}"
           description: >-
             The lines of `zapfs admin cluster status` that begin with `risk` describe it.
-          runbook_url: docs/monitoring.md#objects-are-at-risk
+          runbook_url: docs/reference/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsDatabaseMemberDown
         expr: >-
@@ -159,7 +159,7 @@ groups:
           summary: "A database member of {{ $labels.job }} is not synced, or is badly connected"
           description: >-
             The failure of another member may stop all S3 requests. `zapfs admin cluster status` shows the members.
-          runbook_url: docs/monitoring.md#objects-are-at-risk
+          runbook_url: docs/reference/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsShardUnavailable
         expr: max by (job, subject) (zapfs_condition{code="shard_unavailable"})
@@ -169,7 +169,7 @@ groups:
           summary: "Shard {{ $labels.subject }} of the database of {{ $labels.job }} cannot be used"
           description: >-
             Its buckets are unavailable. `zapfs admin check` shows the cause and the next step.
-          runbook_url: docs/monitoring.md#objects-are-at-risk
+          runbook_url: docs/reference/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsDatabaseLag
         expr: max by (job) (zapfs_database_lag_transactions) > 1000
@@ -179,7 +179,7 @@ groups:
           summary: "A database member of {{ $labels.job }} is {{ $value }} transactions behind"
           description: >-
             A failover to this member waits until it has applied them. Check its disk and its CPU load.
-          runbook_url: docs/monitoring.md#objects-are-at-risk
+          runbook_url: docs/reference/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsDatabaseBackupOld
         expr: >-
@@ -191,7 +191,7 @@ groups:
           summary: "{{ $labels.job }} has no recent database backup"
           description: >-
             No database backup has been verified for two intervals. `zapfs admin cluster status` shows the last error.
-          runbook_url: docs/monitoring.md#objects-are-at-risk
+          runbook_url: docs/reference/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsDatabaseBackupFailing
         expr: >-
@@ -203,7 +203,7 @@ groups:
           summary: "Database backups of {{ $labels.job }} are failing"
           description: >-
             `zapfs admin cluster status` shows the error, such as a full or unreachable destination.
-          runbook_url: docs/monitoring.md#objects-are-at-risk
+          runbook_url: docs/reference/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsBackupOld
         expr: >-
@@ -214,7 +214,7 @@ groups:
           summary: "{{ $labels.job }} has had no control state backup for {{ $value | humanizeDuration }}"
           description: >-
             Backups of accounts, policies, keys and the layout are failing. `zapfs admin backups` shows the reason.
-          runbook_url: docs/monitoring.md#objects-are-at-risk
+          runbook_url: docs/reference/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsServerBackupFailing
         expr: >-
@@ -228,7 +228,7 @@ groups:
           summary: "Scheduled backups of {{ $labels.instance }} are failing or overdue"
           description: >-
             `zapfs backup status` shows the reason.
-          runbook_url: docs/monitoring.md#objects-are-at-risk
+          runbook_url: docs/reference/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsCheckpointOld
         expr: >-
@@ -239,7 +239,7 @@ groups:
           summary: "{{ $labels.instance }} has no recent metadata checkpoint"
           description: >-
             `zapfs checkpoint status` shows the reason.
-          runbook_url: docs/monitoring.md#objects-are-at-risk
+          runbook_url: docs/reference/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsIntegrityCheckFailed
         expr: >-
@@ -251,7 +251,7 @@ groups:
           summary: "The database of {{ $labels.instance }} failed its integrity check"
           description: >-
             No checkpoints or backups are being created, and garbage collection is paused. /ready describes the damage.
-          runbook_url: docs/monitoring.md#objects-are-at-risk
+          runbook_url: docs/reference/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsServerIsolated
         expr: >-
@@ -263,7 +263,7 @@ groups:
           summary: "{{ $labels.instance }} was restored from a backup and is still isolated"
           description: >-
             The server does not create backups or replicate. If it replaces the original, run `zapfs backup promote`.
-          runbook_url: docs/monitoring.md#objects-are-at-risk
+          runbook_url: docs/reference/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsFollowerBehind
         expr: max by (job) (zapfs_condition{code=~"follower_stopped|follower_lagging|follower_identities_outdated"})
@@ -274,7 +274,7 @@ groups:
           description: >-
             A failover would lose recent writes, and revoked keys may still read at the follower. `zapfs backup follow`
             at the follower shows the cause.
-          runbook_url: docs/monitoring.md#objects-are-at-risk
+          runbook_url: docs/reference/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsFollowerIncomplete
         expr: max by (job, code) (zapfs_condition{code=~"follower_keys_failing|follower_differs"})
@@ -285,7 +285,7 @@ groups:
           description: >-
             The follower cannot copy some keys, or its comparison has found differences. `zapfs backup follow` names a
             key and the reason.
-          runbook_url: docs/monitoring.md#objects-are-at-risk
+          runbook_url: docs/reference/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsFailoverUnfinished
         expr: max by (job, code) (zapfs_condition{code=~"former_primary_writable|site_demoted"})
@@ -296,7 +296,7 @@ groups:
           description: >-
             The former primary does not follow the promoted site, and accepts writes until it learns of the promotion.
             Direct all clients to the promoted site, then run `zapfs backup follow` at the former primary.
-          runbook_url: docs/monitoring.md#objects-are-at-risk
+          runbook_url: docs/reference/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsDatabaseSuspect
         expr: >-
@@ -309,7 +309,7 @@ groups:
           description: >-
             The database may be empty, out of date or damaged. Data that it does not record is being kept. See `zapfs
             admin gc status`.
-          runbook_url: docs/monitoring.md#objects-are-at-risk
+          runbook_url: docs/reference/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsClockJumped
         expr: >-
@@ -322,7 +322,7 @@ groups:
           description: >-
             Nothing expires, and uploads with retention fail. Correct the clock, or confirm it with
             `zapfs admin gc resume --clock`.
-          runbook_url: docs/monitoring.md#objects-are-at-risk
+          runbook_url: docs/reference/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsSnapshotOverdue
         expr: >-
@@ -334,7 +334,7 @@ groups:
           summary: "{{ $value }} snapshot schedules are overdue"
           description: >-
             Recent changes to these buckets cannot be undone. `zapfs admin status` names a bucket and the reason.
-          runbook_url: docs/monitoring.md#objects-are-at-risk
+          runbook_url: docs/reference/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsCollectionPaused
         expr: >-
@@ -346,7 +346,7 @@ groups:
           summary: "Garbage collection of {{ $labels.job }} is paused"
           description: >-
             The space of deleted objects is not being freed. `zapfs admin gc status` shows the reason.
-          runbook_url: docs/monitoring.md#objects-are-at-risk
+          runbook_url: docs/reference/monitoring.md#objects-are-at-risk
 
       # --- a machine needs attention
 
@@ -364,7 +364,7 @@ groups:
           summary: "{{ or $labels.instance $labels.subject }} of {{ $labels.job }} is down"
           description: >-
             Prometheus cannot scrape the node, or the node is not ready. Check its /ready for the reason.
-          runbook_url: docs/monitoring.md#a-machine-needs-attention
+          runbook_url: docs/reference/monitoring.md#a-machine-needs-attention
 
       - alert: ZapfsDiskFails
         expr: >-
@@ -377,7 +377,7 @@ groups:
           description: >-
             The disk is down, or it had I/O errors or returned damaged data in the last 6 hours. Its data is rebuilt
             from the other disks. Check the mount, the cable and smartctl, and replace the disk.
-          runbook_url: docs/monitoring.md#a-machine-needs-attention
+          runbook_url: docs/reference/monitoring.md#a-machine-needs-attention
 
       - alert: ZapfsSpaceLow
         expr: >-
@@ -390,7 +390,7 @@ groups:
           description: >-
             Without free space, repair after a failure is impossible, and uploads eventually fail. Add disks or hosts,
             or delete objects. `zapfs admin gc status` shows whether deleted data is waiting or held.
-          runbook_url: docs/monitoring.md#a-machine-needs-attention
+          runbook_url: docs/reference/monitoring.md#a-machine-needs-attention
 
       - alert: ZapfsDataDirFull
         expr: zapfs_data_dir_free_bytes / zapfs_data_dir_size_bytes < 0.10
@@ -401,7 +401,7 @@ groups:
           description: >-
             A full disk blocks uploads. On a manager, it blocks changes to accounts. Free some space, or move the
             directory to a larger disk.
-          runbook_url: docs/monitoring.md#a-machine-needs-attention
+          runbook_url: docs/reference/monitoring.md#a-machine-needs-attention
 
       - alert: ZapfsCertificateExpires
         expr: zapfs_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
@@ -410,7 +410,7 @@ groups:
           summary: "{{ $labels.certificate }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: >-
             Clients reject an expired certificate. Renew it. The server reloads the file automatically.
-          runbook_url: docs/monitoring.md#a-machine-needs-attention
+          runbook_url: docs/reference/monitoring.md#a-machine-needs-attention
 
       - alert: ZapfsKeyServiceTokenExpires
         expr: zapfs_key_service_token_seconds < 259200 and resets((-zapfs_key_service_token_seconds)[30m:1m]) == 0
@@ -421,7 +421,7 @@ groups:
           description: >-
             Renewal no longer extends the token. After it expires, objects that use keys of this service cannot be read
             or written. Write a new token to the token file.
-          runbook_url: docs/monitoring.md#a-machine-needs-attention
+          runbook_url: docs/reference/monitoring.md#a-machine-needs-attention
 
       - alert: ZapfsManagersUnreachable
         expr: zapfs_control_unconfirmed_seconds > 300
@@ -431,7 +431,7 @@ groups:
           description: >-
             The node continues to serve with its cached accounts and policies, but they cannot be changed. A majority of
             the managers must be running and reachable.
-          runbook_url: docs/monitoring.md#a-machine-needs-attention
+          runbook_url: docs/reference/monitoring.md#a-machine-needs-attention
 
       - alert: ZapfsWarning
         expr: >-
@@ -455,7 +455,7 @@ groups:
           description: >-
             Run `zapfs admin status` or `zapfs admin cluster status` to see it. Common causes are reduced redundancy
             for new objects and nodes that run different releases.
-          runbook_url: docs/monitoring.md#a-machine-needs-attention
+          runbook_url: docs/reference/monitoring.md#a-machine-needs-attention
 
       - alert: ZapfsHealthUnknown
         expr: >-
@@ -468,7 +468,7 @@ groups:
           summary: "The health of {{ $labels.job }} cannot be checked: {{ $labels.code }}"
           description: >-
             Run `zapfs admin status` or `zapfs admin cluster status`, and check /ready on each node.
-          runbook_url: docs/monitoring.md#a-machine-needs-attention
+          runbook_url: docs/reference/monitoring.md#a-machine-needs-attention
 
       # --- background work
 
@@ -482,7 +482,7 @@ groups:
           summary: "{{ $labels.job }} has been comparing or moving data for a day"
           description: >-
             Run `zapfs admin status` or `zapfs admin cluster status` to see the progress.
-          runbook_url: docs/monitoring.md#background-work
+          runbook_url: docs/reference/monitoring.md#background-work
 
       - alert: ZapfsTaskUnfinished
         expr: >-
@@ -495,7 +495,7 @@ groups:
           description: >-
             The task has been failing, hung or backlogged for {{ $value | humanizeDuration }}. For the reason, search
             the log for "task": "{{ $labels.task }}".
-          runbook_url: docs/monitoring.md#background-work
+          runbook_url: docs/reference/monitoring.md#background-work
 
       - alert: ZapfsDeletionBacklog
         expr: max by (job, subject) (zapfs_condition{code="deletion_backlog"})
@@ -505,7 +505,7 @@ groups:
           summary: "Deleted data of {{ $labels.job }} is not being freed fast enough"
           description: >-
             Deletions are falling behind, or wait for a device. `zapfs admin gc status` shows the amount and the cause.
-          runbook_url: docs/monitoring.md#background-work
+          runbook_url: docs/reference/monitoring.md#background-work
 
       - alert: ZapfsOldHold
         expr: max by (job, subject) (zapfs_condition{code="old_hold"})
@@ -515,7 +515,7 @@ groups:
           summary: "Deleted data of {{ $labels.job }} has been held for a long time: {{ $labels.subject }}"
           description: >-
             A read or a backup keeps its space in use. `zapfs admin gc status` shows the holder, the amount and the age.
-          runbook_url: docs/monitoring.md#background-work
+          runbook_url: docs/reference/monitoring.md#background-work
 
       - alert: ZapfsSpaceUnexplained
         expr: max by (job, subject) (zapfs_condition{code="space_unexplained"})
@@ -525,7 +525,7 @@ groups:
           summary: "The devices of {{ $labels.job }} occupy space that no data accounts for"
           description: >-
             `zapfs admin check` shows the amount, the likely cause and the next step.
-          runbook_url: docs/monitoring.md#background-work
+          runbook_url: docs/reference/monitoring.md#background-work
 
       - alert: ZapfsEventsNotDelivered
         expr: >-
@@ -538,7 +538,7 @@ groups:
           description: >-
             A target in notification_targets is rejecting events or is unreachable. Events are dropped after
             notification_retention_days.
-          runbook_url: docs/monitoring.md#background-work
+          runbook_url: docs/reference/monitoring.md#background-work
 
       - alert: ZapfsReplicationLate
         expr: max by (job) (zapfs_replication_lag_seconds) > 3600
@@ -549,7 +549,7 @@ groups:
           description: >-
             A destination is unreachable, rejects all requests, or cannot keep up with local writes. No data is lost.
             `zapfs admin replication status` shows the last error of each destination.
-          runbook_url: docs/monitoring.md#background-work
+          runbook_url: docs/reference/monitoring.md#background-work
 
       - alert: ZapfsReplicationRefused
         expr: sum by (job) (increase(zapfs_replication_failed_total[1h])) > 0
@@ -559,7 +559,7 @@ groups:
           description: >-
             The versions have the status FAILED. `zapfs admin replication status` shows the reason. After you fix the
             cause, retry them with `resync --failed`.
-          runbook_url: docs/monitoring.md#background-work
+          runbook_url: docs/reference/monitoring.md#background-work
 
       - alert: ZapfsTierFailing
         expr: sum by (job) (increase(zapfs_tier_failures_total[90m])) > 0
@@ -570,7 +570,7 @@ groups:
           description: >-
             Data that is due for a transition stays on the local disks. `zapfs admin tier list` shows the last error of
             each tier.
-          runbook_url: docs/monitoring.md#background-work
+          runbook_url: docs/reference/monitoring.md#background-work
 
       - alert: ZapfsMigrationStalled
         expr: max by (job, migration, reason) (zapfs_migration_buckets_stalled) > 0
@@ -581,7 +581,7 @@ groups:
           description: >-
             `zapfs admin migrate status` names the buckets and the cause. While the source is unreachable, requests for
             objects that have not been copied fail with 503.
-          runbook_url: docs/monitoring.md#background-work
+          runbook_url: docs/reference/monitoring.md#background-work
 
       - alert: ZapfsAuditLinesLost
         expr: sum by (job, instance, sink) (increase(zapfs_audit_dropped_total[1h])) > 0
@@ -591,4 +591,4 @@ groups:
           description: >-
             The audit {{ $labels.sink }} did not accept records for too long. A "dropped" record in the audit log gives
             the number of missing records.
-          runbook_url: docs/monitoring.md#background-work
+          runbook_url: docs/reference/monitoring.md#background-work

@@ -1,4 +1,7 @@
-"""Follows each join token in the audit log and the node's log, by its public ID. Manual: docs/monitoring.md."""
+"""Follows each join token in the audit log and the node's log, by its public ID.
+
+Manual: docs/reference/monitoring.md.
+"""
 
 import re
 from collections.abc import Callable, Mapping

@@ -1,4 +1,4 @@
-"""Keeps a new node out of a cluster that only some of its listed managers belong to. Manual: docs/cluster.md.
+"""Keeps a new node out of a cluster that only some of its listed managers belong to. Manual: docs/reference/cluster.md.
 
 A node is new until a majority of its listed managers has confirmed its cluster. Later it only warns, so that a
 reinstalled manager cannot stop the existing nodes.

@@ -1,4 +1,4 @@
-"""Bytes of MariaDB's tables and indexes per object, for the sizing table in docs/database.md.
+"""Bytes of MariaDB's tables and indexes per object, for the sizing table in docs/reference/database.md.
 
 python -m tests.bench.database_size [--objects 4000]
 """

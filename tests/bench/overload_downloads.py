@@ -44,7 +44,7 @@ class SlowDownloads:
     disks: int
     form: str  # a key of FORMS
     limit: int  # of the control group
-    budget: int  # for these downloads, as docs/sizing.md states it
+    budget: int  # for these downloads, as docs/reference/sizing.md states it
     before: int  # anonymous memory
     peak: int  # anonymous memory and sockets
     sockets: int  # at their peak

@@ -1,4 +1,4 @@
-"""The cost of small objects in the database and on file hosts, for the table in docs/sizing.md. Needs root.
+"""The cost of small objects in the database and on file hosts, for the table in docs/reference/sizing.md. Needs root.
 
 python -m tests.bench.small_objects [--objects 1000] [--connections 1 32]
 

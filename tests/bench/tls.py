@@ -1,4 +1,5 @@
-"""What TLS costs: the same requests without it, with it, and through an nginx that ends it (the one of docs/tls.md).
+"""What TLS costs: the same requests without it, with it, and through an nginx that ends it (the one of
+docs/reference/tls.md).
 
 `python -m tests.bench.tls` prints a table. The three ways take turns, so that other load strikes all of them; CPU time
 says more than speed on a busy machine.

@@ -1,4 +1,4 @@
-"""The console and the admin API behind the nginx of docs/console.md see the client, not the proxy."""
+"""The console and the admin API behind the nginx of docs/reference/console.md see the client, not the proxy."""
 
 import base64
 import json

@@ -32,7 +32,7 @@ def port() -> int:
 
 @pytest.fixture(scope="module")
 def server(port: int) -> Iterator[sql_server.SqlServer]:
-    """One that also listens on loopback, with the database and the users of docs/database.md."""
+    """One that also listens on loopback, with the database and the users of docs/reference/database.md."""
     made = sql_server.made(
         "--skip-networking=OFF",
         "--bind-address=127.0.0.1",
@@ -41,7 +41,7 @@ def server(port: int) -> Iterator[sql_server.SqlServer]:
         "--plugin-load-add=group_replication.so",
     )
     made.start()
-    manual = (ROOT / "docs" / "database.md").read_text(encoding="utf-8")
+    manual = (ROOT / "docs/reference/database.md").read_text(encoding="utf-8")
     block = re.search(r"```sql\n(CREATE DATABASE.*?)```", manual, re.DOTALL)
     assert block is not None
     connection = made.connect("mysql")

@@ -130,7 +130,7 @@ def test_bucket_create_makes_a_bucket_once(declared: Server) -> None:
 
 
 def test_example_of_the_manual_works_and_is_idempotent(declared: Server, apply: Apply) -> None:
-    example = re.findall(r"```toml\n(.*?)```", (ROOT / "docs" / "declared-state.md").read_text(), re.DOTALL)[0]
+    example = re.findall(r"```toml\n(.*?)```", (ROOT / "docs/reference/declared-state.md").read_text(), re.DOTALL)[0]
     planned = apply(example, "--dry-run")
     assert "+ bucket photos\n" in planned.stdout, planned.stderr
     assert '    + quota = { bytes = "10 GiB" }\n' in planned.stdout

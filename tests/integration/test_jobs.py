@@ -1,4 +1,4 @@
-"""Jobs, restores and clones on a real server, by the commands of docs/jobs.md and by the admin API."""
+"""Jobs, restores and clones on a real server, by the commands of docs/reference/jobs.md and by the admin API."""
 
 import json
 import re
@@ -37,7 +37,7 @@ def test_the_commands_of_the_manual_work(server, s3):
         s3.create_bucket(Bucket=bucket)
     monday = put(s3, "photos", "2025/a", "inbox/b", "sorted/c")
     server.admin("snapshot", "create", "photos", "monday")
-    commands = re.findall(r"^zapfs admin (.*)$", (ROOT / "docs/jobs.md").read_text(), re.MULTILINE)
+    commands = re.findall(r"^zapfs admin (.*)$", (ROOT / "docs/reference/jobs.md").read_text(), re.MULTILINE)
     output = "".join(server.admin(*shlex.split(command)) for command in commands)
     assert "would be restored: inbox/b\n" in output
     assert (contents(s3, "photos"), contents(s3, "photos-test")) == (monday, monday)

@@ -17,14 +17,14 @@ UNIT: Final = "zapfs-server"
 
 
 def blocks(page: str, kind: str, commit: str = "") -> list[str]:
-    """The shell blocks of one kind on a page of docs/, today or in a release."""
+    """The shell blocks of one kind on a page, today or in a release. `page` is relative to docs/."""
     path = f"docs/{page}"
     text = call("git", "-C", ROOT, "show", f"{commit}:{path}") if commit else (ROOT / path).read_text()
     return [block for found, block in BLOCK.findall(text) if found == kind]
 
 
 class Reader:
-    """Copies the blocks of docs/server.md: to the shell of their own machine, or to root's on the server."""
+    """Copies the blocks of docs/reference/server.md: to the shell of their own machine, or to root's on the server."""
 
     def __init__(self, run: Run, host: Host, desk: Path) -> None:
         """Use `desk`, a writable directory, in place of the source directory."""
@@ -37,7 +37,7 @@ class Reader:
             (programs / name).chmod(0o755)
         self._variables = desk / "variables"
         self._variables.write_text(f'export PATH="{programs}:{Path(sys.executable).parent}:$PATH"\n')
-        sections = dict(SECTION.findall((ROOT / "docs/server.md").read_text()))
+        sections = dict(SECTION.findall((ROOT / "docs/reference/server.md").read_text()))
         self._blocks = {title: BLOCK.findall(text) for title, text in sections.items()}
 
     def follow(self, title: str, first: int = 0, last: int | None = None) -> None:

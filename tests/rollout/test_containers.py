@@ -246,7 +246,7 @@ def test_documented_commands_restore_a_server_as_a_server_and_as_a_cluster(engin
     with (project.folder / ".env").open("a") as file:
         file.write("ZAPFS_SERVER_BACKUP_TO=http://10.77.0.1:9000/backups\nZAPFS_BACKUP_ACCESS_KEY=backups\n")
         file.write("BACKUP_SECRET_FILE=./secrets/backup\n")
-    section = (ROOT / "docs/containers.md").read_text().partition("## Backup")[2]
+    section = (ROOT / "docs/reference/containers.md").read_text().partition("## Backup")[2]
     save, restore_server, restore_cluster = re.findall(r"```bash\n(.*?)```", section, re.DOTALL)
 
     def follow(name: str, text: str) -> None:

@@ -43,7 +43,7 @@ def listing(host: Host) -> dict:
 
 
 def upgrade_distribution(run: Run, host: Host) -> None:
-    change_sources, upgrade = blocks("installing.md", "distribution")[0].splitlines()
+    change_sources, upgrade = blocks("reference/installing.md", "distribution")[0].splitlines()
     host.ssh(change_sources)
     host.download("full-upgrade")
     processes = host.ssh("pgrep --uid zapfs --oldest; pgrep --uid zapfs mariadbd")
@@ -51,7 +51,7 @@ def upgrade_distribution(run: Run, host: Host) -> None:
     assert host.ssh("pgrep --uid zapfs --oldest; pgrep --uid zapfs mariadbd") == processes
     assert host.ssh("cat /etc/debian_version").startswith("13.")
     assert f"{host.name}: restart pending; replaced: mariadbd" in host.ssh("zapfs admin node list")
-    stoppable = blocks("installing.md", "stoppable")[0].strip().replace("10.0.0.1", host.address)
+    stoppable = blocks("reference/installing.md", "stoppable")[0].strip().replace("10.0.0.1", host.address)
     until(lambda: host.ssh(f"{stoppable} >&2 && echo yes", check=False), f"{host.name} may not stop")
     host.stop()
     host.start()

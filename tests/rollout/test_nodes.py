@@ -1,4 +1,5 @@
-"""The first section of docs/cluster.md, run as it stands on three fresh hosts, and the Compose file with three nodes.
+"""The first section of docs/reference/cluster.md, run as it stands on three fresh hosts, and the Compose file with
+three nodes.
 
 The tests of the hosts build on each other in their order.
 """

@@ -34,7 +34,7 @@ def install(host: Host, package) -> str:
 
 def upload(reader: Reader) -> None:
     reader.client("SERVER=10.0.0.5")
-    reader.client(blocks("server.md", "client")[1])
+    reader.client(blocks("reference/server.md", "client")[1])
 
 
 @pytest.mark.parametrize("system", [debian.FRESH_12, debian.FRESH_13], ids=["debian-12", "debian-13"])
@@ -101,7 +101,7 @@ def test_mariadb_of_the_user_keeps_running(boot):
     host.ssh("apt-get install --yes mariadb-server && mariadb --execute 'CREATE DATABASE mine'")
     before = host.ssh("systemctl show -P MainPID mariadb")
     for kind in ("packages", "first"):
-        host.ssh(blocks("cluster.md", kind)[0])
+        host.ssh(blocks("reference/cluster.md", kind)[0])
     assert host.ssh("systemctl is-enabled --quiet mariadb && systemctl show -P MainPID mariadb") == before
     host.ssh("mariadb mine --execute 'SELECT 1'")
 
@@ -121,7 +121,9 @@ def test_one_command_installs_the_units_from_a_virtual_environment(run, boot, tm
     packages.copy(host, wheels)
     host.download("install", "python3-venv")
     host.ssh("apt-get install --yes python3-venv && rm wheelhouse/zapfs-*")
-    script = f"export PIP_NO_INDEX=1 PIP_FIND_LINKS=/root/wheelhouse\n{blocks('installing.md', 'environment')[0]}"
+    script = (
+        f"export PIP_NO_INDEX=1 PIP_FIND_LINKS=/root/wheelhouse\n{blocks('reference/installing.md', 'environment')[0]}"
+    )
 
     assert "chmod -R a+rX /opt/zapfs/releases/new" in host.ssh(f"exec 2>&1; umask 077\n{script}", check=False)
     assert host.ssh("ls /etc/systemd/system | grep zapfs", check=False) == ""

@@ -1,4 +1,5 @@
-"""docs/server.md, run as it stands on a fresh host, and what the unit of `zapfs server` does when things go wrong.
+"""docs/reference/server.md, run as it stands on a fresh host, and what the unit of `zapfs server` does when things go
+wrong.
 
 The tests build on each other in their order: each finds the server that the ones before it left.
 """

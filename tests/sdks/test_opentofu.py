@@ -1,4 +1,4 @@
-"""OpenTofu and the AWS provider, from conda-forge, with the configuration in docs/compatibility.md."""
+"""OpenTofu and the AWS provider, from conda-forge, with the configuration in docs/reference/compatibility.md."""
 
 import re
 import subprocess
@@ -40,7 +40,7 @@ resource "aws_iam_user_policy" "app" {
 def test_buckets_and_users_are_created_without_drift_and_destroyed(tmp_path):
     program = fetch_from_conda_forge("opentofu ==1.11.5") / "bin/tofu"
     plugins = fetch_from_conda_forge("terraform-provider-aws ==6.46.0") / "plugins"
-    (documented,) = re.findall(r"```hcl\n(.*?)```", (ROOT / "docs/compatibility.md").read_text(), re.DOTALL)
+    (documented,) = re.findall(r"```hcl\n(.*?)```", (ROOT / "docs/reference/compatibility.md").read_text(), re.DOTALL)
     with Server(tmp_path / "data", dev=True) as server:
         s3, keys = server.client(), server.credentials
         environment = clean_environment(

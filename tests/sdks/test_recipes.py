@@ -1,4 +1,4 @@
-"""The examples of docs/recipes.md, run as they stand, with the addresses of a test server."""
+"""The examples of docs/reference/recipes.md, run as they stand, with the addresses of a test server."""
 
 import re
 import socket
@@ -19,7 +19,7 @@ from tests.support.shell import Shell
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.timeout(600)
-BLOCKS = dict(re.findall(r"^```\w+ (\w+)\n(.*?)^```$", (ROOT / "docs/recipes.md").read_text(), re.M | re.S))
+BLOCKS = dict(re.findall(r"^```\w+ (\w+)\n(.*?)^```$", (ROOT / "docs/reference/recipes.md").read_text(), re.M | re.S))
 ICEBERG = ["pyiceberg[sql-sqlite,pyarrow]==0.12.0", "pyarrow==27.0.0", "SQLAlchemy==2.1.10"]
 DATA = bytes(range(256)) * 40_000
 

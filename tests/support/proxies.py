@@ -1,4 +1,4 @@
-"""nginx, HAProxy, Caddy and Traefik with the settings that docs/tls.md gives, on loopback.
+"""nginx, HAProxy, Caddy and Traefik with the settings that docs/reference/tls.md gives, on loopback.
 
 Only addresses and paths are replaced. The page's proxies have two gateways; here both are the same server.
 """
@@ -22,7 +22,7 @@ from tests.support.ports import free_port
 from tests.support.server import ROOT, Server, clean_environment
 from tests.support.waiting import wait_until
 
-PAGE = ROOT / "docs" / "tls.md"
+PAGE = ROOT / "docs/reference/tls.md"
 START_SECONDS_MAX = 30.0
 NGINX = """
 daemon off;

@@ -13,8 +13,8 @@ _BLOCK = re.compile(r"^ *```sh (\w+)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 
 
 def blocks(page: str) -> dict[str, list[str]]:
-    """The lines of each `sh NAME` block of a page in docs/, by name."""
-    return {name: text.splitlines() for name, text in _BLOCK.findall((ROOT / "docs" / page).read_text())}
+    """The lines of each `sh NAME` block of a page in docs/reference, by name."""
+    return {name: text.splitlines() for name, text in _BLOCK.findall((ROOT / "docs/reference" / page).read_text())}
 
 
 SCENARIOS = blocks("backup.md") | blocks("recovery.md") | {"deleted": blocks("partial-backups.md")["deleted"]}

@@ -143,7 +143,7 @@ def test_stopped_shard_and_full_database_disk_remain_in_the_warnings_and_the_dis
 
 def test_manual_lists_every_code_with_its_severity():
     listed = re.findall(
-        r"^\| `(\w+)` \| (critical|unknown|warning|info)\b", (ROOT / "docs/health.md").read_text(), re.M
+        r"^\| `(\w+)` \| (critical|unknown|warning|info)\b", (ROOT / "docs/reference/health.md").read_text(), re.M
     )
     assert listed == [(kind.code, kind.severity) for kind in KINDS.values()]
 

@@ -1,4 +1,4 @@
-"""docs/s3-coverage.md says which operations of S3's service model work; it is generated and may not go stale.
+"""docs/reference/s3-coverage.md says which operations of S3's service model work; it is generated and may not go stale.
 
 To regenerate it: `.venv/bin/python -m tests.unit.test_s3_coverage`.
 """
@@ -15,7 +15,7 @@ from app.core.s3.parameters import refuse_unimplemented
 from tests.support import s3_parameters as parameters
 from tests.support.server import ROOT
 
-PAGE = ROOT / "docs" / "s3-coverage.md"
+PAGE = ROOT / "docs/reference/s3-coverage.md"
 NAMES = botocore.session.get_session().get_service_model("s3").operation_names
 
 HEAD = """# S3 operations

@@ -1,4 +1,4 @@
-"""Asks several managers at once for their cluster or their roster. Manual: docs/cluster.md."""
+"""Asks several managers at once for their cluster or their roster. Manual: docs/reference/cluster.md."""
 
 import json
 from collections.abc import Iterable, Mapping

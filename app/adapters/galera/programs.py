@@ -1,4 +1,4 @@
-"""Finds MariaDB's programs, and initializes a data directory. Manual: docs/database.md."""
+"""Finds MariaDB's programs, and initializes a data directory. Manual: docs/reference/database.md."""
 
 import os
 import re

@@ -6,7 +6,7 @@
 - InnoDB makes a commit visible before it has flushed its log, so a crash can undo a position that was only read. The
   log is sequential: such a position is durable once a later commit has been acknowledged.
 
-The rules are in app/core/cluster/database.py. Manual: docs/database.md.
+The rules are in app/core/cluster/database.py. Manual: docs/reference/database.md.
 """
 
 from collections import defaultdict

@@ -123,4 +123,4 @@ class Configuration:
                         )
                 if values.get("enable") != "off" and values.keys() & _IN_USE:
                     name = subsystem if target == "_" else f"{subsystem}:{target}"
-                    self.omissions.append(f"MinIO's setting {name} is not taken over; see docs/migrating.md")
+                    self.omissions.append(f"MinIO's setting {name} is not taken over; see docs/reference/migrating.md")

@@ -112,7 +112,7 @@ class DirectoryDisk:
 
 
 SNAPSHOT_NAME: Final = "snapshot"
-REPLACE_MACHINE: Final = "Under `zapfs node`, replace the machine; see docs/cluster.md. With separate roles,"
+REPLACE_MACHINE: Final = "Under `zapfs node`, replace the machine; see docs/reference/cluster.md. With separate roles,"
 REMEDY: Final = (
     f"do not delete any files in this directory while the other managers still have their data. {REPLACE_MACHINE} "
     "remove this manager from the cluster, then join it again with an empty directory and a NEW node id"

@@ -1,4 +1,7 @@
-"""Endpoints that list the contents of backups, and restore or repair objects from them. Manual: docs/jobs.md"""
+"""Endpoints that list the contents of backups, and restore or repair objects from them.
+
+Manual: docs/reference/jobs.md
+"""
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace

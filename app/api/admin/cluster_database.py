@@ -1,4 +1,4 @@
-"""The endpoint by which an operator accepts a database that the gateways refuse. Manual: docs/database.md"""
+"""The endpoint by which an operator accepts a database that the gateways refuse. Manual: docs/reference/database.md"""
 
 from app.api.admin.endpoints import SYSTEM_FIELDS, AdminRequest, Endpoint, Shape, build_endpoints
 from app.api.admin.harm import HarmShape, harm_shapes

@@ -1,4 +1,7 @@
-"""Endpoints for external users: their own access keys, and the test of a sign-in. Manual: docs/external-identity.md"""
+"""Endpoints for external users: their own access keys, and the test of a sign-in.
+
+Manual: docs/reference/external-identity.md
+"""
 
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""Endpoints of garbage collection. Manual: docs/garbage-collection.md"""
+"""Endpoints of garbage collection. Manual: docs/reference/garbage-collection.md"""
 
 from collections.abc import Callable
 from dataclasses import asdict

@@ -1,4 +1,4 @@
-"""The fields `harm` and `allow` of destructive endpoints. Manual: docs/recovery.md#previews"""
+"""The fields `harm` and `allow` of destructive endpoints. Manual: docs/reference/recovery.md#previews"""
 
 from collections.abc import Iterable
 

@@ -1,4 +1,4 @@
-"""Endpoints for the verdict, its silences, and whether hosts can be stopped. Manual: docs/health.md"""
+"""Endpoints for the verdict, its silences, and whether hosts can be stopped. Manual: docs/reference/health.md"""
 
 from collections.abc import Callable
 from dataclasses import asdict

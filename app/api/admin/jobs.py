@@ -1,4 +1,4 @@
-"""Endpoints of durable jobs, among them restores and clones. Manual: docs/jobs.md"""
+"""Endpoints of durable jobs, among them restores and clones. Manual: docs/reference/jobs.md"""
 
 import math
 from collections.abc import Callable, Mapping

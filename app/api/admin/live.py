@@ -1,7 +1,7 @@
 """Endpoints for current activity: history, recent requests, the audit log, and background work.
 
 Each node reports on itself, and routing/views.py merges the responses of a cluster.
-Manual: docs/monitoring.md
+Manual: docs/reference/monitoring.md
 """
 
 import re
@@ -316,10 +316,10 @@ def _parse_seconds(request: AdminRequest) -> float:
 
 
 class AuditShape(ViewShape):
-    """Audit log entries, newest first, with the fields listed in docs/monitoring.md. `kept`: file (all entries) or
-    changes (only the newest changes, without the setting audit_file). `older`: the value of `older` for the next page,
-    "" if there is none; an empty page can have a next page. `searched_since`: the time of the oldest entry that was
-    searched. `places`: used between nodes to merge their pages."""
+    """Audit log entries, newest first, with the fields listed in docs/reference/monitoring.md. `kept`: file (all
+    entries) or changes (only the newest changes, without the setting audit_file). `older`: the value of `older` for the
+    next page, "" if there is none; an empty page can have a next page. `searched_since`: the time of the oldest entry
+    that was searched. `places`: used between nodes to merge their pages."""
 
     kept: str
     lines: list[dict[str, Any]]

@@ -1,4 +1,4 @@
-"""Endpoints for unreadable objects. Manual: docs/health.md"""
+"""Endpoints for unreadable objects. Manual: docs/reference/health.md"""
 
 from collections.abc import Callable
 from typing import Annotated

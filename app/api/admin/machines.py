@@ -1,4 +1,4 @@
-"""Endpoints for the machines that `zapfs node` runs. Managers serve them. Manual: docs/cluster.md"""
+"""Endpoints for the machines that `zapfs node` runs. Managers serve them. Manual: docs/reference/cluster.md"""
 
 from collections.abc import Callable, Mapping
 from typing import Annotated

@@ -1,4 +1,4 @@
-"""The sign-in rules of an OIDC provider in requests. Manual: docs/external-identity.md"""
+"""The sign-in rules of an OIDC provider in requests. Manual: docs/reference/external-identity.md"""
 
 from collections.abc import Sequence
 from dataclasses import replace

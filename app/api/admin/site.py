@@ -1,4 +1,4 @@
-"""Endpoints of the second site. Manual: docs/second-site.md"""
+"""Endpoints of the second site. Manual: docs/reference/second-site.md"""
 
 from base64 import b64decode
 from collections.abc import Callable

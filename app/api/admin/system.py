@@ -1,6 +1,6 @@
 """Endpoints of the system: KMS and master keys, backups, configuration, traces, simulation.
 
-No response contains key material or secrets. Manual: docs/internals/encryption.md, docs/encryption-keys.md
+No response contains key material or secrets. Manual: docs/internals/encryption.md, docs/reference/encryption-keys.md
 """
 
 from collections.abc import Callable, Mapping, Sequence

@@ -1,4 +1,4 @@
-"""The Health section: conditions, silences and unreadable objects. Manual: docs/health.md"""
+"""The Health section: conditions, silences and unreadable objects. Manual: docs/reference/health.md"""
 
 from collections.abc import Iterable
 from typing import Any, Final

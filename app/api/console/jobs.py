@@ -1,4 +1,4 @@
-"""The list of jobs and the page of one job. Manual: docs/jobs.md"""
+"""The list of jobs and the page of one job. Manual: docs/reference/jobs.md"""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final

@@ -1,6 +1,6 @@
 """The requests that MinIO accepts and AWS does not, rewritten so that the handlers need not know them.
 
-Only `received` acts before the signature is verified, and it only removes headers. Manual: docs/minio.md
+Only `received` acts before the signature is verified, and it only removes headers. Manual: docs/reference/minio.md
 """
 
 import json

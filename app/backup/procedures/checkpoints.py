@@ -1,4 +1,4 @@
-"""Creates metadata checkpoints in the manager process, on schedule and on request. See docs/backup.md."""
+"""Creates metadata checkpoints in the manager process, on schedule and on request. See docs/reference/backup.md."""
 
 import math
 import time

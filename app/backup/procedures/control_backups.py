@@ -1,4 +1,4 @@
-"""Scheduled backups of the control state to one target. Manual: docs/partial-backups.md."""
+"""Scheduled backups of the control state to one target. Manual: docs/reference/partial-backups.md."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,6 +1,6 @@
 """Backs up the MySQL or MariaDB database of a cluster, on a schedule or on request, and restores it.
 
-A lease in the database lets one process at a time write a backup. Manual: docs/partial-backups.md.
+A lease in the database lets one process at a time write a backup. Manual: docs/reference/partial-backups.md.
 """
 
 import os

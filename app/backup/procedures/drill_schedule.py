@@ -1,4 +1,4 @@
-"""Starts restore drills, and records and reports their results. See docs/backup.md."""
+"""Starts restore drills, and records and reports their results. See docs/reference/backup.md."""
 
 import json
 import math

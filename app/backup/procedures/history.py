@@ -31,7 +31,9 @@ _UNSCHEDULED_NOTE: Final = "backup/unscheduled"
 """Exists if the last backup of an installation that was never restored was made without a schedule."""
 _DESTINATIONS_MAX: Final = 1_000  # that the health check considers
 _UNCONFIRMED: Final = "no backup is known to exist; those that a restored database lists may have been pruned"
-_KEY_REMEDY: Final = "if its objects are still needed, follow docs/recovery.md#a-kms-key-was-destroyed before then"
+_KEY_REMEDY: Final = (
+    "if its objects are still needed, follow docs/reference/recovery.md#a-kms-key-was-destroyed before then"
+)
 _DAY_MS: Final = 86_400_000
 _UNSCHEDULED_AGE_MS_MAX: Final = 8 * _DAY_MS  # allows weekly backups by cron
 _SCHEDULED_AGE_MS_MIN: Final = 2 * _DAY_MS  # a failure is reported at once, and a first backup can take long

@@ -1,4 +1,4 @@
-"""Promotes a restored copy, unless its original may still be running. See docs/recovery.md#promotion."""
+"""Promotes a restored copy, unless its original may still be running. See docs/reference/recovery.md#promotion."""
 
 from collections.abc import Collection
 from itertools import chain

@@ -1,4 +1,4 @@
-"""The harm of rolling a server back to a checkpoint. Manual: docs/recovery.md#previews
+"""The harm of rolling a server back to a checkpoint. Manual: docs/reference/recovery.md#previews
 
 The loss of newer objects is the purpose of a rollback, and is reported separately.
 """

@@ -1,4 +1,7 @@
-"""Runs backups and prunes in the agent of a server or gateway, on schedule and on request. See docs/backup.md."""
+"""Runs backups and prunes in the agent of a server or gateway, on schedule and on request.
+
+See docs/reference/backup.md.
+"""
 
 import math
 import time

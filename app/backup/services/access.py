@@ -1,4 +1,7 @@
-"""Who may read what in a backup, and the listing of its contents. Manual: docs/jobs.md#restores-from-a-backup"""
+"""Who may read what in a backup, and the listing of its contents.
+
+Manual: docs/reference/jobs.md#restores-from-a-backup
+"""
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress

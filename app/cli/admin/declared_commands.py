@@ -1,4 +1,4 @@
-"""`zapfs admin apply` and `export`: the TOML file of declared state. Manual: docs/declared-state.md
+"""`zapfs admin apply` and `export`: the TOML file of declared state. Manual: docs/reference/declared-state.md
 
 The command reads the files and environment variables that the declaration names. The server checks everything else.
 """

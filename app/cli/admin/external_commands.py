@@ -1,4 +1,4 @@
-"""The commands of `zapfs admin` about external users. Manual: docs/external-identity.md"""
+"""The commands of `zapfs admin` about external users. Manual: docs/reference/external-identity.md"""
 
 from collections.abc import Mapping
 from typing import Any, Final

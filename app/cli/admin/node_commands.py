@@ -1,4 +1,4 @@
-"""The commands of `zapfs admin node`. Manual: docs/cluster.md"""
+"""The commands of `zapfs admin node`. Manual: docs/reference/cluster.md"""
 
 import time
 from collections.abc import Callable, Mapping

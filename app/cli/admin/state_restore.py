@@ -1,4 +1,4 @@
-"""`zapfs admin restore`. Manual: docs/partial-backups.md"""
+"""`zapfs admin restore`. Manual: docs/reference/partial-backups.md"""
 
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,6 +1,6 @@
 """`zapfs database backup`, `backups`, `verify` and `restore`. They need no running gateway or manager.
 
-Exit codes: 0 done, 1 refused or failed, 2 wrong arguments. Manual: docs/partial-backups.md.
+Exit codes: 0 done, 1 refused or failed, 2 wrong arguments. Manual: docs/reference/partial-backups.md.
 """
 
 import argparse

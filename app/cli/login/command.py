@@ -1,4 +1,4 @@
-"""Runs `zapfs login`. Manual: docs/external-identity.md"""
+"""Runs `zapfs login`. Manual: docs/reference/external-identity.md"""
 
 import argparse
 import getpass

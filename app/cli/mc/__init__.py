@@ -1,1 +1,1 @@
-"""The commands of MinIO's client that init scripts use. Manual: docs/minio.md."""
+"""The commands of MinIO's client that init scripts use. Manual: docs/reference/minio.md."""

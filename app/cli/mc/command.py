@@ -34,7 +34,7 @@ _ERRORS: Final = (Failed, Unavailable, S3Error, OSError, ValueError, BotoCoreErr
 def run(words: Sequence[str]) -> int:
     """Returns the exit code."""
     if not words or words[0] in ("--version", "-v") or words[-1] in ("--help", "-h"):
-        print_lines(["ZapFS's subset of mc (docs/minio.md):", *map(_usage, _TABLE)])
+        print_lines(["ZapFS's subset of mc (docs/reference/minio.md):", *map(_usage, _TABLE)])
         return 0
     call, code = Call(), 0
     try:

@@ -3,7 +3,7 @@
 This `mc` accepts forms that MinIO's ignores or rejects; `Call.legacy_forms` lists those of an invocation. With any of
 them, a command must not widen the access to a bucket that came from another store, or destroy its data.
 
-Manual: docs/minio.md.
+Manual: docs/reference/minio.md.
 """
 
 from collections.abc import Callable, Iterable

@@ -1,1 +1,1 @@
-"""Starts the server with MinIO's arguments and variables. Manual: docs/minio.md."""
+"""Starts the server with MinIO's arguments and variables. Manual: docs/reference/minio.md."""

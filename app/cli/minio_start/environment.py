@@ -11,7 +11,7 @@ from typing import Final
 from app.cli.minio_start.options import FLAGS, PREFIX
 from app.core.typed_text import decode_text
 
-_HELP: Final = """MinIO's arguments also work, and turn on minio_compatibility (docs/minio.md):
+_HELP: Final = """MinIO's arguments also work, and turn on minio_compatibility (docs/reference/minio.md):
   zapfs server /data --address :9000 --console-address :9001"""
 _SPELLINGS: Final = {name: flag for flag in FLAGS for name in flag.rstrip("=").split(",")}
 _OPTIONAL_FILE: Final = "config.env"  # MinIO's image sets this name, so it appears in copied environments

@@ -92,7 +92,7 @@ def _starts_by_variables(given: argparse.Namespace, environ: Mapping[str, str]) 
 
 def _unapplied(names: Sequence[str], reason: str) -> list[str]:
     known = ", ".join(shown(name) for name in sorted(names) if find_option(name))
-    return [f"warning: NOT APPLIED, because {reason}: {known}. See docs/minio.md"] if known else []
+    return [f"warning: NOT APPLIED, because {reason}: {known}. See docs/reference/minio.md"] if known else []
 
 
 def _classify(values: Mapping[str, str], found: MinioForm) -> list[str]:
@@ -197,7 +197,8 @@ def _storage(given: argparse.Namespace, environ: Mapping[str, str], values: Mapp
         if len(directories) > 1 and os.path.lexists(directory / MINIO_SYSTEM):
             raise ValueError(
                 f"{directory} contains MinIO's data, and only a single drive can be taken over. Start ZapFS "
-                "with empty directories, and migrate the buckets from the running MinIO: see docs/migrating.md"
+                "with empty directories, and migrate the buckets from the running MinIO: "
+                "see docs/reference/migrating.md"
             )
     if len(directories) == 1:
         if given.data_dir:
@@ -211,7 +212,7 @@ def _storage(given: argparse.Namespace, environ: Mapping[str, str], values: Mapp
         if _is_installed(directory):  # an empty store would be created beside it
             raise ValueError(
                 f"{directory} is the data directory of a server with one disk. Add disks to it with --data-dir and "
-                "--devices: see docs/disks.md"
+                "--devices: see docs/reference/disks.md"
             )
     return {"data_dir": directories[0] / "zapfs-server", "devices": tuple(str(one / "zapfs") for one in directories)}
 
@@ -222,7 +223,9 @@ def _expand(words: Sequence[str]) -> list[Path]:
     while waiting:
         word = waiting.pop()
         if "://" in word:
-            raise ValueError("a URL describes a distributed MinIO deployment. For a cluster, see docs/cluster.md")
+            raise ValueError(
+                "a URL describes a distributed MinIO deployment. For a cluster, see docs/reference/cluster.md"
+            )
         if word.lower() in _NOT_DIRECTORIES:
             raise ValueError(f"unexpected argument {word!r}. If it is the data directory, write ./{word}")
         if (match := _RANGE.search(word)) is None:
@@ -357,7 +360,7 @@ def _master_key(values: Mapping[str, str], found: MinioForm) -> None:
     if "data_dir" in found.settings and (file := found.settings["data_dir"] / "secrets/master.key").exists():
         raise ValueError(
             f"MINIO_KMS_SECRET_KEY: this installation has its master key in {file}, so remove the variable. To keep "
-            "the key outside the volume, see docs/encryption-keys.md"
+            "the key outside the volume, see docs/reference/encryption-keys.md"
         )
     found.settings["iam_master_key"] = parse_setting("iam_master_key", "KMS_SECRET_KEY", key.partition(":")[2])
 

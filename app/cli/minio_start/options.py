@@ -100,8 +100,8 @@ OPTIONS: Final = (
     _refused("CERT_PASSWD", "decrypt private.key with `openssl pkey`"),
     _refused("--interface= INTERFACE", "name the interface's address in --address"),
     _refused("--ftp= --sftp=", "ZapFS serves only S3; `rclone serve` can provide FTP and SFTP"),
-    _refused("DISTRIBUTED_MODE_ENABLED ETCD_ENDPOINTS DNS_WEBHOOK_*", "for a cluster, see docs/cluster.md"),
-    _refused("STORAGE_CLASS_STANDARD", "choose the redundancy as described in docs/disks.md", "EC:[0-2]"),
+    _refused("DISTRIBUTED_MODE_ENABLED ETCD_ENDPOINTS DNS_WEBHOOK_*", "for a cluster, see docs/reference/cluster.md"),
+    _refused("STORAGE_CLASS_STANDARD", "choose the redundancy as described in docs/reference/disks.md", "EC:[0-2]"),
     # --- protection
     Option(TRANSLATED, "BROWSER", "web_console", is_on),
     Option(TRANSLATED, "BROWSER_REDIRECT_URL", "public_console_url"),
@@ -112,11 +112,11 @@ OPTIONS: Final = (
     Option(TRANSLATED, "--anonymous"),
     _refused(
         "KMS_KES_* KMS_SERVER KMS_MASTER_KEY* KMS_VAULT_* SSE_MASTER_KEY* SSE_VAULT_* SSE_AUTO_ENCRYPTION",
-        "see docs/encryption-keys.md",
+        "see docs/reference/encryption-keys.md",
     ),
     _refused("API_ROOT_ACCESS", "root cannot be turned off; give it a long random password, and keep that secret", _ON),
     _refused("WORM", "create the buckets with object lock"),
-    _refused("POLICY_PLUGIN_* POLICY_OPA_* IAM_OPA_* IAM_JWKS_*", "use IAM policies; see docs/users.md"),
+    _refused("POLICY_PLUGIN_* POLICY_OPA_* IAM_OPA_* IAM_JWKS_*", "use IAM policies; see docs/reference/users.md"),
     _refused(
         "STS_DURATION BROWSER_SESSION_DURATION", "a sign-in lasts 12 hours", r"[1-9]\d*d|(1[2-9]|[2-9]\d|\d{3,})h"
     ),
@@ -138,12 +138,12 @@ OPTIONS: Final = (
         "IDENTITY_LDAP_TLS_SKIP_VERIFY", "put the directory's CA certificate into CAs in the certificate directory"
     ),
     _refused("IDENTITY_OPENID_ROLE_POLICY", "attach the policy to a group, and use `zapfs admin group map`"),
-    _refused("IDENTITY_*", "see docs/external-identity.md"),
+    _refused("IDENTITY_*", "see docs/reference/external-identity.md"),
     # --- events and the audit log
     Option(TRANSLATED, _each("NOTIFY_WEBHOOK_", "ENABLE* ENDPOINT* AUTH_TOKEN*")),
     Option(TRANSLATED, _each("AUDIT_WEBHOOK_", "ENABLE* ENDPOINT* AUTH_TOKEN*")),
     _refused("NOTIFY_WEBHOOK_CLIENT_* AUDIT_WEBHOOK_CLIENT_*", "authenticate to the webhook with a token"),
-    _refused("NOTIFY_*_ENABLE*", "name the broker in ZAPFS_NOTIFICATION_TARGETS; see docs/events.md"),
+    _refused("NOTIFY_*_ENABLE*", "name the broker in ZAPFS_NOTIFICATION_TARGETS; see docs/reference/events.md"),
     _refused("AUDIT_*_ENABLE* AUDIT_LOGGER_*", "set ZAPFS_AUDIT_WEBHOOK or ZAPFS_AUDIT_FILE"),
     _refused("LAMBDA_*_ENABLE*", "ZapFS has no object lambdas"),
     # --- logs, tuning and MinIO's own services

@@ -61,7 +61,9 @@ def translate_ldap(values: Mapping[str, str], found: MinioForm) -> None:
     url = f"{'ldap' if is_plain or upgrades else 'ldaps'}://{address}{port}"
     found.settings["ldap_url"] = parse_setting("ldap_url", name, url)
     found.settings["ldap_tls"] = "starttls" if upgrades else "none" if is_plain else "ldaps"
-    found.notices.append("LDAP users get their permissions from `zapfs admin group map`; see docs/external-identity.md")
+    found.notices.append(
+        "LDAP users get their permissions from `zapfs admin group map`; see docs/reference/external-identity.md"
+    )
 
 
 def _webhooks(values: Mapping[str, str], start: str, found: MinioForm) -> Iterator[tuple[str, str, str]]:

@@ -63,11 +63,14 @@ def server_problems(server: Path, devices: Sequence[str]) -> Iterator[str]:
     except CannotStart as error:
         yield str(error)
     if directory.database_moved.exists() or not directory.database.exists():
-        yield f"{server} has no current SQLite database; convert this server with the role commands (docs/disks.md)"
+        yield (
+            f"{server} has no current SQLite database; convert this server with the role commands "
+            "(docs/reference/disks.md)"
+        )
     if (directory.device / DEVICE_MARKER).exists():
         yield (
             "the server keeps object data in its data directory. Start it with `devices`, wait until `zapfs admin "
-            "status` shows that the data has moved, and restart it once (docs/disks.md)"
+            "status` shows that the data has moved, and restart it once (docs/reference/disks.md)"
         )
     elif missing := _unlisted_devices(server, devices):
         yield (
@@ -110,7 +113,8 @@ def system_disk_problems(settings: Settings) -> Iterator[str]:
     if disk.free < needed:
         yield (
             f"the disk of {settings.data_dir} has {format_size(disk.free)} free, and an empty database needs "
-            f"{format_size(needed)}. Free space on it or enlarge it, or reduce database_memory (docs/database.md)"
+            f"{format_size(needed)}. Free space on it or enlarge it, or reduce database_memory "
+            "(docs/reference/database.md)"
         )
 
 

@@ -1,4 +1,4 @@
-"""`zapfs node configure` shows and changes the shared settings. Manual: docs/nodes.md."""
+"""`zapfs node configure` shows and changes the shared settings. Manual: docs/reference/nodes.md."""
 
 import argparse
 import json

@@ -1,4 +1,5 @@
-"""Accepts an empty disk at the path of a device that has failed: `zapfs node replace-disk`. Manual: docs/disks.md.
+"""Accepts an empty disk at the path of a device that has failed: `zapfs node replace-disk`. Manual:
+docs/reference/disks.md.
 
 Each step finds out whether it is done, so the command can be repeated. The new device is prepared here, the running
 file host registers it, and the guards of `replace-devices` then decide whether it takes the place of the old one.

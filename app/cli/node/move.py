@@ -1,4 +1,4 @@
-"""`zapfs node move` gives machines new addresses. Manual: docs/nodes.md.
+"""`zapfs node move` gives machines new addresses. Manual: docs/reference/nodes.md.
 
 A copy of a machine has the same key. So the old address must be silent, and either the managers confirm that they do
 not hear the machine, or the operator confirms that the original is not running.

@@ -1,4 +1,7 @@
-"""`zapfs node rotate` replaces the secrets of a cluster in three rounds of restarts. Manual: docs/nodes.md."""
+"""`zapfs node rotate` replaces the secrets of a cluster in three rounds of restarts.
+
+Manual: docs/reference/nodes.md.
+"""
 
 import argparse
 import os

@@ -1,4 +1,4 @@
-"""`zapfs node continue-alone` makes the last voting node a cluster again. Manual: docs/recovery.md."""
+"""`zapfs node continue-alone` makes the last voting node a cluster again. Manual: docs/reference/recovery.md."""
 
 import argparse
 from collections.abc import Iterator
@@ -59,7 +59,7 @@ def _require_last_voter(plan: MachinePlan) -> None:
     data, _ = member.examine()
     if data is not Data.INTACT:
         raise CannotStart(
-            f"the database in {member.data} is {data}. Mount its disk, or restore a backup (docs/recovery.md)"
+            f"the database in {member.data} is {data}. Mount its disk, or restore a backup (docs/reference/recovery.md)"
         )
 
 

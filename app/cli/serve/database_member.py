@@ -1,6 +1,6 @@
 """`zapfs database serve`, `members` and `continue-without`: the commands of the replicated database.
 
-Manual: docs/database.md.
+Manual: docs/reference/database.md.
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""The checks and steps of a start on a volume that has MinIO's files. Manual: docs/takeover.md."""
+"""The checks and steps of a start on a volume that has MinIO's files. Manual: docs/reference/takeover.md."""
 
 import fcntl
 import os
@@ -41,7 +41,9 @@ from roles.jobs.takeover import (
     remark_lines,
 )
 
-ONLINE: Final = "migrate from the running MinIO to another volume with `zapfs admin migrate run` (docs/migrating.md)"
+ONLINE: Final = (
+    "migrate from the running MinIO to another volume with `zapfs admin migrate run` (docs/reference/migrating.md)"
+)
 _VERSION_BYTES: Final = 2048  # in the database, with its log and a checkpoint
 _SPACE_FACTOR: Final = 1.1
 _PROGRESS_KEYS: Final = 100_000
@@ -222,7 +224,7 @@ class Takeover:
         if not (settings.minio_takeover or settings.minio_takeover_from):
             raise InvalidSetting(
                 f"{self._volume} contains MinIO's data, which was not changed. To take it over, set "
-                f"ZAPFS_MINIO_TAKEOVER=true (docs/takeover.md). Or {ONLINE}"
+                f"ZAPFS_MINIO_TAKEOVER=true (docs/reference/takeover.md). Or {ONLINE}"
             )
         if problems := destination_problems(settings, self._volume, None):
             raise InvalidSetting(self._refusal(problems))
@@ -256,7 +258,7 @@ class Takeover:
             "It would serve MinIO's new objects under the earlier access rules, or miss a bucket. Keep clients away, "
             "undo these changes in MinIO, start ZapFS, and repeat them there. If they cannot be undone, move "
             f"{self._settings.data_dir} elsewhere to take the volume over again, and keep it: it has the only copy of "
-            "the changes made in ZapFS. See docs/takeover.md#rolling-back",
+            "the changes made in ZapFS. See docs/reference/takeover.md#rolling-back",
         )
 
     def _divergence(self, changes: Sequence[str], code: str, takeover: Migration) -> str:
@@ -272,7 +274,7 @@ class Takeover:
             f"To keep the objects that were written to ZapFS, set ZAPFS_MINIO_TAKEOVER_ACCEPT={code}; {effect}. "
             "Then repeat in ZapFS every change of users and policies that you made in MinIO, or undid there. "
             f"To take the volume over again, WITHOUT the changes made in ZapFS, move {self._settings.data_dir} "
-            "elsewhere. See docs/takeover.md",
+            "elsewhere. See docs/reference/takeover.md",
         )
 
 

@@ -2,7 +2,7 @@
 
 A database has an id, and a position that grows with every change of buckets and objects. Nothing else advances it, so a
 restored dump cannot catch up while it is refused. Accepting a database moves it to the next era of positions, which
-makes every earlier copy an older one. Manual: docs/database.md.
+makes every earlier copy an older one. Manual: docs/reference/database.md.
 
 Each partition has a position of its own. That of partition 0 is the database's, and the others share its era.
 """

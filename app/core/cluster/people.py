@@ -1,6 +1,6 @@
 """People who sign in at an identity provider, and the rules that make them members of groups.
 
-Manual: docs/external-identity.md. The names of the dataclasses and their fields are part of stored formats.
+Manual: docs/reference/external-identity.md. The names of the dataclasses and their fields are part of stored formats.
 """
 
 from collections.abc import Iterable, Mapping

@@ -1,4 +1,4 @@
-"""Every kind of condition. Codes are public, and are never renamed or reused; docs/health.md lists them.
+"""Every kind of condition. Codes are public, and are never renamed or reused; docs/reference/health.md lists them.
 
 Within a severity, the order of this file is the order in which conditions are shown.
 """
@@ -41,7 +41,7 @@ SHARD_UNAVAILABLE: Final = ConditionKind(
     "shard_unavailable",
     CRITICAL,
     "a shard of the metadata database cannot be used, so its buckets are unavailable",
-    "start the primary of that shard, or promote a replica; see docs/sharding.md",
+    "start the primary of that shard, or promote a replica; see docs/reference/sharding.md",
     blocks=READS | WRITES,
 )
 DATABASE_STOPPED: Final = ConditionKind(
@@ -64,7 +64,7 @@ DATABASE_PROBLEM: Final = ConditionKind(
     "database_problem",
     CRITICAL,
     "the database is damaged or has failed over",
-    "follow the procedure for this message in docs/recovery.md",
+    "follow the procedure for this message in docs/reference/recovery.md",
     has_field=True,
     is_public=True,
 )
@@ -101,7 +101,7 @@ DATABASE_UNAVAILABLE: Final = ConditionKind(
     "database_unavailable",
     CRITICAL,
     "the metadata database cannot be used",
-    "check the database and its disk; see docs/recovery.md",
+    "check the database and its disk; see docs/reference/recovery.md",
     blocks=SERVING,
     is_public=True,
 )
@@ -170,7 +170,7 @@ INTEGRITY_CHECK_FAILED: Final = ConditionKind(
     "integrity_check_failed",
     CRITICAL,
     "the database failed its integrity check",
-    "run `zapfs fsck`, then follow docs/recovery.md",
+    "run `zapfs fsck`, then follow docs/reference/recovery.md",
     is_public=True,
 )
 DATABASE_DISK_FULL: Final = ConditionKind(
@@ -196,7 +196,7 @@ TOO_MANY_ORPHANS: Final = ConditionKind(
     "too_many_orphans",
     CRITICAL,
     "many stored blobs are missing from the database",
-    "restore the right database; see docs/garbage-collection.md",
+    "restore the right database; see docs/reference/garbage-collection.md",
     is_public=True,
 )
 OBJECTS_UNCONFIRMED: Final = ConditionKind(
@@ -306,7 +306,7 @@ HOST_DOWN: Final = ConditionKind(
     "host_down",
     WARNING,
     "a file host is down",
-    "start the host, or replace it; see docs/cluster.md",
+    "start the host, or replace it; see docs/reference/cluster.md",
     has_field=True,
 )
 GATEWAY_UNREADY: Final = ConditionKind(
@@ -334,7 +334,7 @@ MARIADB_OUTDATED: Final = ConditionKind(
     "mariadb_outdated",
     WARNING,
     "a database member cannot rejoin, because the others have a newer MariaDB",
-    "upgrade MariaDB on that machine before it restarts; see docs/installing.md",
+    "upgrade MariaDB on that machine before it restarts; see docs/reference/installing.md",
 )
 GATEWAY_DOWN: Final = ConditionKind(
     "gateway_down",
@@ -366,7 +366,7 @@ TOPOLOGY_UNREACHABLE: Final = ConditionKind(
     "topology_unreachable",
     WARNING,
     "the topology service of Vitess does not respond, so a shard cannot fail over",
-    "start or repair the topology service, which is usually etcd; see docs/sharding.md",
+    "start or repair the topology service, which is usually etcd; see docs/reference/sharding.md",
 )
 DATABASE_LAGGING: Final = ConditionKind(
     "database_lagging",
@@ -428,7 +428,7 @@ BACKUP_SHRUNK: Final = ConditionKind(
     "backup_shrunk",
     WARNING,
     "most data or a KMS key was lost between two backups, so the previous backup is kept for a time",
-    "if that was not intended, restore from the kept backup before it is pruned; see docs/backup.md",
+    "if that was not intended, restore from the kept backup before it is pruned; see docs/reference/backup.md",
 )
 BACKUP_LOCK_EXPIRING: Final = ConditionKind(
     "backup_lock_expiring",
@@ -440,7 +440,7 @@ BACKUP_PARTIAL: Final = ConditionKind(
     "backup_partial",
     INFO,
     "some data is only in tiers, and in no backup",
-    "protect the tier's bucket where it is stored; see docs/backup.md",
+    "protect the tier's bucket where it is stored; see docs/reference/backup.md",
 )
 BACKUP_HOLD_ENDED: Final = ConditionKind(
     "backup_hold_ended",
@@ -491,13 +491,13 @@ SPACE_UNEXPLAINED: Final = ConditionKind(
     "space_unexplained",
     WARNING,
     "the devices occupy space that no data accounts for",
-    'see "Where is my space?" in docs/garbage-collection.md',
+    'see "Where is my space?" in docs/reference/garbage-collection.md',
 )
 ABANDONED_UPLOADS: Final = ConditionKind(
     "abandoned_uploads",
     INFO,
     "abandoned multipart uploads occupy space",
-    'abort them, or set upload_expiry_s; see "Abandoned uploads" in docs/garbage-collection.md',
+    'abort them, or set upload_expiry_s; see "Abandoned uploads" in docs/reference/garbage-collection.md',
 )
 SERVER_ISOLATED: Final = ConditionKind(
     "server_isolated",
@@ -516,14 +516,14 @@ SITE_DEMOTED: Final = ConditionKind(
     "site_demoted",
     WARNING,
     "this site is read-only, because its follower was promoted",
-    "direct the clients to the other site, and follow it with `zapfs backup follow`; see docs/second-site.md",
+    "direct the clients to the other site, and follow it with `zapfs backup follow`; see docs/reference/second-site.md",
     blocks=WRITES,
 )
 FOLLOWER_STOPPED: Final = ConditionKind(
     "follower_stopped",
     WARNING,
     "the follower has stopped, because the primary was restored or no longer knows it",
-    "promote the follower to keep its copy, or repeat `zapfs backup follow` there; see docs/second-site.md",
+    "promote the follower to keep its copy, or repeat `zapfs backup follow` there; see docs/reference/second-site.md",
 )
 FOLLOWER_LAGGING: Final = ConditionKind(
     "follower_lagging",
@@ -559,7 +559,7 @@ CLOCK_JUMPED: Final = ConditionKind(
     "clock_jumped",
     WARNING,
     "the clock has jumped",
-    "correct the clock; see docs/garbage-collection.md",
+    "correct the clock; see docs/reference/garbage-collection.md",
     is_public=True,
 )
 SNAPSHOTS_OVERDUE: Final = ConditionKind(
@@ -586,7 +586,7 @@ REPLICA_DIFFERS: Final = ConditionKind(
     WARNING,
     "current versions were deleted permanently, so a replica serves other data than its source",
     "write or delete those keys again without a version id if the replica should follow, then run `zapfs admin "
-    "replication resync BUCKET --failed`; see docs/replication.md",
+    "replication resync BUCKET --failed`; see docs/reference/replication.md",
 )
 TIER_FAILING: Final = ConditionKind(
     "tier_failing",
@@ -610,7 +610,8 @@ OVERLOADED: Final = ConditionKind(
     "overloaded",
     WARNING,
     "clients keep sending more uploads than the node can store",
-    "let the clients send fewer uploads at once, or add capacity to the limiting resource; see docs/sizing.md",
+    "let the clients send fewer uploads at once, or add capacity to the limiting resource; "
+    "see docs/reference/sizing.md",
 )
 TASK_STALLED: Final = ConditionKind(
     "task_stalled",
@@ -641,7 +642,7 @@ RULE_STOPPED: Final = ConditionKind(
     WARNING,
     "a replication, inventory, logging or notification rule is stopped",
     "restore the permission, raise the quota with `zapfs admin limit set`, or save the rule again as a user with "
-    "access; see docs/rule-permissions.md",
+    "access; see docs/reference/rule-permissions.md",
 )
 DIRECTORY_UNCHECKED: Final = ConditionKind(
     "directory_unchecked",
@@ -678,7 +679,7 @@ KEY_DELETION_WAITING: Final = ConditionKind(
     "key_deletion_waiting",
     WARNING,
     "the deletion of KMS keys waits for an operator",
-    "confirm or cancel it; see docs/encryption-keys.md",
+    "confirm or cancel it; see docs/reference/encryption-keys.md",
 )
 REPAIR_PAUSED: Final = ConditionKind(
     "repair_paused",
@@ -742,19 +743,19 @@ ZONE_TOLERANCE_LOW: Final = ConditionKind(
     "zone_tolerance_low",
     WARNING,
     "a storage class tolerates no zone failure, or fewer than the devices allow",
-    "run `zapfs admin cluster spread-zones`, add devices, or choose another profile; see docs/zones.md",
+    "run `zapfs admin cluster spread-zones`, add devices, or choose another profile; see docs/reference/zones.md",
 )
 MIXED_RELEASES: Final = ConditionKind(
     "mixed_releases",
     WARNING,
     "nodes run different releases",
-    "finish the upgrade; see docs/upgrading.md",
+    "finish the upgrade; see docs/reference/upgrading.md",
 )
 NODE_TLS_MISMATCH: Final = ConditionKind(
     "node_tls_mismatch",
     WARNING,
     "some nodes cannot exchange data because of their node_tls",
-    "use compatible values on all nodes; see docs/tls.md",
+    "use compatible values on all nodes; see docs/reference/tls.md",
 )
 FILES_SET_ASIDE: Final = ConditionKind(
     "files_set_aside",
@@ -781,7 +782,7 @@ SINGLE_POINT_OF_FAILURE: Final = ConditionKind(
     "single_point_of_failure",
     INFO,
     "a component has no redundancy",
-    "add redundancy, or keep backups on another machine; see docs/layouts.md",
+    "add redundancy, or keep backups on another machine; see docs/reference/layouts.md",
     has_field=True,
 )
 SITE_READ_ONLY: Final = ConditionKind(
@@ -801,7 +802,8 @@ CLOCK_UNCONFIRMED: Final = ConditionKind(
     "clock_unconfirmed",
     INFO,
     "after downtime or a step of the clock, earlier data expires and its locks end late",
-    "if the date is correct, run `zapfs admin gc resume --clock`; see docs/garbage-collection.md for ending the delay",
+    "if the date is correct, run `zapfs admin gc resume --clock`; "
+    "see docs/reference/garbage-collection.md for ending the delay",
 )
 RESTART_PENDING: Final = ConditionKind(
     "restart_pending",

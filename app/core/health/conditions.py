@@ -1,4 +1,4 @@
-"""A condition is one fact about the health of a node or cluster. See docs/health.md."""
+"""A condition is one fact about the health of a node or cluster. See docs/reference/health.md."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Risks that an operator has accepted. Manual: docs/health.md."""
+"""Risks that an operator has accepted. Manual: docs/reference/health.md."""
 
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass

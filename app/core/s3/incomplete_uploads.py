@@ -1,4 +1,4 @@
-"""Multipart uploads that were neither completed nor aborted. Manual: docs/garbage-collection.md."""
+"""Multipart uploads that were neither completed nor aborted. Manual: docs/reference/garbage-collection.md."""
 
 from typing import Final, NamedTuple
 

@@ -1,7 +1,7 @@
 """Request headers that are rejected, and those that count as absent when they are empty.
 
 A header that asks for protection is never ignored: in the families of such headers, every unknown name is rejected.
-docs/s3-coverage.md lists the parameters of S3's service model that are rejected or have no effect.
+docs/reference/s3-coverage.md lists the parameters of S3's service model that are rejected or have no effect.
 """
 
 from collections.abc import Mapping

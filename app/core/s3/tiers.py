@@ -1,6 +1,6 @@
 """Tiers: storage classes whose data is stored at other S3 servers. Their work queues, and restore requests.
 
-https://docs.aws.amazon.com/AmazonS3/latest/API/API_RestoreObject.html. Manual: docs/tiers.md.
+https://docs.aws.amazon.com/AmazonS3/latest/API/API_RestoreObject.html. Manual: docs/reference/tiers.md.
 """
 
 import json

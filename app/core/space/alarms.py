@@ -1,4 +1,4 @@
-"""Decides from successive space reports whether space fails to come back. Manual: docs/health.md."""
+"""Decides from successive space reports whether space fails to come back. Manual: docs/reference/health.md."""
 
 from collections import deque
 from collections.abc import Iterator, Mapping
@@ -156,7 +156,7 @@ def _unexplained_blocks(device: str, size: int) -> Condition:
         f"the segment files of device {device} occupy {rounded_size(size)} more than their contents need",
         subject=device,
         remedy="move any foreign files out of its `segments` directory, and check the file system; see "
-        "docs/garbage-collection.md",
+        "docs/reference/garbage-collection.md",
     )
 
 

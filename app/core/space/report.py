@@ -1,4 +1,4 @@
-"""Divides the used disk space into categories. Manual: docs/garbage-collection.md, "Where is my space?"."""
+"""Divides the used disk space into categories. Manual: docs/reference/garbage-collection.md, "Where is my space?"."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -26,7 +26,7 @@ from app.operations.options import NodeOptions
 from app.runtime import disk_space
 from app.runtime.side_thread import call_within, map_concurrently, require_writable
 
-RECOVERY_PAGE: Final = "docs/recovery.md"
+RECOVERY_PAGE: Final = "docs/reference/recovery.md"
 
 
 @dataclass(frozen=True, slots=True)

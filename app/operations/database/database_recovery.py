@@ -1,6 +1,6 @@
 """Makes a stopped `zapfs server` accept a database that it would refuse: an older one, another server's, or none.
 
-Manual: docs/recovery.md.
+Manual: docs/reference/recovery.md.
 """
 
 import shutil

@@ -1,7 +1,7 @@
 """The supervisor of one member of the replicated database. It runs MariaDB, and carries out the decisions of
 app/core/database_members.py.
 
-Manual: docs/database.md.
+Manual: docs/reference/database.md.
 """
 
 import os

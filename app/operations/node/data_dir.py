@@ -207,7 +207,7 @@ def check_creation(name: str, path: Path, *, initialize: bool, is_node: bool = F
     if not initialize and is_node:
         raise CannotStart(
             f"{path} is empty, but this machine had the only copy of the database. Mount the disk that has it, or see "
-            '"The cluster is lost" in docs/recovery.md'
+            '"The cluster is lost" in docs/reference/recovery.md'
         )
     if not initialize:
         raise CannotStart(
@@ -414,7 +414,7 @@ def _check_marker(root: Path) -> bool:
                 f"data directory {root} has an unfinished restore: repeat `zapfs backup restore` to complete it"
             ) from None
         if others == ["metadata"] and DataDir(root).database.exists():
-            return True  # the database of a server that becomes a cluster: docs/disks.md
+            return True  # the database of a server that becomes a cluster: docs/reference/disks.md
         if others:
             raise InvalidSetting(
                 f"data directory {root} is not empty and not a ZapFS data directory: it contains {others[0]} but no "

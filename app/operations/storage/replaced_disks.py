@@ -1,4 +1,7 @@
-"""Recognizes and prepares an empty disk that is mounted in place of a device of a file host. Manual: docs/disks.md."""
+"""Recognizes and prepares an empty disk that is mounted in place of a device of a file host.
+
+Manual: docs/reference/disks.md.
+"""
 
 import os
 from collections.abc import Sequence

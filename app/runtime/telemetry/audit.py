@@ -108,7 +108,7 @@ _PIECE_BYTES_MAX: Final = 13 * _CHARS_MAX  # an escaped object key or piece of t
 
 
 class AuditEntry(NamedTuple):
-    """One audited request. The fields are documented in docs/monitoring.md.
+    """One audited request. The fields are documented in docs/reference/monitoring.md.
 
     `event`: admin, query (IAM and STS) or s3. `action`: "admin:CreateUser", "iam:CreateUser", "GetObject". `arn`,
     `account_id`, `access_key_id`: "" for anonymous callers and failed authentication. `code`: the error code, "" for

@@ -2,7 +2,7 @@
 
 Label values come from closed sets (operations, status classes, stages, tasks), so the number of series is bounded. Each
 process adds to memory-mapped files of its own in PROMETHEUS_MULTIPROC_DIR, which the supervisor sets;
-a scrape reads them all. The metrics are listed in docs/monitoring.md.
+a scrape reads them all. The metrics are listed in docs/reference/monitoring.md.
 """
 
 import os

@@ -1,7 +1,7 @@
 """Measures the incomplete multipart uploads of all buckets, and aborts those that have expired.
 
 Every node with the database does both. They need no lease, because each abort checks its evidence again in its own
-transaction. Manual: docs/garbage-collection.md.
+transaction. Manual: docs/reference/garbage-collection.md.
 """
 
 from collections import Counter

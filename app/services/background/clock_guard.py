@@ -2,7 +2,7 @@
 
 Two records are kept, in memory and in notes that all nodes share. The *trusted* reading is the latest plausible date.
 It never moves back, so correcting a clock that was behind is no jump. The GapRecord has the time that was measured,
-by which alone data ages. Manual: docs/garbage-collection.md.
+by which alone data ages. Manual: docs/reference/garbage-collection.md.
 """
 
 import json

@@ -1,7 +1,7 @@
 """Keeps deleted blobs and tier objects that a backup or a read in progress needs.
 
 The hold of a backup is a note that is written before the snapshot is opened. So every gateway obeys it, and a database
-restored from that snapshot has it too. Everything here raises StoreError. Manual: docs/garbage-collection.md.
+restored from that snapshot has it too. Everything here raises StoreError. Manual: docs/reference/garbage-collection.md.
 """
 
 from collections import defaultdict

@@ -1,7 +1,7 @@
 """Schedules the walks over all blobs and all chunk references, and saves their position.
 
 A pass advances while blobs are being written or deleted, when the disks are awake anyway, and in the daily window.
-Used by the process that has the lease of garbage collection. Manual: docs/garbage-collection.md.
+Used by the process that has the lease of garbage collection. Manual: docs/reference/garbage-collection.md.
 """
 
 import json

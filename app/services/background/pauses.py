@@ -1,4 +1,7 @@
-"""The pause of garbage collection that operators and recovery procedures set. Manual: docs/garbage-collection.md."""
+"""The pause of garbage collection that operators and recovery procedures set.
+
+Manual: docs/reference/garbage-collection.md.
+"""
 
 from contextlib import suppress
 from typing import Final

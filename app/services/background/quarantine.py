@@ -1,7 +1,7 @@
 """Keeps blobs that look orphaned for days, because a wrong or damaged database makes healthy blobs look so too.
 
 Used by the process that has the lease of garbage collection. It publishes its counts in a note, from which every node
-reports them. Manual: docs/garbage-collection.md.
+reports them. Manual: docs/reference/garbage-collection.md.
 """
 
 import json

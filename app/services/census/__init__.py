@@ -1,1 +1,4 @@
-"""Compares what the database expects with what can be read, and records the losses. Manual: docs/health.md."""
+"""Compares what the database expects with what can be read, and records the losses.
+
+Manual: docs/reference/health.md.
+"""

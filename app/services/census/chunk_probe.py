@@ -20,7 +20,7 @@ from app.services.placement.store import ClusterChunkStore
 
 MISSING: Final = "its data is missing"
 DAMAGED: Final = "its data is damaged"
-NO_PROFILE: Final = "its storage profile was lost in a restore; do not delete it, see docs/recovery.md"
+NO_PROFILE: Final = "its storage profile was lost in a restore; do not delete it, see docs/reference/recovery.md"
 
 
 class Shortfall(NamedTuple):

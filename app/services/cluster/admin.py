@@ -1,7 +1,7 @@
 """Cluster status: nodes, devices, storage profiles, transitions and healing.
 
 The status combines the control state with the nodes' last heartbeats, so parts of it are some seconds old. A cluster is
-reported as healed only when there is no reason against it; the reasons are listed. See docs/cluster.md.
+reported as healed only when there is no reason against it; the reasons are listed. See docs/reference/cluster.md.
 """
 
 from collections import Counter

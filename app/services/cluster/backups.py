@@ -2,7 +2,7 @@
 
 A backup is one encrypted document. It is restored into an empty control state only, by several commands, of which the
 last puts everything in force at once. A restore that was interrupted changes nothing, and is simply repeated. See
-docs/partial-backups.md.
+docs/reference/partial-backups.md.
 """
 
 from collections.abc import Callable, Collection, Iterator, Sequence

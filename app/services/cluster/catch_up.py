@@ -1,4 +1,5 @@
-"""Decides whether a file host has caught up, so that the next one may stop: `/ready?caught-up` in docs/health.md."""
+"""Decides whether a file host has caught up, so that the next one may stop: `/ready?caught-up` in
+docs/reference/health.md."""
 
 from collections.abc import Callable
 from typing import Final

@@ -1,4 +1,4 @@
-"""Operator commands that change devices, storage profiles and healing. See docs/cluster.md."""
+"""Operator commands that change devices, storage profiles and healing. See docs/reference/cluster.md."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace

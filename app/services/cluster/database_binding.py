@@ -1,6 +1,7 @@
 """Binds a cluster to one metadata database, and records outside the database how far it has advanced.
 
-Runs in the agent process of every gateway. The rules are in app/core/cluster/database.py. Manual: docs/database.md.
+Runs in the agent process of every gateway. The rules are in app/core/cluster/database.py. Manual:
+docs/reference/database.md.
 """
 
 from collections.abc import Callable, Collection

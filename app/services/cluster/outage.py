@@ -61,7 +61,7 @@ class ProbedMachines:
         """The condition of a manager without a leader, with the machines that it lacks."""
         if not self._absent:
             return codes.NO_LEADER()
-        see_manual = 'For a permanent loss, see "Most machines are down" in docs/recovery.md'
+        see_manual = 'For a permanent loss, see "Most machines are down" in docs/reference/recovery.md'
         return codes.NO_LEADER(remedy=self._survivor_step() or f"start {_machines(self._absent)}. {see_manual}")
 
     def without_leader(self, of_devices: Iterable[Condition]) -> Iterator[Condition]:

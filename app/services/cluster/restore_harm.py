@@ -1,4 +1,4 @@
-"""The harm of replacing a control state by an older one. Manual: docs/recovery.md#previews"""
+"""The harm of replacing a control state by an older one. Manual: docs/reference/recovery.md#previews"""
 
 from collections.abc import Iterator
 

@@ -1,7 +1,7 @@
 """The progress of a rolling upgrade: the release of each node, and whether all nodes read the newest formats.
 
 While a node cannot read a new format, no node writes it. The managers' leader then raises the level in the control
-state, permanently; nodes that are too old for it are refused. See docs/upgrading.md.
+state, permanently; nodes that are too old for it are refused. See docs/reference/upgrading.md.
 """
 
 from collections.abc import Callable, Mapping

@@ -13,7 +13,9 @@ Labels = tuple[tuple[str, str], ...]
 
 _RANKS: Final = {REFUSED: 0, UNREACHABLE: 1, UP: 2}  # worst first; any result counts more than none
 
-_CHECK_VTGATE = "no shard responds, so check vtgate and the network to it before any failover; see docs/sharding.md"
+_CHECK_VTGATE = (
+    "no shard responds, so check vtgate and the network to it before any failover; see docs/reference/sharding.md"
+)
 
 
 def shards_of_cluster(gateways: Sequence[NodeReport]) -> tuple[ShardReport, ...]:

@@ -1,6 +1,6 @@
 """Checks and measures each shard of a database by itself, so that one that hangs delays no news of another.
 
-Runs in the agent process of a gateway or server. Manual: docs/sharding.md.
+Runs in the agent process of a gateway or server. Manual: docs/reference/sharding.md.
 """
 
 import heapq

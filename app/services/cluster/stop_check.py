@@ -1,4 +1,4 @@
-"""Decides whether hosts can be stopped while the cluster continues to serve. Manual: docs/health.md."""
+"""Decides whether hosts can be stopped while the cluster continues to serve. Manual: docs/reference/health.md."""
 
 from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""How many zones may fail, for each component of a cluster. Manual: docs/zones.md."""
+"""How many zones may fail, for each component of a cluster. Manual: docs/reference/zones.md."""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,7 @@
 """Signs people in as users, and keeps what their provider states about them in the control state.
 
 A sign-in writes only if the statement has changed, so people can sign in while the managers are unreachable or the disk
-is full. Manual: docs/external-identity.md.
+is full. Manual: docs/reference/external-identity.md.
 """
 
 import re

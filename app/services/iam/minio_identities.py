@@ -1,7 +1,8 @@
 """Users, groups, policies and service accounts as MinIO has them, stored as the IAM entities of one account.
 
 MinIO's user is an access key; here it is a user with that key. Policies are translated (app/core/policy/minio.py) and
-keep their original text for display. Whether the caller may do this is checked before, by the API. See docs/minio.md.
+keep their original text for display. Whether the caller may do this is checked before, by the API. See
+docs/reference/minio.md.
 """
 
 import hmac

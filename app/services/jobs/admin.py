@@ -1,4 +1,4 @@
-"""Submits, shows and cancels jobs. Manual: docs/jobs.md"""
+"""Submits, shows and cancels jobs. Manual: docs/reference/jobs.md"""
 
 import re
 from collections.abc import Callable, Mapping

@@ -1,5 +1,5 @@
 """The rules that keep a job from doing harm that it was not asked for. A dry run and the job itself apply them to each
-key, so no request has to scan a bucket. Manual: docs/recovery.md#previews"""
+key, so no request has to scan a bucket. Manual: docs/reference/recovery.md#previews"""
 
 from collections.abc import Iterable, Iterator
 

@@ -1,4 +1,4 @@
-"""Takes, lists, locks and deletes snapshots. The caller checks permissions. Manual: docs/snapshots.md"""
+"""Takes, lists, locks and deletes snapshots. The caller checks permissions. Manual: docs/reference/snapshots.md"""
 
 from collections.abc import Callable
 

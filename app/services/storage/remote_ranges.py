@@ -1,4 +1,4 @@
-"""Reads ranges of the objects that tiers keep at other S3 servers. See docs/tiers.md."""
+"""Reads ranges of the objects that tiers keep at other S3 servers. See docs/reference/tiers.md."""
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing

@@ -1,4 +1,4 @@
-"""The objects that tiers keep at other S3 servers: sent, verified and deleted. See docs/tiers.md.
+"""The objects that tiers keep at other S3 servers: sent, verified and deleted. See docs/reference/tiers.md.
 
 An object has the bytes of one version as they are stored here, so that what is encrypted stays encrypted. It is
 remembered before its first byte is sent, so that it can always be deleted.

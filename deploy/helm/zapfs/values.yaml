@@ -1,8 +1,8 @@
-# docs/kubernetes.md describes all values.
+# docs/reference/kubernetes.md describes all values.
 
 # `cluster` runs managers, file hosts and gateways. `server` runs a single pod
 mode: cluster
-# Settings for all pods, by their names in docs/settings.md: `{region: eu-1, s3_domain: s3.example.com}`
+# Settings for all pods, by their names in docs/reference/settings.md: `{region: eu-1, s3_domain: s3.example.com}`
 # Without an Ingress, set public_s3_url to the S3 address that the web console should use in shared links
 # node_tls is `require` in a new release and unchanged in an existing one. With Argo CD or `helm template`, set it here
 settings: {}
@@ -29,7 +29,7 @@ image:
   pullSecrets: []
 
 secrets:
-  # An existing Secret with the keys listed in docs/kubernetes.md. If empty, the first install creates one
+  # An existing Secret with the keys listed in docs/reference/kubernetes.md. If empty, the first install creates one
   existing: ""
   # A second Secret with optional secret settings: backup_secret_key, ldap_bind_password, oidc_client_secret,
   # iam_master_keys_decrypt_only
@@ -108,7 +108,7 @@ fileHosts:
   zones: false
   # Add the devices of new file hosts to the cluster
   addDevices: true
-  # Profile of new objects: a number of copies, or DATA+PARITY such as `2+2` (see docs/cluster.md). If empty, the
+  # Profile of new objects: a number of copies, or DATA+PARITY such as `2+2` (see docs/reference/cluster.md). If empty, the
   # cluster keeps its profile, which by default depends on the number of file hosts
   redundancy: ""
   storage:
@@ -150,7 +150,7 @@ database:
   # Verify the certificates of the three members. With Argo CD or `helm template`, set it to false during a conversion
   verify: true
   # 3 for a replicated database, or 1 for a single MariaDB. With null, a new release gets 3 and an existing one keeps its
-  # number. Argo CD and `helm template` get 1. Setting 3 converts a single MariaDB: read docs/kubernetes.md first
+  # number. Argo CD and `helm template` get 1. Setting 3 converts a single MariaDB: read docs/reference/kubernetes.md first
   members: null
   # Image of the members. If empty, it is image.repository with the suffix `-database`, and image.tag
   memberImage: ""
@@ -204,7 +204,7 @@ ingress:
   hosts: []
   # Secret with the certificate for those names. If empty, the Ingress does not use TLS
   tlsSecret: ""
-  # These disable the size limit and buffering of ingress-nginx. For Traefik, see docs/kubernetes.md
+  # These disable the size limit and buffering of ingress-nginx. For Traefik, see docs/reference/kubernetes.md
   annotations:
     nginx.ingress.kubernetes.io/proxy-body-size: "0"
     nginx.ingress.kubernetes.io/proxy-request-buffering: "off"

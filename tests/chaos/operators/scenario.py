@@ -18,7 +18,7 @@ from tests.chaos.operators.remedies import RemedyFollower
 from tests.support.server import ROOT
 from tests.support.waiting import eventually, wait_until
 
-DETECTION_SECONDS = 30  # as docs/health.md states
+DETECTION_SECONDS = 30  # as docs/reference/health.md states
 _RECOVERY_SECONDS = 420
 _QUIET_SECONDS = 6
 

@@ -1,4 +1,5 @@
-"""`python -m tests.chaos.resharding [--writes COUNT] [--seed N] [--buffer]`: the path of docs/sharding.md under load.
+"""`python -m tests.chaos.resharding [--writes COUNT] [--seed N] [--buffer]`: the path of docs/reference/sharding.md
+under load.
 
 A cluster moves from MariaDB to one shard of Vitess. While clients write and background work runs, the shard is divided,
 the cut-over is reversed and repeated, and a primary is killed. No acknowledged write may be lost, and no read stale.

@@ -50,7 +50,7 @@ class Installation:
         self.hook.close()
 
     def move_to_vitess(self) -> None:
-        """The steps of "From MariaDB to Vitess" in docs/sharding.md."""
+        """The steps of "From MariaDB to Vitess" in docs/reference/sharding.md."""
         gateways = self.cluster.names(GATEWAY)
         for name in gateways:
             self.stop_gateway(name)

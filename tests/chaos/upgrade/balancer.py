@@ -1,4 +1,5 @@
-"""A balancer of TCP connections before the gateways, as docs/cluster.md wants one: to those that say they are ready."""
+"""A balancer of TCP connections before the gateways, as docs/reference/cluster.md wants one: to those that say they are
+ready."""
 
 import socket
 import threading
@@ -57,8 +58,8 @@ class Balancer:
                 self._run(self._serve, client)
 
     def _serve(self, client: socket.socket) -> None:
-        """One that refuses is passed over. While none responds, the connection is held, as docs/upgrading.md does it
-        for the only gateway."""
+        """One that refuses is passed over. While none responds, the connection is held, as docs/reference/upgrading.md
+        does it for the only gateway."""
         deadline = time.monotonic() + HELD_SECONDS_MAX
         while time.monotonic() < deadline:
             ready = self._ready or [address for address, _ in self._gateways]

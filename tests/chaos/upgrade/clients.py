@@ -213,8 +213,8 @@ class Application:
     def _attempted(self, attempts: int, response: Any, **_: object) -> int | None:
         """Count retries. Returns the delay of a retry that boto3 would not make itself.
 
-        A stopping 0.1.0 server can reject a request on an idle connection with IncompleteBody (docs/upgrading.md). One
-        such response is retried for each client; a second one is a failure.
+        A stopping 0.1.0 server can reject a request on an idle connection with IncompleteBody
+        (docs/reference/upgrading.md). One such response is retried for each client; a second one is a failure.
         """
         self.figures.retried += attempts > 1
         if self._tolerates_cut and response and response[1].get("Error", {}).get("Code") == "IncompleteBody":

@@ -1,7 +1,7 @@
 """Under load: enables TLS during an upgrade from 0.2.0, rotates the cluster secret, and disables TLS again.
 
-Run it with `python -m tests.chaos.upgrade.credentials`. It follows docs/tls.md and docs/cluster.md, needs MariaDB, and
-takes several minutes.
+Run it with `python -m tests.chaos.upgrade.credentials`. It follows docs/reference/tls.md and docs/reference/cluster.md,
+needs MariaDB, and takes several minutes.
 """
 
 import base64

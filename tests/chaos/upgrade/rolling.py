@@ -1,4 +1,4 @@
-"""A rolling upgrade under load, in the order of docs/upgrading.md, with a stop halfway."""
+"""A rolling upgrade under load, in the order of docs/reference/upgrading.md, with a stop halfway."""
 
 import time
 from collections.abc import Callable, Sequence

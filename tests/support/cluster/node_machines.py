@@ -26,7 +26,9 @@ _LOGGED = re.compile(r'^(node |zapfs: |Traceback|\w*Error|\{"time")')
 
 def page_block(kind: str) -> str:
     """The text of a fenced block of the cluster page, such as `sh first`."""
-    return re.search(rf"^```{kind}\n(.*?)^```$", (ROOT / "docs/cluster.md").read_text(), re.MULTILINE | re.DOTALL)[1]
+    return re.search(
+        rf"^```{kind}\n(.*?)^```$", (ROOT / "docs/reference/cluster.md").read_text(), re.MULTILINE | re.DOTALL
+    )[1]
 
 
 class NodeMachine:

@@ -1,4 +1,4 @@
-"""A real Keycloak on loopback, with a private CA and the realm of docs/external-identity.md.
+"""A real Keycloak on loopback, with a private CA and the realm of docs/reference/external-identity.md.
 
 ZapFS contacts an issuer on loopback only with --dev.
 """

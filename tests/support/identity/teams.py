@@ -1,4 +1,4 @@
-"""Runs the examples of docs/external-identity.md against a server or a cluster."""
+"""Runs the examples of docs/reference/external-identity.md against a server or a cluster."""
 
 import json
 import re
@@ -13,7 +13,7 @@ from tests.support.server import ROOT, Server, clean_environment
 from tests.support.shell import PROGRAMS
 from tests.support.wire.signer import Credentials
 
-PAGE = (ROOT / "docs/external-identity.md").read_text()
+PAGE = (ROOT / "docs/reference/external-identity.md").read_text()
 BLOCKS = dict(re.findall(r"^```\w+ (\S+)\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL))
 
 

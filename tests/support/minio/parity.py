@@ -122,7 +122,7 @@ REFUSED_CALLS = {
     *("remove lifecycle", "remove policy", "remove a retained version", "remove a bucket with objects"),
 }
 DOCUMENTED_DIFFERENCES = {"remove a retained version": "error AccessDenied"}
-"""ZapFS's outcomes that docs/minio.md lists."""
+"""ZapFS's outcomes that docs/reference/minio.md lists."""
 
 
 def assert_same_outcomes(of_minio: Mapping[str, str], of_zapfs: Mapping[str, str]) -> None:

@@ -1,8 +1,9 @@
-"""docs/recovery.md does what it says: each scenario has its accident, then the lines of its `sh NAME` block are run.
+"""docs/reference/recovery.md does what it says: each scenario has its accident, then the lines of its `sh NAME` block
+are run.
 
 `systemctl` is played by the test, paths are moved below a temporary directory, and a line must exit with 0 unless its
 comment says otherwise. The block for clusters is run by test_cluster_database.py. The file copy of a stopped server in
-docs/backup.md is run here in the same way.
+docs/reference/backup.md is run here in the same way.
 """
 
 import getpass

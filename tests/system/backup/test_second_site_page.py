@@ -1,4 +1,4 @@
-"""docs/second-site.md does what it says. Its `sh NAME` blocks run at two servers, and restic uses them."""
+"""docs/reference/second-site.md does what it says. Its `sh NAME` blocks run at two servers, and restic uses them."""
 
 import re
 

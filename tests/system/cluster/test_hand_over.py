@@ -1,4 +1,5 @@
-"""A server with disks becomes a cluster: its disks go to a file host, objects and all, as docs/disks.md says."""
+"""A server with disks becomes a cluster: its disks go to a file host, objects and all, as docs/reference/disks.md
+says."""
 
 import base64
 import os

@@ -1,4 +1,5 @@
-"""The commands at the top of docs/cluster.md give a cluster that survives a lost machine and a power failure."""
+"""The commands at the top of docs/reference/cluster.md give a cluster that survives a lost machine and a power
+failure."""
 
 import os
 import re

@@ -20,7 +20,7 @@ from app.config.settings import ACCEPTED_NAMES, OLD_NAMES, SETTINGS, Settings, r
 from tests.support import helm
 from tests.support.server import ROOT, clean_environment
 
-PAGE = (ROOT / "docs/kubernetes.md").read_text()
+PAGE = (ROOT / "docs/reference/kubernetes.md").read_text()
 EXAMPLES = [yaml.safe_load(text) for text in re.findall(r"^```yaml\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)]
 EVERYTHING = {
     "fullnameOverride": "s3",

@@ -106,7 +106,13 @@ def test_every_installed_role_starts(installed: Path, tmp_path: Path) -> None:
 
 
 def test_the_documented_pytest_fixture_serves_a_project_with_its_own_app_package(installed, tmp_path) -> None:
-    example = (ROOT / "docs/using.md").read_text().partition("with pytest\n")[2].split("```")[1].removeprefix("python")
+    example = (
+        (ROOT / "docs/reference/using.md")
+        .read_text()
+        .partition("with pytest\n")[2]
+        .split("```")[1]
+        .removeprefix("python")
+    )
     (tmp_path / "test_example.py").write_text(example)
     (tmp_path / "app.py").write_text("raise ImportError('this module belongs to the project')")
     path = f"{link(['pytest', 'pluggy', 'iniconfig', 'Pygments'], tmp_path / 'tools')}:{tmp_path}"

@@ -1,8 +1,8 @@
 """README.md and the pages for users do as they say: every line of their `sh` blocks is run, in the order it stands.
 
 `sh` blocks work on a fresh server, one after the other; blocks of `json NAME` are files; `sh cluster` is for a cluster;
-`sh cleanup` runs last; `bash` is not run. On the pages that the table of docs/administration.md lists, each line of
-`zapfs admin` is followed by its curl twin. The twins run on separate servers and must produce the same result.
+`sh cleanup` runs last; `bash` is not run. On the pages that the table of docs/reference/administration.md lists, each
+line of `zapfs admin` is followed by its curl twin. The twins run on separate servers and must produce the same result.
 """
 
 import contextlib
@@ -30,8 +30,10 @@ from tests.support.server import ROOT, Server, clean_environment, temporary_dire
 from tests.support.wire.signer import Credentials
 
 ADMINISTRATION = [
-    ROOT / "docs" / name
-    for name in re.findall(r"^\| \[[^]]+\]\((\S+)\)", (ROOT / "docs/administration.md").read_text(), re.MULTILINE)
+    ROOT / "docs/reference" / name
+    for name in re.findall(
+        r"^\| \[[^]]+\]\((\S+)\)", (ROOT / "docs/reference/administration.md").read_text(), re.MULTILINE
+    )
 ]
 OPERATOR = Credentials("AKIAROOTROOTROOTROOT", "a-secret-of-the-operator")
 MASTER_KEY = "MDEyMzQ1Njc4OTAxMjM0NTY3ODkwMTIzNDU2Nzg5MDE="
@@ -182,7 +184,7 @@ def use(side: Side, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_every_line_of_the_readme_and_of_using_works_on_a_fresh_server(root):
-    pages = [ROOT / "README.md", ROOT / "docs" / "using.md"]
+    pages = [ROOT / "README.md", ROOT / "docs/reference/using.md"]
     script = "\n".join(
         f"cd {ROOT}\n" + "".join(text for language, name, text in blocks(page) if (language, name) == ("sh", ""))
         for page in pages

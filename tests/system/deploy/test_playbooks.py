@@ -85,7 +85,7 @@ def test_each_host_is_compared_with_its_own_wheelhouse(tmp_path):
 
 
 def test_the_vitess_address_of_the_manual_reaches_the_gateway_and_its_migration(tmp_path):
-    (example,) = re.findall(r"^zapfs_metadata_url: .*", (ROOT / "docs/ansible.md").read_text(), re.MULTILINE)
+    (example,) = re.findall(r"^zapfs_metadata_url: .*", (ROOT / "docs/reference/ansible.md").read_text(), re.MULTILINE)
     host = {"ansible_connection": "local", "zapfs_address": "127.0.0.1", "vitess_password": "secret"}
     groups = {name: {"hosts": {"a": host | yaml.safe_load(example)}} for name in ("managers", "file_hosts", "gateways")}
     (tmp_path / "hosts.yml").write_text(yaml.safe_dump(groups))

@@ -1,4 +1,5 @@
-"""Behind the proxies of docs/tls.md S3 is the same: signatures, odd keys, large bodies, and who the client is."""
+"""Behind the proxies of docs/reference/tls.md S3 is the same: signatures, odd keys, large bodies, and who the client
+is."""
 
 import base64
 import contextlib

@@ -25,7 +25,7 @@ pytestmark = pytest.mark.cluster
 
 SHAPE = ("--managers", "3", "--gateways", "2", "--hosts", "1", "--devices", "1", "--any-ports")
 GATEWAYS = ("gateway-1", "gateway-2")
-WITHIN_SECONDS = 1.0  # of propagation, as promised in docs/admin-api.md
+WITHIN_SECONDS = 1.0  # of propagation, as promised in docs/reference/admin-api.md
 CUT_SECONDS_MAX = 30.0
 CALL_SECONDS_MAX = 15.0  # COMMAND_SOCKET_SECONDS_MAX
 

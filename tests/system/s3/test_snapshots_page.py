@@ -1,4 +1,4 @@
-"""The commands of docs/snapshots.md, run in their order with the AWS CLI against one server."""
+"""The commands of docs/reference/snapshots.md, run in their order with the AWS CLI against one server."""
 
 import re
 import shlex
@@ -45,7 +45,7 @@ def test_page_commands_have_documented_effects(tmp_path: Path) -> None:
         )
 
         assert re.search(r"1h +2d +no\n1d +30d +yes", run(*remaining.pop("schedules")))
-        declared = re.search(r"```toml\n(.*?)```", (ROOT / "docs/snapshots.md").read_text(), re.DOTALL)
+        declared = re.search(r"```toml\n(.*?)```", (ROOT / "docs/reference/snapshots.md").read_text(), re.DOTALL)
         assert declared is not None
         (tmp_path / "state.toml").write_text(declared[1])
         assert "snapshots" in run("zapfs admin apply state.toml")

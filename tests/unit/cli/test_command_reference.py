@@ -1,4 +1,4 @@
-"""The generated command reference, docs/commands.md."""
+"""The generated command reference, docs/reference/commands.md."""
 
 from app.cli.command import build_parser
 from app.cli.command_tree import list_commands

@@ -162,7 +162,7 @@ def test_harmless_variables_are_named_without_their_values():
 @pytest.mark.parametrize(
     ("line", "environ", "cause"),
     [
-        ("http://minio{1...4}/data", {}, "docs/cluster.md"),
+        ("http://minio{1...4}/data", {}, "docs/reference/cluster.md"),
         ("/data{1..4}", {}, "write a range as in"),
         ("/data{4...1}", {}, "must ascend"),
         ("/d{1...999}/{1...999}", {}, "at most 1020 disks"),
@@ -193,7 +193,9 @@ def test_mistake_is_rejected_with_its_cause(line, environ, cause):
     assert cause in " ".join(caught.value.mistakes)
 
 
-@pytest.mark.parametrize(("name", "cause"), [(".minio.sys", "docs/migrating.md"), ("zapfs.json", "docs/disks.md")])
+@pytest.mark.parametrize(
+    ("name", "cause"), [(".minio.sys", "docs/reference/migrating.md"), ("zapfs.json", "docs/reference/disks.md")]
+)
 def test_disk_with_other_data_is_rejected_untouched(tmp_path, name, cause):
     (tmp_path / "d2" / name).mkdir(parents=True)
     with pytest.raises(SettingsError) as caught:

@@ -1,4 +1,4 @@
-"""What is said of settings: each role's help, and docs/settings.md."""
+"""What is said of settings: each role's help, and docs/reference/settings.md."""
 
 import re
 

@@ -8,7 +8,7 @@
 - name: Fail if site.yml has not installed a release on the host
   ansible.builtin.fail:
     msg: >-
-      {{ inventory_hostname }}: /opt/zapfs/.venv is {{ 'a directory: follow the steps in docs/upgrading.md' if upgrade_link.stat.exists
+      {{ inventory_hostname }}: /opt/zapfs/.venv is {{ 'a directory: follow the steps in docs/reference/upgrading.md' if upgrade_link.stat.exists
       else 'missing: run site.yml, which installs the new release there' }}
   when: not upgrade_link.stat.islnk | default(false)
 

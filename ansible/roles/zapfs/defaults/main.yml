@@ -12,7 +12,7 @@ zapfs_disks: {}
 # An alternative to zapfs_disks: directories on file systems that you have mounted under /disks: [/disks/a/zapfs].
 zapfs_devices: []
 # Redundancy of new objects in the storage class STANDARD: a number of copies such as 3, or DATA+PARITY fragments such as
-# 4+2 (docs/cluster.md). If it is empty, the playbooks do not change the redundancy.
+# 4+2 (docs/reference/cluster.md). If it is empty, the playbooks do not change the redundancy.
 zapfs_redundancy: ""
 # TLS for the traffic to file hosts. It is on in clusters that 0.3.0 or later created, and off in older ones.
 zapfs_node_tls: "{{ zapfs_vault.zapfs_node_tls | default(false) }}"
@@ -51,20 +51,20 @@ zapfs_database_memory: ""
 # How long the playbooks wait for database members to be synced. A new member copies the entire database.
 zapfs_database_wait_minutes: 30
 
-# --- backups (docs/backup.md)
+# --- backups (docs/reference/backup.md)
 # Destination of scheduled backups of everything, including objects: the URL of a bucket on another S3 server, or a
 # directory. A server's directory is under /disks. All gateways mount theirs under /var/lib/zapfs. Empty: no backups.
 zapfs_backup_to: ""
 # Copy no object data. Such a backup can replace a lost database, but not lost disks.
 zapfs_backup_metadata_only: false
 zapfs_backup_interval_s: 86400
-# Destination of separate backups of a cluster's database (docs/partial-backups.md). zapfs_backup_to includes the database.
+# Destination of separate backups of a cluster's database (docs/reference/partial-backups.md). zapfs_backup_to includes the database.
 zapfs_database_backup_to: ""
 # Credentials for a destination that is a URL. The secret key is a secret.
 zapfs_backup_access_key: ""
 zapfs_backup_secret_key: ""
 
-# --- settings of docs/settings.md, for each role: {log_level: warning}
+# --- settings of docs/reference/settings.md, for each role: {log_level: warning}
 # Encrypt secret settings, such as oidc_client_secret, ldap_bind_password and backup_secret_key, with ansible-vault.
 zapfs_manager_settings: {}
 zapfs_file_settings: {}
@@ -73,7 +73,7 @@ zapfs_server_settings: {}
 # Applies only to a database with three or five members.
 zapfs_database_settings: {}
 
-# --- buckets, users and policies (docs/declared-state.md)
+# --- buckets, users and policies (docs/reference/declared-state.md)
 # A TOML file on the control node, which site.yml applies to the cluster and to each standalone server.
 zapfs_declared_state: ""
 # Files and directories on the control node that it refers to. They are copied next to it.

@@ -1,4 +1,4 @@
-"""The endpoints of declared state, and the one that creates a bucket. Manual: docs/declared-state.md"""
+"""The endpoints of declared state, and the one that creates a bucket. Manual: docs/reference/declared-state.md"""
 
 from collections.abc import Callable
 from typing import Any, Final, Protocol

@@ -1,4 +1,4 @@
-"""The page of backups. Restoring a whole installation is left to the commands. Manual: docs/backup.md"""
+"""The page of backups. Restoring a whole installation is left to the commands. Manual: docs/reference/backup.md"""
 
 from collections.abc import Mapping
 from typing import Any

@@ -1,4 +1,5 @@
-"""The durable jobs of the admin API (docs/jobs.md) that delete, copy or move objects, as the console shows them."""
+"""The durable jobs of the admin API (docs/reference/jobs.md) that delete, copy or move objects, as the console shows
+them."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple

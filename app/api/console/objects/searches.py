@@ -1,4 +1,5 @@
-"""The search page and the folder sizes. Their scripts scan step by step (docs/search.md), through these handlers."""
+"""The search page and the folder sizes. Their scripts scan step by step (docs/reference/search.md), through these
+handlers."""
 
 import re
 from collections.abc import Mapping

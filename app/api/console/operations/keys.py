@@ -1,4 +1,4 @@
-"""The page of KMS keys. Manual: docs/encryption-keys.md"""
+"""The page of KMS keys. Manual: docs/reference/encryption-keys.md"""
 
 from typing import Any
 

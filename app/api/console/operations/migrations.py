@@ -1,4 +1,4 @@
-"""The guided bucket migration: connect, dry run, copy, verify, finish. Manual: docs/migrating.md"""
+"""The guided bucket migration: connect, dry run, copy, verify, finish. Manual: docs/reference/migrating.md"""
 
 from collections.abc import Mapping
 from typing import Any

@@ -1,4 +1,4 @@
-"""The status of replication, and the rules of a bucket. Manual: docs/replication.md
+"""The status of replication, and the rules of a bucket. Manual: docs/reference/replication.md
 
 Rules are edited in the stored XML, so that elements without a form field stay as they are.
 """

@@ -1,4 +1,4 @@
-"""The page of the second site. It changes nothing: a promotion is a command. Manual: docs/second-site.md"""
+"""The page of the second site. It changes nothing: a promotion is a command. Manual: docs/reference/second-site.md"""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""The page of tiers. Manual: docs/tiers.md"""
+"""The page of tiers. Manual: docs/reference/tiers.md"""
 
 from typing import Any
 

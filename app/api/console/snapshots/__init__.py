@@ -1,1 +1,1 @@
-"""The Snapshots tab of a bucket. Manual: docs/snapshots.md"""
+"""The Snapshots tab of a bucket. Manual: docs/reference/snapshots.md"""

@@ -37,7 +37,7 @@ spec:
         {{- else }}
         - name: mariadb
           {{- include "zapfs.container" $role | nindent 10 }}
-          # What gateways insist on (docs/database.md), and connections for 15 of their workers' pools.
+          # What gateways insist on (docs/reference/database.md), and connections for 15 of their workers' pools.
           args:
             - --innodb-flush-log-at-trx-commit=1
             - --max-allowed-packet=64M

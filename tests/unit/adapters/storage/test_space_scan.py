@@ -63,7 +63,9 @@ def test_files_are_examined_in_steps_and_only_after_a_change(tmp_path, monkeypat
 
 @pytest.mark.parametrize("redundancy", ["1 copy", "2 copies", "3 copies", "2+2", "4+2", "8+3"])
 def test_manual_gives_the_overhead_of_the_format(tmp_path, redundancy):
-    [row] = re.findall(rf"^\| {re.escape(redundancy)} \|(.*)\|$", (ROOT / "docs/sizing.md").read_text(), re.MULTILINE)
+    [row] = re.findall(
+        rf"^\| {re.escape(redundancy)} \|(.*)\|$", (ROOT / "docs/reference/sizing.md").read_text(), re.MULTILINE
+    )
     for kibibytes, documented in zip((20, 100, 256, 1024, 8192), row.split("|"), strict=True):
         chunk = noise(kibibytes * 1024)
         if "+" in redundancy:

@@ -1,4 +1,5 @@
-"""Checks each row of the table of profiles for small clusters in docs/cluster.md, with real layouts and codecs."""
+"""Checks each row of the table of profiles for small clusters in docs/reference/cluster.md, with real layouts and
+codecs."""
 
 import re
 from collections.abc import Iterator
@@ -26,7 +27,7 @@ from tests.support.storage.chunk_stores import payload_of
 from tests.support.storage.memory_cluster import MemoryCluster, placed
 from tests.support.waiting import until
 
-SECTION = (ROOT / "docs/cluster.md").read_text().partition("### Three to five hosts")[2].partition("\n#")[0]
+SECTION = (ROOT / "docs/reference/cluster.md").read_text().partition("### Three to five hosts")[2].partition("\n#")[0]
 ROWS = re.findall(r"^\| (\d) \| `([\d+]+)` \| ([\d.]+) \| (\d) \| (\d) \| (\d) \|$", SECTION, re.MULTILINE)
 CHUNKS = range(1, 5)
 LENGTH = 120_000
