@@ -87,7 +87,7 @@ class BucketSettings(KeySettings):
         "none",
         "none|zstd",
         "Compress new data. Data that does not compress is stored and served as usual. With devices, it applies when "
-        "the storage class STANDARD is defined for them. See docs/reference/compression.md.",
+        "the storage class STANDARD is defined for them. See docs/reference/managing-storage.md.",
     )
     encrypt_by_default: bool = setting(
         (BUCKETS, S3_ROLES),

@@ -68,7 +68,7 @@ class KeySettings(ClusterSettings):
         form.account_restrictions,
         (),
         "KEY ACCOUNT...,...",
-        "Restricts KMS keys to the buckets of these accounts. See docs/reference/rule-permissions.md.",
+        "Restricts KMS keys to the buckets of these accounts. See docs/reference/users.md.",
         rare=True,
     )
     iam_seed: Path | None = setting(

@@ -72,7 +72,7 @@ class RuntimeSettings(BucketSettings):
         form.account_restrictions,
         (),
         "ARN ACCOUNT...,...",
-        "Restricts notification targets to the buckets of these accounts. See docs/reference/rule-permissions.md.",
+        "Restricts notification targets to the buckets of these accounts. See docs/reference/users.md.",
         rare=True,
     )
     notification_retention_days: int = setting(

@@ -1,4 +1,4 @@
-"""Search filters and their results. Manual: docs/reference/search.md
+"""Search filters and their results. Manual: docs/reference/using.md
 
 A filter is data. The database narrows a range of keys by `ScanBounds`, which may let more objects through than the
 filter does; `SearchFilter.matches` decides.

@@ -1,4 +1,4 @@
-"""Search and folder sizes. Manual: docs/reference/search.md
+"""Search and folder sizes. Manual: docs/reference/using.md
 
 A call scans windows of keys for about a second and returns a cursor, so neither the server nor the database keeps
 anything between calls. It needs what a recursive listing of the prefix needs, and returns only what that listing shows.

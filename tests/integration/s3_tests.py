@@ -1,8 +1,8 @@
 """`make s3-tests SUITE=path/to/checkout`: ceph/s3-tests against a server started for it, and a table by family.
 
 Starts a server, makes the identities the suite wants, writes its configuration, runs the tests that belong to this
-release in a virtual environment of the suite's own, and writes docs/reference/s3-tests.md. The suite is never part of
-this repository.
+release in a virtual environment of the suite's own, and writes docs/reference/compatibility.md. The suite is never part
+of this repository.
 """
 
 import argparse
@@ -200,7 +200,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("suite", type=Path)
     parser.add_argument("--select", default="", help="only tests whose name holds this")
-    parser.add_argument("--output", type=Path, default=ROOT / "docs/reference/s3-tests.md")
+    parser.add_argument("--output", type=Path, default=ROOT / "docs/reference/compatibility.md")
     parser.add_argument("--keep-log", type=Path)
     options = parser.parse_args()
     reasons = select(options.suite)

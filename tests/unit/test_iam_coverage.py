@@ -1,4 +1,4 @@
-"""docs/reference/iam-coverage.md says which actions of IAM's service model work; it is generated and may not go stale.
+"""docs/reference/compatibility.md says which actions of IAM's service model work; it is generated and may not go stale.
 
 To regenerate it: `.venv/bin/python -m tests.unit.test_iam_coverage`.
 """
@@ -8,7 +8,7 @@ import botocore.session
 from app.api.iam.app import SUPPORTED_ACTIONS, UNSUPPORTED_ACTIONS
 from tests.support.server import ROOT
 
-PAGE = ROOT / "docs/reference/iam-coverage.md"
+PAGE = ROOT / "docs/reference/compatibility.md"
 NAMES = frozenset(botocore.session.get_session().get_service_model("iam").operation_names)
 HEAD = """# IAM actions
 

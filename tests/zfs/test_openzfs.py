@@ -1,4 +1,4 @@
-"""ZapFS on real OpenZFS. `make zfs` prints the figures of docs/reference/file-systems.md."""
+"""ZapFS on real OpenZFS. `make zfs` prints the figures of docs/reference/disks.md."""
 
 import pytest
 

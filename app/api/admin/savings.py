@@ -1,4 +1,4 @@
-"""The endpoint for the space that deduplication and compression save. Manual: docs/reference/compression.md"""
+"""The endpoint for the space that deduplication and compression save. Manual: docs/reference/managing-storage.md"""
 
 from collections.abc import Callable
 from dataclasses import asdict

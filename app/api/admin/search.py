@@ -1,4 +1,4 @@
-"""Endpoints of search and folder sizes. Manual: docs/reference/search.md"""
+"""Endpoints of search and folder sizes. Manual: docs/reference/using.md"""
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Mapping

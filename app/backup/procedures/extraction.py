@@ -1,4 +1,4 @@
-"""Writes objects of a backup to files, without a server. Manual: docs/reference/restoring-files.md"""
+"""Writes objects of a backup to files, without a server. Manual: docs/reference/backup.md"""
 
 import os
 from collections import Counter

@@ -1,7 +1,7 @@
 """The forms of `zapfs backup list` and `restore` that read objects from a destination without a server.
 
 Functions raise CannotStart, StoreError, OSError, ValueError and sqlite3.Error. Manual:
-docs/reference/restoring-files.md
+docs/reference/backup.md
 """
 
 import argparse

@@ -642,7 +642,7 @@ RULE_STOPPED: Final = ConditionKind(
     WARNING,
     "a replication, inventory, logging or notification rule is stopped",
     "restore the permission, raise the quota with `zapfs admin limit set`, or save the rule again as a user with "
-    "access; see docs/reference/rule-permissions.md",
+    "access; see docs/reference/users.md",
 )
 DIRECTORY_UNCHECKED: Final = ConditionKind(
     "directory_unchecked",
@@ -782,7 +782,7 @@ SINGLE_POINT_OF_FAILURE: Final = ConditionKind(
     "single_point_of_failure",
     INFO,
     "a component has no redundancy",
-    "add redundancy, or keep backups on another machine; see docs/reference/layouts.md",
+    "add redundancy, or keep backups on another machine; see docs/reference/sizing.md",
     has_field=True,
 )
 SITE_READ_ONLY: Final = ConditionKind(

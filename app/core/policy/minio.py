@@ -2,7 +2,7 @@
 
 MinIO reads the same documents differently: one action covers an object and its versions, `bucket/*` covers the bucket
 itself, a bucket policy applies to anonymous requests only, and a service account has its parent's user name. Where no
-exact translation exists, the result allows less and the loss is reported. See docs/reference/importing-users.md.
+exact translation exists, the result allows less and the loss is reported. See docs/reference/migrating.md.
 """
 
 import json

@@ -1,4 +1,4 @@
 """The principals and permissions of the work that bucket rules cause later.
 
-Manual: docs/reference/rule-permissions.md
+Manual: docs/reference/users.md
 """

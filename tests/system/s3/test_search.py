@@ -1,4 +1,4 @@
-"""`zapfs admin find` and `du` against a server, with the commands of docs/reference/search.md."""
+"""`zapfs admin find` and `du` against a server, with the commands of docs/reference/using.md."""
 
 import json
 import re
@@ -22,7 +22,7 @@ def photos(server):
 
 
 def test_manual_commands_print_documented_output(server, photos):
-    lines = re.findall(r"^zapfs admin (.*)$", (ROOT / "docs/reference/search.md").read_text(), re.MULTILINE)
+    lines = re.findall(r"^zapfs admin (.*)$", (ROOT / "docs/reference/using.md").read_text(), re.MULTILINE)
     printed = [server.admin(*shlex.split(line.replace("photos", photos))).splitlines() for line in lines]
     assert [[line.split()[-1] for line in output] for output in printed[:3]] == [
         ["2025/a.JPG", "2026/sea.jpg"],

@@ -1,4 +1,4 @@
-"""The search page and the folder sizes. Their scripts scan step by step (docs/reference/search.md), through these
+"""The search page and the folder sizes. Their scripts scan step by step (docs/reference/using.md), through these
 handlers."""
 
 import re
