@@ -1,0 +1,1 @@
+"""The commands of the guide, run as its chapters show them."""
