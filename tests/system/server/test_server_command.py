@@ -17,7 +17,7 @@ import pytest
 from tests.support.live_files import read_tree, remove_tree
 from tests.support.ports import free_port
 from tests.support.processes import masters
-from tests.support.server import ROOT, Server, clean_environment, parents_of, pids_of_group
+from tests.support.server import ROOT, START_SECONDS_MAX, Server, clean_environment, parents_of, pids_of_group
 from tests.support.waiting import SECONDS_MAX, eventually
 from tests.support.wire.signer import UNSIGNED, Credentials
 
@@ -242,7 +242,7 @@ def test_generated_root_credentials_are_printed_once_on_a_terminal_and_never_sto
 
         start = FirstStart(data, out, tmp_path / f"{turn}.err")
         try:
-            assert eventually(reported, 40), (tmp_path / f"{turn}.err").read_text()
+            assert eventually(reported, START_SECONDS_MAX), (tmp_path / f"{turn}.err").read_text()
             printed[turn] = text.decode()
             start.server.credentials = credentials_in(printed["first"])
             start.server.client().create_bucket(Bucket=f"bucket-{turn}")
@@ -263,7 +263,7 @@ def test_generated_root_credentials_are_in_a_file_of_the_servers_user_where_a_lo
     with out.open("wb") as log:
         start = FirstStart(tmp_path / "data", log.fileno(), err)
     try:
-        assert eventually(lambda: "s3 ls" in out.read_text(), 40), err.read_text()
+        assert eventually(lambda: "s3 ls" in out.read_text(), START_SECONDS_MAX), err.read_text()
         assert f"export $(sudo cat {kept})" in out.read_text()
         assert kept.stat().st_mode & 0o777 == 0o600
         start.server.credentials = credentials_in(kept.read_text())
