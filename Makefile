@@ -7,6 +7,7 @@ BIN := $(VENV)/bin
 RUN := $(VENV)/.installed-run
 QUICK := $(VENV)/.installed-quick
 TEST := $(VENV)/.installed-test
+SPHINX := $(VENV)/docs/bin/sphinx-build
 SUITE ?= ../s3-tests
 # Test processes. Tests spend part of their time waiting, so there are more than cores.
 WORKERS ?= $(shell cores=$$(nproc); echo $$((cores * $(WORKERS_PER_CORE) > 16 ? 16 : cores * $(WORKERS_PER_CORE))))
@@ -33,7 +34,7 @@ SHELL := /bin/bash
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL: # system packages are installed before Python packages
-.PHONY: help install run cluster deb wheelhouse needs test test-gate test-system repeat lint bench scale chaos operators rollout setups brokers sources providers sdks kubernetes mysql vitess s3-tests clean
+.PHONY: help install run cluster deb wheelhouse docs needs test test-gate test-system repeat lint bench scale chaos operators rollout setups brokers sources providers sdks kubernetes mysql vitess s3-tests clean
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -59,6 +60,13 @@ wheelhouse: $(RUN) ## build wheels of ZapFS and its dependencies in build/wheelh
 	@echo "make: $$(ls build/wheelhouse | wc -l) wheels are in build/wheelhouse; on a host, in a virtual environment:"
 	@echo "      pip install --no-index --find-links wheelhouse zapfs"
 
+docs: $(SPHINX) ## build the manual's site in build/site; a broken link fails the build
+	@rm -rf build/site build/site-source
+	@mkdir -p build/site-source
+	@cp -r docs CHANGELOG.md build/site-source
+	$(SPHINX) --quiet --fail-on-warning --conf-dir deploy/site --doctree-dir build/site-source/.cache build/site-source build/site
+	@echo "make: open build/site/index.html"
+
 test: $(QUICK) ## run the quick tests, with a real server and a small cluster; needs no root
 	$(BIN)/python -m pytest -n $(WORKERS) --suite quick
 
@@ -72,7 +80,7 @@ test-gate: needs $(TEST) ## run the system tests that must pass after every chan
 
 # A subject is a folder of tests/system or of tests.
 SUBJECT_FOLDER = $(firstword $(wildcard tests/system/$(SUBJECT)/ tests/$(SUBJECT)/) tests/system/$(SUBJECT))
-test-system: needs $(TEST) ## run all system tests, or some: make test-system SUBJECT=backup, or PART=2/6; needs root
+test-system: needs $(TEST) $(SPHINX) ## run all system tests, or some: make test-system SUBJECT=backup, or PART=2/6; needs root
 	$(call system_tests,$(if $(SUBJECT),$(SUBJECT_FOLDER)) $(if $(PART),--part $(PART)))
 
 repeat: $(QUICK) ## run tests ten times while every core is busy: make repeat TESTS='tests/system/http/test_tls.py'
@@ -162,7 +170,7 @@ s3-tests: $(TEST) ## run ceph/s3-tests against a temporary server: make s3-tests
 
 .PHONY: qualify dist
 # Packages are installed first, because two suites cannot run apt at the same time.
-qualify: needs $(TEST) ## run the system tests and all longer suites, resumably, and print one table: make qualify FULL=1 ONLY=mysql
+qualify: needs $(TEST) $(SPHINX) ## run the system tests and all longer suites, resumably, and print one table: make qualify FULL=1 ONLY=mysql
 	@[ $$(id -u) != 0 ] || $(BIN)/python deploy/needs.py rollout kubernetes brokers providers zfs
 	$(BIN)/python -m tests.qualify --s3-tests $(SUITE) $(if $(FULL),--full) $(ONLY)
 
@@ -216,4 +224,10 @@ $(QUICK): tests/requirements-quick.txt $(RUN)
 $(TEST): tests/requirements.txt $(QUICK)
 	@$(BIN)/python deploy/needs.py compiler
 	$(call install_packages,tests/requirements.txt,--no-compile)
+	@touch $@
+
+$(SPHINX): deploy/site/requirements.txt | $(BIN)/python
+	@echo "make: installing the packages of $< into $(VENV)/docs"
+	@$(BIN)/python -m venv --clear --without-pip $(VENV)/docs
+	@$(BIN)/python -m pip --python $(VENV)/docs/bin/python install $(PIP_OPTIONS) --quiet --no-compile -r $<
 	@touch $@

@@ -185,7 +185,7 @@ class PackageBuild:
         maintainer = re.findall(r"^Maintainer: (.*)", (debian / "control").read_text(), re.MULTILINE)[0]
         version = project_version()
         (debian / "changelog").write_text(
-            f"zapfs ({version}) stable; urgency=medium\n\n  * Release {version}. See CHANGELOG.md in the source.\n\n"
+            f"zapfs ({version}) stable; urgency=medium\n\n  * Release {version}. See CHANGELOG.md.\n\n"
             f" -- {maintainer}  {formatdate(localtime=True)}\n"
         )
         libraries = ", ".join(sorted(set(required_packages(self.payload))))

@@ -4,7 +4,7 @@ from typing import Any, Final
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
-_WITHIN_ZAPFS: Final = ("app", "roles", "migrations", "wsgi.py", "gunicorn.conf.py")
+_WITHIN_ZAPFS: Final = ("app", "roles", "migrations", "wsgi.py", "gunicorn.conf.py", "docs", "CHANGELOG.md")
 
 
 class Layout(BuildHookInterface[Any]):

@@ -1,5 +1,6 @@
-# Runs .ci/run and all parts of the system tests in parallel, for every change. For a tag vVERSION, it then pushes the
-# images and the chart of `make dist` to the owner's container registry, and attaches all its files to a release.
+# Runs .ci/run and all parts of the system tests in parallel, for every change, and builds the manual's site. It
+# publishes the site of the main branch on GitHub Pages. For a tag vVERSION, it pushes the images and the chart of
+# `make dist` to the owner's container registry, and attaches all its files to a release.
 name: CI
 
 on:
@@ -47,9 +48,36 @@ jobs:
             build/durations
             build/failures
 
+  docs:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: make docs
+      - uses: actions/upload-pages-artifact@v4
+        with:
+          path: build/site
+
+  pages:
+    if: github.event_name == 'push' && github.ref == 'refs/heads/main'
+    needs: [test, docs]
+    runs-on: ubuntu-24.04
+    concurrency: pages
+    permissions:
+      id-token: write
+      pages: write
+    environment:
+      name: github-pages
+      url: ${{ steps.deployment.outputs.page_url }}
+    steps:
+      - id: deployment
+        uses: actions/deploy-pages@v4
+
   release:
     if: github.ref_type == 'tag'
-    needs: test
+    needs: [test, docs]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

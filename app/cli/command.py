@@ -217,6 +217,10 @@ def _print_document(given: argparse.Namespace) -> int:
         from app.cli.completion import completion_script
 
         print_lines([Verbatim(completion_script(build_parser(), given.shell))])
+    elif given.page is not None:
+        from app.cli.manual import show_page
+
+        return show_page(given.page)
     else:
         from app.cli.manual_page import manual_page
 
@@ -362,7 +366,15 @@ def _add_all_commands(commands: "argparse._SubParsersAction[_Parser]") -> None:
         description="Print a shell completion script. Its first lines explain how to install it.",
     )
     completion.add_argument("shell", choices=_SHELLS, help="the shell to generate the script for")
-    commands.add_parser("man", help="show the manual page, or print its source if the output is redirected")
+    man = commands.add_parser(
+        "man",
+        help="show a page of the manual, or zapfs(1)",
+        description="Show a page of the installed manual. Without PAGE, show zapfs(1), or print its source if the "
+        "output is redirected.",
+    )
+    man.add_argument(
+        "page", nargs="?", metavar="PAGE", help="`index`, a name such as guide/backup, or the path that a message cites"
+    )
 
 
 def _add_login(commands: "argparse._SubParsersAction[_Parser]") -> None:

@@ -75,6 +75,8 @@ def crawl(person: Person) -> tuple[set[str], list[str]]:
     seen, reached, failures, has_pressed = set(), set(), [], False
     while links or buttons:
         step = (links or buttons).popleft()
+        if "/console/manual" in step.url:  # every user may read it, and it describes refusals
+            continue
         if step.kind in seen or not step.url.startswith(person.address):
             continue
         seen.add(step.kind)

@@ -23,9 +23,9 @@ ENDPOINT = "http://10.77.0.11"
 def make_release(folder: Path, version: str, more: str = "") -> Path:
     """A wheelhouse with this tree as another version. `more` is added to the program of managers."""
     tree, wheelhouse = folder / version, folder / f"wheelhouse-{version}"
-    for name in ("app", "roles", "migrations", "deploy"):
+    for name in ("app", "roles", "migrations", "deploy", "docs"):
         shutil.copytree(ROOT / name, tree / name, ignore=shutil.ignore_patterns("__pycache__"))
-    for name in ("wsgi.py", "gunicorn.conf.py", "requirements.txt", "README.md", "LICENSE"):
+    for name in ("wsgi.py", "gunicorn.conf.py", "requirements.txt", "README.md", "CHANGELOG.md", "LICENSE"):
         shutil.copy(ROOT / name, tree)
     project = re.sub(r'^version = ".*"', f'version = "{version}"', (ROOT / "pyproject.toml").read_text(), flags=re.M)
     (tree / "pyproject.toml").write_text(project)

@@ -9,6 +9,7 @@ from typing import Final
 from markupsafe import Markup
 
 from app.core.foreign_text import printable, shell_word
+from app.runtime.manual import CITATION
 
 NOTHING: Final = "\N{EN DASH}"
 _UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB")
@@ -59,11 +60,19 @@ def time(moment: float | str | datetime | None) -> Markup:
 
 
 def with_code(text: str) -> Markup:
-    """Escaped text with its `commands` as code. A backtick without a partner remains.
+    """Escaped text with its `commands` as code, and links to the pages of the manual that it cites.
 
-    Only for the console's own texts and for next steps. Other messages can contain the text of a user or a remote."""
+    A backtick without a partner remains. Only for the console's own texts and for next steps. Other messages can
+    contain the text of a user or a remote."""
     pieces = re.split("`([^`]+)`", printable(text))
-    return Markup().join(Markup("<code>{}</code>").format(each) if at % 2 else each for at, each in enumerate(pieces))
+    code = Markup("<code>{}</code>")
+    return Markup().join(code.format(each) if at % 2 else _with_links(each) for at, each in enumerate(pieces))
+
+
+def _with_links(text: str) -> Markup:
+    pieces = re.split(f"({CITATION.pattern})", text)
+    link = Markup('<a href="/console/manual/{0}">{0}</a>')
+    return Markup().join(link.format(each) if at % 2 else each for at, each in enumerate(pieces))
 
 
 def sentence(text: str) -> str:

@@ -4,7 +4,7 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
-from app.api.console import conditions, jobs, live, machine_steps, machines, overview
+from app.api.console import conditions, jobs, live, machine_steps, machines, manual, overview
 from app.api.console.backups import contents as backup_contents
 from app.api.console.backups import index as backups
 from app.api.console.buckets import bucket_documents, bucket_settings, lifecycle, policies, policy_editor
@@ -195,6 +195,8 @@ PAGES: Final[Sequence[Page]] = (
     Page("POST", "/backups/restore", backup_contents.preview),
     Page("POST", "/backups/restore/start", backup_contents.restore),
     Page("GET", "/second-site", second_site.show_status),
+    Page("GET", "/manual", manual.show_index),
+    Page("GET", "/manual/<path:name>", manual.show_page),
 )
 MENU: Final[Sequence[MenuSection]] = (
     MenuSection("overview", "/overview", overview.is_visible),
@@ -214,4 +216,5 @@ MENU: Final[Sequence[MenuSection]] = (
     MenuSection("health", "/health", conditions.is_visible, group="system"),
     MenuSection("machines", "/machines", machines.is_visible, group="system"),
     MenuSection("live", "/live", live.is_visible, group="system"),
+    MenuSection("manual", "/manual", group="help"),
 )

@@ -1,0 +1,42 @@
+"""`zapfs man PAGE` shows a page of the manual."""
+
+import difflib
+import pydoc
+import re
+import sys
+
+from app.cli.output import print_error, print_lines
+from app.runtime import manual
+
+
+def show_page(name: str) -> int:
+    """Show the page or section, in a pager on a terminal. Returns the exit code."""
+    place = manual.find_page(manual.INDEX if name == "index" else name)
+    if place is None:
+        pages = [page.removeprefix("docs/").removesuffix(".md") for page in manual.files() if page.endswith(".md")]
+        near = difflib.get_close_matches(name, pages, 1)
+        suggestion = f" (did you mean {near[0]}?)" if near else ""
+        print_error(f"the manual has no page {name!r}{suggestion}. `zapfs man index` lists the pages")
+        return 2
+    text = manual.read_page(place.page)
+    if place.anchor:
+        section = manual.section_of(text, place.anchor)
+        if section is None:
+            print_error(f"{place.page} has no section {place.anchor!r}; showing the whole page")
+        text = section or text
+    text = _with_cited_links(text, place.page)
+    if sys.stdout.isatty():
+        pydoc.pager(text)
+    else:
+        print_lines(text.splitlines())
+    return 0
+
+
+def _with_cited_links(text: str, page: str) -> str:
+    """Replace the relative links by names that `zapfs man` accepts."""
+
+    def cited(link: re.Match[str]) -> str:
+        target = (manual.ROOT / page).parent / link[1] if link[1] else manual.ROOT / page
+        return f"]({target.resolve().relative_to(manual.ROOT).as_posix().removeprefix('docs/')}"
+
+    return re.sub(r"\]\(([\w./-]+\.md|(?=#))", cited, text)
