@@ -316,7 +316,7 @@ def build_parser(only: str = "") -> argparse.ArgumentParser:
     else:
         from importlib.metadata import version
 
-        from app.cli.top_help import group_commands
+        from app.cli.help_layout import group_commands
 
         top.add_argument("--version", action="version", version=f"zapfs {version('zapfs')}")
         _add_all_commands(commands)
