@@ -255,6 +255,22 @@ class _Parser(argparse.ArgumentParser):
             self.error(f"unrecognized arguments: {' '.join(unknown)}{_suggestion(near[:1])}")
         return found, unknown
 
+    def format_usage(self) -> str:
+        """As in the library, but without the list of options."""
+        self._arrange()
+        return super().format_usage()
+
+    def format_help(self) -> str:
+        """As in the library, but the command's own arguments come first."""
+        self._arrange()
+        return super().format_help()
+
+    def _arrange(self) -> None:
+        from app.cli.help_layout import put_own_arguments_first
+
+        if not self.commands:
+            put_own_arguments_first(self)
+
     def _flags(self) -> list[str]:
         return [flag for action in self._actions for flag in action.option_strings]
 
@@ -336,20 +352,7 @@ def _add_all_commands(commands: "argparse._SubParsersAction[_Parser]") -> None:
     )
     node_arguments.add_commands(commands, _add_settings)
     add_cluster_arguments(commands.add_parser("cluster", help="run a complete cluster on this machine, for evaluation"))
-    migrate = commands.add_parser(
-        "migrate", help=("apply schema migrations to the metadata database before you start newer gateways")
-    )
-    migrate.add_argument(
-        "--new-database", action="store_true", help="create an empty database even if the store previously had one"
-    )
-    migrate.add_argument(
-        "--from-sqlite", action="store_true", help="move the database of a stopped server or gateway to metadata_url"
-    )
-    migrate.add_argument(
-        "--delete-minio-files", action="store_true", help="verify a finished takeover, and delete MinIO's files"
-    )
-    migrate.add_argument("--force", action="store_true", help="delete MinIO's files even if something was left behind")
-    _add_settings(migrate, ["data_dir", "minio_takeover_from"])
+    _add_migrate(commands)
     fsck = commands.add_parser("fsck", help="read all objects and report missing, damaged and orphaned data")
     fsck.add_argument(
         "--resume", action="store_true", help="do not read the chunks again that an interrupted check found intact"
@@ -377,6 +380,27 @@ def _add_all_commands(commands: "argparse._SubParsersAction[_Parser]") -> None:
     )
 
 
+def _add_migrate(commands: "argparse._SubParsersAction[_Parser]") -> None:
+    migrate = commands.add_parser(
+        "migrate",
+        help="upgrade the database schema for gateways that run as separate roles",
+        description="Apply schema migrations to the metadata database before you start newer gateways. `zapfs server` "
+        "and `zapfs node` do this by themselves. To copy data from another S3 server, use `zapfs admin migrate run`.",
+    )
+    migrate.add_argument(
+        "--new-database", action="store_true", help="create an empty database even if the store previously had one"
+    )
+    other = migrate.add_argument_group("other tasks, instead of a schema migration")
+    other.add_argument(
+        "--from-sqlite", action="store_true", help="move the database of a stopped server or gateway to metadata_url"
+    )
+    other.add_argument(
+        "--delete-minio-files", action="store_true", help="verify a finished takeover, and delete MinIO's files"
+    )
+    other.add_argument("--force", action="store_true", help="delete MinIO's files even if something was left behind")
+    _add_settings(migrate, ["data_dir", "minio_takeover_from"])
+
+
 def _add_login(commands: "argparse._SubParsersAction[_Parser]") -> None:
     login_arguments.add_arguments(commands.add_parser("login", help="sign in through OIDC or LDAP, for the AWS CLI"))
 
@@ -389,7 +413,10 @@ def _add_health(commands: "argparse._SubParsersAction[_Parser]") -> None:
 
 def _add_database(commands: "argparse._SubParsersAction[_Parser]") -> None:
     database = commands.add_parser(
-        "database", help="verify, back up or restore the metadata database, or run a member of a replicated one"
+        "database",
+        help="check or repair the metadata database, or run a member of a replicated one",
+        description="Check or repair the metadata database, or run a member of a replicated one. A database backup "
+        "contains no object data. To back up everything, use `zapfs backup`.",
     )
     verbs = database.add_subparsers(dest="verb", required=True, metavar="VERB")
     status = verbs.add_parser(

@@ -12,16 +12,15 @@ from app.config.settings import ROLES, SETTINGS, SUBJECTS
 
 _WIDTH: Final = 78
 _INTRODUCTION: Final = (
-    "ZapFS is an S3-compatible object store. `zapfs server` runs it on one machine. A cluster has three roles: "
-    "managers, gateways (`zapfs metadata`) and file hosts. `zapfs admin` administers either over the network.",
-    "`zapfs COMMAND --help` describes each command.",
+    "ZapFS is an S3-compatible object store. `zapfs server` runs it on one machine. `zapfs node` runs it on each "
+    "machine of a cluster. `zapfs admin` administers either over the network.",
+    "`zapfs COMMAND --help` describes each command. `zapfs man index` lists the pages of the manual, which begins "
+    "with a guide, and `zapfs man PAGE` shows one.",
 )
 _ADMIN_INTRODUCTION: Final = (
     "`zapfs admin SUBJECT VERB` sends one request to the admin API. The endpoint and the credentials come from the "
     "flags, a profile, the environment, or the data directory of a local server, in this order. An endpoint without a "
-    "scheme uses https, or http if it is a loopback address. In a cluster, gateways handle the commands for buckets, "
-    "lifecycle rules, replication, bucket migrations, tiers, garbage collection and requests. Managers handle all "
-    "other commands."
+    "scheme uses https, or http if it is a loopback address. In a cluster, any manager or gateway serves every command."
 )
 _SETTINGS_INTRODUCTION: Final = (
     "A setting can be given as a flag (--log-level debug), an environment variable (ZAPFS_LOG_LEVEL=debug), a line in "
@@ -71,7 +70,7 @@ EXAMPLES: Final[Mapping[str, str]] = {
         "zapfs admin key create ann"
     ),
     "Limit the root account to 10 GiB:": "zapfs admin limit set account root --bytes 10GiB",
-    "Save accounts, policies and the cluster layout to a file:": "zapfs admin backup zapfs.backup",
+    "Back up everything to a directory:": "zapfs backup create /mnt/backup/zapfs",
     "Read and verify all objects:": "zapfs fsck",
 }
 """Text -> commands. They work in this order."""

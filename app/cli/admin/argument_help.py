@@ -27,7 +27,7 @@ SUBJECTS: Final[Mapping[str, str]] = {
     "remote": "connections to other S3 servers",
     "replication": "replication of objects to local and remote buckets",
     "tier": "storage classes whose data is stored on a remote",
-    "migrate": "bucket migration from other S3 servers",
+    "migrate": "copying from other S3 servers; `migrate run` performs all steps",
     "gc": "garbage collection of unreferenced chunks",
     "lifecycle": "results and previews of a bucket's lifecycle rules",
     "master-key": "status and rotation of the master key, which encrypts stored secrets",
@@ -35,12 +35,8 @@ SUBJECTS: Final[Mapping[str, str]] = {
     "audit": "the audit log of a node",
 }
 ARGUMENTS: Final[Mapping[str, str]] = {
-    "name": (
-        "name of the item; for an access key, the name of its user; for an OIDC provider, the issuer URL without "
-        "https://"
-    ),
     "account": "act on this account instead of your own (root account only)",
-    "file": "JSON policy file; for backup and restore, the backup file; for import, the other system's export",
+    "file": "file with the policy, in JSON",
     "declaration": "TOML file with buckets, users, groups and policies",
     "object_lock": "enable object lock and versioning; neither can be disabled later",
     "rules": "file with lifecycle rules, as aws-cli JSON or as XML (default: the bucket's current rules)",
@@ -49,10 +45,8 @@ ARGUMENTS: Final[Mapping[str, str]] = {
     "arn": "ARN of a managed policy, such as arn:aws:iam::aws:policy/AmazonS3FullAccess",
     "user": "name of a user",
     "version": "version of the policy, such as v2",
-    "key": "access key ID; for kms, the ID, alias or ARN of the key",
-    "bucket": (
-        "name of the bucket; for a tier, the remote bucket, in which {bucket} is replaced by the local bucket name"
-    ),
+    "key": "access key ID",
+    "bucket": "name of the bucket",
     "snapshot": "name of the snapshot: lower-case letters, digits and hyphens",
     "other": "name of the snapshot to compare with (default: the live bucket)",
     "keep": "delete the snapshot after this time, such as 12h or 30d",
@@ -114,11 +108,7 @@ ARGUMENTS: Final[Mapping[str, str]] = {
     "thumbprint": "thumbprint of the issuer's certificate; can be repeated",
     "key_id": "ID of the key (default: generated)",
     "alias": "alias/NAME",
-    "days": "for kms delete, days until the key is deleted; for scrub, days for one pass over all data",
-    "rate": (
-        "maximum bytes per second, such as 64MiB. For repair, rebalance and scrub, the limit applies to each host, "
-        "and 0 restores the host's own setting. For a remote, it can apply to a time of day, such as 08:00-18:00=5MiB"
-    ),
+    "rate": "maximum bytes per second on each host, such as 64MiB; 0 restores the host's own setting",
     "pause": "pause this task until --resume",
     "resume": "continue after --pause",
     "now": "start immediately",
@@ -139,7 +129,7 @@ ARGUMENTS: Final[Mapping[str, str]] = {
     "requests_per_s": "maximum requests per second",
     "bytes_per_s": "maximum bytes per second in both directions, such as 64MiB",
     "last": "period to show, such as 5m, 24h or 7d",
-    "prefix": "only objects whose keys begin with this prefix; for a tier, the key prefix on the remote",
+    "prefix": "only objects whose keys begin with this prefix",
     "operation": "an operation, such as GetObject",
     "status": "a status such as 404, a class such as 5xx, or error for 400 and above",
     "caller": "part of the caller's ARN, or the access key",
@@ -168,6 +158,42 @@ ARGUMENTS: Final[Mapping[str, str]] = {
     **JOB_ARGUMENTS,
     **EXTERNAL_ARGUMENTS,
 }
+_TRUST_POLICY: Final = {"file": "file with the trust policy, in JSON"}
+_MIGRATED: Final = {"bucket": "a bucket to migrate; can be repeated (default: all)"}
+OWN_ARGUMENTS: Final[Mapping[str, Mapping[str, str]]] = {
+    "account": {"name": "name of the account"},
+    "user": {"name": "name of the user"},
+    "group": {"name": "name of the group"},
+    "role": {"name": "name of the role"},
+    "role create": _TRUST_POLICY,
+    "role trust": _TRUST_POLICY,
+    "oidc-provider": {"name": "issuer URL of the provider, without https://"},
+    "policy": {"name": "name of the managed policy"},
+    "key": {"name": "name of the user to whom the key belongs"},
+    "kms": {"key": "ID, alias or ARN of the KMS key", "days": "days until the key is deleted"},
+    "job list": {"bucket": "only the jobs of this bucket"},
+    "limit": {"name": "name of the account or bucket; omit it for `all`"},
+    "cluster scrub": {"days": "days for one pass over all data"},
+    "loss": {"bucket": "only the losses of this bucket"},
+    "remote": {
+        "name": "name by which other commands refer to the remote",
+        "rate": "maximum bytes per second, such as 64MiB, or 08:00-18:00=5MiB for a time of day; can be repeated",
+    },
+    "replication status": {"bucket": "only this bucket"},
+    "tier": {
+        "storage_class": "storage class of the tier",
+        "bucket": "bucket on the remote, in which {bucket} is replaced by the local bucket name",
+        "prefix": "key prefix on the remote",
+    },
+    "migrate": {"name": "name of the migration, which you choose when you start it"},
+    "migrate run": _MIGRATED,
+    "migrate start": _MIGRATED,
+    "requests": {"bucket": "only requests for this bucket", "prefix": "only requests for keys with this prefix"},
+    "audit": {"action": "part of the action, such as CreateUser", "resource": "part of the resource's ARN"},
+    "backup": {"file": "the backup file to create"},
+    "import": {"file": "the export of the other system"},
+}
+"""The texts for all commands of a subject, or for one command. They take precedence over ARGUMENTS."""
 CHOICES: Final[Mapping[str, tuple[str, ...]]] = {
     "kind": ("account", "bucket", "all"),
     "compression": ("zstd", "none"),

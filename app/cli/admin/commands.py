@@ -4,10 +4,11 @@ A command is a value (AdminCommand), by subject and verb. A renamed verb keeps i
 """
 
 import argparse
+import textwrap
 from collections.abc import Mapping
 from typing import Any, Final
 
-from app.cli.admin.argument_help import ARGUMENTS, CHOICES, EXIT_CODES_HELP, METAVARS, SUBJECTS
+from app.cli.admin.argument_help import ARGUMENTS, CHOICES, EXIT_CODES_HELP, METAVARS, OWN_ARGUMENTS, SUBJECTS
 from app.cli.admin.bucket_commands import BUCKET_COMMANDS, LIFECYCLE_COMMANDS
 from app.cli.admin.cluster_commands import CLUSTER_COMMANDS, DISK_COMMANDS, MANAGER_COMMANDS, STATUS
 from app.cli.admin.declared_commands import APPLY, EXPORT
@@ -105,6 +106,7 @@ _GROUPS: Final = {
     "manager": "managers of the cluster",
     "schedule": "schedules that take and delete snapshots",
 }
+_WIDTH: Final = 78
 _FORM: Final = argparse.RawDescriptionHelpFormatter
 
 
@@ -127,9 +129,10 @@ def add_commands(
                 found = verbs.add_parser(group, help=_GROUPS[group])
                 groups[group] = found.add_subparsers(required=True, metavar="VERB")
             names = [last, *filter(None, [OLD_VERBS.get(subject, {}).get(verb)])]
-            _add_command(groups.get(group, verbs), names, command, common).set_defaults(verb=verb)
+            helps = {**OWN_ARGUMENTS.get(subject, {}), **OWN_ARGUMENTS.get(f"{subject} {verb}", {})}
+            _add_command(groups.get(group, verbs), names, command, common, helps).set_defaults(verb=verb)
     for subject, command in SINGLE_COMMANDS.items():
-        _add_command(subjects, [subject], command, common).set_defaults(verb="")
+        _add_command(subjects, [subject], command, common, OWN_ARGUMENTS.get(subject, {})).set_defaults(verb="")
 
 
 def _add_command(
@@ -137,18 +140,20 @@ def _add_command(
     names: list[str],
     command: AdminCommand,
     common: argparse.ArgumentParser,
+    own_helps: Mapping[str, str],
 ) -> argparse.ArgumentParser:
     """The parser of one command. `names`: its name, then old ones."""
+    exit_codes = textwrap.fill(command.exit_codes or EXIT_CODES_HELP, _WIDTH)
     parser = verbs.add_parser(
         names[0],
         aliases=names[1:],
         parents=[common],
         help=command.text,
-        description=f"{command.text[0].upper()}{command.text[1:]}.",
-        epilog=f"request: {command.method} {command.path}\n\n{command.exit_codes or EXIT_CODES_HELP}",
+        description=textwrap.fill(f"{command.text[0].upper()}{command.text[1:]}.", _WIDTH, break_on_hyphens=False),
+        epilog=f"request: {command.method} {command.path}\n\n{exit_codes}",
         formatter_class=_FORM,
     )
-    helps = {**ARGUMENTS, **command.helps}
+    helps = {**ARGUMENTS, **own_helps, **command.helps}
     for argument in command.names:
         plain = argument.rstrip("?*")
         many = argument[-1] if argument[-1] in "?*" else None

@@ -53,15 +53,15 @@ TASKS: Final = (
     HelpGroup(
         "Replicate, tier and migrate",
         ("remote", "replication", "tier", "migrate", "import"),
-        ("remote add old https://old.example.com --access-key KEY", "migrate start move-1 --from old --dry-run"),
+        ("remote add old https://old.example.com --access-key KEY", "migrate run move-1 --from old --dry-run"),
     ),
     HelpGroup("Manage encryption keys", ("kms", "master-key"), ("kms create --alias alias/photos",)),
+    HelpGroup("Use the admin API directly", ("token", "api"), ("token --seconds 900",)),
     HelpGroup(
-        "Back up the control state (for objects, see `zapfs backup`)",
+        "Specialized: back up only the control state (`zapfs backup` includes it)",
         ("backup", "backups", "restore"),
         ("backup control.backup",),
     ),
-    HelpGroup("Use the admin API directly", ("token", "api"), ("token --seconds 900",)),
 )
 _NOTES: Final = (
     "`zapfs admin SUBJECT --help` lists the verbs of a subject. Every command accepts --endpoint, --profile, "

@@ -36,18 +36,15 @@ def add_commands(commands: Any, connection: argparse.ArgumentParser, add_setting
 
     `commands`: the subparsers of `zapfs`. `connection`: has the flags for reaching the admin API.
     """
-    _add_backup(
-        _verbs(commands, "backup", "back up or restore a server or cluster, including its objects"),
-        connection,
-        add_settings,
-    )
-    _add_checkpoint(
-        _verbs(commands, "checkpoint", "manage point-in-time copies of a server's metadata"), connection, add_settings
-    )
+    backup = _parser(commands, "backup", "back up or restore a server or cluster, including its objects")
+    _add_backup(_verbs(backup), connection, add_settings)
+    checkpoint = _parser(commands, "checkpoint", "roll back a server's metadata to one of its automatic local copies")
+    checkpoint.epilog = "A checkpoint contains no object data. To back up everything, use `zapfs backup`."
+    _add_checkpoint(_verbs(checkpoint), connection, add_settings)
 
 
-def _verbs(commands: Any, name: str, text: str) -> Any:
-    return _parser(commands, name, text).add_subparsers(dest="verb", required=True, metavar="VERB")
+def _verbs(parser: argparse.ArgumentParser) -> Any:
+    return parser.add_subparsers(dest="verb", required=True, metavar="VERB")
 
 
 def _parser(commands: Any, name: str, text: str, *parents: argparse.ArgumentParser) -> argparse.ArgumentParser:
