@@ -4,6 +4,7 @@ import difflib
 import pydoc
 import re
 import sys
+from pathlib import PurePath
 
 from app.cli.output import print_error, print_lines
 from app.runtime import manual
@@ -13,10 +14,7 @@ def show_page(name: str) -> int:
     """Show the page or section, in a pager on a terminal. Returns the exit code."""
     place = manual.find_page(manual.INDEX if name == "index" else name)
     if place is None:
-        pages = [page.removeprefix("docs/").removesuffix(".md") for page in manual.files() if page.endswith(".md")]
-        near = difflib.get_close_matches(name, pages, 1)
-        suggestion = f" (did you mean {near[0]}?)" if near else ""
-        print_error(f"the manual has no page {name!r}{suggestion}. `zapfs man index` lists the pages")
+        print_error(f"the manual has no page {name!r}{_suggestion(name)}. `zapfs man index` lists the pages")
         return 2
     text = manual.read_page(place.page)
     if place.anchor:
@@ -32,11 +30,17 @@ def show_page(name: str) -> int:
     return 0
 
 
+def _suggestion(name: str) -> str:
+    pages = {PurePath(page).stem: page for page in sorted(manual.files()) if page.endswith(".md")}
+    near = difflib.get_close_matches(PurePath(name).stem, pages, 1)
+    return f" (did you mean {pages[near[0]].removeprefix('docs/').removesuffix('.md')}?)" if near else ""
+
+
 def _with_cited_links(text: str, page: str) -> str:
     """Replace the relative links by names that `zapfs man` accepts."""
 
     def cited(link: re.Match[str]) -> str:
         target = (manual.ROOT / page).parent / link[1] if link[1] else manual.ROOT / page
-        return f"]({target.resolve().relative_to(manual.ROOT).as_posix().removeprefix('docs/')}"
+        return f"]({target.resolve().relative_to(manual.ROOT).as_posix()}"
 
     return re.sub(r"\]\(([\w./-]+\.md|(?=#))", cited, text)

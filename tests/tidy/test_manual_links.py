@@ -1,20 +1,18 @@
-"""Every page of the manual is in its index, and links between pages lead to existing sections."""
+"""Every page of the manual is in its index, links lead to existing sections, and the guide stays short."""
 
 import re
 from pathlib import Path
 
+from app.runtime.manual import headings
 from tests.tidy.source import ROOT, name_of
 
 INDEX = ROOT / "docs/README.md"
 PAGES = sorted((ROOT / "docs").rglob("*.md"))
+GUIDE_WORDS_MAX = 25_000
 
 
 def anchors(page: Path) -> set[str]:
-    """Return the explicit anchors of a page, and those that GitHub derives from its headings."""
-    text = page.read_text()
-    headings = re.findall(r"^#+ (.*)", text, re.MULTILINE)
-    derived = {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
-    return derived | set(re.findall(r'<a id="([^"]+)"', text))
+    return {heading.anchor for heading in headings(page.read_text())}
 
 
 def test_index_links_to_every_page():
@@ -30,3 +28,26 @@ def test_every_linked_section_exists():
         if anchor not in anchors(page.parent / target if target else page)
     ]
     assert broken == []
+
+
+def test_manual_links_only_to_files_that_are_installed_with_it():
+    outside = [
+        f"{name_of(page)}: {target}"
+        for page in [ROOT / "CHANGELOG.md", *PAGES]
+        for target in re.findall(r"\]\(([\w./-]+)[#)]", page.read_text())
+        if (page.parent / target).resolve().relative_to(ROOT).parts[0] not in ("docs", "CHANGELOG.md")
+    ]
+    assert outside == []
+
+
+def test_each_chapter_of_the_guide_leads_to_the_next():
+    chapters = re.findall(r"(?m)^\d+\. \[(.*)\]\(guide/(.*)\)", INDEX.read_text())
+    texts = [(ROOT / "docs/guide" / page).read_text() for _, page in chapters]
+    assert [text.partition("\n")[0] for text in texts] == [f"# {title}" for title, _ in chapters]
+    assert [text.splitlines()[-1] for text in texts[:-1]] == [
+        f"Next: [{title}]({page})." for title, page in chapters[1:]
+    ]
+
+
+def test_guide_can_be_read_in_an_evening():
+    assert sum(len(page.read_text().split()) for page in (ROOT / "docs/guide").glob("*.md")) <= GUIDE_WORDS_MAX

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from app.runtime import manual
 from tests.support.cluster.local_cluster import client, members, running
 from tests.support.server import ROOT, Server, clean_environment
 
@@ -80,6 +81,11 @@ def test_an_environment_gets_the_package_zapfs_and_nothing_else(installed: Path)
     version = run([installed / "bin/zapfs", "--version"], installed).split()[1]
     found = {path.name for path in site_packages(installed).iterdir()}
     assert found == {"needed.pth", "zapfs", f"zapfs-{version}.dist-info"}
+
+
+def test_installation_has_the_whole_manual(installed: Path) -> None:
+    assert all((site_packages(installed) / "zapfs" / name).exists() for name in manual.files())
+    assert run([installed / "bin/zapfs", "man", "docs/recovery.md#previews"], installed).startswith("## Previews\n")
 
 
 def test_installed_server_persists_objects(installed: Path, tmp_path: Path) -> None:
