@@ -28,7 +28,7 @@ T = TypeVar("T")
 SWITCH_MS: Final = 120_000
 """For how long a planned switch may keep the primary read-only."""
 _SWITCH_LAG_MS_MAX: Final = 60_000
-_MARKING_SECONDS: Final = 20.0  # the rest is left to the upkeep
+_COMMAND_MARKING_SECONDS: Final = 20.0  # the rest is left to the upkeep
 _FORCE: Final = "To promote this site anyway, add --force --allow deleted."
 
 
@@ -166,7 +166,7 @@ class SiteAdmin:
             text = "This site is read-only. Run the command at the primary, or `zapfs backup promote` here."
             raise CommandRefused("InvalidState", text)
         local.replace(site, Site(own_keys=site.own_keys))
-        local.apply_marks(_MARKING_SECONDS)
+        local.apply_marks(_COMMAND_MARKING_SECONDS)
 
     # --- promotion
 
@@ -224,7 +224,7 @@ class SiteAdmin:
         site = self._require_follower()
         kept = Site(PRIMARY, term=site.term, sealed_key=site.sealed_key, peer=site.peer, own_keys=site.own_keys)
         local.replace(site, replace(kept, since_ms=local.now_ms(), complete_ms=complete_ms, peer_role=FORMER))
-        local.apply_marks(_MARKING_SECONDS)
+        local.apply_marks(_COMMAND_MARKING_SECONDS)
         return preview
 
     def _reclaim(self, site: Site, request: PromoteRequest) -> SitePreview:
@@ -240,7 +240,7 @@ class SiteAdmin:
         if not request.dry_run:
             require_consent(preview.harm)
             self._local.replace(site, Site(own_keys=site.own_keys))
-            self._local.apply_marks(_MARKING_SECONDS)
+            self._local.apply_marks(_COMMAND_MARKING_SECONDS)
         return preview
 
 

@@ -18,7 +18,6 @@ from app.sites.messages import ReportResponse
 
 _LEASE: Final = "site"
 _LEASE_MS: Final = 30_000  # after the failure of a gateway, another one continues within this time
-_MARKING_SECONDS: Final = 5.0  # in one step
 
 
 class Following:
@@ -53,7 +52,7 @@ class Following:
             local.change(site, switch_until_ms=0)
         elif site.copier != self._holder:
             local.change(site, copier=self._holder)  # the new mark stops a predecessor that was only paused
-        if self.follower is None and local.apply_marks(_MARKING_SECONDS):
+        if self.follower is None and local.apply_marks():
             site = local.site
             if (site.role, site.copier) == (FOLLOWER, self._holder):
                 self.follower = self._make_follower(site)
@@ -87,4 +86,4 @@ class Following:
         now_ms = local.now_ms()
         promoted = replace(site, role=PRIMARY, term=site.queue, since_ms=now_ms, complete_ms=now_ms, era=local.era)
         local.replace(site, replace(promoted, peer_role=FOLLOWER, copier="", identities="", switch_until_ms=0))
-        local.apply_marks(_MARKING_SECONDS)
+        local.apply_marks()

@@ -1,7 +1,7 @@
 """Responds to the calls of the other site, in the S3 workers.
 
 A caller proves this site's master key, which lets it start following, or has the key of the link. A follower responds
-to nothing but `hello`, so the key is of no use to whoever takes it from the primary.
+to nothing but `hello`, so the key is of no use to an attacker who takes it from the primary.
 """
 
 import hmac
@@ -27,7 +27,6 @@ from app.sites.messages import ATTACH_PURPOSE, Ask, Hello, ReportResponse
 from app.sites.primary_reads import PrimaryReads
 
 _TOKEN_VALID_MS: Final = 900_000  # the clock skew that signatures tolerate
-_MARKING_SECONDS: Final = 5.0  # in one call
 _UNKNOWN_LINK: Final = (
     "this site does not know the caller as its second site. It was restored or promoted, has stopped being followed, "
     "or has another follower"
@@ -189,7 +188,7 @@ class LinkServer:
         has_changed = local.site.role != site.role
         site = local.site
         if has_changed or site.role == HANDOVER:
-            local.apply_marks(_MARKING_SECONDS)
+            local.apply_marks()
         is_asked = wants_handover and (site.role, site.peer_revision) == (HANDOVER, revision)
         settle_s = 0.0 if local.state.is_single_server else limits.CONTROL_LAG_SECONDS_MAX
         return ReportResponse(digest, is_asked and not local.rows.marks_other_than(site.mark), settle_s)
@@ -206,7 +205,7 @@ class LinkServer:
             local.begin_following(site, replace(kept, peer=peer, identities="handed over"))
         elif site.role != role:
             raise CommandRefused("InvalidState", "this site has taken another role meanwhile")
-        local.apply_marks(_MARKING_SECONDS)
+        local.apply_marks()
 
 
 def _handler(handlers: dict[str, Handler], name: str) -> Handler:

@@ -21,6 +21,7 @@ from app.services.lookups import read_note
 from app.sites.link import SiteLink
 from app.sites.messages import from_fields
 
+_MARKING_SECONDS: Final = 5.0  # in one call; later calls mark the remaining buckets
 PROGRESS_NOTE: Final = "site/progress"
 """At a follower, its progress. At a primary, the one that it last reported."""
 PROBE_NOTE: Final = "site/probe"
@@ -91,7 +92,7 @@ class LocalSite:
         following = replace(new, role=FOLLOWER, since_ms=self.now_ms(), queue=self.new_name(), own_keys=own_keys)
         self.replace(old, following, generated)
 
-    def apply_marks(self, seconds: float) -> bool:
+    def apply_marks(self, seconds: float = _MARKING_SECONDS) -> bool:
         """Give the buckets the mark of this site's role. False if that is not certain yet for all that existed before.
 
         Marks are read before the control state, and are replaced only if they are unchanged. So a process that is

@@ -35,7 +35,7 @@ class MeteredLink:
         self._paid_s = monotonic()
 
     def call(self, name: str, *arguments: object) -> Any:
-        """As Link.call. It returns once the limit allows the bytes of the response."""
+        """As SiteLink.call. It returns once the limit allows the bytes of the response."""
         data = self._link.call_packed(name, *arguments)
         self._pay_off()
         self._debt_bytes += len(data)

@@ -29,7 +29,6 @@ from app.sites.messages import ChangesPage, PassCursor
 CHANGES_PAGE: Final = 500  # each may have 16 KiB of inline data
 VERSIONS_PAGE: Final = 1_000
 _TURN_NOTE: Final = "site/turn"
-_MARKING_SECONDS: Final = 5.0  # in one call
 
 
 class PrimaryReads:
@@ -116,7 +115,7 @@ class PrimaryReads:
         queue = local.site.queue
         if not queue:
             raise Unavailable("the queue of changes is being created")
-        is_marked = self._tolerating_no_quorum(lambda: local.apply_marks(_MARKING_SECONDS))
+        is_marked = self._tolerating_no_quorum(local.apply_marks)
         return PassCursor(queue, began_ms if is_marked else 0, self._rows.newest_change_ms(queue))
 
     def _is_current(self, queue: str) -> bool:
@@ -169,7 +168,7 @@ class PrimaryReads:
         mark = self._local.site.mark
         if bucket is None or RETIRED_CONFIG in bucket.configs or mark is None:
             return
-        if bucket.configs.get(MARK_CONFIG) != mark.encode() and not self._local.apply_marks(_MARKING_SECONDS):
+        if bucket.configs.get(MARK_CONFIG) != mark.encode() and not self._local.apply_marks():
             raise Unavailable("the changes of this bucket are not queued yet")
 
     def compare(self, places: Sequence[tuple[BucketId, bytes, int]]) -> list[Row | None]:

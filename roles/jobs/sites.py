@@ -34,6 +34,7 @@ class SecondSite:
         self._snapshots = snapshots
         self._holder = holder
         self._search_s = 0.0
+        self._is_loaded = False
         running.run_job("site role", _SECONDS, self._load_if_needed).run_now()
         self.components = [
             Component("site role", conditions=lambda: role_conditions(deps.cluster.state().site)),
@@ -50,10 +51,15 @@ class SecondSite:
     def _admin(self) -> "SiteAdmin":
         from roles.jobs.site_services import start_site_work
 
-        return start_site_work(self._running, self._deps, self._transfers, self._snapshots, self._holder)
+        admin = start_site_work(self._running, self._deps, self._transfers, self._snapshots, self._holder)
+        self._is_loaded = True
+        return admin
+
+    def _is_in_use(self) -> bool:
+        return self._is_loaded or bool(self._deps.cluster.state().site.role)
 
     def _load_if_needed(self) -> object:
-        if "_admin" in vars(self) or self._deps.cluster.state().site.role:
+        if self._is_in_use():
             return self._admin
         if monotonic() < self._search_s:
             return None
@@ -63,7 +69,7 @@ class SecondSite:
         return self._admin if has_leftovers else None
 
     def _status(self, *, is_detailed: bool = False) -> SiteStatus:
-        if "_admin" in vars(self) or self._deps.cluster.state().site.role:
+        if self._is_in_use():
             return self._admin.status(is_detailed=is_detailed)
         return SiteStatus()
 

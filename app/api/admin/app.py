@@ -128,7 +128,7 @@ class AdminAuthenticator:
         return response
 
     def _require_own_key(self, endpoint: Endpoint, caller: Caller) -> None:
-        """Whoever controls the primary can create any identity at its follower, so those may only read here."""
+        """An attacker at the primary could create any identity at its follower, so those may only read here."""
         site = self._cluster.state().site
         if site.role != FOLLOWER or endpoint.method == "GET" or endpoint.only_reads:
             return

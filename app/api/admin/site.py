@@ -128,7 +128,7 @@ def site_endpoints(actions: Callable[[], SiteActions], status: Callable[[], Site
         return SiteShape(**status()._asdict())
 
     def follow(request: AdminRequest) -> SitePreviewShape:
-        if not request.call.caller.root:  # whoever runs the other site decides who is root here
+        if not request.call.caller.root:  # the operator of the other site decides who is root here
             raise S3Error("AccessDenied", "Only the root user can make this site a follower.")
         body = request.body
         keys = _master_keys(body.master_keys)

@@ -98,7 +98,7 @@ def test_a_bucket_that_exists_only_during_a_comparison_does_not_stay(pair):
     pair.copy()
     # The marks are still being applied when the next pass begins, as they are with many new buckets.
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(pair.primary.local, "apply_marks", lambda _: False)
+        patch.setattr(pair.primary.local, "apply_marks", lambda: False)
         before_versions(pair, patch.undo)
         pair.copy()
     assert "brief" in bucket_names(pair.follower)
