@@ -17,12 +17,13 @@ class HungCalls:
         self.published: Set[str] = frozenset()
 
     def publish(self, device_ids: Set[str]) -> None:
-        """Replace the devices of this process."""
-        for device_id in device_ids:
-            self._path(device_id).touch()
-        for device_id in self.published - device_ids:
+        """Replace the devices of this process. After an error, `published` has those whose file exists."""
+        for device_id in sorted(self.published - device_ids):
             self._path(device_id).unlink(missing_ok=True)
-        self.published = device_ids
+            self.published -= {device_id}
+        for device_id in sorted(device_ids - self.published):
+            self._path(device_id).touch()
+            self.published |= {device_id}
 
     def device_ids(self) -> set[str]:
         """Those of all processes. A killed process exists until its call returns."""

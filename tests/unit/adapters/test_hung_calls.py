@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from app.adapters.storage.hung_calls import HungCalls
 
 
@@ -19,3 +21,12 @@ def test_entry_of_a_process_that_has_exited_is_removed(tmp_path):
     (tmp_path / f"first.{unused_pid}").touch()
     assert HungCalls(tmp_path).device_ids() == set()
     assert not any(tmp_path.iterdir())
+
+
+def test_device_recovers_although_the_report_of_another_one_failed(tmp_path):
+    calls = HungCalls(tmp_path)
+    with pytest.raises(FileNotFoundError):
+        calls.publish({"first", "missing-folder/second"})
+    assert calls.device_ids() == {"first"}
+    calls.publish(set())
+    assert calls.device_ids() == set()
