@@ -5,7 +5,7 @@ python -m tests.bench.second_site [--seconds 30] [--rounds 7] [--on sqlite maria
 Lag: two servers on this machine, with TLS and 50 ms of delay in each direction. The primary's capacity for PUTs of
 4 KiB is measured before it has a follower, and half of that rate is then sent. The lag is the age of the time in the
 follower's status. Commits: two buckets of one database take turns, and only one is marked. CPU time includes
-MariaDB's. Exits with 1 if the p99 of the lag reaches 10 s, or a commit costs over 35 % more.
+MariaDB's. Exits with 3 if the p99 of the lag reaches 10 s, or a commit costs over 35 % more.
 """
 
 import argparse
@@ -30,6 +30,7 @@ from migrations.run import migrate_sqlite
 from tests.bench.crew import Shot, measure
 from tests.bench.machine import cpu_seconds
 from tests.bench.metadata import ETAG, MARIADB, OWNER, new_id
+from tests.scale.goals import report
 from tests.support import sql_server
 from tests.support.admin_api import ask
 from tests.support.server import Server, temporary_directory
@@ -150,12 +151,13 @@ def main() -> int:
     with temporary_directory(options.directory) as root:
         found = lag(root, options.seconds)
         print(json.dumps(found), flush=True)
-        has_failed = found["lag_p99_s"] >= LAG_SECONDS_MAX
+        missed = ["the p99 of the lag"] if found["lag_p99_s"] >= LAG_SECONDS_MAX else []
         for database in options.on:
             for clients, costs in commit_costs(*opened(database, root), options.rounds).items():
                 print(json.dumps({"database": database, "clients": clients, **costs}), flush=True)
-                has_failed |= costs["ratio"] > COMMIT_RATIO_MAX
-    return int(has_failed)
+                if costs["ratio"] > COMMIT_RATIO_MAX:
+                    missed.append(f"the cost of commits on {database} with {clients} clients")
+    return report(missed)
 
 
 if __name__ == "__main__":

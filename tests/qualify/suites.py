@@ -86,7 +86,7 @@ def _scales() -> Iterator[Suite]:
 
 def _module(name: str, arguments: str) -> Suite:
     command = f"{PYTHON} -u -m tests.{arguments}"
-    return Suite(name, command, needs_root=True, has_goals=arguments.startswith("scale."))
+    return Suite(name, command, needs_root=True, has_goals=arguments.startswith(("scale.", "bench.")))
 
 
 def all_suites(s3_tests: str) -> list[Suite]:
@@ -111,6 +111,8 @@ def all_suites(s3_tests: str) -> list[Suite]:
             if layout != "cluster" or kind == "xfs"
         },
         "failovers": "chaos.database --seeds 6",
+        **{f"overload/{layout}": f"bench.overload --stores zapfs --layouts {layout}" for layout in ("server", "nodes")},
+        "second-site": "bench.second_site",
         "soak/disks": "soak disks",
         "soak/cluster": "soak hosts",
     }
@@ -125,6 +127,7 @@ def all_suites(s3_tests: str) -> list[Suite]:
         *(Suite(target, f"make {target}") for target in ("kubernetes", "sources")),
         Suite("vitess", "make vitess", programs=("go",)),
         Suite("sdks", "make sdks", programs=("npm", "go", "javac", "mvn")),
+        Suite("docs", "make docs"),
         Suite("s3-tests", conformance, paths=(s3_tests,)),
         Suite("mariadb-11", f"SKIPS_FAIL=1 {with_mariadb_11} {PYTHON} -m pytest -n 0 {_MEMBER_TESTS}", needs_root=True),
         Suite("chaos", "make chaos SEEDS=5"),
@@ -159,6 +162,7 @@ def default_suites(s3_tests: str) -> list[Suite]:
     }
     vitess = f"ZAPFS_TESTS_ON=vitess {PYTHON} -m pytest -n 0 tests/contract/test_vitess*.py"
     nodes = "make rollout TESTS=tests/rollout/test_nodes.py"
+    burst = "bench.overload --stores zapfs --limits disks --workers 2 --traffic up-one --factors 10 --more deletions"
     shortened = [
         Suite("kubernetes/upgrade", "PYTEST_ADDOPTS=\"-k 'test_chart or from_the_previous_release'\" make kubernetes"),
         Suite("lowest-versions/integration", f"{PYTHON} -m tests.qualify.lowest -k 'not unit'"),
@@ -172,6 +176,7 @@ def default_suites(s3_tests: str) -> list[Suite]:
         _module("accidents/1-6", "chaos.accidents --first 1 --seeds 6 --jobs 2"),
         _module("operators/short", "chaos.operators 1 61 121 140"),
         _module("failovers/1", "chaos.database --seeds 1"),
+        _module("overload/disks", burst),
         _module("soak/disks-short", "soak disks --minutes 8"),
     ]
     divided = {name.partition("/")[0] for name in chosen} | {suite.family for suite in shortened}

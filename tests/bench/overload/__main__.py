@@ -4,7 +4,8 @@
 
 The layouts are a server with four disks, and three machines of `zapfs node`. One resource of each machine is limited
 at a time. The capacity is what a few clients complete under that limit. A full run takes several hours; the options
-select a part. The exit code is 1 if ZapFS misses a goal at the highest factor.
+select a part. At the highest factor, the exit code is 1 if a request or the health check of ZapFS fails, and 3 if it
+only misses a goal of speed.
 """
 
 import argparse
@@ -23,6 +24,7 @@ from tests.bench.overload.burst import MIB, Outcome, Traffic
 from tests.bench.overload.stores import Limit, Store
 from tests.bench.overload_downloads import FORMS, LIMIT_MIB, measure_slow_downloads
 from tests.chaos.upgrade.releases import unpack
+from tests.scale.goals import report
 
 MACHINES = {"server": 1, "nodes": 3}
 PART_BYTES = 8 * MIB
@@ -33,6 +35,7 @@ COPY_FILES_MAX = 2_000
 RATE_SHARE_MIN = 0.8
 SENT_RATIO_MAX = 1.2
 RECOVERY_SECONDS_MAX = 5
+SPEED_GOALS = (": rate", ": recovery")
 
 
 def parse_options() -> argparse.Namespace:
@@ -167,8 +170,8 @@ def main() -> None:
             result = measure_slow_downloads(root / f"downloads-{disks}-{form}", disks, form)
             print(result, flush=True)
             missed += [] if result.meets_goal else [f"slow downloads, {disks} disks, {result.form}"]
-    print("Missed goals:" if missed else "All goals are met.", *missed, sep="\n  ")
-    sys.exit(bool(missed))
+    code = report(missed)
+    sys.exit(code if all(line.endswith(SPEED_GOALS) for line in missed) else 1)
 
 
 if __name__ == "__main__":
