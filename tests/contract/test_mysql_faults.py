@@ -25,6 +25,7 @@ from migrations import run
 from migrations.run import MigrationError
 from tests.support import sql_server
 from tests.support.metadata_values import BUCKET, bucket, inline
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.system
 
@@ -232,8 +233,8 @@ def test_connections_the_server_ended_are_replaced_before_they_are_used(store: M
     ended = [number for (number,) in cursor.fetchall()]
     for number in ended:
         cursor.execute(f"KILL {number}")
-    while cursor.execute("SELECT id FROM information_schema.processlist WHERE id <> connection_id() AND db = 'zapfs'"):
-        gevent.sleep(0.01)
+    # The pool may have been opening one more connection, which stays.
+    until(lambda: not cursor.execute("SELECT id FROM information_schema.processlist WHERE id IN %s", (ended,)))
     mysql.drop_connection(observer)
     assert len(ended) > 1
     store.intent_open(b"i" * 16, 5)
