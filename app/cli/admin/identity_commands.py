@@ -20,7 +20,7 @@ from app.cli.admin.spec import (
     tags_field,
     unreachable_nodes,
 )
-from app.cli.output import Row, format_fields, format_table
+from app.cli.output import Row, format_table
 
 # --- accounts and access keys
 
@@ -93,7 +93,7 @@ ACCOUNT_COMMANDS: Final[Mapping[str, AdminCommand]] = {
 
 def _format_key_use(response: Row) -> list[str]:
     if not response.get("nodes"):
-        return format_fields({"last_used": response["last_used"]})
+        return format_table([{"access_key": key, "last_used": time} for key, time in response["last_used"].items()])
     nodes = response["last_used_on"]
     rows = [{"access_key": key, "last_used": time, "node": nodes[key]} for key, time in response["last_used"].items()]
     return format_table(rows) if rows or not response["unreachable"] else []

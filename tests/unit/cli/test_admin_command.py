@@ -304,6 +304,13 @@ def test_output_failure_is_not_a_usage_error(listener, out, code, words):
     assert len(text.splitlines()) == bool(words)
 
 
+def test_key_use_of_a_server_is_a_table():
+    shown = ADMIN_COMMANDS["key"]["used"].shown
+    lines = shown({"last_used": {"AKIAOLD": "2027-01-02T09:41:33.000Z"}})
+    assert [line.split() for line in lines] == [["ACCESS_KEY", "LAST_USED"], ["AKIAOLD", "2027-01-02T09:41:33.000Z"]]
+    assert shown({"last_used": {}}) == ["none"]
+
+
 def test_tables_format_sizes_and_timestamps():
     rows = [{"name": "a", "bytes_live": 3 << 20, "bytes_per_s": 2048, "last_ms": 1_000, "on": True, "all": ["x", "y"]}]
     text = format_table(rows, ("name", "bytes_live", "bytes_per_s", "last_ms", "on", "all"))[1]
