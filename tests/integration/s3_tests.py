@@ -1,8 +1,8 @@
 """`make s3-tests SUITE=path/to/checkout`: ceph/s3-tests against a server started for it, and a table by family.
 
 Starts a server, makes the identities the suite wants, writes its configuration, runs the tests that belong to this
-release in a virtual environment of the suite's own, and writes docs/reference/compatibility.md. The suite is never part
-of this repository.
+release in a virtual environment of the suite's own, and replaces its section of docs/reference/compatibility.md. The
+suite is never part of this repository.
 """
 
 import argparse
@@ -16,6 +16,7 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 from tests.integration.s3_tests_selection import difference, family_of, select
+from tests.support.generated_section import with_section
 from tests.support.server import ROOT, Server, clean_environment, temporary_directory
 
 VENV = ROOT / ".venv/s3-tests"
@@ -42,7 +43,7 @@ ARGUMENTS = (
 
 
 OTHER_RUNS = (
-    "## Temporary credentials",
+    "### Temporary credentials",
     "",
     "`python -m tests.integration.s3_tests_sts SUITE --all` runs `test_sts.py` against a separate server. It runs a",
     "copy of the file in which Ceph conventions are replaced by those of AWS: ARNs contain account IDs, identity",
@@ -53,7 +54,7 @@ OTHER_RUNS = (
     "extensions: `aws:TagKeys` for session tags, `s3:ResourceTag`, and tags with several values. Three more tests",
     "of the last kind are not run.",
     "",
-    "## IAM",
+    "### IAM tests",
     "",
     "`python -m tests.integration.s3_tests_iam SUITE` runs `test_iam.py` against a separate server. It adds account",
     "IDs to the ARNs in the first half of the file, and a region where the clients sign without one. Five tests are",
@@ -72,7 +73,7 @@ OTHER_RUNS = (
     "- `test_account_managed_group_policy_allow`: The preceding test leaves its user in a group. Such a user cannot",
     "  be deleted, as on AWS.",
     "",
-    "## Cloud tiers",
+    "### Cloud tiers",
     "",
     "`python -m tests.integration.s3_tests_tiers SUITE` runs the tests marked `cloud_transition` and",
     "`cloud_restore`, with a second server as the remote. It creates two [tiers](tiers.md) with `--archive",
@@ -165,12 +166,12 @@ def _not_passed(outcomes: Mapping[str, tuple[str, str]]) -> list[str]:
     return [name for name, (outcome, _) in outcomes.items() if outcome != "passed"]
 
 
-def page(suite: Path, outcomes: Mapping[str, tuple[str, str]], left_out: int) -> str:
+def section(suite: Path, outcomes: Mapping[str, tuple[str, str]], left_out: int) -> str:
     """The table by family and the list of what does not pass."""
     families: dict[str, Counter[str]] = defaultdict(Counter)
     for name, (outcome, _) in outcomes.items():
         families[family_of(name)][outcome] += 1
-    lines = ["# ceph/s3-tests", ""]
+    lines = ["## ceph/s3-tests", ""]
     lines += [f"Results of `make s3-tests SUITE=path/to/checkout` with the suite at {commit_of(suite)}.", ""]
     functions, failing = ({name.partition("[")[0] for name in names} for names in (outcomes, _not_passed(outcomes)))
     lines += [
@@ -188,7 +189,7 @@ def page(suite: Path, outcomes: Mapping[str, tuple[str, str]], left_out: int) ->
         for name, (outcome, why) in outcomes.items()
         if outcome != "passed"
     )
-    lines += ["", "## Failing tests", ""]
+    lines += ["", "### Failing tests", ""]
     for (name, why), count in sorted(bad.items()):
         lines.append(f"- `{name}`{f', {count} cases' if count > 1 else ''}: {why}")
     lines += ["", *OTHER_RUNS]
@@ -196,7 +197,7 @@ def page(suite: Path, outcomes: Mapping[str, tuple[str, str]], left_out: int) ->
 
 
 def main() -> int:
-    """Run and write the page; 0 when everything selected passed, but for what `difference` reports."""
+    """Run and write the section; 0 when everything selected passed, but for what `difference` reports."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("suite", type=Path)
     parser.add_argument("--select", default="", help="only tests whose name holds this")
@@ -214,10 +215,11 @@ def main() -> int:
             if options.keep_log:
                 options.keep_log.write_bytes(server.log_path.read_bytes())
             server.stop()
-        text = page(options.suite, outcomes, sum(1 for reason in reasons.values() if reason))
+        text = section(options.suite, outcomes, sum(1 for reason in reasons.values() if reason))
     print(text)
     if not options.select:
-        options.output.write_text(text)
+        page = options.output.read_text() if options.output.exists() else ""
+        options.output.write_text(with_section(page, text))
     failed = any(outcome == "failed" and not difference(name) for name, (outcome, _) in outcomes.items())
     return 1 if failed or not outcomes else 0
 
