@@ -2,7 +2,7 @@
 
 `AdminAuthenticator.handle` is the only way to an endpoint. It authenticates the caller, asks for every permission the
 endpoint names, responds, and records the call for the audit log. Only /health and /ready are open to everybody.
-Manual: docs/reference/administration.md
+Manual: docs/reference/admin-api.md
 """
 
 import hmac

@@ -1,8 +1,8 @@
 """README.md and the pages for users do as they say: every line of their `sh` blocks is run, in the order it stands.
 
 `sh` blocks work on a fresh server, one after the other; blocks of `json NAME` are files; `sh cluster` is for a cluster;
-`sh cleanup` runs last; `bash` is not run. On the pages that the table of docs/reference/administration.md lists, each
-line of `zapfs admin` is followed by its curl twin. The twins run on separate servers and must produce the same result.
+`sh cleanup` runs last; `bash` is not run. On the pages in ADMINISTRATION, each line of `zapfs admin` is followed by its
+curl twin. The twins run on separate servers and must produce the same result.
 """
 
 import contextlib
@@ -30,11 +30,13 @@ from tests.support.server import ROOT, Server, clean_environment, temporary_dire
 from tests.support.wire.signer import Credentials
 
 ADMINISTRATION = [
-    ROOT / "docs/reference" / name
-    for name in re.findall(
-        r"^\| \[[^]]+\]\((\S+)\)", (ROOT / "docs/reference/administration.md").read_text(), re.MULTILINE
+    ROOT / f"docs/reference/{name}.md"
+    for name in (
+        *("admin-api", "users", "external-identity", "troubleshooting"),
+        *("encryption-keys", "managing-storage", "partial-backups"),
     )
 ]
+"""In the order in which their examples build on each other, which admin-api.md tells the reader."""
 OPERATOR = Credentials("AKIAROOTROOTROOTROOT", "a-secret-of-the-operator")
 MASTER_KEY = "MDEyMzQ1Njc4OTAxMjM0NTY3ODkwMTIzNDU2Nzg5MDE="
 VARIES = re.compile(
