@@ -187,7 +187,7 @@ def test_compose_example_of_the_manual_takes_over_a_volume_without_changing_it(e
     volume = Path(engine.podman("volume", "inspect", "takeover_data", "--format={{.Mountpoint}}").strip())
     engine.call("cp", "--archive", f"{tmp_path}/drive/.", volume)
     before = {path: path.stat().st_ctime_ns for path in volume.rglob("*")}
-    example = re.search("```yaml\n(.*?)```", (ROOT / "docs/reference/takeover.md").read_text(), re.DOTALL)[1]
+    example = re.search("```yaml\n(.*?)```", (ROOT / "docs/guide/minio.md").read_text(), re.DOTALL)[1]
     (tmp_path / "compose.yaml").write_text(example.replace("USER: admin", f"USER: {ROOT_KEYS.access_key}"))
     compose = ("env", f"MINIO_ROOT_PASSWORD={ROOT_KEYS.secret_key}", "podman-compose", "--project-name=takeover")
     engine.call(*compose, "-f", tmp_path / "compose.yaml", "up", "--detach")

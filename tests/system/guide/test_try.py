@@ -1,0 +1,56 @@
+"""The commands of docs/guide/try.md, with the real Makefile and on the default ports."""
+
+import contextlib
+import os
+import re
+import signal
+import subprocess
+from collections.abc import Iterator
+
+import pytest
+
+from tests.support.guide import GUIDE, Chapter
+from tests.support.guide_terminal import Terminal
+from tests.support.server import ROOT, START_SECONDS_MAX, STOP_SECONDS_MAX, pids_of_group
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.timeout(600)
+
+
+@contextlib.contextmanager
+def foreground_server(chapter: Chapter, terminal: Terminal) -> Iterator[None]:
+    """Runs the step `start`, and ends it with Ctrl-C."""
+    log, step = terminal.directory / "log", chapter.steps["start"]
+    # The test must not install anything into the environment that it runs in.
+    command = [*step.script.split(), "--assume-old=.venv/.installed-run"]
+    with log.open("w") as output:
+        process = subprocess.Popen(
+            command, cwd=terminal.directory, env=terminal.variables, stdout=output, stderr=output, process_group=0
+        )
+    try:
+        wait_until(lambda: "Try:" in log.read_text(), START_SECONDS_MAX, describe=log.read_text)
+        chapter.run("start", lambda _: log.read_text())
+        yield
+        os.killpg(process.pid, signal.SIGINT)
+        wait_until(lambda: not pids_of_group(process.pid), STOP_SECONDS_MAX, describe=log.read_text)
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+        process.wait()
+
+
+def test_trial_server_stores_an_object_and_keeps_it_after_ctrl_c(tmp_path):
+    chapter, terminal = Chapter("try.md"), Terminal(tmp_path)
+    for name in ("Makefile", ".venv"):
+        (tmp_path / name).symlink_to(ROOT / name)
+    with foreground_server(chapter, terminal):
+        for name in ("connect", "upload", "read", "check"):
+            chapter.run(name, terminal)
+        assert "Sign in" in terminal("curl --silent --location http://127.0.0.1:8060/")
+    with foreground_server(chapter, terminal):
+        chapter.run("read", terminal)
+    directories = re.findall(r"^\| `(data/\w+)`", (GUIDE / "try.md").read_text(), re.MULTILINE)
+    assert directories
+    assert [name for name in directories if not (tmp_path / name).is_dir()] == []
+    chapter.run("discard", terminal)
+    chapter.assert_all_ran()
