@@ -22,7 +22,9 @@ def photos(server):
 
 
 def test_manual_commands_print_documented_output(server, photos):
-    lines = re.findall(r"^zapfs admin (.*)$", (ROOT / "docs/reference/using.md").read_text(), re.MULTILINE)
+    page = (ROOT / "docs/reference/using.md").read_text()
+    section = page.split("\n## Search and folder sizes\n")[1].partition("\n## ")[0]
+    lines = re.findall(r"^zapfs admin (.*)$", section, re.MULTILINE)
     printed = [server.admin(*shlex.split(line.replace("photos", photos))).splitlines() for line in lines]
     assert [[line.split()[-1] for line in output] for output in printed[:3]] == [
         ["2025/a.JPG", "2026/sea.jpg"],
