@@ -6,15 +6,21 @@ import re
 import signal
 import subprocess
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from tests.support.guide import GUIDE, Chapter
 from tests.support.guide_terminal import Terminal
-from tests.support.server import ROOT, START_SECONDS_MAX, STOP_SECONDS_MAX, pids_of_group
+from tests.support.server import ROOT, START_SECONDS_MAX, STOP_SECONDS_MAX, parents_of, pids_of_group
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(600)
+
+
+def children_of(parent: int) -> list[int]:
+    pids = [int(entry.name) for entry in Path("/proc").iterdir() if entry.name.isdigit()]
+    return [pid for pid, found in parents_of(pids).items() if found == parent]
 
 
 @contextlib.contextmanager
@@ -31,11 +37,14 @@ def foreground_server(chapter: Chapter, terminal: Terminal) -> Iterator[None]:
         wait_until(lambda: "Try:" in log.read_text(), START_SECONDS_MAX, describe=log.read_text)
         chapter.run("start", lambda _: log.read_text())
         yield
-        os.killpg(process.pid, signal.SIGINT)
-        wait_until(lambda: not pids_of_group(process.pid), STOP_SECONDS_MAX, describe=log.read_text)
+        (server,) = children_of(process.pid)
+        os.killpg(server, signal.SIGINT)  # the server leads a group of its own, which it makes a terminal's foreground
+        assert process.wait(STOP_SECONDS_MAX) == 0, log.read_text()
+        assert pids_of_group(server) == []
     finally:
-        with contextlib.suppress(ProcessLookupError):
-            os.killpg(process.pid, signal.SIGKILL)
+        for group in (*children_of(process.pid), process.pid):
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(group, signal.SIGKILL)
         process.wait()
 
 
