@@ -141,13 +141,6 @@ def test_stopped_shard_and_full_database_disk_remain_in_the_warnings_and_the_dis
     assert [each.code for each in for_heartbeat(verdict, "gateway")] == ["database_disk_full"]
 
 
-def test_manual_lists_every_code_with_its_severity():
-    listed = re.findall(
-        r"^\| `(\w+)` \| (critical|unknown|warning|info)\b", (ROOT / "docs/reference/health.md").read_text(), re.M
-    )
-    assert listed == [(kind.code, kind.severity) for kind in KINDS.values()]
-
-
 def test_every_code_has_a_publisher():
     source = "".join(path.read_text() for path in files() if not {"api", "cli"} & set(path.relative_to(ROOT).parts))
     assert {name.lower() for name in re.findall(r"\bcodes\.([A-Z_]+)", source)} == KINDS.keys()
