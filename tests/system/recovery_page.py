@@ -7,6 +7,7 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
+from tests.support.guide import Chapter
 from tests.support.server import ROOT, clean_environment
 
 _BLOCK = re.compile(r"^ *```sh (\w+)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
@@ -18,6 +19,9 @@ def blocks(page: str) -> dict[str, list[str]]:
 
 
 SCENARIOS = blocks("backup.md") | blocks("recovery.md") | {"deleted": blocks("partial-backups.md")["deleted"]}
+SCENARIOS["everything"] = [
+    Chapter("recover.md").steps[name].script.strip() for name in ("restore-cluster", "fsck", "promote")
+]
 
 
 def run_line(line: str, directory: Path, programs: Path, variables: Mapping[str, str]) -> str:

@@ -3,7 +3,7 @@ are run.
 
 `systemctl` is played by the test, paths are moved below a temporary directory, and a line must exit with 0 unless its
 comment says otherwise. The block for clusters is run by test_cluster_database.py. The file copy of a stopped server in
-docs/reference/backup.md is run here in the same way.
+docs/reference/partial-backups.md is run here in the same way.
 """
 
 import getpass
@@ -186,7 +186,7 @@ def test_a_running_server_with_one_disk_survives_the_deletion_of_its_database_fi
     one.recover("paused")
 
 
-def test_several_disks_recover_from_damage_a_failed_disk_and_the_loss_of_the_machine(site):
+def test_several_disks_recover_from_damage_and_a_failed_disk(site):
     several = site(devices=2)
     several.database.write_bytes(b"")
     assert eventually(lambda: several.server.log_path.read_text().count("is ready") == 2, 60)
@@ -208,14 +208,6 @@ def test_several_disks_recover_from_damage_a_failed_disk_and_the_loss_of_the_mac
     several.recover("disk")
     assert eventually(lambda: json.loads(several.run("zapfs admin status --json"))["redundancy"] == "full", 90)
 
-    several.run("zapfs backup create /disks/backup/zapfs")
-    several.run("zapfs backup recovery-file recovery.toml /disks/backup/zapfs")
-    several.server.kill()
-    for directory in (several.data, *several.devices):
-        shutil.rmtree(directory)
-    several.use([])
-    several.recover("machine")
-
 
 def test_scheduled_backup_restores_and_repairs_single_objects(site):
     one = site()
@@ -224,9 +216,7 @@ def test_scheduled_backup_restores_and_repairs_single_objects(site):
     assert eventually(
         lambda: [job["state"] for job in json.loads(one.run("zapfs backup status --json"))["jobs"]][-1:] == ["done"]
     )
-    one.recover("setup")
     one.recover("commands")
-    one.server.client().delete_object(Bucket=BUCKET, Key="report.pdf")
     one.recover("objects")
     one.run("aws s3 rb --force s3://documents-restored", "zapfs backup create")
     one.server.stop()

@@ -1,4 +1,4 @@
-"""docs/reference/second-site.md does what it says. Its `sh NAME` blocks run at two servers, and restic uses them."""
+"""The guide's chapter about a second site does what it says at two servers, and restic continues after a switch."""
 
 import re
 
@@ -6,15 +6,16 @@ import pytest
 from botocore.exceptions import ClientError
 
 from tests.support.backup.backups import BUCKET, read_everything, store_every_kind
-from tests.support.preloaded import install_aws
+from tests.support.backup.terminals import Terminal, aws_variables
+from tests.support.guide import Chapter
 from tests.support.server import sdk_client
 from tests.support.shell import Shell, tree_digests
 from tests.support.sites.real_sites import running_pair
-from tests.system.recovery_page import blocks, run_line
+from tests.system.recovery_page import blocks
 
 pytestmark = pytest.mark.timeout(900)
 
-PAGE = blocks("second-site.md")
+ALIAS = re.compile(r"photos--follower-\S+-s3alias")
 
 
 @pytest.fixture
@@ -23,61 +24,54 @@ def pair(tmp_path):
         yield running
 
 
-def run_block(name, site, pair):
-    """What the lines print. They run in the directory of the CA file."""
-    directory = pair.ca_file.parent
-    variables = {name: value for name, value in site.server._environment().items() if name.startswith("ZAPFS_")}
-    variables |= {
-        "AWS_ENDPOINT_URL": site.server.endpoint,
-        "AWS_ACCESS_KEY_ID": site.root.access_key,
-        "AWS_SECRET_ACCESS_KEY": site.root.secret_key,
-        "AWS_DEFAULT_REGION": "us-east-1",
-    }
-    printed = ""
-    for line in PAGE[name]:
-        line = line.replace("https://a.example.com:8082", pair.a.link.url)
-        line = line.replace("https://b.example.com:8082", pair.b.link.url)
-        if aliases := re.findall(r"photos--follower-\S+-s3alias", printed):
-            line = re.sub(r"photos--follower-\S+-s3alias", aliases[-1], line)
-        printed += run_line(line, directory, directory / "bin", variables)
-    return printed
+class SiteTerminal(Terminal):
+    """Both sites share one directory, which has the CA file."""
 
+    def __init__(self, site, pair):
+        super().__init__(pair.ca_file.parent)
+        self.site = site
+        self.actual = {"https://a.example.com": pair.a.link.url, "https://b.example.com": pair.b.link.url}
 
-def test_every_block_of_the_page_is_run():
-    assert list(PAGE) == ["follow", "status", "switch", "back", "force", "failback", "undo"]
+    def variables(self):
+        settings = {name: value for name, value in self.site.server._environment().items() if name.startswith("ZAPFS_")}
+        return settings | aws_variables(self.site.server.endpoint, self.site.root.access_key, self.site.root.secret_key)
+
+    def write_recovery_file(self, name):
+        self(f"zapfs backup create {name}-backups\nzapfs backup recovery-file {name}.toml {name}-backups")
 
 
 def test_setup_drill_forced_promotion_and_failback_keep_every_kind_of_object(pair, tmp_path):
-    a, b = pair.a, pair.b
-    (tmp_path / "bin").mkdir()
-    install_aws(tmp_path / "bin")
+    a, b, chapter = pair.a, pair.b, Chapter("second-site.md")
+    at_a, at_b = SiteTerminal(a, pair), SiteTerminal(b, pair)
     objects, _ = store_every_kind(a.s3(a.root))
-    a.zapfs("backup", "create", tmp_path / "backups")
-    a.zapfs("backup", "recovery-file", tmp_path / "a.toml", tmp_path / "backups")
+    at_a.write_recovery_file("a")
 
-    assert "complete up to" in run_block("follow", b, pair)
+    for name in ("follow", "unlimited", "status", "check"):
+        chapter.run(name, at_b)
     assert read_everything(b.server) == objects
-    assert "complete up to" in run_block("status", a, pair)
-    assert "site_read_only" in run_block("status", b, pair)
-    assert "no write is lost" in run_block("switch", b, pair)
-    assert "no write is lost" in run_block("back", a, pair)
+    assert "complete up to" in at_a(chapter.steps["status"].script)
+    for name, shell in (("preview-switch", at_b), ("switch", at_b), ("back", at_a)):
+        chapter.run(name, shell)
 
     a.await_complete()
     pair.cut()
     a.s3(a.root).put_object(Bucket=BUCKET, Key="never copied", Body=b"late")
-    assert "every write before" in run_block("force", b, pair)
+    for name in ("preview-force", "force"):
+        chapter.run(name, at_b)
     pair.restore()
-    (tmp_path / "b.key").write_bytes(b.master_key.read_bytes())
-    (tmp_path / "b.key").chmod(0o600)
-    assert "photos/never copied" in run_block("failback", a, pair)
+    at_b.write_recovery_file("b")
+    for name in ("preview-failback", "failback", "return"):
+        chapter.run(name, at_a)
     assert read_everything(a.server) == objects
+    chapter.assert_all_ran()
 
     client = a.s3(a.root)
     for key, version in objects:
         client.delete_object(Bucket=BUCKET, Key=key, VersionId=version)
     a.await_complete()
     assert read_everything(b.server) == {}
-    assert "follower-" in run_block("undo", b, pair)
+    listing, copying = blocks("second-site.md")["undo"]
+    at_b(ALIAS.sub(ALIAS.findall(at_b(listing))[-1], copying))
     assert {path.name for path in (tmp_path / "photos").iterdir()} == {key for key, _ in objects}
     assert (tmp_path / "photos/inline").read_bytes() == b"new"
 
