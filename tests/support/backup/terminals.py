@@ -10,11 +10,10 @@ import os
 import re
 import shlex
 import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
-from tests.support.cluster.node_machines import SECONDS_MAX, NodeMachine
+from tests.support.cluster.node_machines import SECONDS_MAX, ZAPFS, NodeMachine
 from tests.support.guide import GUIDE
 from tests.support.preloaded import install_aws, preloaded
 from tests.support.server import Server, clean_environment
@@ -36,9 +35,9 @@ class Terminal:
         self._programs = home / "bin"
         self._programs.mkdir(parents=True, exist_ok=True)
         install_aws(self._programs)
+        words, quick = f'"$@" {shlex.join(options)}', shlex.join(preloaded("zapfs"))
         (self._programs / "zapfs").write_text(
-            f'#!/bin/sh\ncase "$1" in\nadmin|backup) exec {shlex.join(preloaded("zapfs"))} "$@" {shlex.join(options)};;\n'
-            f'*) exec {Path(sys.executable).with_name("zapfs")} "$@" {shlex.join(options)};;\nesac\n'
+            f'#!/bin/sh\ncase "$1" in admin|backup) exec {quick} {words};; *) exec {ZAPFS} {words};; esac\n'
         )
         (self._programs / "zapfs").chmod(0o755)
 
