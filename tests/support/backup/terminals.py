@@ -10,6 +10,7 @@ import os
 import re
 import shlex
 import subprocess
+import time
 from pathlib import Path
 from typing import Any
 
@@ -32,6 +33,7 @@ class Terminal:
         """`options` are added to every `zapfs` command."""
         self.home = home
         self.actual: dict[str, str] = {}
+        self._opened_ms = time.time() * 1000
         self._programs = home / "bin"
         self._programs.mkdir(parents=True, exist_ok=True)
         install_aws(self._programs)
@@ -59,18 +61,22 @@ class Terminal:
         return self.home / self.translate(documented)
 
     def json(self, command: str) -> Any:
-        """The response, whatever the exit code."""
-        return json.loads(self._start(f"{command} --json").stdout)
+        """The response, whatever the exit code; empty while there is none."""
+        return json.loads(self._start(f"{command} --json").stdout or "{}")
 
     def await_verdict(self, state: str) -> None:
-        wait_until(lambda: self.json("zapfs admin check")["state"] == state, describe=self._verdict, interval_s=1)
+        def has_verdict() -> bool:
+            return self.json("zapfs admin check").get("state") == state
 
-    def await_backup(self) -> None:
-        """Until a backup and the drill that follows the first one are done."""
+        wait_until(has_verdict, SECONDS_MAX, describe=lambda: self._start("zapfs admin check").stdout, interval_s=1)
+
+    def await_jobs(self, *kinds: str) -> None:
+        """Until backup jobs of these kinds are done. Those of a restored installation's original do not count."""
 
         def is_done() -> bool:
-            jobs = self.json("zapfs backup status")["jobs"]
-            return {(job["kind"], job["state"]) for job in jobs} >= {("backup", "done"), ("drill", "done")}
+            jobs = self.json("zapfs backup status").get("jobs", ())
+            own = (job for job in jobs if job["started_ms"] > self._opened_ms)
+            return {job["kind"] for job in own if job["state"] == "done"} >= set(kinds)
 
         wait_until(is_done, SECONDS_MAX, describe=lambda: self("zapfs backup status"), interval_s=2)
 
@@ -79,9 +85,6 @@ class Terminal:
 
     def systemctl(self, verb: str) -> None:
         raise AssertionError(f"this terminal has no service to {verb}")
-
-    def _verdict(self) -> str:
-        return self._start("zapfs admin check").stdout
 
     def _run(self, line: str) -> str:
         if line.startswith("systemctl "):

@@ -36,7 +36,7 @@ def back_up(shell: NodeTerminal, destination: Server) -> None:
     shell.actual["AKIAEXAMPLE"] = destination.credentials.access_key
     shell.path("/etc/zapfs/backup.toml").write_text(shell.translate(settings_blocks("backup.md")[1]))
     chapter.run("schedule-cluster", shell)
-    shell.await_backup()
+    shell.await_jobs("backup", "drill")
     shell.actual = {SHOWN_DESTINATION: f"{destination.endpoint}/backups/zapfs"} | shell.actual
     for name in ("status", "create", "recovery-file", "drill", "verify", "find"):
         chapter.run(name, shell)
@@ -63,6 +63,8 @@ def test_cluster_is_backed_up_to_a_bucket_and_restored_into_a_new_one(tmp_path):
         assert chapter.steps["settings"].script.strip() in chapter.run("restore-cluster", new)
         for name in ("fsck", "promote", "settings"):
             chapter.run(name, new)
-        new.await_backup()
+        new.await_jobs("backup")
+        chapter.run("update-file", new)
+        new.await_verdict("healthy")
         chapter.run("finish", new)
         assert new.machine.s3(*old.keys).get_object(Bucket="photos", Key="2026/cat.jpg")["Body"].read() == CAT

@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -42,7 +43,7 @@ def stored_cat(shell: ServerTerminal) -> bytes:
 
 def test_health_chapter_shows_a_condition_the_metrics_and_a_failure(tmp_path, backup_disk):
     shell, chapter = ServerTerminal(tmp_path, backup_disk), Chapter("health.md")
-    try:
+    with closing(shell.server):
         start_with_photos(shell)
         shell.await_verdict("healthy")
         for name in ("check", "condition", "resolve", "silence", "token-server"):
@@ -50,8 +51,6 @@ def test_health_chapter_shows_a_condition_the_metrics_and_a_failure(tmp_path, ba
         shell("! aws s3 ls s3://fotos")
         wait_until(lambda: "fotos" in shell(chapter.steps["failures"].script), interval_s=1)
         chapter.run("failures", shell)
-    finally:
-        shell.server.close()
     chapter.assert_all_ran(except_for=("token-cluster",))
 
 
@@ -62,7 +61,7 @@ def back_up(shell: ServerTerminal) -> None:
     assert stored_cat(shell) == CAT
     shell.add_settings(settings_blocks("backup.md")[0])
     chapter.run("schedule-server", shell)
-    shell.await_backup()
+    shell.await_jobs("backup", "drill")
     for name in ("status", "create", "recovery-file", "drill", "verify", "find"):
         chapter.run(name, shell)
     shell("aws s3 rm s3://photos/2026/cat.jpg")
@@ -82,10 +81,8 @@ def upgrade(shell: ServerTerminal) -> None:
 
 
 def test_server_is_backed_up_and_restored_onto_other_disks(tmp_path, backup_disk, devices):
-    old = ServerTerminal(tmp_path / "old", backup_disk, devices)
-    new = ServerTerminal(tmp_path / "new", backup_disk, settings_blocks("backup.md")[0])
-    chapter = Chapter("recover.md")
-    try:
+    old, chapter = ServerTerminal(tmp_path / "old", backup_disk, devices), Chapter("recover.md")
+    with closing(old.server):
         start_with_photos(old)
         back_up(old)
         upgrade(old)
@@ -96,13 +93,14 @@ def test_server_is_backed_up_and_restored_onto_other_disks(tmp_path, backup_disk
         assert stored_cat(old) == CAT
         old.server.stop()
 
-        old.path("recovery.toml").rename(new.path("recovery.toml"))
+    new = ServerTerminal(tmp_path / "new", backup_disk, settings_blocks("backup.md")[0])
+    old.path("recovery.toml").rename(new.path("recovery.toml"))
+    with closing(new.server):
         for name in ("restore-server", "start", "fsck", "promote"):
             chapter.run(name, new)
         assert stored_cat(new) == CAT
-        new.await_backup()
+        new.await_jobs("backup")
+        chapter.run("update-file", new)
+        new.await_verdict("healthy")
         chapter.run("finish", new)
-    finally:
-        old.server.close()
-        new.server.close()
     chapter.assert_all_ran(except_for=("restore-cluster", "settings"))
