@@ -30,7 +30,7 @@ class Terminal:
     """Runs scripts in `home`. `actual`: what stands for each text of the guide, in commands and in their output."""
 
     def __init__(self, home: Path, *options: str) -> None:
-        """`options` are added to every `zapfs` command."""
+        """Every `zapfs` command gets the `options`."""
         self.home = home
         self.actual: dict[str, str] = {}
         self._opened_ms = time.time() * 1000
