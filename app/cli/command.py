@@ -55,6 +55,7 @@ _HELP_WIDTHS: Final = (80, 110)
 _SUGGESTIONS_MAX: Final = 3
 _MEMBER_VERBS: Final = ("serve", "members", "continue-without")
 _QUICK_COMMANDS: Final = (*ROLES, "health", "login")
+_PAIRED_SECRETS: Final[tuple[str, ...]] = ("backup_secret_key", "ldap_bind_password")  # other settings require them
 _SHELLS: Final = ("bash", "zsh", "fish")
 
 
@@ -565,16 +566,19 @@ def _flags(given: argparse.Namespace) -> dict[str, str]:
 def _environment(command: str, config: Path | None) -> dict[str, str]:
     """The environment as this command uses it. Only for a role is an unknown ZAPFS_ variable a mistake.
 
-    systemd passes credentials to the server only. The commands that need its master key read them where the shipped
+    systemd passes credentials to the server only. A command that needs one of them reads them where the shipped
     units do, in `credentials` beside the settings."""
     if command in ROLES:
         return dict(os.environ)
     known = {variable_of(name) for name in ACCEPTED_NAMES} | {CONFIG_VARIABLE, CREDENTIALS_VARIABLE}
     environment = {name: value for name, value in os.environ.items() if name in known}
     file = config or environment.get(CONFIG_VARIABLE)
-    if file and command in ("fsck", "database", "backup", "checkpoint"):
+    needed = _PAIRED_SECRETS
+    if command in ("fsck", "database", "backup", "checkpoint"):
+        needed += ("iam_master_key", "database_password")
+    if file:
         credentials = Path(file).parent / "credentials"
-        if any(os.access(credentials / name, os.R_OK) for name in ("iam_master_key", "database_password")):
+        if any(os.access(credentials / name, os.R_OK) for name in needed):
             environment.setdefault(CREDENTIALS_VARIABLE, str(credentials))
             key_file, key = (
                 variable_of("iam_master_key_file"),
