@@ -88,6 +88,11 @@ def test_installation_has_the_whole_manual(installed: Path) -> None:
     assert run([installed / "bin/zapfs", "man", "docs/recovery.md#previews"], installed).startswith("## Previews\n")
 
 
+def test_installation_has_the_alert_rules_and_the_dashboards(installed: Path) -> None:
+    for path in [*ROOT.glob("deploy/prometheus/*.yml"), *ROOT.glob("deploy/grafana/*.json")]:
+        assert (installed / "share/zapfs" / path.relative_to(ROOT / "deploy")).read_bytes() == path.read_bytes()
+
+
 def test_installed_server_persists_objects(installed: Path, tmp_path: Path) -> None:
     program = (str(installed / "bin/zapfs"),)
     with Server(tmp_path / "data", dev=True, zapfs=program, cwd=tmp_path) as server:
