@@ -4,11 +4,13 @@ import re
 import shlex
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
 from tests.rollout import packages
 from tests.rollout.hosts import Host, Run, call
+from tests.support.guide import Chapter
 from tests.support.server import ROOT
 
 SECTION: Final = re.compile(r"^### (.+?)\n(.*?)(?=^### |\Z)", re.MULTILINE | re.DOTALL)
@@ -23,8 +25,18 @@ def blocks(page: str, kind: str, commit: str = "") -> list[str]:
     return [block for found, block in BLOCK.findall(text) if found == kind]
 
 
+def shell_of(host: Host) -> Callable[[str], str]:
+    """Runs a script in a new login shell of root, until a command fails. Returns its standard output and error."""
+    return lambda script: host.ssh(f"bash --login -ec {shlex.quote(script)} 2>&1")
+
+
+def with_disk(script: str, host: Host, index: int) -> str:
+    """A step of the guide, for one of a host's disks. Labels get the host's name, because all share one kernel."""
+    return re.sub(r"zapfs-([a-z])\b", rf"{host.name}-\1", re.sub(r"/dev/sd[a-z]", host.disks[index], script))
+
+
 class Reader:
-    """Copies the blocks of docs/reference/server.md: to the shell of their own machine, or to root's on the server."""
+    """Follows the server pages of the guide and the reference, on their own machine or as root on the server."""
 
     def __init__(self, run: Run, host: Host, desk: Path) -> None:
         """Use `desk`, a writable directory, in place of the source directory."""
@@ -37,25 +49,52 @@ class Reader:
             (programs / name).chmod(0o755)
         self._variables = desk / "variables"
         self._variables.write_text(f'export PATH="{programs}:{Path(sys.executable).parent}:$PATH"\n')
+        self.client(f"SERVER={host.address}")
+        self.chapter = Chapter("server.md")
         sections = dict(SECTION.findall((ROOT / "docs/reference/server.md").read_text()))
         self._blocks = {title: BLOCK.findall(text) for title, text in sections.items()}
 
+    def install(self) -> None:
+        """Follow the guide, without the optional disks and certificate."""
+        self.install_package()
+        self.step("start")
+        self.upload()
+
+    def install_package(self) -> None:
+        packages.copy(self.host, packages.main_package())
+        self.host.download("install", str(packages.main_package()))
+        self.step("package")
+
+    def step(self, name: str) -> str:
+        """Run a step of the guide on the server."""
+        shell = shell_of(self.host)
+        return self.chapter.run(name, lambda script: shell(self.addressed(script)))
+
+    def addressed(self, script: str) -> str:
+        """With the server's address in place of its name, which nothing resolves."""
+        return script.replace("DNS:s3", "IP:s3").replace("s3.example.com", self.host.address)
+
+    def sign_in(self) -> None:
+        """Give the own machine the generated root credentials."""
+        file = "/var/lib/zapfs/secrets/root-credentials"
+        self.client(f"export $(ssh root@$SERVER cat {file}) AWS_DEFAULT_REGION=us-east-1")
+
+    def upload(self) -> None:
+        """Store `first/README.md` over plain HTTP."""
+        self.sign_in()
+        self.client("aws --endpoint-url=http://$SERVER:8082 s3 mb s3://first")
+        self.client("aws --endpoint-url=http://$SERVER:8082 s3 cp README.md s3://first/")
+
+    def trust_certificate(self) -> None:
+        self.client("scp root@$SERVER:/etc/zapfs/tls/s3.crt . && export AWS_CA_BUNDLE=$PWD/s3.crt")
+
     def follow(self, title: str, first: int = 0, last: int | None = None) -> None:
-        """Run the blocks of a section, or some of them."""
-        for where, text in self._blocks[title][first:last]:
-            if where == "build":
-                assert text == f"{packages.BUILD_COMMAND}\n"
-                (self.desk / "build").mkdir()
-                (self.desk / "build/deb").symlink_to(packages.built())
-                self.host.download("install", *map(str, packages.built().glob("zapfs_*.deb")))
-            elif where == "client":
-                self.client(text)
-            else:
-                self.host.ssh(f"set -e\n{text}")
+        """Run the blocks of a section of the reference page on the server, or some of them."""
+        for _, text in self._blocks[title][first:last]:
+            self.host.ssh(f"set -e\n{text}")
 
     def client(self, text: str) -> str:
         """Output of a script on the own machine, in the server's network. Its variables are there for the next one."""
-        text = text.replace("SERVER=10.0.0.5", f"SERVER={self.host.address}")
         script = f"set -ea\n. {self._variables}\n{text}\nexport -p > {self._variables}"
         done = subprocess.run(
             [*self.run.inside, "bash", "-c", script], cwd=self.desk, capture_output=True, text=True, check=False

@@ -14,7 +14,7 @@ from tests.rollout.cluster import running_load
 from tests.rollout.engine import until
 from tests.rollout.hosts import Host, Run
 from tests.rollout.manual import blocks
-from tests.support.cluster.node_machines import page_block
+from tests.support.cluster.node_machines import guide_script, page_block
 
 pytestmark = pytest.mark.timeout(5400)
 UNATTENDED = "set -e; export DEBIAN_FRONTEND=noninteractive"
@@ -75,7 +75,7 @@ def test_no_request_fails_from_the_last_release_on_debian_12_to_the_package_on_d
         for host in hosts:
             packages.copy(host, *files)
             host.download("install", *map(str, files))
-            host.ssh(f"{UNATTENDED}\n{page_block('sh packages')}")
+            host.ssh(f"{UNATTENDED}\n{guide_script('packages')}")
         assert {machine["release"] for machine in listing(first)["machines"]} == {"0.5.0"}
         first.ssh("zapfs admin node restart --all --wait")
         for host in hosts:

@@ -1,4 +1,4 @@
-"""The first section of docs/reference/cluster.md, run as it stands on three fresh hosts, and the Compose file with
+"""The commands of docs/guide/cluster.md that need apt and systemd, on three fresh hosts, and the Compose file with
 three nodes.
 
 The tests of the hosts build on each other in their order.
@@ -17,7 +17,9 @@ import pytest
 from tests.rollout import debian, packages
 from tests.rollout.engine import DOCKER, Engine, until
 from tests.rollout.hosts import Host, Run
-from tests.support.cluster.node_machines import page_block
+from tests.rollout.manual import shell_of, with_disk
+from tests.support.cluster.node_machines import guide_script
+from tests.support.guide import Chapter
 
 AWS = str(Path(sys.executable).with_name("aws"))
 CREDENTIALS = "/var/lib/zapfs/node/manager/secrets/root-credentials"
@@ -33,7 +35,7 @@ def install(host: Host) -> None:
     files = sorted(packages.built().glob("*.deb"))
     packages.copy(host, *files)
     host.download("install", *map(str, files))
-    host.ssh(page_block("sh packages"))
+    host.ssh(guide_script("packages"))
 
 
 def summary(host: Host) -> str:
@@ -58,9 +60,10 @@ def is_serving(engine: Engine) -> bool:
 
 @pytest.fixture(scope="module", params=[debian.FRESH_12, debian.FRESH_13], ids=["debian-12", "debian-13"])
 def hosts(run: Run, request: pytest.FixtureRequest) -> Iterator[list[Host]]:
-    booted = run.boot(3, system=request.param)
+    booted = run.boot(3, disks=1, system=request.param)
     for host in booted:
         install(host)
+        host.ssh(f"set -e\n{with_disk(guide_script('disk'), host, 0)}")
     yield booted
     for host in booted:
         host.remove()
@@ -70,12 +73,14 @@ def hosts(run: Run, request: pytest.FixtureRequest) -> Iterator[list[Host]]:
 def test_two_commands_on_each_machine_give_a_cluster_that_serves_aws_cli(run: Run, hosts: list[Host]) -> None:
     assert hosts[0].ssh("systemctl is-enabled mariadb; pgrep mariadbd", check=False) == "disabled\n"
     assert hosts[0].ssh("systemctl is-enabled mariadb.socket", check=False) == "disabled\n"
-    printed = hosts[0].ssh(page_block("sh first"))
+    chapter = Chapter("cluster.md")
+    printed = shell_of(hosts[0])(guide_script("init"))
+    assert chapter.steps["init"].missing_lines(printed.replace("h1", "a")) == [], printed
     assert "h1 must not fail" in printed
     for host, command in zip(hosts[1:], re.findall(r"zapfs node join .*", printed), strict=True):
-        assert shlex.split(command)[:-1] == shlex.split(page_block("sh others"))[:-1]
-        printed = host.ssh(command)
-    assert "any one machine may fail" in printed
+        assert shlex.split(command)[:-1] == shlex.split(guide_script("join"))[:-1]
+        printed = shell_of(host)(command)
+    assert chapter.steps["join"].missing_lines(printed.replace("h3", "c")) == [], printed
     aws(run, hosts, hosts[0], "s3", "mb", "s3://first")
     aws(run, hosts, hosts[1], "s3", "cp", "/usr/bin/bash", "s3://first/")
     assert "unreadable objects: 0" in hosts[2].ssh("zapfs fsck")

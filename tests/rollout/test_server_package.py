@@ -1,5 +1,6 @@
 """A single server on fresh hosts: from the Debian package, from an earlier release, and from a virtual environment."""
 
+import re
 import sys
 from collections.abc import Callable, Iterator
 
@@ -7,9 +8,12 @@ import pytest
 
 from tests.chaos.upgrade import releases
 from tests.rollout import debian, packages
+from tests.rollout.engine import until
 from tests.rollout.hosts import Host, Run, call
-from tests.rollout.manual import Reader, blocks
+from tests.rollout.manual import Reader, blocks, shell_of, with_disk
 from tests.rollout.playbooks import Inventory
+from tests.support.cluster.node_machines import guide_script
+from tests.support.guide import Chapter
 from tests.support.server import ROOT
 
 pytestmark = pytest.mark.timeout(1800)
@@ -32,16 +36,43 @@ def install(host: Host, package) -> str:
     return host.ssh(f"apt-get install --yes ./{package.name} 2>&1")
 
 
-def upload(reader: Reader) -> None:
-    reader.client("SERVER=10.0.0.5")
-    reader.client(blocks("reference/server.md", "client")[1])
+def test_guide_installs_a_server_with_disks_and_https_and_replaces_a_disk(run, boot, tmp_path):
+    [host] = run.boot(1, disks=5, system=debian.FRESH_12)
+    reader, shell, replacing = Reader(run, host, tmp_path), shell_of(host), Chapter("replace.md")
+    reader.install_package()
+    for index, letter in enumerate("abcd"):
+        shell(with_disk(re.sub(r"(?<=[-/])a\b", letter, reader.chapter.steps["disk"].script), host, index))
+    for name in ("devices", "certificate", "https", "start", "environment"):
+        reader.step(name)
+    reader.sign_in()
+    reader.trust_certificate()
+    reader.step("secrets")
+    reader.step("forget")
+    reader.client(reader.addressed(reader.chapter.steps["client"].script))
+    reader.client("aws --endpoint-url=https://$SERVER s3 cp /usr/bin/bash s3://first/")
+
+    def wait_for(text: str) -> None:
+        until(lambda: text in shell("zapfs admin status"), f"the status lacks {text}")
+
+    wait_for("full (2+2)")
+    replacing.run("unmount", shell)
+    wait_for("disk_down")
+    shell(f"wipefs --all --force {host.disks[1]}")  # in place of taking it out
+    replacing.run("new-disk", lambda script: shell(with_disk(script, host, 4)))
+    replacing.run("server-replace", shell)
+    wait_for("full (2+2)")
+    host.stop()
+    host.start()
+    run.wait([host])
+    wait_for("full (2+2)")
+    reader.client("aws --endpoint-url=https://$SERVER s3 cp s3://first/bash - | cmp - /usr/bin/bash")
 
 
 @pytest.mark.parametrize("system", [debian.FRESH_12, debian.FRESH_13], ids=["debian-12", "debian-13"])
 def test_server_is_installed_upgraded_and_purged_without_losing_data(run, boot, tmp_path, system):
     host = boot(system)
     reader = Reader(run, host, tmp_path)
-    reader.follow("Install")
+    reader.install()
     assert host.ssh("command -v python3 gcc pip", check=False) == ""
     assert host.ssh("ls /usr/share/man/man1/zapfs.1.gz && bash -n /usr/share/bash-completion/completions/zapfs")
     assert "already installed" in host.ssh("zapfs install")
@@ -78,7 +109,7 @@ def test_server_of_the_last_release_moves_to_the_package_in_place(run, boot, tmp
     for block in blocks("server.md", "server", releases.LATEST)[:2]:
         host.ssh(f"set -e\n{block}")
     reader = Reader(run, host, tmp_path)
-    upload(reader)
+    reader.upload()
     edited = "/etc/systemd/system/zapfs-file.service"
     host.ssh(f"sed s/65536/70000/ /opt/zapfs/.venv/share/zapfs/systemd/zapfs-file.service > {edited}")
 
@@ -100,8 +131,8 @@ def test_mariadb_of_the_user_keeps_running(boot):
     host.download("install", *map(str, files))
     host.ssh("apt-get install --yes mariadb-server && mariadb --execute 'CREATE DATABASE mine'")
     before = host.ssh("systemctl show -P MainPID mariadb")
-    for kind in ("packages", "first"):
-        host.ssh(blocks("reference/cluster.md", kind)[0])
+    for step in ("packages", "init"):
+        host.ssh(guide_script(step))
     assert host.ssh("systemctl is-enabled --quiet mariadb && systemctl show -P MainPID mariadb") == before
     host.ssh("mariadb mine --execute 'SELECT 1'")
 
@@ -130,7 +161,7 @@ def test_one_command_installs_the_units_from_a_virtual_environment(run, boot, tm
     host.ssh("chmod -R a+rX /opt/zapfs")
     host.ssh(f"set -e\n{script}")
     host.ssh("systemctl enable --now zapfs-server")
-    upload(Reader(run, host, tmp_path))
+    Reader(run, host, tmp_path).upload()
 
     unit = "/etc/systemd/system/zapfs-server.service"
     host.ssh(f"echo '# mine' | tee --append {unit} /etc/zapfs/server.toml")

@@ -1,5 +1,4 @@
-"""docs/reference/server.md, run as it stands on a fresh host, and what the unit of `zapfs server` does when things go
-wrong.
+"""What the unit of `zapfs server` does when things go wrong, and the commands of docs/reference/server.md.
 
 The tests build on each other in their order: each finds the server that the ones before it left.
 """
@@ -22,10 +21,10 @@ pytestmark = pytest.mark.timeout(1800)
 
 @pytest.fixture(scope="module")
 def reader(run: Run, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Reader]:
-    """After the section on installing."""
+    """After the installation."""
     [host] = run.boot(1, disks=1, disk_bytes=1 << 30, system=debian.FRESH_12)
     reader = Reader(run, host, tmp_path_factory.mktemp("desk"))
-    reader.follow("Install")
+    reader.install()
     return reader
 
 
@@ -167,13 +166,16 @@ def test_a_full_disk_is_waited_for(reader: Reader) -> None:
 
 
 def test_the_rest_of_the_page_works_as_it_stands(reader: Reader) -> None:
-    reader.follow("TLS")
+    reader.step("certificate")
+    reader.step("https")
+    reader.host.ssh(f"systemctl restart {UNIT}")
+    reader.trust_certificate()
     reader.follow("Settings and secrets")
     reader.follow("Logs")
     reader.follow("Back up", last=1)
-    reader.client("AWS_CA_BUNDLE=s3.crt aws --endpoint-url=https://$SERVER:8082 s3 rm s3://first/README.md")
+    reader.client("aws --endpoint-url=https://$SERVER s3 rm s3://first/README.md")
     reader.follow("Back up", first=1)
-    reader.client("AWS_CA_BUNDLE=s3.crt aws --endpoint-url=https://$SERVER:8082 s3 ls s3://first/README.md")
+    reader.client("aws --endpoint-url=https://$SERVER s3 ls s3://first/README.md")
     reader.host.ssh("rm zapfs_*.deb")
     packages.copy(reader.host, packages.with_version("90.1"))
     reader.follow("Upgrade")

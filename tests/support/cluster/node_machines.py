@@ -14,6 +14,7 @@ from typing import Any
 from botocore.config import Config
 
 from app.operations.node.node_directory import NodeDirectory
+from tests.support.guide import Chapter
 from tests.support.server import ROOT, clean_environment, parents_of, sdk_client
 from tests.support.waiting import wait_until
 
@@ -25,10 +26,15 @@ _LOGGED = re.compile(r'^(node |zapfs: |Traceback|\w*Error|\{"time")')
 
 
 def page_block(kind: str) -> str:
-    """The text of a fenced block of the cluster page, such as `sh first`."""
+    """The text of a fenced block of the reference page on clusters, such as `haproxy`."""
     return re.search(
         rf"^```{kind}\n(.*?)^```$", (ROOT / "docs/reference/cluster.md").read_text(), re.MULTILINE | re.DOTALL
     )[1]
+
+
+def guide_script(name: str) -> str:
+    """The commands of a step in the guide's chapter on installing a cluster."""
+    return Chapter("cluster.md").steps[name].script
 
 
 class NodeMachine:

@@ -1,10 +1,9 @@
-"""The commands at the top of docs/reference/cluster.md give a cluster that survives a lost machine and a power
-failure."""
+"""A cluster of `zapfs node` survives a lost machine and a power failure, and can begin as a server."""
 
 import os
 import re
-import shlex
 import signal
+import socket
 import subprocess
 from contextlib import contextmanager
 from pathlib import Path
@@ -15,18 +14,13 @@ from app.adapters.cluster.joining import TokenText
 from app.cli.serve.role_processes import is_ready
 from app.core.cluster.machines import BLOB_PORT
 from tests.bench.layouts.costs import kind_of
-from tests.support.cluster.node_machines import SECONDS_MAX, node_machines, page_block
-from tests.support.preloaded import install_aws
-from tests.support.server import ROOT, Server, clean_environment
+from tests.support.cluster.node_machines import SECONDS_MAX, guide_script, node_machines, page_block
+from tests.support.server import ROOT, Server, sdk_client
 from tests.support.waiting import wait_until
 from tests.support.wire.signer import Credentials
 
 BODY = os.urandom(300_000)
 pytestmark = pytest.mark.timeout(3 * SECONDS_MAX)
-
-
-def words_of(block, machine, token=""):
-    return shlex.split(page_block(block).replace("/disks/a/zapfs", str(machine.device)).replace("TOKEN", token))[1:]
 
 
 @contextmanager
@@ -39,14 +33,19 @@ def balancer(directory):
             process.kill()
 
 
-def run_client_block(directory, first):
-    script = page_block("sh client").replace("/var/lib/zapfs/node", str(first.directory.root))
-    (directory / "bin").mkdir()
-    install_aws(directory / "bin")
-    environment = clean_environment(BALANCER="127.0.0.1", PATH=f"{directory / 'bin'}:{os.environ['PATH']}")
-    return subprocess.run(
-        ["bash", "-ec", script], env=environment, stdout=subprocess.PIPE, text=True, check=True
-    ).stdout
+def upload_through_balancer(directory, keys):
+    access_key, secret_key = keys
+    credentials = {"aws_access_key_id": access_key, "aws_secret_access_key": secret_key}
+    with balancer(directory):
+        wait_until(lambda: is_listening(9000))
+        client = sdk_client("s3", endpoint_url="http://127.0.0.1:9000", region_name="us-east-1", **credentials)
+        client.create_bucket(Bucket="first")
+        client.upload_file("/usr/bin/bash", "first", "bash")
+
+
+def is_listening(port):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
 def read(client, bucket, key):
@@ -86,7 +85,7 @@ def blob_bytes(machine):
 
 def test_readme_has_the_commands_of_the_manual():
     lines = [line.partition("#")[0].strip() for line in (ROOT / "README.md").read_text().splitlines()]
-    expected = [page_block(block).strip() for block in ("sh first", "sh others", "sh others")]
+    expected = [guide_script(step).strip() for step in ("init", "join", "join")]
     assert [line for line in lines if line.startswith("zapfs node ")] == expected
 
 
@@ -94,12 +93,12 @@ def test_readme_has_the_commands_of_the_manual():
 def test_three_commands_give_a_highly_available_cluster(tmp_path):
     with node_machines(tmp_path) as create:
         a, b, c = create("a", 11), create("b", 12), create("c", 13)
-        a.enrol(*words_of("sh first", a))
+        a.enrol("node", "init")
         a.wait_ready()
         tokens, keys = a.printed_tokens(), a.root_credentials().values()
-        assert "\na must not fail: " in a.output(*words_of("sh status", a))
+        assert "\na must not fail: " in a.output("admin", "node", "list")
         for machine, token in zip((b, c), tokens, strict=True):
-            machine.enrol(*words_of("sh others", machine, token))
+            machine.enrol("node", "join", token)
         a.wait_highly_available("a", "b", "c")
         assert "machines    any one machine may fail" in b.output("admin", "cluster", "status")
 
@@ -121,9 +120,7 @@ def test_three_commands_give_a_highly_available_cluster(tmp_path):
         b.output("admin", "node", "restart", "--cancel", "--wait")
         b.config.write_text(b.config.read_text().removesuffix("regio = 1\n"))
 
-        with balancer(tmp_path):
-            assert run_client_block(tmp_path, a).rstrip().endswith(" bash")
-
+        upload_through_balancer(tmp_path, keys)
         assert_own_copy_is_read(b, keys)
 
         a.kill()
