@@ -4,6 +4,7 @@ A machine's paths are moved below a directory, each disk is a tmpfs, and `s3.exa
 """
 
 import os
+import re
 import shlex
 import subprocess
 from collections.abc import Iterator, Mapping
@@ -39,6 +40,11 @@ class Shell:
             text = text.replace(path, f"{self.root}{path}")
         return localized(text)
 
+    def as_in_guide(self, output: str) -> str:
+        """Without the directory of any machine."""
+        output = re.sub(rf"{re.escape(str(self.root.parent))}/[^/\s]+", "", output)
+        return output.replace("localhost", "s3.example.com")
+
     def __call__(self, script: str, *, status: int | None = 0) -> str:
         """The output, with the paths and names of the guide. `status`: the expected exit code, or None for any."""
         options = shlex.join(self.options)
@@ -58,7 +64,7 @@ class Shell:
             timeout=SECONDS_MAX,
             check=False,
         )
-        output = done.stdout.replace(str(self.root), "").replace("localhost", "s3.example.com")
+        output = self.as_in_guide(done.stdout)
         print(f"$ {script.strip()}\n{output}")
         assert status in (None, done.returncode), f"{script}\n{output}"
         return output

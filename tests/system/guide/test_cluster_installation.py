@@ -40,6 +40,14 @@ class Cluster:
         shell.mount("a")
         machine.enrol(*shlex.split(shell.moved(script))[1:])
 
+    def wait_announced(self, name, step):
+        """Until a machine's log has the output of its `init` or `join` step."""
+
+        def missing():
+            return step.missing_lines(self.shells[name].as_in_guide(self.machines[name].log.read_text(errors="replace")))
+
+        wait_until(lambda: not missing(), describe=missing, interval_s=1)
+
     def balance(self):
         """Start HAProxy with the guide's settings, and the present address of c."""
         text = re.search(r"^```haproxy\n(.*?)^```", (GUIDE / "cluster.md").read_text(), re.MULTILINE | re.DOTALL)[1]
@@ -85,6 +93,8 @@ def install(cluster, chapter):
     cluster.wait_healed()
     for machine in cluster.machines.values():
         machine.wait_ready()
+    cluster.wait_announced("a", chapter.steps["init"])
+    cluster.wait_announced("c", chapter.steps["join"])
     shell = cluster.shells["a"]
     chapter.run("list", cluster.shells["b"])
     secrets = chapter.run("secrets", shell)
@@ -130,8 +140,8 @@ def join(cluster, chapter, purpose, name, number):
     token = re.search(r"zapfs1-\S+", chapter.run(f"{purpose}-token", cluster.shells["a"]))[0]
     cluster.enrol(name, number, chapter.steps[f"{purpose}-join"].script.replace("TOKEN", token))
     cluster.machines[name].wait_ready()
-    if purpose == "replace":
-        cluster.machines["a"].wait_highly_available(*cluster.machines)
+    cluster.wait_announced(name, chapter.steps[f"{purpose}-join"])
+    cluster.machines["a"].wait_highly_available(*cluster.machines)
     cluster.wait_healed()
 
 
