@@ -44,7 +44,9 @@ class Cluster:
         """Until a machine's log has the output of its `init` or `join` step."""
 
         def missing():
-            return step.missing_lines(self.shells[name].as_in_guide(self.machines[name].log.read_text(errors="replace")))
+            return step.missing_lines(
+                self.shells[name].as_in_guide(self.machines[name].log.read_text(errors="replace"))
+            )
 
         wait_until(lambda: not missing(), describe=missing, interval_s=1)
 
@@ -154,6 +156,17 @@ def replace_machine(cluster, chapter):
     chapter.run("replaced", cluster.shells["c"])
 
 
+def add_disk(cluster, chapter):
+    """The machine first starts as its service does, because `--devices` of its `join` would override the file."""
+    machine, shell = cluster.machines["b"], cluster.shells["b"]
+    machine.process.terminate()
+    machine.process.wait(SECONDS_MAX)
+    machine.boot()
+    machine.wait_ready()
+    shell.mount("b")
+    chapter.run("cluster-add", shell)
+
+
 @pytest.mark.cluster
 def test_cluster_is_installed_with_tls_repaired_and_extended(tmp_path):
     installing, replacing = Chapter("cluster.md"), Chapter("replace.md")
@@ -169,9 +182,8 @@ def test_cluster_is_installed_with_tls_repaired_and_extended(tmp_path):
 
         replace_disk(cluster, replacing)
         replace_machine(cluster, replacing)
-        cluster.shells["b"].mount("b")
-        replacing.run("cluster-add", cluster.shells["b"])
         join(cluster, replacing, "add", "d", 15)
+        add_disk(cluster, replacing)
         assert "unreadable objects: 0" in cluster.shells["d"]("zapfs fsck")
         desk("aws --endpoint-url https://localhost s3 cp s3://first/second.bin - | cmp - test.bin")
         others = [name for name in replacing.steps if name.startswith("server-")]
