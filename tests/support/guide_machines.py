@@ -12,8 +12,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.support.cluster.node_machines import SECONDS_MAX, ZAPFS
+from tests.support.guide import Chapter
 from tests.support.preloaded import preloaded
 from tests.support.server import clean_environment
+from tests.support.waiting import wait_until
 
 _PATHS = ("/etc/zapfs", "/var/lib/zapfs", "/disks")
 _WORDS = {"s3.example.com": "localhost", "10.0.0.": "127.0.0.1", " -o zapfs -g zapfs": "", "root:zapfs": "root:root"}
@@ -74,6 +76,19 @@ class Shell:
         path = self.root / "disks" / letter
         path.mkdir(parents=True, exist_ok=True)
         subprocess.run(["mount", "-t", "tmpfs", "-o", "size=4g", "disk", path], check=True)
+
+
+def run_until_shown(chapter: Chapter, name: str, shell: Shell) -> None:
+    """Repeat a step that only reads, until it prints what the page shows."""
+
+    def repeat(script: str) -> str:
+        def shown() -> str:
+            output = shell(script, status=None)
+            return "" if chapter.steps[name].missing_lines(output) else output
+
+        return wait_until(shown, SECONDS_MAX, describe=lambda: f"the output of step {name} differs", interval_s=2)
+
+    chapter.run(name, repeat)
 
 
 def workstation(root: Path, secrets: str, machine: Shell) -> Shell:

@@ -13,7 +13,7 @@ import pytest
 from app.operations.node.node_directory import NodeDirectory
 from tests.support.cluster.node_machines import SECONDS_MAX, node_machines
 from tests.support.guide import GUIDE, Chapter
-from tests.support.guide_machines import Shell, localized, unmounting, workstation
+from tests.support.guide_machines import Shell, localized, run_until_shown, unmounting, workstation
 from tests.support.preloaded import preloaded
 from tests.support.server import clean_environment
 from tests.support.waiting import wait_until
@@ -98,7 +98,7 @@ def install(cluster, chapter):
     cluster.wait_announced("a", chapter.steps["init"])
     cluster.wait_announced("c", chapter.steps["join"])
     shell = cluster.shells["a"]
-    chapter.run("list", cluster.shells["b"])
+    run_until_shown(chapter, "list", cluster.shells["b"])
     secrets = chapter.run("secrets", shell)
     for step in ("forget", "certificate", "https"):
         chapter.run(step, shell)
@@ -117,8 +117,7 @@ def stop_and_start(cluster, chapter, desk):
     assert "systemctl stop zapfs-node" in chapter.run("stop", cluster.shells["c"])
     machine.process.terminate()
     assert machine.process.wait(SECONDS_MAX) == 0
-    cluster.wait_for("node list", " down ")
-    chapter.run("degraded", cluster.shells["a"])
+    run_until_shown(chapter, "degraded", cluster.shells["a"])
     chapter.run("survive", desk)
     assert "systemctl start zapfs-node" in chapter.run("start", cluster.shells["c"])
     machine.boot()
@@ -128,14 +127,13 @@ def stop_and_start(cluster, chapter, desk):
 def replace_disk(cluster, chapter):
     shell = cluster.shells["c"]
     shell("umount --lazy /disks/a")
-    cluster.wait_for("check", "disk_down")
-    chapter.run("cluster-check", partial(cluster.shells["a"], status=None))
+    run_until_shown(chapter, "cluster-check", cluster.shells["a"])
     shell.mount("a")
     cluster.wait_for("check", "was replaced")
     cluster.wait_compared()
     chapter.run("cluster-replace", shell)
     cluster.wait_healed()
-    chapter.run("cluster-status", cluster.shells["a"])
+    run_until_shown(chapter, "cluster-status", cluster.shells["a"])
 
 
 def join(cluster, chapter, purpose, name, number):
@@ -149,11 +147,10 @@ def join(cluster, chapter, purpose, name, number):
 
 def replace_machine(cluster, chapter):
     cluster.machines["c"].kill()
-    cluster.wait_for("node list", " down ")
-    chapter.run("machine-down", cluster.shells["a"])
+    run_until_shown(chapter, "machine-down", cluster.shells["a"])
     join(cluster, chapter, "replace", "c", 14)
     cluster.balance()
-    chapter.run("replaced", cluster.shells["c"])
+    run_until_shown(chapter, "replaced", cluster.shells["c"])
 
 
 def add_disk(cluster, chapter):

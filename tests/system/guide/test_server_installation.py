@@ -9,7 +9,7 @@ from functools import partial
 
 from app.cli.serve.role_processes import is_ready
 from tests.support.guide import Chapter
-from tests.support.guide_machines import Shell, unmounting, workstation
+from tests.support.guide_machines import Shell, run_until_shown, unmounting, workstation
 from tests.support.server import ROOT, START_SECONDS_MAX, ZAPFS, clean_environment
 from tests.support.waiting import wait_until
 
@@ -45,8 +45,7 @@ def replace_and_add_disks(shell):
     chapter.run("server-check", partial(shell, status=1))
     shell.mount("b")
     chapter.run("server-replace", shell)
-    wait_for(shell, "full (2+2)")
-    chapter.run("server-status", shell)
+    run_until_shown(chapter, "server-status", shell)
     shell.mount("e")
     chapter.run("server-add", shell)
     chapter.assert_all_ran(
@@ -65,8 +64,7 @@ def test_server_is_installed_with_https_and_replaces_a_disk(tmp_path):
             chapter.run(step, shell)
         shell.variables["ZAPFS_CONFIG"] = shell.moved(shell(". ~/.profile && printf %s $ZAPFS_CONFIG"))
         with service(shell):
-            wait_for(shell, "full (2+2)", "any 2 disks may fail")
-            chapter.run("status", shell)
+            run_until_shown(chapter, "status", shell)
             desk = workstation(tmp_path / "workstation", chapter.run("secrets", shell), shell)
             chapter.run("forget", shell)
             chapter.run("client", desk)
