@@ -57,8 +57,9 @@ def test_guide_installs_a_server_with_disks_and_https_and_replaces_a_disk(run, b
     wait_for("full (2+2)")
     replacing.run("unmount", shell)
     wait_for("disk_down")
-    shell(f"wipefs --all --force {host.disks[1]}")  # in place of taking it out
-    replacing.run("new-disk", lambda script: shell(with_disk(script, host, 4)))
+    # The old disk cannot be taken out, so the new one needs another label.
+    shell(f"sed -i s/={host.name}-b/={host.name}-n/ /etc/fstab")
+    replacing.run("new-disk", lambda script: shell(with_disk(script.replace("zapfs-b", "zapfs-n"), host, 4)))
     replacing.run("server-replace", shell)
     wait_for("full (2+2)")
     host.stop()
