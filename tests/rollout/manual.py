@@ -10,7 +10,7 @@ from typing import Final
 
 from tests.rollout import packages
 from tests.rollout.hosts import Host, Run, call
-from tests.support.guide import Chapter
+from tests.support.guide.chapters import Chapter
 from tests.support.server import ROOT
 
 SECTION: Final = re.compile(r"^### (.+?)\n(.*?)(?=^### |\Z)", re.MULTILINE | re.DOTALL)

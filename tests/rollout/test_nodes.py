@@ -19,7 +19,7 @@ from tests.rollout.engine import DOCKER, Engine, until
 from tests.rollout.hosts import Host, Run
 from tests.rollout.manual import shell_of, with_disk
 from tests.support.cluster.node_machines import guide_script
-from tests.support.guide import Chapter
+from tests.support.guide.chapters import Chapter
 
 AWS = str(Path(sys.executable).with_name("aws"))
 CREDENTIALS = "/var/lib/zapfs/node/manager/secrets/root-credentials"

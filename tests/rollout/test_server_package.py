@@ -13,7 +13,7 @@ from tests.rollout.hosts import Host, Run, call
 from tests.rollout.manual import Reader, blocks, shell_of, with_disk
 from tests.rollout.playbooks import Inventory
 from tests.support.cluster.node_machines import guide_script
-from tests.support.guide import Chapter
+from tests.support.guide.chapters import Chapter
 from tests.support.server import ROOT
 
 pytestmark = pytest.mark.timeout(1800)

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
-from tests.support.guide import Chapter
+from tests.support.guide.chapters import Chapter
 from tests.support.server import ROOT, clean_environment
 
 _BLOCK = re.compile(r"^ *```sh (\w+)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)

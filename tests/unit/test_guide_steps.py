@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.guide import Step
+from tests.support.guide.chapters import Step
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.guide import GUIDE, Chapter
+from tests.support.guide.chapters import GUIDE, Chapter
 from tests.support.server import ROOT
 
 

@@ -14,7 +14,7 @@ from typing import Any
 from botocore.config import Config
 
 from app.operations.node.node_directory import NodeDirectory
-from tests.support.guide import Chapter
+from tests.support.guide.chapters import Chapter
 from tests.support.server import ROOT, clean_environment, parents_of, sdk_client
 from tests.support.waiting import wait_until
 

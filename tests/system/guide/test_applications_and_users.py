@@ -9,8 +9,8 @@ import pytest
 from botocore.exceptions import ClientError
 
 from tests.support.certificates import Authority
-from tests.support.guide import Chapter
-from tests.support.guide_terminal import Terminal
+from tests.support.guide.chapters import Chapter
+from tests.support.guide.terminal import Terminal
 from tests.support.server import Server, sdk_client
 from tests.support.waiting import wait_until
 from tests.support.wire.signer import Credentials
@@ -31,7 +31,7 @@ def installed(tmp_path) -> Iterator[Server]:
 
 def workstation_of(server: Server) -> Terminal:
     terminal = Terminal(server.data_dir.parent / "workstation")
-    shutil.copy(server.data_dir.parent / "ca.pem", terminal.directory / "ca.crt")
+    shutil.copy(server.data_dir.parent / "ca.pem", terminal.home / "ca.crt")
     terminal.replacements = {
         "s3.example.com": f"127.0.0.1:{server.s3_port}",
         "ACCESS_KEY": ROOT_KEYS.access_key,

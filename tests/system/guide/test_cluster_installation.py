@@ -12,8 +12,8 @@ import pytest
 
 from app.operations.node.node_directory import NodeDirectory
 from tests.support.cluster.node_machines import SECONDS_MAX, node_machines
-from tests.support.guide import GUIDE, Chapter
-from tests.support.guide_machines import Shell, localized, run_until_shown, unmounting, workstation
+from tests.support.guide.chapters import GUIDE, Chapter
+from tests.support.guide.machines import MachineTerminal, run_until_shown, unmounting, workstation
 from tests.support.preloaded import preloaded
 from tests.support.server import clean_environment
 from tests.support.waiting import wait_until
@@ -34,11 +34,11 @@ class Cluster:
     def enrol(self, name, number, script):
         """Run an `init` or `join` step on a new machine, in the foreground instead of a service."""
         machine = self.machines[name] = self._create(name, number)
-        shell = self.shells[name] = Shell(machine.root, "--data-dir", f"{machine.root}/var/lib/zapfs/node")
+        shell = self.shells[name] = MachineTerminal(machine.root, "--data-dir", f"{machine.root}/var/lib/zapfs/node")
         machine.directory = NodeDirectory(machine.root / "var/lib/zapfs/node")
         machine.config = machine.config.rename(machine.root / "etc/zapfs/node.toml")
         shell.mount("a")
-        machine.enrol(*shlex.split(shell.moved(script))[1:])
+        machine.enrol(*shlex.split(shell.translate(script))[1:])
 
     def wait_announced(self, name, step):
         """Until a machine's log has the output of its `init` or `join` step."""
@@ -53,7 +53,9 @@ class Cluster:
     def balance(self):
         """Start HAProxy with the guide's settings, and the present address of c."""
         text = re.search(r"^```haproxy\n(.*?)^```", (GUIDE / "cluster.md").read_text(), re.MULTILINE | re.DOTALL)[1]
-        (self.root / "haproxy.cfg").write_text(localized(text.replace("10.0.0.3", self.machines["c"].address)))
+        (self.root / "haproxy.cfg").write_text(
+            self.shells["a"].translate(text.replace("10.0.0.3", self.machines["c"].address))
+        )
         if self._balancer is not None:
             self._balancer.kill()
             self._balancer.wait()
@@ -64,7 +66,7 @@ class Cluster:
 
     def wait_for(self, command, text):
         """Until a command of `zapfs admin` prints a text."""
-        run = partial(self.shells["a"], f"zapfs admin {command}", status=None)
+        run = partial(self.shells["a"], f"zapfs admin {command}", exit_code=None)
         wait_until(lambda: text in run(), SECONDS_MAX, interval_s=3)
 
     def status(self):
@@ -107,7 +109,8 @@ def install(cluster, chapter):
 
 def wait_serving(desk):
     wait_until(
-        lambda: "served" in desk("aws --endpoint-url https://localhost s3 ls && echo served", status=None), SECONDS_MAX
+        lambda: "served" in desk("aws --endpoint-url https://localhost s3 ls && echo served", exit_code=None),
+        SECONDS_MAX,
     )
 
 

@@ -7,9 +7,9 @@ import urllib.request
 
 import pytest
 
-from tests.support.backup.terminals import NodeTerminal, settings_blocks
 from tests.support.cluster.node_machines import node_machines
-from tests.support.guide import GUIDE, Chapter
+from tests.support.guide.chapters import GUIDE, Chapter
+from tests.support.guide.installations import NodeTerminal, settings_blocks
 from tests.support.server import Server
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(1800)]
@@ -33,11 +33,11 @@ def back_up(shell: NodeTerminal, destination: Server) -> None:
     chapter = Chapter("backup.md")
     chapter.run("secret", shell)
     shell.path("/etc/zapfs/backup-secret").write_text(f"{destination.credentials.secret_key}\n")
-    shell.actual["AKIAEXAMPLE"] = destination.credentials.access_key
+    shell.replacements["AKIAEXAMPLE"] = destination.credentials.access_key
     shell.path("/etc/zapfs/backup.toml").write_text(shell.translate(settings_blocks("backup.md")[1]))
     chapter.run("schedule-cluster", shell)
     shell.await_jobs("backup", "drill")
-    shell.actual = {SHOWN_DESTINATION: f"{destination.endpoint}/backups/zapfs"} | shell.actual
+    shell.replacements = {SHOWN_DESTINATION: f"{destination.endpoint}/backups/zapfs"} | shell.replacements
     for name in ("status", "create", "recovery-file", "drill", "verify", "find"):
         chapter.run(name, shell)
     shell("aws s3 rm s3://photos/2026/cat.jpg")
@@ -50,7 +50,7 @@ def test_cluster_is_backed_up_to_a_bucket_and_restored_into_a_new_one(tmp_path):
     with Server(tmp_path / "destination", workers=1, dev=True) as destination, node_machines(tmp_path) as machine:
         destination.client().create_bucket(Bucket="backups")
         old = NodeTerminal(machine("a", 11))
-        old.actual["https://backup.example.com"] = destination.endpoint
+        old.replacements["https://backup.example.com"] = destination.endpoint
         old.machine.s3(*old.keys).create_bucket(Bucket="photos")
         old.machine.s3(*old.keys).put_object(Bucket="photos", Key="2026/cat.jpg", Body=CAT)
         scrape(old)
@@ -58,7 +58,7 @@ def test_cluster_is_backed_up_to_a_bucket_and_restored_into_a_new_one(tmp_path):
         old.machine.kill()
 
         new, chapter = NodeTerminal(machine("b", 12)), Chapter("recover.md")
-        new.actual[SHOWN_DESTINATION] = f"{destination.endpoint}/backups/zapfs"
+        new.replacements[SHOWN_DESTINATION] = f"{destination.endpoint}/backups/zapfs"
         old.path("recovery.toml").rename(new.path("recovery.toml"))
         assert chapter.steps["settings"].script.strip() in chapter.run("restore-cluster", new)
         for name in ("fsck", "promote", "settings"):

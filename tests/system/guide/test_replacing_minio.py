@@ -9,8 +9,8 @@ from functools import partial
 
 import pytest
 
-from tests.support.guide import Chapter
-from tests.support.guide_terminal import Terminal
+from tests.support.guide.chapters import Chapter
+from tests.support.guide.terminal import Terminal
 from tests.support.minio.minio_server import ALIAS, ROOT_KEYS, MinioServer
 from tests.support.minio.minio_volume import NO_KMS
 from tests.support.minio.takeover import server_on

@@ -6,8 +6,8 @@ import pytest
 from botocore.exceptions import ClientError
 
 from tests.support.backup.backups import BUCKET, read_everything, store_every_kind
-from tests.support.backup.terminals import Terminal, aws_variables
-from tests.support.guide import Chapter
+from tests.support.guide.chapters import Chapter
+from tests.support.guide.installations import OperatorTerminal, aws_variables
 from tests.support.server import sdk_client
 from tests.support.shell import Shell, tree_digests
 from tests.support.sites.real_sites import running_pair
@@ -24,15 +24,15 @@ def pair(tmp_path):
         yield running
 
 
-class SiteTerminal(Terminal):
+class SiteTerminal(OperatorTerminal):
     """Both sites share one directory, which has the CA file."""
 
     def __init__(self, site, pair):
         super().__init__(pair.ca_file.parent)
         self.site = site
-        self.actual = {"https://a.example.com": pair.a.link.url, "https://b.example.com": pair.b.link.url}
+        self.replacements = {"https://a.example.com": pair.a.link.url, "https://b.example.com": pair.b.link.url}
 
-    def variables(self):
+    def connection(self):
         settings = {name: value for name, value in self.site.server._environment().items() if name.startswith("ZAPFS_")}
         return settings | aws_variables(self.site.server.endpoint, self.site.root.access_key, self.site.root.secret_key)
 

@@ -8,8 +8,8 @@ from contextlib import contextmanager
 from functools import partial
 
 from app.cli.serve.role_processes import is_ready
-from tests.support.guide import Chapter
-from tests.support.guide_machines import Shell, run_until_shown, unmounting, workstation
+from tests.support.guide.chapters import Chapter
+from tests.support.guide.machines import MachineTerminal, run_until_shown, unmounting, workstation
 from tests.support.server import ROOT, START_SECONDS_MAX, ZAPFS, clean_environment
 from tests.support.waiting import wait_until
 
@@ -17,7 +17,7 @@ from tests.support.waiting import wait_until
 @contextmanager
 def service(shell):
     """In place of the unit."""
-    command = [*ZAPFS, "server", "--workers", "1", "--config", shell.moved("/etc/zapfs/server.toml")]
+    command = [*ZAPFS, "server", "--workers", "1", "--config", shell.translate("/etc/zapfs/server.toml")]
     log = shell.root / "server.log"
     with (
         log.open("wb") as file,
@@ -42,7 +42,7 @@ def replace_and_add_disks(shell):
     chapter = Chapter("replace.md")
     chapter.run("unmount", shell)
     wait_for(shell, "disk_down", "any one disk may fail")
-    chapter.run("server-check", partial(shell, status=1))
+    chapter.run("server-check", partial(shell, exit_code=1))
     shell.mount("b")
     chapter.run("server-replace", shell)
     run_until_shown(chapter, "server-status", shell)
@@ -54,15 +54,17 @@ def replace_and_add_disks(shell):
 
 
 def test_server_is_installed_with_https_and_replaces_a_disk(tmp_path):
-    chapter, shell = Chapter("server.md"), Shell(tmp_path / "server")
-    (shell.root / "etc/zapfs/server.toml").write_text(shell.moved((ROOT / "deploy/systemd/server.toml").read_text()))
+    chapter, shell = Chapter("server.md"), MachineTerminal(tmp_path / "server")
+    (shell.root / "etc/zapfs/server.toml").write_text(
+        shell.translate((ROOT / "deploy/systemd/server.toml").read_text())
+    )
     with unmounting(tmp_path):
         for letter in "abcd":
             shell.mount(letter)
             shell(f"mkdir /disks/{letter}/zapfs")
         for step in ("devices", "certificate", "https", "environment"):
             chapter.run(step, shell)
-        shell.variables["ZAPFS_CONFIG"] = shell.moved(shell(". ~/.profile && printf %s $ZAPFS_CONFIG"))
+        assert shell("unset ZAPFS_CONFIG; . ~/.profile; printf %s $ZAPFS_CONFIG") == "/etc/zapfs/server.toml"
         with service(shell):
             run_until_shown(chapter, "status", shell)
             desk = workstation(tmp_path / "workstation", chapter.run("secrets", shell), shell)

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.backup.terminals import ServerTerminal, settings_blocks
-from tests.support.guide import Chapter
+from tests.support.guide.chapters import Chapter
+from tests.support.guide.installations import ServerTerminal, settings_blocks
 from tests.support.server import temporary_directory
 from tests.support.waiting import wait_until
 
@@ -87,7 +87,7 @@ def test_server_is_backed_up_and_restored_onto_other_disks(tmp_path, backup_disk
         back_up(old)
         upgrade(old)
         old("aws s3 rm --recursive s3://photos")
-        old.actual["20270102T024236Z-2"] = chapter.run("list", old).splitlines()[1].split()[0]
+        old.replacements["20270102T024236Z-2"] = chapter.run("list", old).splitlines()[1].split()[0]
         for name in ("preview", "objects"):
             chapter.run(name, old)
         assert stored_cat(old) == CAT

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.guide import GUIDE, Chapter
-from tests.support.guide_terminal import Terminal
+from tests.support.guide.chapters import GUIDE, Chapter
+from tests.support.guide.terminal import Terminal
 from tests.support.server import ROOT, START_SECONDS_MAX, STOP_SECONDS_MAX, parents_of, pids_of_group
 from tests.support.waiting import wait_until
 
@@ -26,12 +26,12 @@ def children_of(parent: int) -> list[int]:
 @contextlib.contextmanager
 def foreground_server(chapter: Chapter, terminal: Terminal) -> Iterator[None]:
     """Runs the step `start`, and ends it with Ctrl-C."""
-    log, step = terminal.directory / "log", chapter.steps["start"]
+    log, step = terminal.home / "log", chapter.steps["start"]
     # The test must not install anything into the environment that it runs in.
     command = [*step.script.split(), "--assume-old=.venv/.installed-run"]
     with log.open("w") as output:
         process = subprocess.Popen(
-            command, cwd=terminal.directory, env=terminal.variables, stdout=output, stderr=output, process_group=0
+            command, cwd=terminal.home, env=terminal.variables, stdout=output, stderr=output, process_group=0
         )
     try:
         wait_until(lambda: "Try:" in log.read_text(), START_SECONDS_MAX, describe=log.read_text)

@@ -6,18 +6,16 @@ with 1 if its comment says so.
 
 import getpass
 import json
-import os
 import re
-import shlex
 import subprocess
 import time
 from pathlib import Path
 from typing import Any
 
-from tests.support.cluster.node_machines import SECONDS_MAX, ZAPFS, NodeMachine
-from tests.support.guide import GUIDE
-from tests.support.preloaded import install_aws, preloaded
-from tests.support.server import Server, clean_environment
+from tests.support.cluster.node_machines import SECONDS_MAX, NodeMachine
+from tests.support.guide.chapters import GUIDE
+from tests.support.guide.terminal import Terminal
+from tests.support.server import Server
 from tests.support.waiting import wait_until
 
 
@@ -26,49 +24,46 @@ def settings_blocks(page: str) -> list[str]:
     return re.findall(r"^```toml\n(.*?)^```$", (GUIDE / page).read_text(), re.MULTILINE | re.DOTALL)
 
 
-class Terminal:
-    """Runs scripts in `home`. `actual`: what stands for each text of the guide, in commands and in their output."""
+class OperatorTerminal(Terminal):
+    """Runs a script line by line. Its output has the guide's examples in place of the real values."""
 
     def __init__(self, home: Path, *options: str) -> None:
-        """Every `zapfs` command gets the `options`."""
-        self.home = home
-        self.actual: dict[str, str] = {}
+        super().__init__(home, *options)
         self._opened_ms = time.time() * 1000
-        self._programs = home / "bin"
-        self._programs.mkdir(parents=True, exist_ok=True)
-        install_aws(self._programs)
-        words, quick = f'"$@" {shlex.join(options)}', shlex.join(preloaded("zapfs"))
-        (self._programs / "zapfs").write_text(
-            f'#!/bin/sh\ncase "$1" in admin|backup) exec {quick} {words};; *) exec {ZAPFS} {words};; esac\n'
-        )
-        (self._programs / "zapfs").chmod(0o755)
 
     def __call__(self, script: str) -> str:
-        """Both outputs of the commands, with the paths and addresses of the guide."""
-        printed = "".join(self._run(line) for line in script.splitlines())
-        for documented, actual in self.actual.items():
-            printed = printed.replace(actual, documented)
-        printed = printed.replace(str(self.home), "/root")
-        print(f"$ {script.strip()}\n{printed}")  # for the report of a failure
+        printed = ""
+        for line in script.splitlines():
+            if line.startswith("systemctl "):
+                self.systemctl(line.split()[1])
+            else:
+                printed += super().__call__(line, exit_code=int("# exits with 1" in line))
         return printed
 
     def translate(self, text: str) -> str:
-        for documented, actual in self.actual.items():
-            text = text.replace(documented, actual)
-        return text.replace("-o zapfs -g zapfs", f"-o {getpass.getuser()}")
+        return super().translate(text).replace("-o zapfs -g zapfs", f"-o {getpass.getuser()}")
+
+    def as_in_guide(self, output: str) -> str:
+        for example, real in self.replacements.items():
+            output = output.replace(real, example)
+        return output.replace(str(self.home), "/root")
+
+    def execute(self, script: str, typed: str = "") -> "subprocess.CompletedProcess[str]":
+        self.variables |= self.connection()
+        return super().execute(script, typed)
 
     def path(self, documented: str) -> Path:
         return self.home / self.translate(documented)
 
     def json(self, command: str) -> Any:
         """The response, whatever the exit code; empty while there is none."""
-        return json.loads(self._start(f"{command} --json").stdout or "{}")
+        return json.loads(self.execute(f"{command} --json 2> /dev/null").stdout or "{}")
 
     def await_verdict(self, state: str) -> None:
         def has_verdict() -> bool:
             return self.json("zapfs admin check").get("state") == state
 
-        wait_until(has_verdict, SECONDS_MAX, describe=lambda: self._start("zapfs admin check").stdout, interval_s=1)
+        wait_until(has_verdict, SECONDS_MAX, describe=lambda: self.execute("zapfs admin check").stdout, interval_s=1)
 
     def await_jobs(self, *kinds: str) -> None:
         """Until backup jobs of these kinds are done. Those of a restored installation's original do not count."""
@@ -80,26 +75,12 @@ class Terminal:
 
         wait_until(is_done, SECONDS_MAX, describe=lambda: self("zapfs backup status"), interval_s=2)
 
-    def variables(self) -> dict[str, str]:
+    def connection(self) -> dict[str, str]:
+        """The variables by which commands find the installation now."""
         return {}
 
     def systemctl(self, verb: str) -> None:
         raise AssertionError(f"this terminal has no service to {verb}")
-
-    def _run(self, line: str) -> str:
-        if line.startswith("systemctl "):
-            self.systemctl(line.split()[1])
-            return ""
-        done = self._start(f"exec 2>&1; set -o pipefail; {self.translate(line)}")
-        assert done.returncode == int("# exits with 1" in line), f"{line}\n{done.stdout}"
-        return done.stdout
-
-    def _start(self, command: str) -> "subprocess.CompletedProcess[str]":
-        path = f"{self._programs}:{os.environ['PATH']}"
-        environment = clean_environment(PATH=path, HOME=str(self.home), **self.variables())
-        return subprocess.run(
-            ["bash", "-c", command], cwd=self.home, env=environment, capture_output=True, text=True, timeout=SECONDS_MAX
-        )
 
 
 def aws_variables(endpoint: str, access_key: str, secret_key: str) -> dict[str, str]:
@@ -107,13 +88,13 @@ def aws_variables(endpoint: str, access_key: str, secret_key: str) -> dict[str, 
     return keys | {"AWS_ENDPOINT_URL": endpoint, "AWS_DEFAULT_REGION": "us-east-1"}
 
 
-class ServerTerminal(Terminal):
+class ServerTerminal(OperatorTerminal):
     """A server with the files of the package. `backup_disk` is mounted at /disks/backup."""
 
     def __init__(self, home: Path, backup_disk: Path, *settings: str) -> None:
         super().__init__(home)
-        self.actual = {path: f"{home}{path}" for path in ("/etc/zapfs", "/var/lib/zapfs")}
-        self.actual["/disks/backup"] = str(backup_disk)
+        self.replacements = {path: f"{home}{path}" for path in ("/etc/zapfs", "/var/lib/zapfs")}
+        self.replacements["/disks/backup"] = str(backup_disk)
         credentials = self.path("/etc/zapfs/credentials")
         credentials.mkdir(parents=True)
         self.path("/var/lib/zapfs").mkdir(parents=True)
@@ -127,7 +108,7 @@ class ServerTerminal(Terminal):
         with self.config.open("a") as file:
             file.write(f"{self.translate(text)}\n")
 
-    def variables(self) -> dict[str, str]:
+    def connection(self) -> dict[str, str]:
         keys = self.server.credentials
         aws = aws_variables(self.server.endpoint, keys.access_key, keys.secret_key)
         return aws | {"ZAPFS_CONFIG": str(self.config)}
@@ -136,16 +117,16 @@ class ServerTerminal(Terminal):
         if verb == "restart":
             self.server.stop()
         self.server.start()
-        self.actual["http://127.0.0.1:8060"] = self.server.console
+        self.replacements["http://127.0.0.1:8060"] = self.server.console
 
 
-class NodeTerminal(Terminal):
+class NodeTerminal(OperatorTerminal):
     """The only machine of a new cluster. Unlike a cluster of three, it must be allowed an outage to change settings."""
 
     def __init__(self, machine: NodeMachine) -> None:
         super().__init__(machine.root, "--data-dir", str(machine.directory.root))
         self.machine = machine
-        self.actual = {
+        self.replacements = {
             "/etc/zapfs": f"{machine.root}/etc/zapfs",
             "/var/lib/zapfs/node": str(machine.directory.root),
             "zapfs node configure": "zapfs node configure --allow-downtime",
@@ -155,5 +136,5 @@ class NodeTerminal(Terminal):
         machine.wait_ready()
         self.keys = tuple(machine.root_credentials().values())
 
-    def variables(self) -> dict[str, str]:
+    def connection(self) -> dict[str, str]:
         return aws_variables(self.machine.endpoint, *self.keys)
