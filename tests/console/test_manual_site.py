@@ -65,7 +65,7 @@ def test_every_link_of_the_table_is_redirected_to_an_existing_section(site, page
 def test_broken_link_fails_the_build(tmp_path, link):
     (tmp_path / "docs").mkdir()
     (tmp_path / "docs/README.md").write_text("# Index\n\n## Pages\n\n[Other](other.md), [Changes](../CHANGELOG.md)\n")
-    (tmp_path / "docs/other.md").write_text(f"# Other\n\n[Broken]({link})\n")
+    (tmp_path / "docs" / "other.md").write_text(f"# Other\n\n[Broken]({link})\n")
     (tmp_path / "docs/redirects.toml").touch()
     (tmp_path / "CHANGELOG.md").write_text("# Changes\n")
     done = make_docs(tmp_path)

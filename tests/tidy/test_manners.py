@@ -6,6 +6,7 @@ import subprocess
 import tomllib
 from collections import Counter
 
+from app.runtime.manual import redirects
 from tests.tidy import exemptions
 from tests.tidy.source import ROOT, files, files_of_tests, imported, name_of, nodes
 
@@ -105,7 +106,8 @@ def test_every_document_the_code_names_is_there():
     units = [ROOT / "Makefile", *(ROOT / "deploy").rglob("*.service")]
     for path in [*files(), *files_of_tests(), *units]:
         named = re.findall(r"\bdocs/[\w/-]+\.md", path.read_text())
-        assert [name for name in named if not (ROOT / name).exists()] == [], name_of(path)
+        former = redirects() if path.is_relative_to(ROOT / "tests") else ()  # tests use the names of earlier releases
+        assert [name for name in named if not (ROOT / name).exists() and name not in former] == [], name_of(path)
 
 
 def test_no_test_is_skipped_or_expected_to_fail_without_a_reason():
