@@ -22,8 +22,8 @@ ADDRESSES = [
     "/manual/docs/guide/cluster.md",
     "/manual/docs/reference/health.md",
 ]
-WITHOUT_CONTENT = {"/machines/redundancy/count", "/machines/step", "/migrations/new/buckets", "/backups/contents"}
-"""These need the result of an earlier step."""
+OMITTED = ("/machines/", "/migrations/new/buckets", "/backups/contents")
+"""These need a cluster, or the result of an earlier step."""
 
 
 @pytest.fixture(scope="module")
@@ -41,7 +41,7 @@ def server(tmp_path_factory):
 def test_no_page_is_wider_than_a_phone(root: Page):
     root.set_viewport_size({"width": 360, "height": 740})
     faults = {}
-    for address in (each for each in ADDRESSES if each not in WITHOUT_CONTENT):
+    for address in (each for each in ADDRESSES if not each.startswith(OMITTED)):
         response = root.goto(f"/console{address}")
         width = root.evaluate("document.documentElement.scrollWidth")
         if not response.ok or width > 360:
