@@ -218,10 +218,10 @@ def _print_document(given: argparse.Namespace) -> int:
         from app.cli.completion import completion_script
 
         print_lines([Verbatim(completion_script(build_parser(), given.shell))])
-    elif given.page is not None:
+    elif given.page is not None or (sys.stdout.isatty() and not shutil.which("man")):
         from app.cli.manual import show_page
 
-        return show_page(given.page)
+        return show_page("index" if given.page is None else given.page)
     else:
         from app.cli.manual_page import manual_page
 
@@ -373,8 +373,8 @@ def _add_all_commands(commands: "argparse._SubParsersAction[_Parser]") -> None:
     man = commands.add_parser(
         "man",
         help="show a page of the manual, or zapfs(1)",
-        description="Show a page of the installed manual. Without PAGE, show zapfs(1), or print its source if the "
-        "output is redirected.",
+        description="Show a page of the installed manual. Without PAGE, show zapfs(1), or the index if man is not "
+        "installed. If the output is redirected, print the source of zapfs(1).",
     )
     man.add_argument(
         "page", nargs="?", metavar="PAGE", help="`index`, a name such as guide/backup, or the path that a message cites"

@@ -51,8 +51,8 @@ def redirects() -> Mapping[str, str]:
 def find_page(name: str) -> ManualPlace | None:
     """The place that a message of any release cites, or that a short name such as `backup` or `guide/backup` means.
 
-    Letter case, and punctuation that was copied with the name, are ignored."""
-    page, _, anchor = name.strip().strip("()`'\".,;:").lower().partition("#")
+    Letter case, the ../ of a link, and punctuation that was copied with the name are ignored."""
+    page, _, anchor = name.strip().strip("()`'\".,;:").lstrip("./").lower().partition("#")
     page = f"{page.removesuffix('.md')}.md"
     known = {each.lower(): each for each in files()}
     for path in (folder + page for folder in _FOLDERS):

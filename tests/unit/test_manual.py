@@ -52,6 +52,7 @@ def test_pages_of_a_release_and_the_sections_that_it_cites_are_found(commit):
         (" (docs/reference/recovery.md#previews).", "docs/reference/recovery.md#previews"),
         ("quotas", "docs/reference/managing-storage.md#quotas-and-rate-limits"),
         ("docs/search.md#limits", "docs/reference/using.md#limits-of-a-search"),
+        ("../reference/tls.md#behind-a-proxy", "docs/reference/tls.md#behind-a-proxy"),
         ("changelog", "CHANGELOG.md"),
     ],
 )
@@ -59,7 +60,7 @@ def test_short_former_and_copied_names_find_their_page(name, place):
     assert str(manual.find_page(name)) == place
 
 
-@pytest.mark.parametrize("name", ["", "../README.md", "docs/../README.md", "/etc/passwd", "docs/redirects.toml"])
+@pytest.mark.parametrize("name", ["", "../LICENSE", "docs/../README.md", "/etc/passwd", "docs/redirects.toml"])
 def test_files_outside_the_manual_are_not_found(name):
     assert manual.find_page(name) is None
 

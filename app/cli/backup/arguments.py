@@ -64,7 +64,7 @@ def _add_backup(verbs: Any, connection: argparse.ArgumentParser, add_settings: A
     verify.add_argument("--name", help="verify this backup only")
     drill = _parser(verbs, "drill", "test a restore of the newest backup without changing any data", connection)
     prune = _parser(verbs, "prune", "delete backups that are outside the server's retention settings", connection)
-    restore = _parser(verbs, "restore", "restore a backup as a server, or into a cluster whose database is empty")
+    restore = _parser(verbs, "restore", "restore objects (--bucket), or everything into a new server or cluster")
     restore.add_argument("--name", help="the backup to restore (default: the newest complete one)")
     # These two also apply without --bucket, to the rollback of a server by a metadata-only backup.
     restore.add_argument("--dry-run", action="store_true", help="only show what would be replaced or lost")
