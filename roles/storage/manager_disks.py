@@ -144,7 +144,7 @@ def start(
     disks.after_change = server_places.copied_files(running.config.settings, ROOT)
     disks.is_serving = True
     copies = partial(metadata_copies, running.config.settings)
-    changes = DiskChanges(commands, disks, _wait_for_workers, copies, compression, own.health)
+    changes = DiskChanges(commands, disks, partial(_wait_for_workers, own), copies, compression, own.health)
     _watch(running, commands, disks, changes.finish_removals, own)
     status = ClusterStatus(cluster, own, now_ms, history=redundancy_file.open_history(running), copies=copies)
     status.is_converting = _empty_former_disk(running, placement, store, storage.chunks)
@@ -215,9 +215,10 @@ def _view(own: "_OwnNode", placement: Callable[[], Placement]) -> ClusterView:
     return ClusterView(placement(), own.devices.numbers(), own.health())
 
 
-def _wait_for_workers() -> None:
-    """Until every worker has opened a disk that is new."""
+def _wait_for_workers(own: "_OwnNode") -> None:
+    """Until every worker has opened a disk that is new. An earlier report may have that disk as down."""
     gevent.sleep(_SETTLE_SECONDS)
+    own.refresh()
 
 
 class _OwnNode:

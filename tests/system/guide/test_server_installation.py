@@ -44,7 +44,7 @@ def replace_and_add_disks(shell):
     wait_for(shell, "disk_down", "any one disk may fail")
     chapter.run("server-check", partial(shell, exit_code=1))
     shell.mount("b")
-    chapter.run("server-replace", shell)
+    assert "disk_down" not in chapter.run("server-replace", shell)
     run_until_shown(chapter, "server-status", shell)
     shell.mount("e")
     chapter.run("server-add", shell)
