@@ -83,7 +83,9 @@ def test_application_user_starts_in_its_folder_and_undoes_a_deletion(server, pag
     sign_in(page, keys.access_key, keys.secret_key)
     page.goto("/console/")
     expect(page.get_by_role("heading", level=1)).to_have_text("home")
-    expect(page.get_by_role("navigation", name="Main navigation").get_by_role("link")).to_have_text(["Buckets", "Jobs"])
+    expect(page.get_by_role("navigation", name="Main navigation").get_by_role("link")).to_have_text(
+        ["Buckets", "Jobs", "Manual"]
+    )
     page.get_by_role("checkbox", name="ann/").check()
     press(page, "Delete")
     expect(page.get_by_text("The snapshot first contains")).to_be_visible()

@@ -144,7 +144,9 @@ def test_a_limited_user_sees_neither_the_overview_nor_its_menu_entry(server, pag
     sign_in(page, keys.access_key, keys.secret_key)
     page.goto("/console/overview")
     expect(page).to_have_url(re.compile("/console/buckets$"))
-    expect(page.get_by_role("navigation", name="Main navigation").get_by_role("link")).to_have_text(["Buckets", "Jobs"])
+    expect(page.get_by_role("navigation", name="Main navigation").get_by_role("link")).to_have_text(
+        ["Buckets", "Jobs", "Manual"]
+    )
 
 
 @pytest.mark.parametrize(
