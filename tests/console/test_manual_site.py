@@ -53,9 +53,9 @@ def test_every_link_of_the_table_is_redirected_to_an_existing_section(site, page
         place = manual.find_page(old)
         target = place.page.replace(".md", ".html")
         assert not place.anchor or f'id="{place.anchor}"' in read(target), old
-        if place.anchor:
+        if "#" in old or place.anchor:
             page.goto(f"{site.as_uri()}/{old.replace('.md', '.html')}", wait_until="commit")
-            page.wait_for_url(f"{site.as_uri()}/{target}#{place.anchor}")
+            page.wait_for_url(f"{site.as_uri()}/{str(place).replace('.md', '.html')}")
         else:
             link = re.search('href="(.*?)"', read(old.replace(".md", ".html")))[1]
             assert ((site / old).parent / link).resolve() == site / target
