@@ -228,11 +228,12 @@ class ServerBackups:
     # --- the jobs
 
     def _back_up(self, destination: BackupDestination, initialize: bool, job: BackupJob) -> None:
-        if (date := trusted_date()).jump_ms < 0:
-            job.started_ms = date.now_ms  # the backup is dated like its objects
         with self.sessions.locked(job, destination, initialize=initialize) as session:
             self.heartbeats.before_backup(job.destination, session.repository)
             self.history.record_schedule()
+            # The backup is dated like its objects, and not before a wait for the destination.
+            date = trusted_date()
+            job.started_ms = date.now_ms if date.jump_ms < 0 else now_ms()
             hold = self._new_hold(job, session.repository)
             with hold.writing():
                 writer, manifest = self._write(job, session, hold)

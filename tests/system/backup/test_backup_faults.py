@@ -6,6 +6,7 @@ import socket
 import socketserver
 import sqlite3
 import threading
+import time
 from contextlib import closing, suppress
 
 import pytest
@@ -138,8 +139,10 @@ def test_backup_waits_for_minio_and_a_prune_reports_retained_versions(tmp_path, 
         minio.stop()
         back_up_other_data()
         assert "waiting for the destination" in newest_job(server)["waiting"]
+        unreachable_ms = time.time_ns() // 1_000_000
         minio.start()
         assert result()["copied_chunks"] == 1
+        assert zapfs_json(server, "backup", "list", url)["backups"][0]["created_ms"] >= unreachable_ms
         run("/prune")
         assert (result()["freed_bytes"] >= MIB, result()["retained_bytes"]) == (True, 0)
         minio.client().put_bucket_versioning(Bucket=BUCKET, VersioningConfiguration={"Status": "Enabled"})
