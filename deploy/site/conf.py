@@ -25,6 +25,7 @@ release = _PROJECT["version"]
 root_doc = "docs/README"
 extensions = ["myst_parser"]
 myst_heading_anchors = 4
+smartquotes = False  # they would turn the dashes of an option into one
 suppress_warnings = ["misc.highlighting_failure"]  # output and examples with omissions
 html_theme = "furo"
 html_title = f"ZapFS {release}"
