@@ -56,5 +56,7 @@ def put_own_arguments_first(command: argparse.ArgumentParser) -> None:
 
 def _usage_of(action: argparse.Action) -> str:
     value = str(action.metavar or action.dest.upper())
+    if action.choices:
+        value = f"{{{','.join(map(str, action.choices))}}}"
     forms: dict[object, str] = {"?": f"[{value}]", "*": f"[{value} ...]", "+": f"{value} ..."}
     return " ".join([*action.option_strings[:1], forms.get(action.nargs, value)])
