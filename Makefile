@@ -80,7 +80,7 @@ test-gate: needs $(TEST) ## run the system tests that must pass after every chan
 
 # A subject is a folder of tests/system or of tests.
 SUBJECT_FOLDER = $(firstword $(wildcard tests/system/$(SUBJECT)/ tests/$(SUBJECT)/) tests/system/$(SUBJECT))
-test-system: needs $(TEST) $(SPHINX) ## run all system tests, or some: make test-system SUBJECT=backup, or PART=2/6; needs root
+test-system: needs $(SPHINX) $(TEST) ## run all system tests, or some: make test-system SUBJECT=backup, or PART=2/6; needs root
 	$(call system_tests,$(if $(SUBJECT),$(SUBJECT_FOLDER)) $(if $(PART),--part $(PART)))
 
 repeat: $(QUICK) ## run tests ten times while every core is busy: make repeat TESTS='tests/system/http/test_tls.py'
@@ -170,7 +170,7 @@ s3-tests: $(TEST) ## run ceph/s3-tests against a temporary server: make s3-tests
 
 .PHONY: qualify dist
 # Packages are installed first, because two suites cannot run apt at the same time.
-qualify: needs $(TEST) $(SPHINX) ## run the system tests and all longer suites, resumably, and print one table: make qualify FULL=1 ONLY=mysql
+qualify: needs $(SPHINX) $(TEST) ## run the system tests and all longer suites, resumably, and print one table: make qualify FULL=1 ONLY=mysql
 	@[ $$(id -u) != 0 ] || $(BIN)/python deploy/needs.py rollout kubernetes brokers providers zfs
 	$(BIN)/python -m tests.qualify --s3-tests $(SUITE) $(if $(FULL),--full) $(ONLY)
 

@@ -84,7 +84,7 @@ def test_condition_reaches_every_view(code, cluster, alerts):
     client.set_cookie("zapfs-console", "signed in")
     page = client.get("/console/machines").text
     assert f'data-code="{code}">{html.escape(MESSAGE)}' in page
-    assert kind.remedy in html.unescape(re.sub("</?code>", "`", page))
+    assert kind.remedy in html.unescape(re.sub("</?code>", "`", re.sub("<a .*?>|</a>", "", page)))
     assert "`" not in page
     assert ("notice verdict bad" in page) == (state == "critical")
 
