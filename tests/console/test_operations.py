@@ -191,7 +191,7 @@ def test_a_user_sees_only_the_pages_and_buttons_that_they_may_use(server, remote
     sign_in(page, keys.access_key, keys.secret_key)
     menu = page.get_by_role("navigation", name="Main navigation").get_by_role("link")
     expect(menu).to_have_text(["Buckets", "Jobs", "Remotes", "Manual"])
-    menu.last.click()
+    menu.filter(has_text="Remotes").click()
     expect(page.get_by_role("rowheader", name=remote)).to_be_visible()
     expect(page.get_by_role("link", name=remote)).to_have_count(0)  # its page needs further permissions
     expect(page.get_by_role("main").get_by_role("button")).to_have_count(0)
