@@ -384,9 +384,10 @@ def _add_all_commands(commands: "argparse._SubParsersAction[_Parser]") -> None:
 def _add_migrate(commands: "argparse._SubParsersAction[_Parser]") -> None:
     migrate = commands.add_parser(
         "migrate",
-        help="upgrade the database schema for gateways that run as separate roles",
-        description="Apply schema migrations to the metadata database before you start newer gateways. `zapfs server` "
-        "and `zapfs node` do this by themselves. To copy data from another S3 server, use `zapfs admin migrate run`.",
+        help="upgrade the schema of a MySQL or MariaDB database that you run yourself",
+        description="Apply schema migrations to the metadata database before you start a newer release. `zapfs node`, "
+        "and a server with SQLite, do this by themselves. To copy data from another S3 server, use "
+        "`zapfs admin migrate run`.",
     )
     migrate.add_argument(
         "--new-database", action="store_true", help="create an empty database even if the store previously had one"
