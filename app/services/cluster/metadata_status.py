@@ -30,6 +30,7 @@ from app.services.cluster.shard_status import shard_conditions, shard_risk, shar
 COMPONENTS: Final = ("database", "gateway", "manager", "backup")
 """What can be a single point of failure in a cluster."""
 _WAIT_FOR_COPY: Final = "wait, and stop no member; `zapfs database members` shows the progress"
+_WAIT_FOR_BACKUP: Final = "wait for the scheduled backup; `zapfs backup status` shows its progress"
 _LAG_MAX: Final = 1_000  # transactions, as in the alert rule
 _OVERDUE_MS_MIN: Final = 60_000  # beyond two intervals, for the delays of the schedule and the heartbeats
 
@@ -226,8 +227,10 @@ def cluster_metadata_conditions(status: MetadataStatus, now_ms: int, *, is_probe
     yield from shard_conditions(status.shards)
     yield from codes.GATEWAY_UNREADY.each(status.problems)
     yield from _database_conditions(status.members, status.backup, now_ms)
+    awaits_backup = status.backup and status.backup.destination and not status.backup.last_ms
     for component, risk in zip(status.single_components, status.single_points_of_failure, strict=True):
-        yield codes.SINGLE_POINT_OF_FAILURE(risk, subject=component)
+        step = _WAIT_FOR_BACKUP if component == "backup" and awaits_backup else ""
+        yield codes.SINGLE_POINT_OF_FAILURE(risk, subject=component, remedy=step)
 
 
 def _database_conditions(

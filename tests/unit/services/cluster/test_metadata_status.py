@@ -10,7 +10,7 @@ from app.core.placement.cluster_map import NodeHealth, NodeReport
 from app.core.placement.database_report import BackupReport, DatabaseMember, DatabaseReport
 from app.core.placement.margins import host_failures_survived
 from app.services.cluster.database_gauges import database_gauges
-from app.services.cluster.metadata_status import MetadataStatus, metadata_of_cluster
+from app.services.cluster.metadata_status import MetadataStatus, cluster_metadata_conditions, metadata_of_cluster
 
 NOW_MS = 10**9
 BACKUP = BackupReport("/backups", 3_600, NOW_MS - 5_000)
@@ -73,6 +73,12 @@ def test_each_single_point_of_failure_is_named(found, component, text):
 def test_backup_on_the_only_database_host_is_a_risk():
     assert "same host, a" in both(members=(A,), backup=replace(BACKUP, host="a")).single_points_of_failure[-1]
     assert not both(backup=replace(BACKUP, host="a")).single_points_of_failure
+
+
+@pytest.mark.parametrize(("backup", "waits"), [(replace(BACKUP, last_ms=0), True), (BackupReport(), False)])
+def test_only_a_scheduled_first_backup_is_worth_waiting_for(backup, waits):
+    (condition,) = cluster_metadata_conditions(both(backup=backup), NOW_MS)
+    assert condition.remedy.startswith("wait for the scheduled backup") == waits
 
 
 def test_failed_and_overdue_backups_are_warnings():
