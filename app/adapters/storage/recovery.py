@@ -42,6 +42,10 @@ class RecoveryInterrupted(Exception):
     """Raised by a `progress` callback. The next recovery resumes the work."""
 
 
+class DeviceInUse(Unavailable):
+    """Another process has the device open, or is recovering it."""
+
+
 @dataclass(frozen=True, slots=True)
 class DeviceMarker:
     """The identity stored on a device.
@@ -78,8 +82,7 @@ def recover(
     """Recover a device, before any store is opened on it. Creates the directory when it is missing.
 
     Afterwards every blob whose put returned is in the index, no deleted one is, and every segment is sealed. Raises
-    Unavailable when another process uses the device, Corrupt when the directory is not a ZapFS device. `warn` gets a
-    line if the index was damaged.
+    DeviceInUse, or Corrupt when the directory is not a ZapFS device. `warn` gets a line if the index was damaged.
     """
     device = device if isinstance(device, DeviceFiles) else DeviceFiles(device)
     try:
@@ -91,7 +94,7 @@ def recover(
         lock = os.open(device.files / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             if not system_calls.try_lock_file(lock):
-                raise Unavailable(f"another process uses {device.root}; stop it first")
+                raise DeviceInUse(f"another process uses {device.root}; stop it first")
             report = _recover_locked(device, lock, warn, progress)
             if report.index_damage:
                 warn(f"the index of {device.root} could not be used and was rebuilt: {report.index_damage}")

@@ -53,6 +53,8 @@ class StoreOpener:
             self._offload.call(recovery.recover, device, do_nothing, self._progress)
         except recovery.RecoveryInterrupted:
             return Unavailable("the chunk store is closing")
+        except recovery.DeviceInUse:
+            return Unavailable(f"{device.root} will be opened after another process has recovered or closed it")
         except StoreError as error:
             return error
         return None

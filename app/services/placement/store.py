@@ -331,7 +331,7 @@ class WriteProgress:
             return Conflict("a blob id was used twice")
         devices = len(set(self.durable.values()))
         why = "; ".join(f"device {number}: {error}" for number, error in sorted(self.failures.items())[:4])
-        needed = write_quorum(self._profile, self._devices_up)
+        needed = max(1, write_quorum(self._profile, self._devices_up))
         what = f"{devices} of {needed} required devices stored the chunk ({why or 'too few devices'})"
         full = {number for number, error in self.failures.items() if isinstance(error, Full)}
         would_suffice = len(full.union(self.durable.values())) >= needed  # with space, despite the failed devices

@@ -350,3 +350,11 @@ def test_lookups_leave_the_event_loop_while_they_wait_for_the_disk(monkeypatch):
     assert lookups.get(b"id") is offload.call.return_value
     now.append(60.0)
     assert lookups.get(b"id") == "place"
+
+
+def test_worker_that_waits_for_another_does_not_advise_stopping_it(tmp_path):
+    device = filled(tmp_path)
+    with (device.files / "lock").open() as lock, closing(ThreadPool(2)) as offload:
+        assert system_calls.try_lock_file(lock.fileno())
+        with pytest.raises(Unavailable, match="will be opened after another process"):
+            reopening.StoreOpener(offload).open(device)
