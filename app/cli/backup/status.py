@@ -8,6 +8,7 @@ from app.cli.backup.site import site_status, status_lines
 from app.cli.output import format_fields, format_json, format_table, print_lines
 
 _JOB_COLUMNS: Final = ("kind", "started_ms", "state", "phase", "done_bytes", "total_bytes", "destination", "error")
+_NO_PHASE: Final = dict.fromkeys(("phase", "done_bytes", "total_bytes"))  # these describe only the last phase
 _UNSCHEDULED: Final = "not scheduled"
 Json = Mapping[str, Any]
 
@@ -46,7 +47,8 @@ def print_status(status: Json, *, as_json: bool) -> None:
     print_lines(format_fields(fields) if fields else [])
     if jobs := status.get("jobs"):
         newest = {job["kind"] == "drill": job for job in reversed(jobs)}.values()  # a drill hides no backup
-        print_lines(["", *format_table(jobs, _JOB_COLUMNS), *(line for job in newest for line in attention_lines(job))])
+        rows = [{**job, **_NO_PHASE} if job["state"] == "done" else job for job in jobs]
+        print_lines(["", *format_table(rows, _JOB_COLUMNS), *(line for job in newest for line in attention_lines(job))])
     if "kinds" in status:
         print_lines([*([""] if fields else []), *format_table(status["kinds"])])
     if "site" in status:
