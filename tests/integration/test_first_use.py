@@ -9,6 +9,7 @@ import pytest
 from tests.support.cluster.local_cluster import running
 from tests.support.server import Server
 from tests.support.shell import Shell, tree_digests
+from tests.support.waiting import wait_until
 from tests.support.wire.signer import Credentials
 
 
@@ -41,3 +42,9 @@ def test_objects_written_by_one_client_are_read_by_the_other(store: Server, tree
 
     shell.aws("s3", "rb", "--force", "s3://first-use")
     assert "first-use" not in [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]]
+
+
+def test_first_start_suggests_commands_with_the_public_address(tmp_path: Path) -> None:
+    with Server(tmp_path / "data", 1, dev=True, arguments=("--public-s3-url", "https://s3.example.com")) as server:
+        wait_until(lambda: " s3 ls " in server.log_tail(), describe=server.log_tail)
+        assert "aws --endpoint-url=https://s3.example.com s3 ls" in server.log_tail()

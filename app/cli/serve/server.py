@@ -310,13 +310,14 @@ def _announce(prepared: PreparedServer) -> None:
     if not (root.generated_now or settings.dev or sys.stdout.isatty()):
         return  # a restart in a journal
     shown = settings.dev and root.secret_key == DEV_SECRET_KEY
+    endpoint = settings.public_s3_url or s3
     print_line("Try:")
     print_line(f"  {admin}/ in a browser, or")
     print_line(f"  export AWS_ACCESS_KEY_ID={root.access_key} AWS_DEFAULT_REGION={settings.region}")
     print_line(f"  export AWS_SECRET_ACCESS_KEY={root.secret_key if shown else '...'}")
-    print_line(f"  aws --endpoint-url={s3} s3 mb s3://first")
-    print_line(f"  aws --endpoint-url={s3} s3 cp README.md s3://first/")
-    print_line(f"  aws --endpoint-url={s3} s3 ls s3://first")
+    print_line(f"  aws --endpoint-url={endpoint} s3 mb s3://first")
+    print_line(f"  aws --endpoint-url={endpoint} s3 cp README.md s3://first/")
+    print_line(f"  aws --endpoint-url={endpoint} s3 ls s3://first")
 
 
 def _now_ms() -> int:
