@@ -11,10 +11,10 @@ import urllib3
 
 from app.core.errors import Unavailable
 from app.core.limits import KIB, REMOTE_REQUESTS_MAX
+from app.runtime.http1.send_queues import TCP_NOTSENT_LOWAT
 from app.runtime.transfer_activity import report_activity
 
 _PIECE_BYTES: Final = 256 * KIB
-_TCP_NOTSENT_LOWAT: Final[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 25)  # a Python built for old systems lacks it
 
 
 def new_pool(url: str, silent_s: float, context: ssl.SSLContext | None, proxy: str = "", **options: Any) -> Any:
@@ -48,7 +48,7 @@ def new_pool(url: str, silent_s: float, context: ssl.SSLContext | None, proxy: s
 def _limit_unsent_bytes(connection: socket.socket) -> None:
     """The wait for a response begins when the kernel has accepted the body, so it must not hold minutes of data."""
     with suppress(OSError):  # some sandboxes lack the option; a broken connection fails in the next call
-        connection.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, _PIECE_BYTES)
+        connection.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, _PIECE_BYTES)
 
 
 def proxy_for(url: str) -> str:

@@ -5,6 +5,7 @@ import re
 import subprocess
 import tomllib
 from collections import Counter
+from importlib import import_module
 
 from app.runtime.manual import redirects
 from tests.tidy import exemptions
@@ -21,7 +22,7 @@ CLOCKS_AND_CHANCE = {
     "uuid.uuid4",
     "os.urandom",
 }
-RARE_IN_OS = r"\bos\.(RWF_|MFD_|memfd_create|copy_file_range|pidfd_open|P_PIDFD)"
+RARE_NAMES = r"\bos\.(RWF_|MFD_|memfd_create|copy_file_range|pidfd_open|P_PIDFD)|\bsocket\.TCP_NOTSENT_LOWAT"
 WORDS_OF_SKIPPING = {"skip", "skipif", "importorskip", "xfail"}
 
 
@@ -54,8 +55,22 @@ def test_no_exemption_for_a_clock_is_left_over():
     assert [n for n, (allowed, _) in exemptions.CLOCKS.items() if not allowed <= reads_chance_or_clock(ROOT / n)] == []
 
 
-def test_os_names_missing_in_conda_forge_and_uv_pythons_are_guarded():
-    assert [name_of(path) for path in files() if re.search(RARE_IN_OS, path.read_text())] == []
+def test_names_missing_in_conda_forge_and_uv_pythons_are_guarded():
+    assert [name_of(path) for path in files() if re.search(RARE_NAMES, path.read_text())] == []
+
+
+def test_this_python_has_every_name_that_depends_on_its_build():
+    """The qualification runs this with conda-forge's Python, which finds the names that RARE_NAMES lacks."""
+    modules = {name: import_module(name) for name in ("errno", "fcntl", "mmap", "os", "resource", "select", "socket")}
+    missing = [
+        f"{name_of(path)}: {node.value.id}.{node.attr}"
+        for path in files()
+        for known in [modules.keys() & imported(path)]
+        for node in nodes(path)
+        if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name) and node.value.id in known
+        if not hasattr(modules[node.value.id], node.attr)
+    ]
+    assert missing == []
 
 
 def test_every_bound_is_used():

@@ -15,6 +15,7 @@ from typing import Final
 
 from app.core.limits import BUFFER_BUDGET_BYTES, KIB, MIB
 
+TCP_NOTSENT_LOWAT: Final[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 25)  # a Python built for old systems lacks it
 SHORTEST_BYTES: Final = 16 * KIB  # the kernel exceeds any limit by up to one packet of 64 KiB
 _LONGEST_BYTES: Final = 2 * MIB
 _FAST_BYTES_PER_S: Final = MIB
@@ -100,7 +101,7 @@ class SendQueue:
     def _set(self, length: int) -> None:
         self._account(length)
         with suppress(OSError):  # some sandboxes lack the option, and the next send reports a closed socket
-            self._raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, length)
+            self._raw.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, length)
 
     def _account(self, length: int) -> None:
         self._budget.held += length - self.length
