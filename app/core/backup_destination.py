@@ -16,6 +16,7 @@ RETAINED_ADVICE: Final = (
     "the bucket is versioned, so it retains the data of deleted backups: add a lifecycle rule that expires "
     "noncurrent versions after at least 30 days, and their delete markers"
 )
+FIRST_BACKUP_STEP: Final = "wait for the scheduled backup; `zapfs backup status` shows its progress or its error"
 WAITING: Final = "waiting for the destination"
 """Begins the status of a backup during an outage."""
 INDEXING: Final = "the indexes of the backup are still being read"

@@ -12,6 +12,7 @@ from app.backup.rules.pruning import kept_until
 from app.backup.rules.turnover import Incident
 from app.backup.stores.repository import Repository
 from app.backup.stores.snapshot import DATABASE_NOTE
+from app.core.backup_destination import FIRST_BACKUP_STEP
 from app.core.errors import StoreError
 from app.core.health import codes
 from app.core.health.conditions import Condition
@@ -182,9 +183,10 @@ class BackupHistory:
 
     def conditions(self) -> Iterator[Condition]:
         """Report if no backup would survive the loss of a disk, or if backups have stopped."""
+        first_step = FIRST_BACKUP_STEP if self._settings.server_backup_to else ""
         with suppress(StoreError):  # readiness reports a database that cannot be read
             if not self._store.prefixes_in_use((), (HISTORY_NOTE, OWNER_NOTE))[1]:  # one query instead of nine
-                yield codes.NO_BACKUP("")
+                yield codes.NO_BACKUP(remedy=first_step)
                 return
             if self.of(self._settings.server_backup_to).get("gone"):
                 yield codes.SERVER_BACKUP_FAILED(
@@ -202,7 +204,7 @@ class BackupHistory:
                     remedy="replicate important buckets, or turn server_backup_metadata_only off",
                 )
             elif not used:
-                yield codes.NO_BACKUP(_UNCONFIRMED if self._has_unconfirmed() else "")
+                yield codes.NO_BACKUP(_UNCONFIRMED if self._has_unconfirmed() else "", remedy=first_step)
             elif all(each.get("same_disk") for each in with_data):
                 yield codes.NO_BACKUP("every backup of the object data is on one of the server's own disks")
             elif names := self.migrations_after(

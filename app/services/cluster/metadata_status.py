@@ -6,7 +6,7 @@ from dataclasses import asdict, dataclass
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from app.core.backup_destination import WAITING
+from app.core.backup_destination import FIRST_BACKUP_STEP, WAITING
 from app.core.cluster import ClusterState
 from app.core.health import codes
 from app.core.health.conditions import Condition
@@ -30,7 +30,6 @@ from app.services.cluster.shard_status import shard_conditions, shard_risk, shar
 COMPONENTS: Final = ("database", "gateway", "manager", "backup")
 """What can be a single point of failure in a cluster."""
 _WAIT_FOR_COPY: Final = "wait, and stop no member; `zapfs database members` shows the progress"
-_WAIT_FOR_BACKUP: Final = "wait for the scheduled backup; `zapfs backup status` shows its progress"
 _LAG_MAX: Final = 1_000  # transactions, as in the alert rule
 _OVERDUE_MS_MIN: Final = 60_000  # beyond two intervals, for the delays of the schedule and the heartbeats
 
@@ -229,7 +228,7 @@ def cluster_metadata_conditions(status: MetadataStatus, now_ms: int, *, is_probe
     yield from _database_conditions(status.members, status.backup, now_ms)
     awaits_backup = status.backup and status.backup.destination and not status.backup.last_ms
     for component, risk in zip(status.single_components, status.single_points_of_failure, strict=True):
-        step = _WAIT_FOR_BACKUP if component == "backup" and awaits_backup else ""
+        step = FIRST_BACKUP_STEP if component == "backup" and awaits_backup else ""
         yield codes.SINGLE_POINT_OF_FAILURE(risk, subject=component, remedy=step)
 
 

@@ -185,3 +185,10 @@ def test_a_takeover_by_a_copy_whose_clock_is_behind_is_noticed(server):
     database = replace(own.database, database_id="copy")
     repository.commit(replace(own, name=copy_name(made_ms, 2), sequence=2, created_ms=made_ms, database=database))
     assert "has taken over" in server.wait(server.writer.start_backup(server.writer.destination(""))).error
+
+
+@pytest.mark.parametrize("is_scheduled", [True, False])
+def test_schedule_is_advised_only_if_there_is_none(server, is_scheduled):
+    settings = replace(server.source.settings, server_backup_to="/backups" if is_scheduled else "")
+    (condition,) = history.BackupHistory(server.source.store, settings).conditions()
+    assert (condition.code, "server_backup_to" in condition.remedy) == ("no_backup", not is_scheduled)
