@@ -51,20 +51,29 @@ def redirects() -> Mapping[str, str]:
 def find_page(name: str) -> ManualPlace | None:
     """The place that a message of any release cites, or that a short name such as `backup` or `guide/backup` means.
 
-    Letter case, the ../ of a link, and punctuation that was copied with the name are ignored."""
+    If several pages have that name, the section decides. Letter case, the ../ of a link, and punctuation that was
+    copied with the name are ignored."""
     page, _, anchor = name.strip().strip("()`'\".,;:").lstrip("./").lower().partition("#")
     page = f"{page.removesuffix('.md')}.md"
+    places = [place for folder in _FOLDERS if (place := _place_at(folder + page, anchor))]
+    with_section = (place for place in places if not place.anchor or _has_section(place.page, place.anchor))
+    return next(with_section, places[0] if places else None)
+
+
+def _place_at(path: str, anchor: str) -> ManualPlace | None:
     known = {each.lower(): each for each in files()}
-    for path in (folder + page for folder in _FOLDERS):
-        if moved := redirects().get(f"{path}#{anchor}"):
-            return ManualPlace(*moved.split("#"))
-        if path in known:
-            return ManualPlace(known[path], anchor)
-        if moved := redirects().get(path):
-            place = ManualPlace(*moved.split("#"))
-            has_section = any(heading.anchor == anchor for heading in headings(read_page(place.page)))
-            return place._replace(anchor=anchor) if has_section else place
+    if moved := redirects().get(f"{path}#{anchor}"):
+        return ManualPlace(*moved.split("#"))
+    if path in known:
+        return ManualPlace(known[path], anchor)
+    if moved := redirects().get(path):
+        place = ManualPlace(*moved.split("#"))
+        return place._replace(anchor=anchor) if _has_section(place.page, anchor) else place
     return None
+
+
+def _has_section(page: str, anchor: str) -> bool:
+    return any(heading.anchor == anchor for heading in headings(read_page(page)))
 
 
 def read_page(page: str) -> str:
