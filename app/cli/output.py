@@ -290,7 +290,8 @@ def _redundancy_of_cluster(report: Row | None) -> list[str]:
     if report is None:
         return []
     hosts = report["hosts_may_fail"]
-    fail = f"any {hosts} hosts may fail" if hosts > 1 else "any one host may fail" if hosts else "no host may fail"
+    counted = f"{hosts} hosts" if hosts > 1 else "one host"
+    fail = f"any {counted} may fail without data loss" if hosts else "no host may fail"
     data = report.get("data_hosts_may_fail", hosts)
     if not report.get("may_fail_known", True):
         fail = f"the number of hosts that may fail is {_UNKNOWN_MARGIN}"
