@@ -63,7 +63,9 @@ def _add_backup(verbs: Any, connection: argparse.ArgumentParser, add_settings: A
     verify = _parser(verbs, "verify", "read backups and verify every checksum")
     verify.add_argument("--name", help="verify this backup only")
     drill = _parser(verbs, "drill", "test a restore of the newest backup without changing any data", connection)
-    prune = _parser(verbs, "prune", "delete backups that are outside the server's retention settings", connection)
+    prune = _parser(
+        verbs, "prune", "delete backups that are outside the retention settings, even recent ones", connection
+    )
     restore = _parser(verbs, "restore", "restore objects (--bucket), or everything into a new server or cluster")
     restore.add_argument("--name", help="the backup to restore (default: the newest complete one)")
     # These two also apply without --bucket, to the rollback of a server by a metadata-only backup.

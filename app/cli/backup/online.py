@@ -133,8 +133,8 @@ def _result_lines(job: Job) -> list[str]:
             f"{format_size(result['chunk_bytes'])}); {format_size(result['written_bytes'])} written, database included",
             *tier_lines(result["tiered_objects"]),
             f"A restore needs master key {', '.join(result['master_keys'])}, which is not in the backup but in "
-            f"{result['master_key_location']}. `zapfs backup recovery-file FILE {shell_word(job['destination'])}` "
-            "saves it with the settings.",
+            f"{result['master_key_location']}. If you have no current recovery file, save the key and the settings "
+            f"with `zapfs backup recovery-file FILE {shell_word(job['destination'])}`.",
         ]
     if "pruned_backups" in result:
         lines.append(f"pruned {result['pruned_backups']} backups, {format_size(result['freed_bytes'])} freed")
