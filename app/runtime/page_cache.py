@@ -6,6 +6,7 @@ writes zeros into a folio that crosses an end of the hole. A client would receiv
 """
 
 import ctypes
+import errno
 import mmap
 import os
 from collections.abc import Callable, Iterable
@@ -16,19 +17,20 @@ from app.runtime.disk_space import file_system_magic
 FOLIO_BYTES_MAX: Final = mmap.PAGESIZE * mmap.PAGESIZE // 8
 """A huge page. A folio is aligned to its size, which is a power of two."""
 _EVICTED_BYTES_MAX: Final = 2 << 20  # a larger folio counts as in use; with 64 KiB pages, a huge page has 512 MiB
-_NOWAIT: int = getattr(os, "RWF_NOWAIT", 8)  # a Python built for old systems lacks it, and raises NotImplementedError
+_NOWAIT: int = getattr(os, "RWF_NOWAIT", 8)  # a Python built for old systems lacks it
 _TMPFS_MAGIC: Final = 0x01021994
 _MAP_FAILED: Final = ctypes.c_void_p(-1).value
 _CACHESTAT: Final = 451  # the number of the system call, on x86-64 and arm64
 _LOWEST_BIT: Final = bytes(value & 1 for value in range(256))
 _BEYOND_ANY_FILE: Final = 1 << 40
 _Range: Final = ctypes.c_uint64 * 2  # struct cachestat_range: offset, length
+_Vector: Final = ctypes.c_size_t * 2  # struct iovec: address, length
 _Counts: Final = ctypes.c_uint64 * 5  # struct cachestat, which begins with the cached pages
 
 CacheProbe = Callable[[int, int, int], bool]
 """Whether all of a range (descriptor, offset, length) is in the page cache. Never waits for the disk."""
 
-_libc = ctypes.CDLL(None)
+_libc = ctypes.CDLL(None, use_errno=True)
 _libc.mmap64.restype = ctypes.c_void_p
 _libc.mmap64.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_int64]
 _libc.mincore.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_char_p]
@@ -138,15 +140,35 @@ def read_without_waiting(fd: int, offset: int, length: int) -> bytearray | None:
 def fill_without_waiting(fd: int, offset: int, buffer: bytearray | memoryview) -> bool:
     """As `read_without_waiting`, into a buffer. False if it could not be filled."""
     try:
-        return os.preadv(fd, [buffer], offset, _NOWAIT) == len(buffer)
-    except (OSError, NotImplementedError):
+        return _read_cached(fd, offset, buffer) == len(buffer)
+    except OSError:
         return False
 
 
 def is_evicted(fd: int, offset: int) -> bool:
     """Whether the kernel says that a byte is not in the page cache. Without RWF_NOWAIT, it does not say."""
     try:
-        os.preadv(fd, [bytearray(1)], offset, _NOWAIT)
-    except (OSError, NotImplementedError) as error:
+        _read_cached(fd, offset, bytearray(1))
+    except OSError as error:
         return isinstance(error, BlockingIOError)
     return False
+
+
+def _read_cached(fd: int, offset: int, buffer: bytearray | memoryview) -> int:
+    """preadv2(2) with RWF_NOWAIT. Raises OSError."""
+    try:
+        return os.preadv(fd, [buffer], offset, _NOWAIT)
+    except NotImplementedError:  # conda-forge's and uv's Pythons are built for a C library without that call
+        return _read_cached_with_libc(fd, offset, buffer) if len(buffer) else 0
+
+
+def _read_cached_with_libc(fd: int, offset: int, buffer: bytearray | memoryview) -> int:
+    if not hasattr(_libc, "preadv64v2"):
+        raise OSError(errno.ENOSYS, "the C library lacks preadv2")
+    first_byte = ctypes.c_char.from_buffer(buffer)
+    vector = _Vector(ctypes.addressof(first_byte), len(buffer))
+    count: int = _libc.preadv64v2(fd, vector, 1, ctypes.c_int64(offset), _NOWAIT)
+    if count < 0:
+        number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number))
+    return count

@@ -6,6 +6,7 @@ import os
 import time
 from contextlib import ExitStack
 from mmap import PAGESIZE
+from unittest.mock import Mock
 
 import pytest
 
@@ -242,8 +243,23 @@ def test_without_cachestat_another_probe_is_chosen(disk, monkeypatch, mincore):
     if mincore:
         monkeypatch.setattr(page_cache._libc, "mincore", mincore)
     os.pread(disk.fd, 1, 0)
-    last_resort = page_cache._are_samples_readable if hasattr(os, "RWF_NOWAIT") else None
-    assert page_cache.find_cache_probe(disk.fd) is (last_resort if mincore else page_cache._is_resident)
+    expected = page_cache._are_samples_readable if mincore else page_cache._is_resident
+    assert page_cache.find_cache_probe(disk.fd) is expected
+
+
+def test_python_without_preadv2_reads_the_cache_without_waiting(disk, monkeypatch):
+    monkeypatch.setattr(os, "preadv", Mock(side_effect=NotImplementedError))
+    cached = os.pread(disk.fd, 5_000, 100)
+    assert page_cache.read_without_waiting(disk.fd, 100, 5_000) == cached
+    assert page_cache.read_without_waiting(disk.fd, 1 << 40, 1) is None
+    assert page_cache.read_without_waiting(-1, 100, 1) is None
+    assert not page_cache.is_evicted(disk.fd, 100)
+
+    def is_evicted():
+        os.posix_fadvise(disk.fd, 0, 0, os.POSIX_FADV_DONTNEED)
+        return page_cache.is_evicted(disk.fd, 100)
+
+    until(is_evicted)
 
 
 @pytest.mark.parametrize("method", METHODS)
