@@ -47,8 +47,10 @@ class Authority:
         return paths
 
     def context(self) -> ssl.SSLContext:
-        """For clients that trust this authority."""
-        return ssl.create_default_context(cafile=self.path)
+        """For clients that trust this authority. Like many private ones, it omits extensions that Python 3.13 wants."""
+        context = ssl.create_default_context(cafile=self.path)
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        return context
 
     def _sign(
         self,
