@@ -8,6 +8,7 @@ import pytest
 
 from tests.chaos.upgrade import releases
 from tests.rollout import debian, packages
+from tests.rollout.cluster import wheelhouse
 from tests.rollout.engine import until
 from tests.rollout.hosts import Host, Run, call
 from tests.rollout.manual import Reader, blocks, shell_of, with_disk
@@ -148,7 +149,7 @@ def test_mariadb_of_the_user_keeps_running(boot):
 
 def test_one_command_installs_the_units_from_a_virtual_environment(run, boot, tmp_path):
     host = boot(debian.FRESH_12)
-    wheels = packages.released_wheelhouse()
+    wheels = wheelhouse()
     call(sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--wheel-dir", host.root / "root", ROOT)
     packages.copy(host, wheels)
     host.download("install", "python3-venv")
