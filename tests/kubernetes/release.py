@@ -91,6 +91,8 @@ class Release:
                 output = writer.communicate()[0]
         counts |= json.loads(output)
         print(f"requests under load: {counts}")
+        if "failed" in counts:
+            self._print_logs()
         assert counts.keys() <= {"written", "intact", "failed"}
         self.verify_ledger()
 
@@ -98,6 +100,13 @@ class Release:
         done = self.cluster.attempt(*self._ledger_command("verify"))
         assert json.loads(done.stdout or "{}") == {"intact": self._acknowledged()}, done.stderr[-2000:]
         print(f"verified {self._acknowledged()} objects")
+
+    def _print_logs(self) -> None:
+        """They are deleted with the cluster."""
+        logs = ("logs", _SERVING, "--all-containers", "--prefix", "--timestamps", "--tail=200")
+        for words in (("get", "events", "--sort-by=.lastTimestamp"), logs):
+            done = self.cluster.attempt("kubectl", self.in_namespace, *words)
+            print(done.stdout, done.stderr)
 
     def _acknowledged(self) -> int:
         return len(self.ledger.read_text().splitlines()) if self.ledger.exists() else 0
