@@ -56,7 +56,7 @@ def find_page(name: str) -> ManualPlace | None:
     page, _, anchor = name.strip().strip("()`'\".,;:").lstrip("./").lower().partition("#")
     page = f"{page.removesuffix('.md')}.md"
     places = [place for folder in _FOLDERS if (place := _place_at(folder + page, anchor))]
-    with_section = (place for place in places if not place.anchor or _has_section(place.page, place.anchor))
+    with_section = (place for place in places if anchor and _has_section(place.page, place.anchor))
     return next(with_section, places[0] if places else None)
 
 

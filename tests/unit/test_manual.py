@@ -54,6 +54,7 @@ def test_pages_of_a_release_and_the_sections_that_it_cites_are_found(commit):
         ("docs/search.md#limits", "docs/reference/using.md#limits-of-a-search"),
         ("../reference/tls.md#behind-a-proxy", "docs/reference/tls.md#behind-a-proxy"),
         ("health.md#conditions", "docs/reference/health.md#conditions"),
+        ("health.md#unknown", "docs/guide/health.md#unknown"),
         ("changelog", "CHANGELOG.md"),
     ],
 )
