@@ -206,7 +206,10 @@ class BackupHistory:
             elif not used:
                 yield codes.NO_BACKUP(_UNCONFIRMED if self._has_unconfirmed() else "", remedy=first_step)
             elif all(each.get("same_disk") for each in with_data):
-                yield codes.NO_BACKUP("every backup of the object data is on one of the server's own disks")
+                yield codes.NO_BACKUP(
+                    "every backup of the object data is on one of the server's own disks",
+                    remedy="make the backups on a separate disk or on another server",
+                )
             elif names := self.migrations_after(
                 max(each.get("data_ms", each.get("complete_ms", 0)) for each in with_data)
             ):
