@@ -118,7 +118,7 @@ chaos: $(TEST) ## inject faults into a cluster under load and verify the data; n
 	@$(BIN)/python deploy/needs.py test-system
 	$(BIN)/python -m tests.chaos.sick --seed $(SEED) --seeds $(SEEDS)
 	$(BIN)/python -m tests.chaos.cluster.lost_zone
-	$(BIN)/python -m tests.chaos.nodes $(if $(VICTIM),--victim $(VICTIM))
+	$(BIN)/python -m tests.chaos.nodes
 
 operators: $(TEST) ## run 140 seeds of operator commands and faults; needs root
 	$(BIN)/python -m tests.chaos.operators

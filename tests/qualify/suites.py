@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from deploy.needs import PATH, PYTHONS
+from tests.chaos.nodes import SCENARIOS
 from tests.chaos.upgrade import releases
 from tests.support.server import ROOT
 
@@ -168,7 +169,9 @@ def default_suites(s3_tests: str) -> list[Suite]:
         Suite("lowest-versions/integration", f"{PYTHON} -m tests.qualify.lowest -k 'not unit'"),
         Suite("vitess/contract", vitess, programs=("go",)),
         Suite("rollout/nodes-systemd", f"PYTEST_ADDOPTS=\"-k 'not compose'\" {nodes}", needs_root=True),
-        Suite("chaos/1", "make chaos SEEDS=1 VICTIM=none"),
+        *(_module(f"chaos/{part}-1", f"chaos.{part} --seed 1 --seeds 1") for part in ("cluster", "sick")),
+        _module("chaos/lost-zone", "chaos.cluster.lost_zone"),
+        *(_module(f"chaos/nodes-{name}", f"chaos.nodes --victim none --scenario {name}") for name in SCENARIOS),
         _module("scale/starts-small", "scale.starts --scale 0.1 --idle-seconds 60")._replace(free_gb=5),
         _module("scale/deletions-xfs", "scale.deletions --file-systems xfs"),
         _module("scale/checkpoints-small", "scale.checkpoints --megabytes 200"),
