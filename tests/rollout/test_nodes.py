@@ -63,6 +63,8 @@ def hosts(run: Run, request: pytest.FixtureRequest) -> Iterator[list[Host]]:
     booted = run.boot(3, disks=1, system=request.param)
     for host in booted:
         install(host)
+        host.download("install", "e2fsprogs")
+        host.ssh("apt-get install --yes e2fsprogs")
         host.ssh(f"set -e\n{with_disk(guide_script('disk'), host, 0)}")
     yield booted
     for host in booted:
