@@ -94,9 +94,9 @@ def replace_machine(cluster: WrittenCluster) -> None:
     c.kill()
     wait_until(lambda: a.listing().get("must_not_fail") == ["a", "b"], SECONDS_MAX, interval_s=3)
     new = cluster.replace(2, 14)
+    cluster.await_recovery()  # the gateways restart in turn, because a vote has moved
     assert _served_certificate(new) == _served_certificate(a)
     assert "http://" not in "".join(line for line in new.log.read_text().splitlines() if f":{S3_PORT}" in line)
-    cluster.await_recovery()
     assert a.listing()["differing_settings"] == {}
     new.output("backup", "create")
 
