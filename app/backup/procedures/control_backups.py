@@ -21,7 +21,8 @@ from app.backup.rules.control_backups import (
 from app.backup.rules.retention import Retention
 from app.backup.rules.schedule import Timing
 from app.backup.services.independence import require_other_installation
-from app.backup.stores.files import BucketFiles, DirectoryFiles, translating_os_errors
+from app.backup.stores.bucket_files import BucketFiles
+from app.backup.stores.files import DirectoryFiles, translating_os_errors
 from app.backup.stores.threaded_store import cooperative
 from app.core.backup_destination import BackupDestination
 from app.core.errors import StoreError

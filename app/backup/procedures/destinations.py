@@ -9,8 +9,9 @@ from typing import Final, NamedTuple
 from app.adapters.cluster.local import RunBlocking
 from app.adapters.remotes import RemoteClients
 from app.adapters.standby import records
+from app.backup.stores.bucket_files import BucketFiles
 from app.backup.stores.file_process import FileProcesses
-from app.backup.stores.files import BackupFiles, BucketFiles, DirectoryFiles
+from app.backup.stores.files import BackupFiles, DirectoryFiles
 from app.backup.stores.object_locks import DestinationObjectLocks
 from app.backup.stores.past_files import PastFiles
 from app.backup.stores.repository import Repository

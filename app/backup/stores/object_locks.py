@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 
 from gevent.pool import Pool
 
-from app.backup.stores.files import BucketFiles
+from app.backup.stores.bucket_files import BucketFiles
 from app.backup.stores.past_files import FileVersion, list_versions
 from app.core.backup_destination import PROBE_PREFIX
 from app.core.errors import DestinationRefusal, Missing, StoreError, result_or_error

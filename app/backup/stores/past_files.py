@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, NamedTuple
 
-from app.backup.stores.files import BucketFiles
+from app.backup.stores.bucket_files import BucketFiles
 from app.core.errors import Conflict, Missing
 from app.core.model import iso_time
 

@@ -204,6 +204,6 @@ def test_backups_beyond_the_first_page_of_a_bucket_are_listed_too(monkeypatch):
 
     files = mock_bucket(monkeypatch, respond)
     assert [name for name, _ in files.scan_names("")] == ["000", "001", "002", "003", "004"]
-    monkeypatch.setattr("app.backup.stores.files.BACKUPS_LISTED_MAX", 4)
+    monkeypatch.setattr("app.backup.stores.bucket_files.BACKUPS_LISTED_MAX", 4)
     with pytest.raises(Unavailable, match="use another prefix"):
         files.scan_names("")

@@ -15,8 +15,9 @@ from app.backup.procedures.history import OWNER_NOTE
 from app.backup.procedures.restore_record import RESTORE_NOTE, RestoreRecord
 from app.backup.rules.signs_of_life import HEARTBEAT, Observations, SignOfLife
 from app.backup.services import queued_deletions
+from app.backup.stores.bucket_files import BucketFiles
 from app.backup.stores.chunk_map import count_tier_deletions, finish_database
-from app.backup.stores.files import BucketFiles, DirectoryFiles
+from app.backup.stores.files import DirectoryFiles
 from app.backup.stores.heartbeat import HEARTBEAT_FILE, read_heartbeat, read_signs, write_heartbeat
 from app.backup.stores.repository import DestinationLock, Repository
 from app.core.backup_destination import parse_destination

@@ -32,8 +32,9 @@ GATEWAY = "app.cli.command, app.cli.serve.cluster_gateway, app.runtime.http1.wor
         ),
         (f"{GATEWAY}, roles.metadata_agent", ("app.api.console", "boto3", "jwt", "ldap3", "pysyncobj")),
         ("app.cli.serve.cluster_manager, roles.manager_core", ("app.api.s3", "boto3", "flask", "pydantic", "pymysql")),
+        ("app.backup.stores.file_worker", ("app.core.cluster", "gevent")),
     ],
-    ids=["file host worker", "file host agent", "gateway worker", "gateway agent", "manager core"],
+    ids=["file host worker", "file host agent", "gateway worker", "gateway agent", "manager core", "backup files"],
 )
 def test_cluster_process_does_not_import_modules_of_other_roles(modules, unused):
     """A process inherits the modules of its front process."""
