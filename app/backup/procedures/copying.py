@@ -99,6 +99,7 @@ class BackupWriter:
                 if data:
                     self._blocks.put(entry.chunk_id[:KEY_BYTES], data, len(data))
                     copied, copied_bytes = copied + 1, copied_bytes + len(data)
+                del data  # before the next chunk is read
                 self._progress.advance(entry.length)
                 self._spend(entry.length)
         self._blocks.flush()

@@ -1,5 +1,7 @@
 """Reads the chunks that a copy of the database refers to."""
 
+from io import BytesIO
+
 from app.core import limits
 from app.core.checksums import hasher
 from app.core.errors import Corrupt, Overloaded, StoreError
@@ -13,9 +15,11 @@ from app.services.storage.writer import CHUNK_ID_ALGORITHM
 
 def read_chunk(opener: ChunkOpener, entry: ChunkEntry, offload: ThreadPool) -> bytes:
     """The bytes of a chunk, verified against its id, also if its blob was replaced. Raises StoreError."""
+    joined = BytesIO()  # a list of the slices would need the chunk's memory twice
     with opener.open(entry) as reader:
-        starts = range(0, entry.length, limits.SLICE_BYTES)
-        data = b"".join([reader.read(start, min(limits.SLICE_BYTES, entry.length - start)) for start in starts])
+        for start in range(0, entry.length, limits.SLICE_BYTES):
+            joined.write(reader.read(start, min(limits.SLICE_BYTES, entry.length - start)))
+    data = joined.getvalue()
     verify_chunk(data, entry, offload)
     return data
 
