@@ -35,10 +35,20 @@ def seconds_to_moment(interval_s: float, jitter_s: float = 0.0, slack_s: float =
 
     Intervals of whole seconds share one moment per second, and half seconds two. `interval_s + jitter_s` is rounded to
     these moments, and counted from the last one, or from one that is at most `slack_s` ahead."""
-    step_s = next((step_s for step_s in (4 * _MOMENT_S, 2 * _MOMENT_S) if interval_s % step_s == 0), _MOMENT_S)
+    step_s = 4 * _MOMENT_S
+    while step_s > _MOMENT_S and interval_s % step_s:
+        step_s /= 2
     steps = round((interval_s + jitter_s) / step_s)
     now_s = monotonic() - getpid() * _GOLDEN_RATIO % 1
     return ((now_s + slack_s) // step_s + steps) * step_s - now_s
+
+
+def wait_or_set(event: Event, seconds: float) -> None:
+    """Wait for an event, which is set after `seconds` at the latest. For waits that usually last that long: a timeout
+    of `Event.wait` throws an exception into the greenlet, which costs more than most periodic tasks."""
+    with gevent.get_hub().loop.timer(seconds) as timer:
+        timer.start(event.set, update=True)
+        event.wait()
 
 
 class PeriodicTask:
@@ -115,13 +125,14 @@ class PeriodicTask:
         self._is_resting = True  # before the check, so that another thread cannot add work unnoticed
         if not self.is_idle() or self._wake.is_set():
             self._is_resting = False
-            self._wake.wait(self._pause_s())
+            wait_or_set(self._wake, self._pause_s())
             return
         self._resumed.clear()
-        is_resumed = self._resumed.wait(seconds_to_moment(_REST_S))
+        wait_or_set(self._resumed, seconds_to_moment(_REST_S))
+        is_resumed = not self._is_resting
         self._is_resting = False
         if is_resumed:  # not at once, or a busy process would make one call for each request
-            self._wake.wait(seconds_to_moment(max(self._interval_s, _MOMENT_S), slack_s=0.0))
+            wait_or_set(self._wake, seconds_to_moment(max(self._interval_s, _MOMENT_S), slack_s=0.0))
 
     def _run(self) -> None:
         while not self._stopping:

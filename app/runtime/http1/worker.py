@@ -43,7 +43,7 @@ from app.runtime.http1.request import (
 )
 from app.runtime.http1.response import ERROR_CODES, BadRequest, ResponseWriter, date_line, render_error
 from app.runtime.http1.tls import TlsConnection
-from app.runtime.tasks import seconds_to_moment
+from app.runtime.tasks import seconds_to_moment, wait_or_set
 
 DRAIN_READ_BYTES: Final = 64 * KIB
 
@@ -362,7 +362,8 @@ class LeanWorker(GeventWorker):  # type: ignore[misc]  # gunicorn has no types
             listeners.append(Listener(local, serve, self.log, slots=self.worker_connections, siblings=False))
         while self.alive:
             self.notify()
-            self._stopping.wait(seconds_to_moment(NOTIFY_SECONDS))
+            wait_or_set(self._stopping, seconds_to_moment(NOTIFY_SECONDS))
+            self._stopping.clear()
         state.alive = False
         for listener in listeners:
             listener.close()

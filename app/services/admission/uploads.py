@@ -26,6 +26,7 @@ from app.core.errors import S3Error
 from app.core.limits import MIB
 from app.core.model import Body
 from app.ports.admission import NO_CLAIM, PROCESSORS, SharedLoad, Window, WorkerLoad
+from app.runtime.tasks import wait_or_set
 from app.services.admission import inflow, window
 from app.services.admission.bottleneck import Bottleneck
 from app.services.admission.flows import Flow, FlowName, Waiter
@@ -340,7 +341,7 @@ class UploadAdmission:
             gevent.sleep(_POLL_SECONDS)
             return _POLL_SECONDS
         self._has_waiters.clear()
-        self._has_waiters.wait(_REVIEW_SECONDS)
+        wait_or_set(self._has_waiters, _REVIEW_SECONDS)
         return _REVIEW_SECONDS
 
     def _review_clients(self, now_s: float) -> None:

@@ -186,6 +186,18 @@ def test_a_resting_task_can_be_run_and_stopped_at_once(flushing):
     assert flushing.batches == [[]]
 
 
+def test_a_resting_task_still_runs_without_being_resumed(monkeypatch):
+    monkeypatch.setattr(tasks, "_MOMENT_S", 0.01)
+    monkeypatch.setattr(tasks, "_REST_S", 0.04)
+    calls = []
+    task = PeriodicTask("flush", 600, lambda: calls.append(1), ignore)
+    task.is_idle = lambda: True
+    task.start()
+    until(lambda: len(calls) >= 2)
+    task.stop()
+    assert len(calls) >= 2
+
+
 def test_a_job_backs_off_while_it_fails_and_returns_to_its_interval(monkeypatch):
     waits, outcomes = [], iter([False] * 4 + [True])
 
@@ -193,13 +205,13 @@ def test_a_job_backs_off_while_it_fails_and_returns_to_its_interval(monkeypatch)
         if not next(outcomes):
             raise OSError("disk")
 
-    def wait(seconds):
+    def wait(_event, seconds):
         waits.append(round(seconds, 3))
         task._stopping = len(waits) == 6
 
     monkeypatch.setattr("app.runtime.tasks._MOMENT_S", 2.0)
     task = PeriodicTask("sweep", 1, step, lambda *_: None, uniform=lambda: 0.5)
     task.backoff_s_max = 10
-    task._wake = SimpleNamespace(wait=wait, clear=bool)
+    monkeypatch.setattr(tasks, "wait_or_set", wait)
     task._run()
     assert waits == [1, 2, 4, 8, 10, 1]
