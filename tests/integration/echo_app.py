@@ -122,6 +122,12 @@ def span_too_long(environ, start_response):
     return Owned([FileSpan(fd, 0, size + 10)], lambda: os.close(fd))
 
 
+def span_unreadable(environ, start_response):
+    fd = os.open(SPAN_FILE, os.O_WRONLY)
+    start_response("200 OK", [("Content-Length", "10")])
+    return Owned([FileSpan(fd, 0, 10)], lambda: os.close(fd))
+
+
 class Owned(list):
     def __init__(self, pieces, close):
         super().__init__(pieces)
@@ -214,6 +220,7 @@ ROUTES = {
     "/span": span,
     "/span-first": span_first,
     "/span-too-long": span_too_long,
+    "/span-unreadable": span_unreadable,
     "/big": big,
     "/short": short,
     "/long": long,

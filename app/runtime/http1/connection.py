@@ -64,6 +64,10 @@ class ClientGone(Exception):
     """The client closed or reset the connection, so no response can be sent."""
 
 
+class SpanUnreadable(Exception):
+    """The disk failed while a part of a file was being sent."""
+
+
 class ClientStalled(Exception):
     """The client sent or received fewer than `stall_bytes_min` bytes in `stall_seconds_max` of waiting for it."""
 
@@ -377,7 +381,7 @@ class ClientConnection:
     def send_file(self, fd: int, offset: int, length: int) -> None:
         """Send bytes [offset, offset + length) of `fd` by sendfile(2).
 
-        Raises ClientGone, ClientStalled, and EOFError when the file is shorter.
+        Raises ClientGone, ClientStalled, SpanUnreadable, and EOFError when the file is shorter.
         """
         out = self._raw.fileno()
         end = offset + length
@@ -391,6 +395,8 @@ class ClientConnection:
                 continue
             except (ConnectionError, TimeoutError) as error:  # of the socket; any other error is the file's
                 raise ClientGone from error
+            except OSError as error:
+                raise SpanUnreadable(error.strerror) from error
             if not count:
                 raise EOFError(f"the file ends at {offset}, and the range to send at {end}")
             offset += count

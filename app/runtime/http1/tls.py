@@ -15,7 +15,15 @@ from gevent import monkey
 from gevent.ssl import SSLContext, SSLSocket
 
 from app.core.limits import TLS_HANDSHAKE_SECONDS_MAX, TLS_SEND_BYTES
-from app.runtime.http1.connection import READ, TURN_BYTES, WRITE, ClientConnection, ClientGone, WireLimits
+from app.runtime.http1.connection import (
+    READ,
+    TURN_BYTES,
+    WRITE,
+    ClientConnection,
+    ClientGone,
+    SpanUnreadable,
+    WireLimits,
+)
 from app.runtime.http1.response import BadRequest
 from app.runtime.tls_records import RECORD_BYTES_MAX, full_segments, read_records
 
@@ -243,7 +251,10 @@ class TlsConnection(ClientConnection):
         end = offset + length
         since_yield = 0
         while offset < end:
-            piece = os.pread(fd, min(TLS_SEND_BYTES - len(head), end - offset), offset)
+            try:
+                piece = os.pread(fd, min(TLS_SEND_BYTES - len(head), end - offset), offset)
+            except OSError as error:
+                raise SpanUnreadable(error.strerror) from error
             if not piece:
                 raise EOFError(f"the file ends at {offset}, and the range to send at {end}")
             try:

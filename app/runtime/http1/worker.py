@@ -25,7 +25,15 @@ from app.core.errors import S3Error
 from app.core.limits import KIB
 from app.core.model import BodyPiece
 from app.runtime import local_sockets
-from app.runtime.http1.connection import READ, ClientConnection, ClientGone, ClientStalled, LocalConnection, WireLimits
+from app.runtime.http1.connection import (
+    READ,
+    ClientConnection,
+    ClientGone,
+    ClientStalled,
+    LocalConnection,
+    SpanUnreadable,
+    WireLimits,
+)
 from app.runtime.http1.listener import Listener, native_socket
 from app.runtime.http1.new_uploads import NewUploads
 from app.runtime.http1.request import (
@@ -54,6 +62,7 @@ class SessionLog(Protocol):
     """The part of gunicorn's logger that HttpSession uses."""
 
     def exception(self, message: str, *args: object) -> None: ...
+    def warning(self, message: str, *args: object) -> None: ...
     def debug(self, message: str, *args: object) -> None: ...
 
 
@@ -291,7 +300,10 @@ class HttpSession:
             return False
         # The query is not logged: that of a presigned URL is a credential.
         path = self._head.target.partition("?")[0] if self._head else ""
-        self._worker.log.exception("Error handling request %s", path)
+        if isinstance(error, SpanUnreadable):
+            self._worker.log.warning("The response to %s was cut short, because a disk failed: %s", path, error)
+        else:
+            self._worker.log.exception("Error handling request %s", path)
         if response.complete:
             return False
         if response.head_sent:

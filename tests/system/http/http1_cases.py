@@ -241,6 +241,15 @@ class ResponseCases:
         assert "secret" not in gunicorn.log.read_text()
         assert gunicorn.log.read_text().count("RuntimeError: the application fails before it answers") == before + 1
 
+    def test_a_disk_that_fails_during_a_response_is_logged_without_a_traceback(self, gunicorn):
+        before = gunicorn.log.read_text()
+        heard = gunicorn.ask(request("/span-unreadable"))
+        assert heard.closed
+        assert not any(response.whole for response in heard.answers)
+        logged = gunicorn.log.read_text().removeprefix(before)
+        assert "/span-unreadable was cut short, because a disk failed: Bad file descriptor" in logged
+        assert "Traceback" not in logged
+
     def test_client_address_comes_from_socket_and_ignores_headers(self, gunicorn):
         spoofed = request("/address", headers=b"X-Forwarded-For: 10.1.1.1\r\nForwarded: for=10.1.1.1\r\n")
         assert gunicorn.ask(spoofed, answers=1).answers[0].body == b"127.0.0.1 http"
