@@ -23,7 +23,7 @@ _SECONDS = 1.0
 def start(running: WorkerProcess) -> Callable[[str, int], None]:
     """What to call with the long-term access key of each verified request, and the time in ms since the epoch."""
     use = KeyUse(DataDir(running.config.settings.data_dir).key_use)
-    running.run_every("key use", _SECONDS, lambda: use.flush(now_ms()))
+    running.run_flush("key use", _SECONDS, lambda: use.flush(now_ms()), use)
     running.at_end(lambda: use.flush(now_ms()))
     return use.note
 

@@ -113,8 +113,10 @@ class WorkerProcess:
         return periodic
 
     def run_on_signal(self, name: str, interval_s: float, step: Callable[[], object], signal: "WorkSignal") -> None:
-        """As `run_job`, but the step is left out while the job has no work."""
-        signal.run_now = self.run_job(name, interval_s, lambda: signal.is_raised() and step()).run_now
+        """As `run_job`, but the task rests while the job has no work."""
+        periodic = self.run_job(name, interval_s, lambda: signal.is_raised() and step())
+        periodic.is_idle = lambda: not signal.is_raised()
+        signal.run_now = periodic.run_now
 
     def run_every_until_idle(self, name: str, interval_s: float, step: Callable[[], bool]) -> PeriodicTask:
         """As `run_job`, but a step that returns True has more to do and runs again at once."""

@@ -60,7 +60,7 @@ def open_cluster_stores(
 
     devices = open_device_directory(running, state)
     repair_queue = RemoteRepairQueue(placement, devices)
-    running.run_every("suspects", limits.REPAIR_REPORT_SECONDS, repair_queue.send_waiting)
+    running.run_flush("suspects", limits.REPAIR_REPORT_SECONDS, repair_queue.send_waiting, repair_queue)
     excluded = ExcludedMachines(DataDir(running.config.settings.data_dir).excluded_machines, monotonic)
 
     def is_up(number: int) -> bool:

@@ -13,6 +13,7 @@ from pathlib import Path
 from app.adapters.storage.file_host_client import UnknownRoute
 from app.adapters.storage.remote_device import DeviceDirectory
 from app.core.blob_protocol import ID_BYTES, PATH_PREFIX
+from app.core.callbacks import do_nothing
 from app.core.errors import StoreError
 from app.core.limits import REPAIR_QUEUE_MAX, REPAIR_REPORT_BLOBS_MAX
 from app.core.model import BlobId
@@ -102,10 +103,15 @@ class RemoteRepairQueue:
         self._hosts = hosts
         self._waiting: deque[tuple[BlobId, str]] = deque(maxlen=REPAIR_QUEUE_MAX)
         self._discarded: dict[str, deque[BlobId]] = {}  # by the address that has not received them yet
+        self.on_queued: Callable[[], object] = do_nothing
 
     def report(self, blob_ids: Sequence[BlobId], why: str) -> None:
         """See RepairQueue. Returns at once; `send_waiting` sends the report."""
         self._waiting.extend((blob_id_of(blob_id), why) for blob_id in blob_ids)
+        self.on_queued()
+
+    def is_empty(self) -> bool:
+        return not self._waiting and not self._discarded
 
     def send_waiting(self) -> None:
         """Send the waiting reports, in batches by host."""

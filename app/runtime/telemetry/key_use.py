@@ -4,27 +4,36 @@ minute, or all of it."""
 import fcntl
 import json
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
+from app.core.callbacks import do_nothing
 from app.core.errors import Unavailable
 from app.core.limits import KEY_USE_KEYS_MAX, KEY_USE_SECONDS
 
 
 class KeyUse:
-    """Notes the use of access keys by one process. Call `flush` every second, and at the end of the process."""
+    """Notes the use of access keys by one process. Call `flush` every few seconds, and at its end."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._used_ms: dict[str, int] = {}
         self._first_use = False
         self._written_ms = 0
+        self.on_queued: Callable[[], object] = do_nothing
 
     def note(self, access_key: str, now_ms: int) -> None:
         """A request was signed with this key, "" for none."""
         if access_key:
-            self._first_use = self._first_use or access_key not in self._used_ms
+            is_new = access_key not in self._used_ms
             self._used_ms[access_key] = now_ms
+            if is_new:
+                self._first_use = True
+                self.on_queued()
+
+    def is_empty(self) -> bool:
+        """Whether nothing has to be written at once."""
+        return not self._first_use
 
     def flush(self, now_ms: int) -> None:
         """Write what was noted: at once for a key that this process had not seen, otherwise every KEY_USE_SECONDS.

@@ -1,6 +1,7 @@
 """When access keys were last used: first uses are seen at once, and processes do not overwrite each other's."""
 
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -57,3 +58,14 @@ def test_truncated_file_is_recreated(path: Path):
     use.note("B", 1_000)
     use.flush(1_000)
     assert read_key_use(path) == {"B": 1_000}
+
+
+def test_only_a_first_use_wakes_the_task_that_writes(path: Path):
+    use = KeyUse(path)
+    use.on_queued = Mock()
+    use.note("key", 1)
+    assert not use.is_empty()
+    use.flush(2)
+    use.note("key", 3)
+    assert use.is_empty()
+    use.on_queued.assert_called_once()

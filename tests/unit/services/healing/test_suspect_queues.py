@@ -77,9 +77,14 @@ def test_discarded_blobs_reach_every_home_once_it_responds_and_an_older_one_is_n
     errors = {"host1": [None], "host2": [Unavailable("down"), None], "host3": [UnknownRoute("404")]}
     clients = {address: Mock(call=Mock(side_effect=outcomes)) for address, outcomes in errors.items()}
     desk = RemoteRepairQueue(lambda: placement, Mock(client_for=clients.get))
+    desk.on_queued = Mock()
     desk.report([blob(1)], DISCARDED)
+    desk.on_queued.assert_called_once()
+    were_empty = []
     for _ in range(3):
+        were_empty.append(desk.is_empty())
         desk.send_waiting()
+    assert were_empty == [False, False, True]
     assert [client.call.call_count for client in clients.values()] == [1, 2, 1]
 
     with closing(ThreadPool(1)) as offload, hosting(tmp_path / "device") as env:
