@@ -46,7 +46,7 @@ def build(config: InheritedConfig) -> Application:
     running = WorkerProcess(config, _THREADS)
     cluster = follow_managers(running)
     host = FileHost(running, cluster)
-    running.run_every("join", _JOIN_SECONDS, host.join)
+    running.run_every("join", _JOIN_SECONDS, host.join).is_idle = host.is_registered
     components = [Component(DEVICES, gauges=host.devices.gauges, conditions=host.conditions)]
     probes = node_health.publish(running, node_health.registry(running, cluster, host.readiness), components)
     probes = probes._replace(catch_up_obstacle=host.catch_up.obstacle)
@@ -109,6 +109,13 @@ class FileHost:
                 self._refused = str(error) if has_leader else "no manager with a leader has registered this host yet"
                 self._serves_as_before = not has_leader and known is not None and not elsewhere
                 self._has_joined &= not elsewhere
+
+    def is_registered(self) -> bool:
+        """Whether the managers know this host at its address, and all its devices work and are registered."""
+        known = self._placement().nodes.get(self._settings.node_id)
+        up = {device_id for device_id, one in self._opened.items() if is_up(one)}
+        is_complete = len(up) == len(self._settings.devices) and up <= self._registered.keys()
+        return is_complete and self._has_joined and known is not None and known.address == self._address()
 
     def readiness(self) -> Iterator[Condition]:
         """Report why this host is not ready."""

@@ -28,7 +28,7 @@ from app.services.healing.redundancy import ClusterDeps, DataDeps, TimeDeps
 from app.services.healing.scheduler import HealingDefaults, HealingScheduler
 from roles.node.process import WorkerProcess
 
-_TURN_SECONDS: Final = {"suspects": 0.5, "compare": 1.0, "repair": 1.0, "strays": 1.0, "scrub": 5.0}
+_TURN_SECONDS: Final = {"suspects": 1.0, "compare": 2.0, "repair": 2.0, "strays": 2.0, "scrub": 5.0}
 _UPKEEP_SECONDS: Final = 10.0
 _YIELD_SECONDS: Final = 0.005  # while no device is open or reachable, every call fails at once, and a turn never waits
 CLOCKS: Final = TimeDeps(CLOCK_AND_IDS, monotonic, gevent.sleep)
