@@ -91,7 +91,7 @@ def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer, j
     accounts, iam = Accounts(submitter, sealer.seal), Iam(submitter, PrincipalTranslator(cluster, cluster.read_barrier))
     kms_keys = KmsKeys(submitter, sealer.seal_material, settings.region, build_key_services(running, cluster.state))
     rollout = Rollout(cluster, cluster, cluster, submitter, monotonic)
-    was_leader = partial(cluster.was_leader, settings.node_id)  # as of the rollout's last step
+    was_leader = partial(cluster.was_leader, settings.node_id)  # as of the last heartbeats that were fetched
     running.run_every(
         "rollout", limits.HEARTBEAT_SECONDS, lambda: rollout.step(cluster.state().formats < FORMATS and leads())
     )

@@ -296,6 +296,7 @@ def test_node_too_old_for_cluster_format_is_rejected_with_remedy(manager, client
 
 
 def test_nodes_and_managers_report_their_releases(manager, client):
+    assert not client.was_leader("manager-1")
     client.send_heartbeat(NodeReport("node-1", "file", 1))
     assert client.health()["node-1"].release == control.own_release()
     client.submit(PutManagerAddress("m", "manager-1", manager.address))

@@ -496,7 +496,7 @@ class RemoteCluster:
     """app.ports.cluster.Cluster over the managers, with heartbeats and changes of managers. Thread-safe."""
 
     def __init__(self, access: ManagerAccess, monotonic: Callable[[], float]) -> None:
-        self._leading: dict[str, bool] = {}
+        self._leader = ""  # the manager that responded to the last heartbeat
         self._channels = Channels(node_tls.create_identity(access.secret, access.node_id, access.secondary_secret))
         identity = ClientIdentity(access.node_id, access.cluster_id)
         self._managers = ManagerClient(access.addresses, identity, self._channels, monotonic)
@@ -579,7 +579,12 @@ class RemoteCluster:
     def _exchange_heartbeat(
         self, request: pb.HeartbeatRequest, known: Mapping[str, NodeHealth]
     ) -> Mapping[str, NodeHealth]:
-        reply = self._managers.call(control.HEARTBEAT, request, CONTROL_TRY_SECONDS_MAX)
+        try:
+            reply = self._managers.call(control.HEARTBEAT, request, CONTROL_TRY_SECONDS_MAX)
+        except StoreError:
+            self._leader = ""
+            raise
+        self._leader = reply.header.node_id
         health = {**known, **health_values(reply)} if reply.is_partial else health_values(reply)
         self._last_reply = pb.HealthRevision(series=reply.revision.series, number=reply.revision.number), health
         return health
@@ -598,12 +603,11 @@ class RemoteCluster:
 
     def _release_of(self, node_id: str, address: str) -> NodeRelease | None:
         reply = self._status_of(node_id, address, CONTROL_TRY_SECONDS_MAX)
-        self._leading[node_id] = reply is not None and _quorum_status(reply).leader == node_id
         return None if reply is None else control.release_value(reply.header)
 
     def was_leader(self, node_id: str) -> bool:
-        """Whether a manager called itself the leader in the last `manager_releases`. It sends no request."""
-        return self._leading.get(node_id, False)
+        """Whether a manager responded to the last heartbeat, which only the leader does. It sends no request."""
+        return node_id == self._leader
 
     def _status_of(self, node_id: str, address: str, seconds: float) -> pb.StatusReply | None:
         """None also if another manager responds at the address."""

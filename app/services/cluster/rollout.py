@@ -7,9 +7,10 @@ state, permanently; nodes that are too old for it are refused. See docs/referenc
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from app.core.cluster import ClusterState
 from app.core.cluster.commands import RaiseFormats
 from app.core.cluster.state import FORMATS
-from app.core.limits import FORMATS_SETTLE_SECONDS
+from app.core.limits import FORMATS_SETTLE_SECONDS, HEARTBEAT_SECONDS, HEARTBEAT_SECONDS_MAX
 from app.core.placement.cluster_map import NodeHealth, NodeRelease, Placement
 from app.ports.cluster import Cluster, HeartbeatClient, ManagerRegistry
 from app.services.context import CommandSubmitter
@@ -17,6 +18,7 @@ from app.services.context import CommandSubmitter
 Releases = Mapping[str, NodeRelease | None]
 """By node id. None: the node has not responded."""
 _FIRST_VERSION: Final = "0.1.0"
+_SETTLED_SECONDS: Final = HEARTBEAT_SECONDS_MAX - HEARTBEAT_SECONDS  # a manager is shown as down as soon as any node
 
 
 def release_text(release: NodeRelease | None) -> str:
@@ -60,17 +62,20 @@ class Rollout:
         self._commands = commands
         self._monotonic = monotonic
         self._managers: Releases = {}
+        self._asked_s = float("-inf")
         self._complete_since: float | None = None
 
     def managers(self) -> Releases:
-        """The releases of the managers, as of the last step."""
+        """The releases of the managers, as of at most HEARTBEAT_SECONDS_MAX ago."""
         return self._managers
 
     def step(self, leads: bool) -> None:
         """Ask the managers for their releases, and raise the formats when all nodes read them. `leads`: whether this
         manager is the leader. Raises Unavailable."""
-        self._managers = self._registry.manager_releases()
         state = self._cluster.state()
+        if not self._is_settled(state) or self._monotonic() - self._asked_s >= _SETTLED_SECONDS:
+            self._asked_s = self._monotonic()
+            self._managers = self._registry.manager_releases()
         if not leads or not state.cluster_id or state.formats >= FORMATS or not self._all_read_formats():
             self._complete_since = None
             return
@@ -79,6 +84,13 @@ class Rollout:
             self._complete_since = now
         if now - self._complete_since >= FORMATS_SETTLE_SECONDS:
             self._commands.submit(lambda command_id: RaiseFormats(command_id, FORMATS))
+
+    def _is_settled(self, state: ClusterState) -> bool:
+        """Whether no upgrade is in progress, and every node was up when it was last heard of."""
+        releases = self._managers.values()
+        is_complete = self._managers.keys() == state.managers.keys() and None not in releases
+        is_upgraded = state.formats >= FORMATS and not describe_mixed(self._managers)
+        return is_complete and is_upgraded and all(node.up for node in self._heartbeats.health().values())
 
     def _all_read_formats(self) -> bool:
         """Gateways that are down do not count: only their heartbeats are known, and they may never return."""

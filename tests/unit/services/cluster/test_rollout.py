@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from app.core.cluster import ClusterState, apply
-from app.core.cluster.commands import FoundCluster, RegisterNode
+from app.core.cluster.commands import FoundCluster, PutManagerAddress, RegisterNode
 from app.core.cluster.state import FORMATS
-from app.core.limits import FORMATS_SETTLE_SECONDS
+from app.core.limits import FORMATS_SETTLE_SECONDS, HEARTBEAT_SECONDS, HEARTBEAT_SECONDS_MAX
 from app.core.placement.cluster_map import FIRST_RELEASE, NodeHealth, NodeRelease, NodeReport
 from app.services.cluster.rollout import Rollout, describe_mixed
 
@@ -21,6 +21,7 @@ class UpgradingCluster:
         self.clock = 0.0
         self.managers = {"manager-1": NEW}
         self.nodes = {}
+        self.asked_s = []
         self.known, _ = apply(ClusterState(), FoundCluster("a", "ab" * 16, 16))
         self.known, _ = apply(self.known, RegisterNode("b", "file-1", "10.0.0.1:1", "r1", {"f" * 32: 2**40}, 1))
         self.hear("file-1", NEW)
@@ -37,6 +38,7 @@ class UpgradingCluster:
         return self.nodes
 
     def manager_releases(self):
+        self.asked_s.append(self.clock)
         return self.managers
 
     def submit(self, make):
@@ -80,6 +82,42 @@ def test_rollout_waits_for_unreachable_managers_and_file_hosts_but_not_gateways(
     assert env.pass_time() == 0
     env.nodes["file-1"] = replace(host, up=False)
     assert env.pass_time() == FORMATS
+
+
+def settled(env):
+    env.known, _ = apply(env.known, PutManagerAddress("d", "manager-1", "10.0.0.1:2"))
+    assert env.pass_time() == FORMATS
+    env.rollout.step(True)
+    env.asked_s.clear()
+
+
+def run_for(env, seconds):
+    for _ in range(int(seconds / HEARTBEAT_SECONDS)):
+        env.clock += HEARTBEAT_SECONDS
+        env.rollout.step(True)
+
+
+def test_a_settled_cluster_asks_its_managers_rarely_but_shows_a_failure_as_soon_as_that_of_any_node(env):
+    settled(env)
+    run_for(env, 40)
+    assert len(env.asked_s) == 5
+    env.managers = {"manager-1": None}
+    run_for(env, HEARTBEAT_SECONDS_MAX)
+    assert env.rollout.managers() == {"manager-1": None}
+    env.managers = {"manager-1": NEW}
+    run_for(env, HEARTBEAT_SECONDS)
+    assert env.rollout.managers() == {"manager-1": NEW}
+
+
+@pytest.mark.parametrize("change", ["a node is down", "a manager is added"])
+def test_the_managers_are_asked_in_every_step_while_the_cluster_changes(env, change):
+    settled(env)
+    if change == "a node is down":
+        env.hear("file-1", NEW, up=False)
+    else:
+        env.known, _ = apply(env.known, PutManagerAddress("e", "manager-2", "10.0.0.2:2"))
+    run_for(env, 3 * HEARTBEAT_SECONDS)
+    assert len(env.asked_s) == 3
 
 
 def test_a_single_machine_writes_the_newest_formats_at_once():
