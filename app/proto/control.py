@@ -4,7 +4,7 @@ Fields have the same names and order in the messages and in core.placement.clust
 """
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import asdict, dataclass, fields, replace
+from dataclasses import dataclass, fields, replace
 from functools import cache
 from importlib.metadata import version
 from typing import Any, Final, NamedTuple
@@ -56,7 +56,18 @@ def release_value(message: pb.Header | pb.NodeHealth) -> NodeRelease:
 
 def report_message(report: NodeReport) -> pb.NodeReport:
     """The report as a message. Raises ValueError when a number is negative or needs more than 64 bits."""
-    return pb.NodeReport(**asdict(report))
+    return pb.NodeReport(**_plain(report))
+
+
+def _plain(value: Any) -> Any:
+    """As `dataclasses.asdict`, which is several times as slow, because it copies every number and text."""
+    if value is None or isinstance(value, str | int | float | bytes):
+        return value
+    if isinstance(value, tuple | list):
+        return [_plain(item) for item in value]
+    if isinstance(value, Mapping):
+        return {name: _plain(item) for name, item in value.items()}
+    return {name: _plain(getattr(value, name)) for name in value.__dataclass_fields__}
 
 
 def report_value(message: pb.NodeReport) -> NodeReport:

@@ -1,7 +1,9 @@
 """Merges the control states that a restore has replaced on this node into the restored one."""
 
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
+from time import monotonic
 from typing import Final
 
 from app.adapters.cluster import replaced_states
@@ -13,6 +15,7 @@ from app.core.limits import CONDITION_CHARS_MAX
 from app.operations.clock import new_id
 from app.operations.node.data_dir import DataDir
 from app.ports.cluster import Cluster
+from app.runtime.unchanged import WhileUnchanged
 from roles.node.components import Component
 from roles.node.process import WorkerProcess
 
@@ -25,6 +28,8 @@ class ReplacedStates:
     def __init__(self, running: WorkerProcess, cluster: Cluster) -> None:
         self._running = running
         self._cluster = cluster
+        self._directory = DataDir(running.config.settings.data_dir).cluster.absolute()
+        self._paths = WhileUnchanged[list[Path]](monotonic)
         self._checked: object = None
         self.conditions: list[Condition] = []
         self.component = Component("replaced control states", conditions=lambda: self.conditions)
@@ -32,7 +37,7 @@ class ReplacedStates:
 
     def _step(self) -> None:
         settings, state = self._running.config.settings, self._cluster.state()
-        paths = replaced_states.paths_in(DataDir(settings.data_dir).cluster.absolute())
+        paths = self._paths.get(self._directory, partial(replaced_states.paths_in, self._directory))
         inputs = paths, state.restored, state.kms_keys, state.accounts if self.conditions else None
         if inputs != self._checked:
             found = [condition for path in paths for condition in self._merge(path, state)]

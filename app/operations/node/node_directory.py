@@ -2,6 +2,7 @@
 
 import json
 from dataclasses import dataclass, field
+from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -158,10 +159,15 @@ def _encode(record: Any) -> str:
     return json.dumps(to_json(record), indent=1) + "\n"
 
 
+@lru_cache(maxsize=8)  # the few files that are polled; their records are immutable
+def _parsed(content: bytes, kind: type) -> Any:
+    return from_json_reader(kind)(json.loads(content))
+
+
 def _read(path: Path, kind: type[_Record]) -> _Record:
     content = path.read_bytes()
     try:
-        record: _Record = from_json_reader(kind)(json.loads(content))  # type: ignore[arg-type]
+        record: _Record = _parsed(content, kind)  # type: ignore[arg-type]
     except (LookupError, TypeError, ValueError, AttributeError) as error:
         raise Corrupt(f"{path} is damaged, or was written by a later release ({type(error).__name__})") from error
     return record
