@@ -38,7 +38,7 @@ from app.adapters.metadata.mysql_errors import (
     UnsupportedServer,
     error_code,
 )
-from app.adapters.metadata.mysql_peers import read_peer_view
+from app.adapters.metadata.mysql_peers import PeerView, read_peer_view
 from app.core.callbacks import do_nothing
 from app.core.errors import Unavailable, WrongDatabase
 from app.core.limits import SQL_PROBE_SECONDS_MAX, SQL_TAKEOVER_SECONDS, SQL_USAGE_SLOTS
@@ -158,7 +158,10 @@ class WriterLocator:
         is_writer = False
         with suppress(pymysql.MySQLError, OSError, Unavailable):  # the search reports the cause
             recheck_session(connection, server)
-            is_writer = self._examine(server, connection).is_writer
+            if connection.replication is ReplicationKind.GALERA:
+                is_writer = _is_galera_writer(connection)
+            else:
+                is_writer = self._examine(server, connection).is_writer
         if self._writer == server:
             self._is_known = is_writer
         return is_writer
@@ -329,15 +332,29 @@ def lists_all_members(status: Mapping[str, str]) -> bool:
     return len(status["wsrep_incoming_addresses"].split(",")) == int(status["wsrep_cluster_size"])
 
 
-def _examine_galera(server: MysqlAddress, connection: Connection) -> _Candidate:
-    cursor = connection.cursor()
-    cursor.execute("SELECT @@wsrep_node_incoming_address")
-    name = str(cursor.fetchall()[0][0])
-    peers = read_peer_view(cursor)
+def _read_peers(connection: Connection) -> PeerView:
+    """Raises MachineExcluded."""
+    peers = read_peer_view(connection.cursor())
     for exclusion in peers.exclusions:
         if exclusion.machine and exclusion.machine == local_address(connection):
             symptom = describe_symptom(exclusion.symptom)
             raise MachineExcluded(f"this gateway is on the machine of the excluded member {exclusion.name}: {symptom}")
+    return peers
+
+
+def _is_galera_writer(connection: Connection) -> bool:
+    """Needs no status variables, which are costly: a member without a majority refuses to read the fence."""
+    _read_peers(connection)
+    cursor = connection.cursor()
+    cursor.execute("SELECT count(*) FROM writer_fence WHERE writer = @@wsrep_node_incoming_address")
+    return bool(cursor.fetchall()[0][0] == SQL_USAGE_SLOTS)
+
+
+def _examine_galera(server: MysqlAddress, connection: Connection) -> _Candidate:
+    cursor = connection.cursor()
+    cursor.execute("SELECT @@wsrep_node_incoming_address")
+    name = str(cursor.fetchall()[0][0])
+    peers = _read_peers(connection)
     try:
         fence = _read_fence(connection, "")  # before the members, which are then at least as new
     except pymysql.MySQLError as error:

@@ -10,6 +10,7 @@ from gevent.event import Event
 
 from app.adapters.metadata import mysql_pool, mysql_writer
 from app.adapters.metadata.mysql_address import parse_mysql_url
+from app.adapters.metadata.mysql_connection import ReplicationKind
 from app.adapters.metadata.mysql_errors import ReadOnlyServer
 from app.adapters.metadata.mysql_pool import ConnectionPool
 from app.adapters.metadata.mysql_writer import WriterLocator, _Candidate, _Fence
@@ -22,6 +23,7 @@ PROBE_SECONDS = 0.3
 class Link:
     def __init__(self, host):
         self.host = host
+        self.replication = ReplicationKind.NONE
         self.is_dropped = False
         self.interrupted = Event()
         self._sock = Mock()
