@@ -83,5 +83,7 @@ def notes_below(store: MetadataStore, prefix: str) -> dict[str, bytes]:
     found, after = dict[str, bytes](), ""
     while page := store.notes_scan(prefix, after, limits.SWEEP_ROWS):
         found |= {name.removeprefix(prefix): document for name, document in page}
+        if len(page) < limits.SWEEP_ROWS:
+            break
         after = page[-1][0]
     return found

@@ -77,5 +77,5 @@ def start_relinking(running: WorkerProcess, store: MetadataStore, chunks: ChunkS
     """For gateways. On a server, `zapfs checkpoint restore` finds the converted chunks."""
     lease = Lease(store, "relinking", running.config.settings.node_id, now_ms, _LEASE_MS)
     relinker = ChunkRelinker(store, chunks, lease, monotonic)
-    running.run_every_until_idle("relinking", limits.HEARTBEAT_SECONDS, relinker.step)
+    running.run_every_until_idle("relinking", limits.CENSUS_SECONDS, relinker.step)
     return Component("relinking", conditions=relinker.conditions)

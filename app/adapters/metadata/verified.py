@@ -90,8 +90,9 @@ _CHUNK_CHANGES: Final = (background.chunk_move, references.replace_blob, referen
 
 @dataclass(slots=True)
 class _ShardCheck:
-    """The last check of a shard. `era`: the position of its partitions without changes."""
+    """The last check of a shard. `mark`: its result. `era`: the position of its partitions without changes."""
 
+    mark: DatabaseMark = field(default_factory=DatabaseMark)
     era: DatabaseMark = field(default_factory=DatabaseMark)
     valid_until: float = 0.0
     running: Event | None = None
@@ -175,7 +176,7 @@ class VerifiedDatabase(_VerifiedPartition):
 
     def verify(self) -> DatabaseMark:
         """See ClusterDatabase."""
-        return self._verify(0)
+        return self._verify_once(0, self._shards[self._shard_of(0)])
 
     def verify_others(self) -> ShardChecks:
         """See ClusterDatabase."""
@@ -398,7 +399,8 @@ class VerifiedDatabase(_VerifiedPartition):
         check.valid_until = begun + limits.POSITION_CHECK_SECONDS
         if (connection := getattr(db, "connection", None)) is not None:
             self._connections.add(connection)
-        return DatabaseMark(database_id, found.position, listed_positions(positions))
+        check.mark = DatabaseMark(database_id, found.position, listed_positions(positions))
+        return check.mark
 
     def _require_current(self, found: FoundDatabase, partitions: FoundShard, expected: DatabaseMark) -> None:
         shard = partitions.shard
@@ -433,19 +435,17 @@ class VerifiedDatabase(_VerifiedPartition):
             self._verify_once(partition, check)
         return run(on_checked_connection)
 
-    def _verify_once(self, partition: int, check: _ShardCheck) -> None:
+    def _verify_once(self, partition: int, check: _ShardCheck) -> DatabaseMark:
         """Callers that arrive together share a check, even a slow one: their own would slow a busy database further.
         One that hangs or fails is of no use to the others."""
         arrived = self._monotonic()
         if check.running is not None and arrived < check.running_until:
             check.running.wait(limits.SQL_PROBE_SECONDS_MAX)
-            if arrived >= check.valid_until:
-                self._verify(partition)
-            return
+            return check.mark if arrived < check.valid_until else self._verify(partition)
         check.running = ended = Event()
         check.running_until = arrived + limits.POSITION_CHECK_SECONDS
         try:
-            self._verify(partition)
+            return self._verify(partition)
         finally:
             if check.running is ended:
                 check.running = None

@@ -36,6 +36,9 @@ def end_pause(store: MetadataStore) -> None:
 
 def last_deletion_pause_ms(store: MetadataStore) -> int:
     """When the last pause of lifecycle rules began, as after every restore; 0 without one. Raises StoreError."""
+    _, notes = store.prefixes_in_use((), (PAUSE_NOTE, _ENDED_NOTE))  # usually the only query
+    if not notes:
+        return 0
     pause = read_pause(store)
     if pause is None or not pause.lifecycle:
         pause = read_note(store, _ENDED_NOTE, Pause.decode, None)

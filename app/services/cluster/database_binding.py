@@ -61,6 +61,7 @@ class DatabaseBinding:
         self._hooks = hooks
         self._shared = SharedDatabaseCheck(database, hooks.other_gateways)
         self._refusal = ""
+        self._was_verified = False  # by the last check
         self._proposed_id = ""  # for the database, until `created` has been called
         self._refused_shards: set[str] = set()
         self.shards = ShardWatch(database, hooks.monotonic)
@@ -80,8 +81,9 @@ class DatabaseBinding:
             self._cluster.submit(BindDatabase(new_id().hex(), self._database.ensure_id(self._proposed_id)))
         if not self._cluster.state().database_id:
             return
-        if self._database.is_acceptance_requested():
+        if not self._was_verified and self._database.is_acceptance_requested():  # a request fails the verification
             self._accept_restored()
+        self._was_verified = False
         try:
             self._shared.step()
             mark = self._database.verify()
@@ -89,6 +91,7 @@ class DatabaseBinding:
             self._current = DatabaseMark()
             self._report(str(error))
             return
+        self._was_verified = True
         self._report("")
         self._end_isolation()
         # As on a full disk. The position still reaches the control state.

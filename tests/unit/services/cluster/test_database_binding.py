@@ -256,6 +256,21 @@ def test_restore_procedure_can_request_the_acceptance(copies: Copies, tmp_path: 
     assert not gateway.database.is_acceptance_requested()
 
 
+def test_a_running_gateway_reads_the_request_for_acceptance_only_after_a_refusal(copies: Copies, tmp_path: Path) -> None:
+    gateway = copies.current
+    gateway.run(5)
+    gateway.database.is_acceptance_requested = Mock(wraps=gateway.database.is_acceptance_requested)
+    gateway.run(5)
+    gateway.database.is_acceptance_requested.assert_not_called()
+    with closing(SqliteStore(tmp_path / "new.db")) as restored:
+        restored.note_put("cluster/accept-database", b"")
+    with pytest.raises(WrongDatabase, match="was restored"):
+        gateway.write()
+    gateway.run(30)
+    assert gateway.binding.unbound_reason() == ""
+    assert read_pause(gateway.store) is not None
+
+
 @pytest.mark.parametrize("made_by", ["database restore", "an SQL dump"])
 def test_a_spare_gateway_on_a_copy_neither_stops_the_others_nor_collects(
     copies: Copies, tmp_path: Path, made_by: str
