@@ -49,7 +49,7 @@ def idle_cluster(program: Sequence[str], root: Path) -> Iterator[int]:
     log = root.with_suffix(".log")
     with log.open("wb") as output:
         command = [*program, "cluster", f"--dir={root}", *_SHAPE]
-        launcher = subprocess.Popen(command, stdout=output, stderr=output, env=os.environ | {"PATH": PATH})
+        launcher = subprocess.Popen(command, stdout=output, stderr=output)
     try:
         wait_until(lambda: "Ctrl-C" in log.read_text() or launcher.poll(), _START_SECONDS_MAX, describe=log.read_text)
         announced = re.search(r"S3 +http://127.0.0.1:(\d+)", log.read_text())
@@ -134,6 +134,7 @@ def main() -> int:
     parser.add_argument("--commit", default="da679f99")
     parser.add_argument("--seconds", type=float, default=60)
     options = parser.parse_args()
+    os.environ["PATH"] = PATH
     with temporary_directory() as directory, ExitStack() as stack:
         programs = {
             directory / "earlier": unpack(options.commit, directory / "program"),
