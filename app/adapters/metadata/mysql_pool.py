@@ -44,6 +44,7 @@ from app.runtime.telemetry.tolerated import warn
 from app.runtime.transfer_activity import report_activity
 
 _CHECK_SECONDS_MAX: Final = 2.0  # for which a caller waits for a check of the primary
+_IDLE_CHECK_SECONDS: Final = 0.25  # the same on a connection that was idle; then a new one is opened
 _REPORT_SECONDS: Final = 1.0  # between two times that a waiting caller looks whether the queue advances
 _PAUSE_STEPS_MAX: Final = 5  # the longest backoff, in units of SQL_READ_ONLY_RETRY_SECONDS
 _PAUSE_STEPS_WORKING: Final = 25  # the same while the open connections work
@@ -215,11 +216,13 @@ class ConnectionPool:
     def _check_primary(self, connection: Connection, idle_s: float) -> None:
         """Takes the connection back. A slow check continues without its caller."""
         self._checked_at = monotonic()
-        # An old connection may have been lost without notice.
-        is_recent = idle_s < SQL_IDLE_SECONDS_MAX and monotonic() - self._opened_at <= SQL_RECONNECT_SECONDS
-        if self._locator.fails_over and self._reachable and is_recent and not self._confirmer:
+        needs_login = monotonic() - self._opened_at > SQL_RECONNECT_SECONDS or _is_closed_by_server(connection)
+        if self._locator.fails_over and self._reachable and not needs_login and not self._confirmer:
             self._confirmer = gevent.spawn(copy_context().run, self._confirm, connection)
-            _join_briefly(self._confirmer)
+            if idle_s < SQL_IDLE_SECONDS_MAX:
+                _join_briefly(self._confirmer)
+            elif not gevent.wait([self._confirmer], _IDLE_CHECK_SECONDS):  # it may have been lost without notice
+                self._request_check()
             return
         self._put_back(connection, idle_s)
         if not self._pause_left():
@@ -348,12 +351,10 @@ class ConnectionPool:
     def _is_usable(self, connection: Connection, idle_s: float) -> bool:
         """Whether an idle connection still works and leads to the primary.
 
-        Readable bytes mean that the server closed it. A connection lost without notice (a firewall, a network failure)
-        is found by a query, which is sent only after a longer idle time.
+        A connection lost without notice (a firewall, a network failure) is found by a query, which is sent only after
+        a longer idle time.
         """
-        poll = _poll()
-        poll.register(connection._sock.fileno(), select.POLLIN)  # type: ignore[attr-defined]
-        if poll.poll(0):
+        if _is_closed_by_server(connection):
             return False
         if self._reachable and idle_s < SQL_IDLE_SECONDS_MAX:
             return True
@@ -364,6 +365,13 @@ class ConnectionPool:
             raise
         except Unavailable:
             return False
+
+
+def _is_closed_by_server(connection: Connection) -> bool:
+    """An idle connection has no other reason for readable bytes."""
+    poll = _poll()
+    poll.register(connection._sock.fileno(), select.POLLIN)  # type: ignore[attr-defined]
+    return bool(poll.poll(0))
 
 
 def _join_briefly(check: "gevent.Greenlet[..., None] | None") -> None:

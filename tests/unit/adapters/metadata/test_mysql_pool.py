@@ -175,3 +175,33 @@ def test_a_slow_confirmation_of_the_writer_keeps_its_connection(members, first, 
     mysql_writer.recheck_session.side_effect = lambda *_: Event().wait(2 * PROBE_SECONDS)
     assert members.use() is first
     assert not members.logins
+
+
+@pytest.fixture
+def idle(first, monkeypatch):
+    """The pool's only connection, which counts as idle for long at each use."""
+    monkeypatch.setattr(mysql_pool, "SQL_PRIMARY_SECONDS", 0)
+    monkeypatch.setattr(mysql_pool, "SQL_IDLE_SECONDS_MAX", 0)
+    monkeypatch.setattr(mysql_pool, "SQL_OVERDUE_SECONDS", 600)
+    return first
+
+
+def test_a_request_after_a_pause_needs_no_login(members, idle, monkeypatch):
+    monkeypatch.setattr(mysql_pool, "_IDLE_CHECK_SECONDS", 600)
+    assert [members.use() for _ in range(3)] == [idle] * 3
+    assert not members.logins
+    assert mysql_writer.recheck_session.call_count == 3
+
+
+def test_an_idle_connection_that_was_lost_without_notice_delays_no_request(members, idle):
+    members.pool._watcher.kill()
+    mysql_writer.recheck_session.side_effect = lambda *_: Event().wait()
+    with gevent.Timeout(60):
+        assert members.use() is not idle
+    assert members.logins == {"a": 1}
+
+
+def test_an_idle_connection_that_the_server_has_closed_causes_no_search(members, idle, monkeypatch):
+    monkeypatch.setattr(mysql_pool, "_is_closed_by_server", lambda link: link is idle)
+    assert members.use() is not idle
+    assert (members.logins, idle.is_dropped) == ({"a": 1}, True)

@@ -256,7 +256,9 @@ def test_restore_procedure_can_request_the_acceptance(copies: Copies, tmp_path: 
     assert not gateway.database.is_acceptance_requested()
 
 
-def test_a_running_gateway_reads_the_request_for_acceptance_only_after_a_refusal(copies: Copies, tmp_path: Path) -> None:
+def test_a_running_gateway_reads_the_request_for_acceptance_only_after_a_refusal(
+    copies: Copies, tmp_path: Path
+) -> None:
     gateway = copies.current
     gateway.run(5)
     gateway.database.is_acceptance_requested = Mock(wraps=gateway.database.is_acceptance_requested)
