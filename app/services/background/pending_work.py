@@ -26,8 +26,10 @@ class WorkSignal:
 
     def is_raised(self) -> bool:
         """False only if a recent check found no work."""
-        now_s = self._monotonic()
-        return now_s - self._checked_s > _RESULT_SECONDS or now_s - self._busy_s < _LINGER_SECONDS
+        return self._monotonic() - self._checked_s > _RESULT_SECONDS or self._is_busy()
+
+    def _is_busy(self) -> bool:
+        return self._monotonic() - self._busy_s < _LINGER_SECONDS
 
     def wake(self) -> None:
         """Run the job at once, because it has work."""
@@ -36,7 +38,7 @@ class WorkSignal:
 
     def record(self, began_s: float, *, has_work: bool) -> None:
         """Take the result of a check. A job that is busy already keeps its own interval and backoff."""
-        if has_work and not self.is_raised():
+        if has_work and not self._is_busy():
             self.wake()
         elif has_work:
             self._busy_s = self._monotonic()

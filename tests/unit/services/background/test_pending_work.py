@@ -66,3 +66,11 @@ def test_all_jobs_run_while_the_check_fails():
     with pytest.raises(Unavailable):
         world.pending.check()
     assert world.raised() == (True, True)
+
+
+def test_a_resting_job_is_woken_also_by_a_check_that_is_late():
+    world = World()
+    world.now_s += 3
+    world.queues.add("events")
+    world.pending.check()
+    assert world.woken == ["events"]
