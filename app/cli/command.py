@@ -377,7 +377,11 @@ def _add_all_commands(commands: "argparse._SubParsersAction[_Parser]") -> None:
         "installed. If the output is redirected, print the source of zapfs(1).",
     )
     man.add_argument(
-        "page", nargs="?", metavar="PAGE", help="`index`, a name such as guide/backup, or the path that a message cites"
+        "page",
+        nargs="?",
+        metavar="PAGE",
+        help="`index`, a name such as guide/backup, or the path that a message cites; append #SECTION to show one "
+        "section, as in reference/recovery#previews",
     )
 
 

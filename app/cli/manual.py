@@ -12,20 +12,24 @@ from app.runtime import manual
 
 def show_page(name: str) -> int:
     """Show the page or section, in a pager on a terminal. Returns the exit code."""
-    place = manual.find_page(manual.INDEX if name == "index" else name)
+    page, mark, anchor = name.partition("#")
+    place = manual.find_page(f"{manual.INDEX}{mark}{anchor}" if page == "index" else name)
     if place is None:
-        print_error(f"the manual has no page {name!r}{_suggestion(name)}. `zapfs man index` lists the pages")
+        print_error(f"the manual has no page {name!r}{_suggestion(page)}. `zapfs man index` lists the pages")
         return 2
     text = manual.read_page(place.page)
+    notice = ""
     if place.anchor:
         section = manual.section_of(text, place.anchor)
         if section is None:
-            print_error(f"{place.page} has no section {place.anchor!r}; showing the whole page")
+            notice = f"{place.page} has no section {place.anchor!r}; showing the whole page"
         text = section or text
     text = _with_cited_links(text, place.page)
     if sys.stdout.isatty():
-        pydoc.pager(text)
+        pydoc.pager(f"zapfs: {notice}\n\n{text}" if notice else text)  # the pager would cover standard error
     else:
+        if notice:
+            print_error(notice)
         print_lines(text.splitlines())
     return 0
 

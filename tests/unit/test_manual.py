@@ -1,7 +1,9 @@
 """An installation can show every page that a message, condition or alert of any release cites."""
 
+import pydoc
 import re
 import subprocess
+import sys
 
 import pytest
 
@@ -82,6 +84,29 @@ def test_command_prints_a_section_or_a_page_whose_links_it_accepts(capsys):
         links = re.findall(r"\]\(([^)]+\.md[^)]*)\)", capsys.readouterr().out)
         assert links
         assert [link for link in links if not is_shown(link)] == []
+
+
+def test_a_section_of_the_index_is_shown(capsys):
+    assert main(["man", "index#guide"]) == 0
+    assert re.findall(r"(?m)^#{1,2} .*", capsys.readouterr().out) == ["## Guide"]
+
+
+def test_a_missing_section_is_reported_inside_the_pager_or_else_on_stderr(capsys, monkeypatch):
+    notice = "docs/guide/backup.md has no section 'absent'; showing the whole page"
+    assert main(["man", "guide/backup#absent"]) == 0
+    redirected = capsys.readouterr()
+    assert (redirected.err, notice in redirected.out) == (f"zapfs: {notice}\n", False)
+    paged: list[str] = []
+    monkeypatch.setattr(pydoc, "pager", paged.append)
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    assert main(["man", "guide/backup#absent"]) == 0
+    assert paged == [f"zapfs: {notice}\n\n{redirected.out}"]
+
+
+def test_help_explains_how_to_name_a_section(capsys):
+    with pytest.raises(SystemExit):
+        main(["man", "--help"])
+    assert "#SECTION" in capsys.readouterr().out
 
 
 def test_unknown_page_is_refused_with_a_similar_name(capsys):
