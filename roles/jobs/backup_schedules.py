@@ -47,10 +47,14 @@ def start_backups(
         scheduler = BackupScheduler(backups, now_ms, time.monotonic, check_s=check_s)
         running.run_every("server backups", every_s, scheduler.step).run_now()
         running.run_job("restore drills", BACKUP_CHECK_SECONDS, drills.step)
+
+    def status() -> dict[str, object]:
+        return {**safeguards.status(), **drills.status(), "disk_warning": backups.history.disk_warning()}
+
     return Component(
         "backups",
         [
-            *server_backup_endpoints(backups, lambda: {**safeguards.status(), **drills.status()}, drills.start),
+            *server_backup_endpoints(backups, status, drills.start),
             *promotion_endpoints(backups.promotion),
         ],
         lambda: {**backups.gauges(), **drills.gauges()},

@@ -62,6 +62,7 @@ class ServerBackupStatusShape(ScheduleShape):
     "partly" if that is outdated, if it lacks data that is only in tiers, or if a bucket migration had not finished.
     `locked_until_ms`: until when Object Lock protects every file of the backups, 0 without it.
     `restored_ms`: when a restore drill last succeeded there, 0 for never. `drill_warning`: it failed or is overdue.
+    `disk_warning`: every backup of the object data shares a disk with the server.
     """
 
     protected: str
@@ -75,6 +76,7 @@ class ServerBackupStatusShape(ScheduleShape):
     held_bytes: int
     held_tiered_bytes: int
     hold_warning: str
+    disk_warning: str
 
 
 class BackupDestinationShape(Shape):

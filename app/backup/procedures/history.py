@@ -16,6 +16,7 @@ from app.core.backup_destination import FIRST_BACKUP_STEP
 from app.core.errors import StoreError
 from app.core.health import codes
 from app.core.health.conditions import Condition
+from app.core.health.verdict import line_of
 from app.core.limits import LIST_KEYS_MAX
 from app.core.model import iso_basic, iso_time
 from app.core.s3.migration import MIGRATION_NOTES, Migration
@@ -34,6 +35,10 @@ _DESTINATIONS_MAX: Final = 1_000  # that the health check considers
 _UNCONFIRMED: Final = "no backup is known to exist; those that a restored database lists may have been pruned"
 _KEY_REMEDY: Final = (
     "if its objects are still needed, follow docs/reference/recovery.md#a-kms-key-was-destroyed before then"
+)
+_ON_OWN_DISKS: Final = codes.NO_BACKUP(
+    "every backup of the object data is on one of the server's own disks",
+    remedy="make the backups on a separate disk or on another server",
 )
 _DAY_MS: Final = 86_400_000
 _UNSCHEDULED_AGE_MS_MAX: Final = 8 * _DAY_MS  # allows weekly backups by cron
@@ -181,6 +186,10 @@ class BackupHistory:
         extent = "metadata" if not has_data else "partly" if is_partial else "everything"
         return {"protected": extent, "protected_at": name, "protected_ms": last_ms, **locked}
 
+    def disk_warning(self) -> str:
+        """The field of ServerBackupStatusShape."""
+        return line_of(_ON_OWN_DISKS) if _are_on_own_disks(_with_data(self._used())) else ""
+
     def conditions(self) -> Iterator[Condition]:
         """Report if no backup would survive the loss of a disk, or if backups have stopped."""
         first_step = FIRST_BACKUP_STEP if self._settings.server_backup_to else ""
@@ -192,12 +201,12 @@ class BackupHistory:
                 yield codes.SERVER_BACKUP_FAILED(
                     "the backups at server_backup_to are missing, or a restored copy has taken that destination over"
                 )
-            used = [each for each in self._present().values() if each.get("complete_ms") or each.get("copied_ms")]
+            used = self._used()
             if not is_isolated(self._store):
                 yield from self._schedule_conditions(has_backup=bool(used))
                 yield from self._loss_conditions(max((history.get("complete_ms", 0) for history in used), default=0))
                 yield from self._destination_conditions()
-            with_data = [each for each in used if each.get("data_ms", True)]
+            with_data = _with_data(used)
             if used and (self._settings.server_backup_metadata_only or not with_data):
                 yield codes.NO_BACKUP(
                     "the scheduled backups have only metadata, so objects can be lost with their devices",
@@ -205,11 +214,8 @@ class BackupHistory:
                 )
             elif not used:
                 yield codes.NO_BACKUP(_UNCONFIRMED if self._has_unconfirmed() else "", remedy=first_step)
-            elif all(each.get("same_disk") for each in with_data):
-                yield codes.NO_BACKUP(
-                    "every backup of the object data is on one of the server's own disks",
-                    remedy="make the backups on a separate disk or on another server",
-                )
+            elif _are_on_own_disks(with_data):
+                yield _ON_OWN_DISKS
             elif names := self.migrations_after(
                 max(each.get("data_ms", each.get("complete_ms", 0)) for each in with_data)
             ):
@@ -217,6 +223,10 @@ class BackupHistory:
                     f"the newest backup lacks the objects that the migration {names[0]} had not copied yet",
                     remedy="keep the source until the migration has finished, and then run `zapfs backup create`",
                 )
+
+    def _used(self) -> list[dict[str, int]]:
+        """The histories of the destinations that have a backup."""
+        return [each for each in self._present().values() if each.get("complete_ms") or each.get("copied_ms")]
 
     def _destination_conditions(self) -> Iterator[Condition]:
         main = self.main_destination()
@@ -290,6 +300,14 @@ class BackupHistory:
     def _all(self) -> dict[str, dict[str, int]]:
         notes = self._store.notes_scan(HISTORY_NOTE, "", _DESTINATIONS_MAX)
         return {name.removeprefix(HISTORY_NOTE): decode_history(document) for name, document in notes}
+
+
+def _with_data(histories: Sequence[dict[str, int]]) -> list[dict[str, int]]:
+    return [each for each in histories if each.get("data_ms", True)]
+
+
+def _are_on_own_disks(histories: Sequence[dict[str, int]]) -> bool:
+    return bool(histories) and all(each.get("same_disk") for each in histories)
 
 
 def _shrink_conditions(name: str, history: dict[str, int]) -> Iterator[Condition]:

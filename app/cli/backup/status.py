@@ -44,6 +44,8 @@ def print_status(status: Json, *, as_json: bool) -> None:
         print_lines([format_json(status)])
         return
     fields = {name: value for name, value in status.items() if name not in ("jobs", "kinds", "site")}
+    if disk_warning := fields.pop("disk_warning", ""):
+        fields["warning"] = "; ".join(filter(None, (fields["warning"], disk_warning)))
     print_lines(format_fields(fields) if fields else [])
     if jobs := status.get("jobs"):
         newest = {job["kind"] == "drill": job for job in reversed(jobs)}.values()  # a drill hides no backup

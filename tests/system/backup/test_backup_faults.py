@@ -100,8 +100,13 @@ def test_own_bucket_is_refused_behind_a_proxy_and_own_disk_gets_a_warning(tmp_pa
         assert server.client().list_objects_v2(Bucket=BUCKET, Prefix="data/")["KeyCount"] == 0
         wait_until(lambda: "of this installation" in zapfs_json(server, "backup", "status")["kinds"][2]["note"])
         assert "no complete backup of the object data" in server.admin("status", "--json")
+        assert "own disks" not in zapfs(server, "backup", "status").stdout
         assert "on the same disk as" in zapfs(server, "backup", "create", tmp_path / "backup").stderr
         wait_until(lambda: "on one of the server's own disks" in server.admin("status", "--json"))
+        summary = zapfs(server, "backup", "status").stdout.splitlines()
+        assert "on one of the server's own disks" in next(line for line in summary if line.startswith("warning "))
+        status = zapfs_json(server, "backup", "status")
+        assert (status["warning"], "own disks" in status["disk_warning"]) == ("", True)
 
 
 def test_backup_waits_for_minio_and_a_prune_reports_retained_versions(tmp_path, relay):
