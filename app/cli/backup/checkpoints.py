@@ -13,6 +13,7 @@ from app.backup.procedures.checkpoint_restore import (
     restore_control_state,
 )
 from app.backup.stores.checkpoints import MASTER_KEY, Checkpoint
+from app.cli.backup.hints import DISK_OPTIONS, LOCAL_OPTIONS, hint
 from app.cli.backup.reports import object_lines, shown_progress, tier_lines
 from app.cli.output import (
     format_harm,
@@ -49,9 +50,10 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
         )
     chosen = [each for each in found if given.name in (None, each.manifest.name)]
     if not chosen:
-        raise Missing(f"there is no checkpoint {given.name}; `zapfs checkpoint list` shows the names")
+        command = hint("checkpoint list", given, DISK_OPTIONS)
+        raise Missing(f"there is no checkpoint {given.name}; {command} shows the names")
     if given.verb == "verify":
-        return _verify(chosen) or int(bool(problems) and not given.name)
+        return _verify(chosen, given) or int(bool(problems) and not given.name)
     return restore(
         given, settings, chosen, master_keys.read_key_file(given.master_key_file) if given.master_key_file else ()
     )
@@ -77,7 +79,7 @@ def _list(found: Sequence[Checkpoint], *, as_json: bool) -> None:
     print_lines([format_json({"checkpoints": rows})] if as_json else format_table(rows, columns))
 
 
-def _verify(chosen: Sequence[Checkpoint]) -> int:
+def _verify(chosen: Sequence[Checkpoint], given: argparse.Namespace) -> int:
     damaged = 0
     for checkpoint in chosen:
         problems, copies = stored_checkpoints.copy_problems(checkpoint), len(checkpoint.copies)
@@ -85,14 +87,16 @@ def _verify(chosen: Sequence[Checkpoint]) -> int:
         print_lines(f"  {line}" for line in (*problems, checkpoint.manifest.database.damage) if line)
         damaged += len(problems)
     if damaged:
-        print_error("damaged copies were found: check their disks, and run `zapfs checkpoint create`")
+        command = hint("checkpoint create", given, LOCAL_OPTIONS)
+        print_error(f"damaged copies were found: check their disks, and run {command}")
     return int(bool(damaged) or any(each.manifest.database.damaged_objects for each in chosen))
 
 
 def restore(given: argparse.Namespace, settings: Settings, chosen: Sequence[Checkpoint], keys: Sequence[bytes]) -> int:
     """Restore the first intact checkpoint. Returns and raises as `run`."""
     if len({each.manifest.database.database_id for each in chosen}) > 1:
-        raise CannotStart("the checkpoints belong to different databases; specify one from `zapfs checkpoint list`")
+        command = hint("checkpoint list", given, DISK_OPTIONS)
+        raise CannotStart(f"the checkpoints belong to different databases; specify one from {command}")
     allow, harms = parse_kinds(given.allow or ()), list[Harm]()
 
     def show_harm(found: Sequence[Harm]) -> None:
@@ -111,10 +115,10 @@ def restore(given: argparse.Namespace, settings: Settings, chosen: Sequence[Chec
             chosen, keys, given.with_control_state, given.dry_run, progress, print_line, allow, show_harm
         )
         if given.keep_database:
-            print_line(_kept_database_line(restore_control_state(settings, request), dry_run=given.dry_run))
+            print_line(_kept_database_line(restore_control_state(settings, request), given))
             return int(bool(consent_flag(harms)))
         report = restore_checkpoint(settings, request, offload)
-    print_lines(_report_lines(report))
+    print_lines(_report_lines(report, given))
     has_losses = report.has_losses or any(each.kind == UNREADABLE for each in harms)
     if has_losses:
         print_error(
@@ -123,15 +127,16 @@ def restore(given: argparse.Namespace, settings: Settings, chosen: Sequence[Chec
     return int(has_losses or bool(consent_flag(harms)))
 
 
-def _kept_database_line(has_new_state: bool, *, dry_run: bool) -> str:
+def _kept_database_line(has_new_state: bool, given: argparse.Namespace) -> str:
     what = "the master key and the control state" if has_new_state else "the master key"
-    if dry_run:
+    if given.dry_run:
         return f"would restore {what}, and keep the database"
-    step = "Run `zapfs database accept`, and start the server" if has_new_state else "Start the server"
+    command = hint("database accept", given, DISK_OPTIONS)
+    step = f"Run {command}, and start the server" if has_new_state else "Start the server"
     return f"restored {what}; the database is unchanged. {step}."
 
 
-def _report_lines(report: CheckpointRestoreReport) -> list[str]:
+def _report_lines(report: CheckpointRestoreReport, given: argparse.Namespace) -> list[str]:
     manifest, is_done = report.checkpoint.manifest, report.set_aside is not None
     lines = [
         f"{'restored' if is_done else 'would restore'} checkpoint {manifest.name} of "
@@ -155,7 +160,7 @@ def _report_lines(report: CheckpointRestoreReport) -> list[str]:
     if is_done:
         lines += [
             f"The replaced files are in {report.set_aside}.",
-            "Garbage collection and lifecycle rules are paused. Start the server, run `zapfs fsck`, and then "
-            "`zapfs admin gc resume`.",
+            "Garbage collection and lifecycle rules are paused. Start the server, run "
+            f"{hint('fsck', given, LOCAL_OPTIONS)}, and then {hint('admin gc resume', given, LOCAL_OPTIONS)}.",
         ]
     return lines

@@ -14,6 +14,7 @@ from app.cli.admin import client as admin
 from app.cli.admin.client import AdminClient, RequestRefused, ServerUnavailable
 from app.cli.admin.job_commands import JOB_COMMANDS
 from app.cli.backup.arguments import OBJECT_OPTIONS
+from app.cli.backup.hints import CONNECTION_OPTIONS, hint
 from app.cli.output import EXIT_INTERRUPTED, format_json, format_table, format_time, print_error, print_lines
 from app.config.settings import Settings
 from app.core.backup_destination import INDEXING, parse_destination
@@ -43,7 +44,8 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
         print_error(str(error))
         return 3 if isinstance(error, ServerUnavailable) else 1
     except KeyboardInterrupt as interrupt:
-        print_error(str(interrupt) or "interrupted; `zapfs admin job list` shows whether a job was started")
+        command = hint("admin job list", given, CONNECTION_OPTIONS)
+        print_error(str(interrupt) or f"interrupted; {command} shows whether a job was started")
         return EXIT_INTERRUPTED
 
 

@@ -9,6 +9,7 @@ from typing import Any, Final
 from app.cli.admin import client as admin
 from app.cli.admin.client import AdminClient, RequestRefused, ServerUnavailable
 from app.cli.backup import promote, site
+from app.cli.backup.hints import CONNECTION_OPTIONS, LOCAL_OPTIONS, hint
 from app.cli.backup.reports import CLUSTER_REFUSALS, shown_progress, tier_lines
 from app.cli.backup.status import attention_lines, backup_status, print_status
 from app.cli.output import (
@@ -22,7 +23,6 @@ from app.cli.output import (
 )
 from app.config.settings import Settings
 from app.core.backup_destination import parse_destination
-from app.core.foreign_text import shell_word
 
 _PATHS: Final = {"backup": "/v1/server-backups", "checkpoint": "/v1/checkpoints"}
 _POLL_SECONDS_MIN: Final = 0.05
@@ -63,15 +63,14 @@ def _run_job(client: AdminClient, path: str, given: argparse.Namespace) -> int:
         body = {"destination": str(parse_destination(given.destination, str(Path.cwd()))) if named else ""}
         body |= {"initialize": given.initialize} if given.verb == "create" else {}
     job: Job = client.request("POST", path + ("" if given.verb == "create" else f"/{given.verb}"), body)
+    status = hint(f"{given.command} status", given, CONNECTION_OPTIONS)
     if given.no_wait:
-        print_lines([format_json(job) if given.json else "started; `zapfs backup status` shows the progress"])
+        print_lines([format_json(job) if given.json else f"started; {status} shows the progress"])
         return 0
     try:
         job = _wait(client, path, job)
     except KeyboardInterrupt:
-        print_error(
-            f"stopped waiting; the {job['kind']} continues, and `zapfs {given.command} status` shows its progress"
-        )
+        print_error(f"stopped waiting; the {job['kind']} continues, and {status} shows its progress")
         return EXIT_INTERRUPTED
     except RequestRefused as error:
         if not str(error).startswith("AccessDenied"):
@@ -82,7 +81,7 @@ def _run_job(client: AdminClient, path: str, given: argparse.Namespace) -> int:
         )
         print_error(str(error))
         return 1
-    print_lines([format_json(job)] if given.json else _result_lines(job))
+    print_lines([format_json(job)] if given.json else _result_lines(job, given))
     for line in attention_lines(job):
         print_error(line)
     if migrations := job["result"].get("unfinished_migrations"):
@@ -112,7 +111,13 @@ def _wait(client: AdminClient, path: str, job: Job) -> Job:
     return job
 
 
-def _result_lines(job: Job) -> list[str]:
+def _recovery_file_hint(given: argparse.Namespace, destination: str) -> str:
+    """That command reads the server's files, so it cannot use an endpoint."""
+    command = hint("backup recovery-file FILE", given, LOCAL_OPTIONS, destination=destination)
+    return f"{command} on the server or a gateway" if given.endpoint or given.profile else command
+
+
+def _result_lines(job: Job, given: argparse.Namespace) -> list[str]:
     result, lines = job["result"], []
     if job["kind"] == "checkpoint":
         return format_fields(result)
@@ -134,7 +139,7 @@ def _result_lines(job: Job) -> list[str]:
             *tier_lines(result["tiered_objects"]),
             f"A restore needs master key {', '.join(result['master_keys'])}, which is not in the backup but in "
             f"{result['master_key_location']}. If you have no current recovery file, save the key and the settings "
-            f"with `zapfs backup recovery-file FILE {shell_word(job['destination'])}`.",
+            f"with {_recovery_file_hint(given, job['destination'])}.",
         ]
     if "pruned_backups" in result:
         lines.append(f"pruned {result['pruned_backups']} backups, {format_size(result['freed_bytes'])} freed")

@@ -19,6 +19,7 @@ from app.backup.procedures.destinations import BucketLogin
 from app.backup.procedures.recovery_files import RecoverySource, leave_receipt
 from app.backup.rules.recovery_file import RecoveryFile
 from app.backup.stores.repository import Repository
+from app.cli.backup.hints import LOCAL_OPTIONS, hint
 from app.cli.output import print_error, print_line
 from app.config.recorded import recorded_settings, schedule_settings
 from app.config.settings import Settings
@@ -120,7 +121,7 @@ def write(given: argparse.Namespace, settings: Settings) -> int:
     with closing(ThreadPool(1)) as offload:
         repository = _open(file, settings, offload)
         file = replace(file, encrypted=bool(repository.key_id))
-        lacking = _backups_without_key(repository, file)
+        lacking = _backups_without_key(repository, file, given)
     file = replace(file, settings={**file.settings, **schedule_settings(settings)})
     write_durably(path, file.encode(), suffix=f".{os.getpid()}.tmp")
     if _read(path).encode() != file.encode():
@@ -162,7 +163,7 @@ def _with_earlier_keys(file: RecoveryFile, path: Path) -> RecoveryFile:
     return replace(file, master_keys=keys, encrypted=earlier.encrypted)
 
 
-def _backups_without_key(repository: Repository, file: RecoveryFile) -> list[str]:
+def _backups_without_key(repository: Repository, file: RecoveryFile, given: argparse.Namespace) -> list[str]:
     """The names of older backups that the file cannot restore. Raises CannotStart if that applies to the newest."""
     is_unlocked = destination_keys.unlock_with_keys(repository, file.master_keys)
     backups, unreadable = repository.list_backups()
@@ -172,7 +173,7 @@ def _backups_without_key(repository: Repository, file: RecoveryFile) -> list[str
     if not is_unlocked or (backups and backups[0].name in lacking):
         raise CannotStart(
             f"the master keys of this node do not open the newest backup at {repository.name}. Run "
-            "`zapfs backup create`, then repeat this command"
+            f"{hint('backup create', given, LOCAL_OPTIONS, destination=given.destination)}, then repeat this command"
         )
     return lacking
 

@@ -17,6 +17,7 @@ from app.backup.procedures.cluster_restore import RestoreSite, restore_into
 from app.backup.procedures.offline import ObjectList
 from app.backup.procedures.restore_source import RestoreRequest
 from app.cli.backup import checkpoints
+from app.cli.backup.hints import LOCAL_OPTIONS, hint
 from app.cli.backup.reports import object_lines, shown_progress, tier_lines
 from app.cli.output import format_harm, format_time, print_error, print_line, print_lines
 from app.config.settings import Settings
@@ -37,12 +38,10 @@ _PAUSED: Final = (
     "Garbage collection and lifecycle rules are paused. Review the lifecycle rules, which were restored from the "
     "backup."
 )
-_IN_PLACE: Final = "To end the pause, run `zapfs backup promote` or `zapfs admin gc resume`."
 _COPY: Final = (
     "This copy is isolated: it does not write to tiers, replication targets, notification targets or backup "
     "destinations.",
     "If this is a rehearsal, do not promote the copy: it would delete data that the original needs.",
-    "Only if the original is permanently lost or stopped, run `zapfs backup promote`, which also ends the pause.",
 )
 
 
@@ -64,10 +63,21 @@ def run(given: argparse.Namespace, settings: Settings, request: RestoreRequest, 
     with shown_progress("restore") as progress:
         request = request._replace(progress=progress, report=key_lines.extend)
         if owner or settings.cluster_secret or (settings.metadata_url and owner is not None):
-            return _restore_into_installation(settings, request, offload, key_lines)
+            return _restore_into_installation(given, settings, request, offload, key_lines)
         lost = restore.restore_backup(settings, request, offload)
     start = f"Start the server with data_dir {settings.data_dir}{' and these devices' if settings.devices else ''}."
-    return _report(request, lost, [*key_lines, start, _PAUSED, *_COPY])
+    return _report(request, lost, [*key_lines, start, *_next_steps(given, is_in_place=False)])
+
+
+def _next_steps(given: argparse.Namespace, *, is_in_place: bool) -> list[str]:
+    promote = hint("backup promote", given, LOCAL_OPTIONS)
+    if is_in_place:
+        return [_PAUSED, f"To end the pause, run {promote} or {hint('admin gc resume', given, LOCAL_OPTIONS)}."]
+    return [
+        _PAUSED,
+        *_COPY,
+        f"Only if the original is permanently lost or stopped, run {promote}, which also ends the pause.",
+    ]
 
 
 def _export_settings(settings: Settings, shared: SettingValues) -> str:
@@ -77,7 +87,11 @@ def _export_settings(settings: Settings, shared: SettingValues) -> str:
 
 
 def _restore_into_installation(
-    settings: Settings, request: RestoreRequest, offload: ThreadPool, key_lines: Sequence[str]
+    given: argparse.Namespace,
+    settings: Settings,
+    request: RestoreRequest,
+    offload: ThreadPool,
+    key_lines: Sequence[str],
 ) -> int:
     """The restore adds to `key_lines`."""
     is_cluster = bool(settings.cluster_secret or data_dir.read_owner(settings.data_dir))
@@ -86,7 +100,7 @@ def _restore_into_installation(
     lines = [*key_lines, *format_harm(each.to_json() for each in report.harm)]
     with data_dir.inspect_data_dir(settings.data_dir) as is_stopped:
         lines += [f"Start the {'gateway' if is_cluster else 'server'}."] if is_stopped else []
-    code = _report(request, report.lost, [*lines, _PAUSED, *([_IN_PLACE] if report.is_in_place else _COPY)])
+    code = _report(request, report.lost, [*lines, *_next_steps(given, is_in_place=report.is_in_place)])
     if not is_stopped:
         _await_acceptance(settings)
     return code or int(any(each.kind == UNREADABLE for each in report.harm))

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from app.cli.admin.client import AdminClient, RequestRefused, ServerUnavailable
+from app.cli.backup.hints import CONNECTION_OPTIONS, hint
 from app.cli.backup.reports import shown_progress
 from app.cli.output import (
     EXIT_INTERRUPTED,
@@ -131,13 +132,14 @@ def _start(client: AdminClient, given: argparse.Namespace, bytes_per_s: int) -> 
             f"this site had no root key that the primary lacks, so {preview['generated_key']} was generated. Only that "
             "key administers the follower; commands on this machine find it in the data directory"
         )
+    command = hint("backup follow", given, CONNECTION_OPTIONS)
     if given.no_wait:
-        print_lines([format_json(preview) if given.json else "started; `zapfs backup follow` shows the progress"])
+        print_lines([format_json(preview) if given.json else f"started; {command} shows the progress"])
         return 0
     try:
         status = _await_first_copy(client)
     except KeyboardInterrupt:
-        print_error("stopped waiting; the first copy continues, and `zapfs backup follow` shows its progress")
+        print_error(f"stopped waiting; the first copy continues, and {command} shows its progress")
         return EXIT_INTERRUPTED
     print_lines([format_json(status)] if given.json else status_lines(status))
     if status["is_first_copy"]:

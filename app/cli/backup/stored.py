@@ -21,6 +21,7 @@ from app.backup.stores.catalog import Catalog
 from app.backup.stores.repository import MARKER, BackupListing, Repository
 from app.backup.stores.turnover_file import read_turnover
 from app.cli.backup import keyless, recovery, restore
+from app.cli.backup.hints import DESTINATION_OPTIONS, hint
 from app.cli.backup.reports import shown_progress
 from app.cli.output import format_json, format_table, print_error, print_line, print_lines
 from app.config.settings import Settings
@@ -49,7 +50,7 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
             return _restore(given, settings, opened, listing, offload)
         if destination.directory:
             act_as_owner(Path(destination.directory, MARKER))  # the server must be able to read records of damage
-        chosen = [_named(listing, given.name)] if given.name else listing.backups
+        chosen = [_named(listing, given.name, given)] if given.name else listing.backups
         code = _verify(repository, chosen, 0 if given.name else len(listing.unreadable), offload)
     if lacking := [each.name for each in chosen if opened.keys and not select_keys(opened.keys, each.master_keys[:1])]:
         print_error(
@@ -58,11 +59,12 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
     return code or int(bool(lacking))
 
 
-def _named(listing: BackupListing[BackupManifest], name: str) -> BackupManifest:
+def _named(listing: BackupListing[BackupManifest], name: str, given: argparse.Namespace) -> BackupManifest:
     for backup in listing.backups:
         if backup.name == name:
             return backup
-    raise Missing(f"there is no backup {name}; `zapfs backup list` shows the names")
+    command = hint("backup list", given, DESTINATION_OPTIONS, destination=given.destination)
+    raise Missing(f"there is no backup {name}; {command} shows the names")
 
 
 def _before_losses(repository: Repository) -> dict[str, str]:
@@ -168,7 +170,8 @@ def _restore(
         print_error(f"resuming the interrupted restore of backup {name}")
     if not name and listing.unreadable:
         raise CannotStart("the newest backup is unknown because a manifest cannot be read: choose one with --name")
-    manifest = _named(listing, name) if name else next((each for each in listing.backups if each.is_complete), None)
+    newest_complete = next((each for each in listing.backups if each.is_complete), None)
+    manifest = _named(listing, name, given) if name else newest_complete
     if manifest is None:
         raise Missing(f"{repository.name} has no complete backup; an incomplete one can be chosen with --name")
     if not manifest.database.objects:
