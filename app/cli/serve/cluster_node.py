@@ -23,6 +23,7 @@ from app.cli.serve.probes import Probe, warn_about_certificates
 from app.cli.serve.starting import responding_to_probes
 from app.config.settings import Settings
 from app.config.values import Bind
+from app.core.blob_protocol import TLS_REQUIRE
 from app.core.errors import StoreError
 from app.core.health.database_space import ballast_size
 from app.operations.node import data_dir
@@ -164,11 +165,18 @@ def _children(prepared: PreparedNode, kind: NodeKind) -> list[cli_supervisor.Chi
     return [agent, workers]
 
 
+def _served_scheme(settings: Settings, kind: NodeKind) -> str:
+    """The blob port follows node_tls instead of tls_listeners. With prefer, it still accepts plaintext."""
+    if kind.workers == inherited_config.FILE_HOST:
+        return "https" if settings.node_tls == TLS_REQUIRE else "http"
+    return tls.scheme_of_role(settings, kind.workers)
+
+
 def _announce(prepared: PreparedNode, kind: NodeKind) -> None:
     settings = prepared.settings
     workers, agent = prepared.ports
     print_line(f"ZapFS {_release()} {kind.name} {settings.node_id} is ready")
-    served = f"{tls.scheme_of_role(settings, kind.workers)}://{Bind(kind.bind(settings).host, workers)}"
+    served = f"{_served_scheme(settings, kind)}://{Bind(kind.bind(settings).host, workers)}"
     operations = f"{tls.scheme(settings, tls.OPERATIONS)}://{Bind(settings.ops_bind.host, agent)}"
     print_line(f"  {kind.serves:<11} {served}  ({settings.workers} workers)")
     print_line(f"  {'operations':<11} {operations}  (/health /ready /metrics)")
