@@ -689,6 +689,9 @@ class MetadataStore(SnapshotStore, Protocol):
     def note_get(self, name: str) -> bytes:
         """The saved state of a sweep (cursor, status). Raises Missing."""
 
+    def notes_get(self, names: Sequence[str]) -> dict[str, bytes]:
+        """Those of a few notes that exist, by name. One statement."""
+
     def note_put(self, name: str, document: bytes | None) -> None:
         """Save a note; None deletes it."""
 

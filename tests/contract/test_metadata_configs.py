@@ -136,6 +136,12 @@ class TestNotes:
         with pytest.raises(Missing):
             store.note_get("sweep/cursor")
 
+    def test_several_notes_are_read_by_their_exact_names(self, store: MetadataStore) -> None:
+        for name in ("a", "a/1", "b"):
+            store.note_put(name, name.encode())
+        assert store.notes_get(["a", "b", "absent"]) == {"a": b"a", "b": b"b"}
+        assert store.notes_get([]) == {}
+
     def test_notes_are_scanned_by_prefix_and_name(self, store: MetadataStore) -> None:
         for name in ("a/1", "a/2", "a/3", "b/1"):
             store.note_put(name, name.encode())

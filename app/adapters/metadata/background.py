@@ -19,6 +19,7 @@ from app.adapters.metadata.database import (
     unpack_entries,
 )
 from app.adapters.metadata.release import release_chunks
+from app.adapters.metadata.row_sets import execute_for
 from app.adapters.metadata.totals import Tally
 from app.core.backup_holds import HELD_MS
 from app.core.errors import Conflict, Missing
@@ -271,6 +272,12 @@ def note_get(db: SqlSession, name: str) -> bytes:
     if row is None:
         raise Missing(f"the note {name} does not exist")
     return bytes(row[0])
+
+
+def notes_get(db: SqlSession, names: Sequence[str]) -> dict[str, bytes]:
+    """The documents of those notes that exist, by name."""
+    results = execute_for(db, "SELECT name, document FROM note WHERE name IN ({keys})", names)
+    return {name: bytes(document) for result in results for name, document in result.fetchall()}
 
 
 def note_put(db: SqlSession, name: str, document: bytes | None) -> None:

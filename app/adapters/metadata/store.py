@@ -612,6 +612,9 @@ class SqlStore:
     def note_get(self, name: str) -> bytes:
         return self._database.read(background.note_get, name)
 
+    def notes_get(self, names: Sequence[str]) -> dict[str, bytes]:
+        return self._database.read(background.notes_get, names)
+
     def note_put(self, name: str, document: bytes | None) -> None:
         self._database.change(background.note_put, name, document)
 

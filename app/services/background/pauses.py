@@ -36,13 +36,10 @@ def end_pause(store: MetadataStore) -> None:
 
 def last_deletion_pause_ms(store: MetadataStore) -> int:
     """When the last pause of lifecycle rules began, as after every restore; 0 without one. Raises StoreError."""
-    _, notes = store.prefixes_in_use((), (PAUSE_NOTE, _ENDED_NOTE))  # usually the only query
-    if not notes:
-        return 0
-    pause = read_pause(store)
-    if pause is None or not pause.lifecycle:
-        pause = read_note(store, _ENDED_NOTE, Pause.decode, None)
-    return 0 if pause is None else pause.since_ms
+    notes = store.notes_get((PAUSE_NOTE, _ENDED_NOTE))
+    if PAUSE_NOTE in notes and (pause := Pause.decode(notes[PAUSE_NOTE])).lifecycle:
+        return pause.since_ms
+    return Pause.decode(notes[_ENDED_NOTE]).since_ms if _ENDED_NOTE in notes else 0
 
 
 def were_deletions_paused(store: MetadataStore, after_ms: int, now_ms: int) -> bool:
