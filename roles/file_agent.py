@@ -94,13 +94,13 @@ class FileHost:
             follow_hung_calls(self._running, self._opened)
             self._start_healing()
         placement = self._placement()
-        up = {device_id for device_id, one in self._opened.items() if is_up(one)}
+        up = self._working_devices()
         foreign = {one.device_id for one in self._foreign_devices()}
         # A device that was removed while it was down is registered again when it returns.
         kept = (up | {one.device_id for one in placement.devices.values()}) - foreign
         self._registered = {device_id: size for device_id, size in self._registered.items() if device_id in kept}
-        known = placement.nodes.get(self._settings.node_id)
-        elsewhere = known is not None and known.address != self._address()
+        known = self._registered_address()
+        elsewhere = known is not None and known != self._address()
         if up and (elsewhere or not self._has_joined or up - foreign - self._registered.keys()):
             try:
                 self._register({**self._registered, **{one: self._capacity(one) for one in up - foreign}})
@@ -112,10 +112,9 @@ class FileHost:
 
     def is_registered(self) -> bool:
         """Whether the managers know this host at its address, and all its devices work and are registered."""
-        known = self._placement().nodes.get(self._settings.node_id)
-        up = {device_id for device_id, one in self._opened.items() if is_up(one)}
+        up = self._working_devices()
         is_complete = len(up) == len(self._settings.devices) and up <= self._registered.keys()
-        return is_complete and self._has_joined and known is not None and known.address == self._address()
+        return is_complete and self._has_joined and self._registered_address() == self._address()
 
     def readiness(self) -> Iterator[Condition]:
         """Report why this host is not ready."""
@@ -146,6 +145,15 @@ class FileHost:
                 yield disk_down(f"{one.node_id}/device-{one.number}", "missing")
 
     # --- within
+
+    def _working_devices(self) -> set[str]:
+        """The IDs of the opened devices that are up."""
+        return {device_id for device_id, one in self._opened.items() if is_up(one)}
+
+    def _registered_address(self) -> str | None:
+        """The address at which the managers know this host; None if they do not know it."""
+        node = self._placement().nodes.get(self._settings.node_id)
+        return None if node is None else node.address
 
     def _examine_down_disks(self) -> None:
         devices = list(self._opened.values())
@@ -197,10 +205,10 @@ class FileHost:
     def _beat(self) -> None:
         """A host registers with its first working device. Until then, a recovery keeps it from being marked out, and
         under `zapfs node` it reports why its disks are down."""
-        known = self._placement().nodes.get(self._settings.node_id)
+        known = self._registered_address()
         is_recovering = any(one.health().recovering for one in self._opened.values())
         is_diskless = bool(self._down_conditions()) and not self.devices.is_any_up()
-        if self._has_joined or (known and (is_recovering or (is_diskless and known.address == self._address()))):
+        if self._has_joined or (known is not None and is_recovering) or (is_diskless and known == self._address()):
             reopened = self.devices.reopened()
             self._cluster.send_heartbeat(self._report())
             if self.devices.reopened() != reopened:  # the response shows that the reported counts are out of date

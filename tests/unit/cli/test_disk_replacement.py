@@ -161,6 +161,16 @@ def site(site_with):
     return site_with("a")
 
 
+def test_a_host_is_registered_while_its_devices_work_and_its_address_is_known(site):
+    assert site.host.is_registered()
+    site.host._settings = replace(site.settings, advertise="c:2")
+    assert not site.host.is_registered()
+    site.step()
+    assert site.host.is_registered()
+    site.swap()
+    assert not site.host.is_registered()
+
+
 @pytest.mark.parametrize("restarts", [False, True])
 def test_empty_disk_is_named_and_takes_the_place_of_the_old_one(site, restarts):
     site.swap()
