@@ -18,7 +18,10 @@ from app.services.context import CommandSubmitter
 Releases = Mapping[str, NodeRelease | None]
 """By node id. None: the node has not responded."""
 _FIRST_VERSION: Final = "0.1.0"
-_SETTLED_SECONDS: Final = HEARTBEAT_SECONDS_MAX - HEARTBEAT_SECONDS  # a manager is shown as down as soon as any node
+_SETTLED_SECONDS: Final = HEARTBEAT_SECONDS_MAX - HEARTBEAT_SECONDS
+"""The least time between two requests for the managers' releases while `_is_settled`. Steps are about HEARTBEAT_SECONDS
+apart, so a failed manager is asked within about HEARTBEAT_SECONDS_MAX, the time after which other nodes count as down.
+"""
 
 
 def release_text(release: NodeRelease | None) -> str:
@@ -66,7 +69,9 @@ class Rollout:
         self._complete_since: float | None = None
 
     def managers(self) -> Releases:
-        """The releases of the managers, as of at most HEARTBEAT_SECONDS_MAX ago."""
+        """The releases that the managers reported when `step` last asked them; empty before that. Sends no request.
+
+        Every step asks, unless the cluster is settled: see _SETTLED_SECONDS."""
         return self._managers
 
     def step(self, leads: bool) -> None:
