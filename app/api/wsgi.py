@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from app.core import limits
 from app.core.auth.query_headers import merge_query_headers, merge_upload_headers
 from app.core.errors import S3Error, Unavailable
-from app.core.model import Body, BodyPiece, FileSpan, RawBody
+from app.core.model import IN_PIPE, Body, BodyPiece, FileSpan, RawBody
 from app.services.auth.viewers import HEADER, ViewerSeal
 
 Environ = dict[str, Any]
@@ -200,7 +200,8 @@ def read_piece(piece: BodyPiece) -> Iterator[bytes]:
         return
     offset, left = piece.offset, piece.length
     while left:
-        data = os.pread(piece.fd, min(left, limits.SLICE_BYTES), offset)
+        size = min(left, limits.SLICE_BYTES)
+        data = os.read(piece.fd, size) if piece.offset == IN_PIPE else os.pread(piece.fd, size, offset)
         if not data:
             raise Unavailable("the file ended before the span to send")
         offset += len(data)

@@ -371,8 +371,14 @@ class Task(NamedTuple):
     body: bytes
 
 
+IN_PIPE: Final = -1
+
+
 class FileSpan(NamedTuple):
-    """Verified bytes [offset, offset + length) of an open file, for sendfile. The owner of `fd` closes it."""
+    """Verified bytes [offset, offset + length) of an open file, for sendfile. The owner of `fd` closes it.
+
+    With the offset IN_PIPE, they are the contents of a pipe, and can be read only once.
+    """
 
     fd: int
     offset: int

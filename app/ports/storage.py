@@ -92,6 +92,13 @@ def span_length(span: Span) -> int:
     return span.length if isinstance(span, FileSpan) else len(span)
 
 
+class PinnedRange(NamedTuple):
+    """Verified bytes of the page cache, as consecutive spans that are valid until `release` is called."""
+
+    spans: Sequence[FileSpan]
+    release: Callable[[], object]
+
+
 class ChunkReader(Protocol):
     """An open blob, for one greenlet; released by `close` or by leaving the context."""
 
@@ -120,6 +127,13 @@ def read_pieces(reader: ChunkReader, offset: int, length: int) -> Sequence[memor
     """As `reader.read`, in consecutive pieces. A reader that would have to join them has a method of this name."""
     read = getattr(reader, "read_pieces", None)
     return [reader.read(offset, length)] if read is None else read(offset, length)
+
+
+def pin_range(reader: ChunkReader, offset: int, length: int) -> PinnedRange | None:
+    """As `reader.read`, without a copy. Never waits, and raises nothing. None unless the reader has a method of this
+    name, and the bytes are in this machine's page cache."""
+    pin = getattr(reader, "pin_range", None)
+    return None if pin is None else pin(offset, length)
 
 
 class ChunkStore(Protocol):

@@ -69,8 +69,8 @@ def _is_in_use(fd: int, offset: int) -> bool:
 def _is_cached(fd: int, offset: int) -> bool:
     """True also if that is unknown. mincore(2) is asked first, because it does not access the disk. A system call
     filter may deny it."""
-    is_resident = _mincore(fd, offset, 1)
-    return not is_evicted(fd, offset) if is_resident is None else is_resident
+    found = _mincore(fd, offset, 1)
+    return not is_evicted(fd, offset) if found is None else found
 
 
 def find_cache_probe(fd: int) -> CacheProbe | None:
@@ -79,12 +79,12 @@ def find_cache_probe(fd: int) -> CacheProbe | None:
     Each is tried, because they fail in different ways. cachestat(2) requires Linux 6.5, and finds nothing on overlayfs.
     mincore(2) reports all pages as cached if the process may not write the file. A system call filter may deny both.
     """
-    return _first_working((_is_counted, _is_resident, _are_samples_readable), fd, 0)
+    return _first_working((_is_counted, is_resident, _are_samples_readable), fd, 0)
 
 
 def find_passive_probe(fd: int, cached_offset: int) -> CacheProbe | None:
     """As `find_cache_probe`, among the probes that never start to read a missing page."""
-    return _first_working((_is_counted, _is_resident), fd, cached_offset)
+    return _first_working((_is_counted, is_resident), fd, cached_offset)
 
 
 def _first_working(probes: Iterable[CacheProbe], fd: int, cached_offset: int) -> CacheProbe | None:
@@ -99,7 +99,8 @@ def _is_counted(fd: int, offset: int, length: int) -> bool:
     return not is_evicted(fd, _late_sample(offset, length))
 
 
-def _is_resident(fd: int, offset: int, length: int) -> bool:
+def is_resident(fd: int, offset: int, length: int) -> bool:
+    """The only probe that excludes every page that is still being read. Always False if mincore(2) is denied."""
     return bool(_mincore(fd, offset, length))
 
 

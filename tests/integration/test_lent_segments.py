@@ -1,6 +1,7 @@
 """A gateway reads the fragments of its own machine through descriptors, and asks the file host in every other case."""
 
 import errno
+import fcntl
 import os
 import time
 from contextlib import closing, suppress
@@ -15,6 +16,7 @@ from app.adapters.storage.direct_loads import DirectLoads
 from app.adapters.storage.lent_segments import LentSegments
 from app.adapters.storage.remote_device import RemoteDevice
 from app.adapters.storage.segment_format import PAGE
+from app.api.wsgi import read_piece
 from app.core import limits
 from app.core.errors import Corrupt, Missing, Unavailable
 from app.core.limits import KIB, MIB, SLICE_BYTES
@@ -65,6 +67,14 @@ class Machine:
     def cached(self, offset=0, length=SMALL):
         return self.device.read_cached(BlobRange(NAME.blob_id, offset, length, len(self.data)))
 
+    def store_cached(self):
+        self.store(LARGE)
+        self.download()
+        self.download()
+
+    def pin(self, offset=0, length=SLICE_BYTES):
+        return self.lent.pin(BlobRange(NAME.blob_id, offset, length, len(self.data)))
+
     def evict(self):
         with self.path.open("rb") as file:
             os.fdatasync(file.fileno())
@@ -72,7 +82,7 @@ class Machine:
             def is_evicted():
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
                 pages = range(0, len(self.data) + 2 * PAGE, PAGE)
-                return not any(page_cache._is_resident(file.fileno(), at, 1) for at in pages)
+                return not any(page_cache.is_resident(file.fileno(), at, 1) for at in pages)
 
             until(is_evicted)
 
@@ -83,6 +93,17 @@ class Machine:
             with suppress(OSError):
                 count += link.readlink() == self.path
         return count
+
+
+def bytes_of(pinned):
+    try:
+        return b"".join(piece for span in pinned.spans for piece in read_piece(span))
+    finally:
+        pinned.release()
+
+
+def open_files():
+    return len(os.listdir("/proc/self/fd"))
 
 
 @pytest.fixture
@@ -214,3 +235,68 @@ def test_concurrent_first_reads_keep_one_descriptor(machine):
     of_host = machine.descriptors()
     gevent.joinall([gevent.spawn(machine.download) for _ in range(8)], raise_error=True)
     assert machine.descriptors() == of_host + 1
+
+
+@pytest.mark.parametrize("offset", [0, 70_001, LARGE - SLICE_BYTES])
+def test_pinned_range_has_exactly_the_requested_bytes(machine, offset):
+    machine.store_cached()
+    before = open_files()
+    assert bytes_of(machine.pin(offset)) == machine.data[offset : offset + SLICE_BYTES]
+    assert open_files() == before
+
+
+def test_pinned_range_stays_intact_and_does_not_delay_a_deletion(machine):
+    machine.store_cached()
+    first, last = machine.pin(), machine.pin(LARGE - SLICE_BYTES)
+    until(lambda: machine.own.delete_many([NAME.blob_id]) == [True])
+    assert machine.pin() is None
+    assert (bytes_of(first), bytes_of(last)) == (machine.data[:SLICE_BYTES], machine.data[-SLICE_BYTES:])
+
+
+def test_record_that_is_being_deleted_is_not_pinned(machine):
+    machine.store_cached()
+    with machine.path.open("r+b") as file:
+        until(lambda: system_calls.try_lock_byte(file.fileno(), RECORD_AT))
+        assert machine.pin() is None
+    assert bytes_of(machine.pin()) == machine.data[:SLICE_BYTES]
+
+
+@pytest.mark.parametrize("damaged", [65_536, 70_001, 70_000 + SLICE_BYTES], ids=["same block", "first", "last"])
+def test_damaged_range_is_not_pinned(machine, damaged):
+    machine.store_cached()
+    flip(machine.path, RECORD_AT + PAGE + damaged)
+    before = open_files()
+    assert machine.pin(70_001) is None
+    assert open_files() == before
+
+
+def test_range_that_is_not_cached_is_not_pinned(machine, monkeypatch):
+    machine.store(LARGE)
+    machine.evict()
+    machine.download()  # past the cache, but the header is cached now
+    monkeypatch.setattr(os, "splice", lambda *_, **__: pytest.fail("this would wait for the disk"))
+    assert machine.pin() is None
+
+
+def test_pinned_ranges_are_limited(machine):
+    machine.store_cached()
+    held = [machine.pin() for _ in range(limits.PINNED_RANGES_MAX)]
+    assert machine.pin() is None
+    held.pop().release()
+    assert {bytes_of(each) for each in (*held, machine.pin())} == {machine.data[:SLICE_BYTES]}
+
+
+def test_range_is_not_pinned_if_the_user_has_too_many_pipes(machine, monkeypatch):
+    control = fcntl.fcntl
+
+    def refuse_large_pipes(fd, command, *arguments):
+        if command == fcntl.F_SETPIPE_SZ:
+            raise PermissionError(errno.EPERM, "Operation not permitted")
+        return control(fd, command, *arguments)
+
+    machine.store_cached()
+    monkeypatch.setattr(fcntl, "fcntl", refuse_large_pipes)
+    before = open_files()
+    assert machine.pin() is None
+    assert open_files() == before
+    until(lambda: machine.own.delete_many([NAME.blob_id]) == [True])

@@ -1,28 +1,29 @@
 """Reads fragments through descriptors that the file host of the same machine has lent.
 
-The event loop never waits for a disk here, and no lock is taken. A read succeeds if the record is intact. In every
-other case the file host is asked, which finds the cause. Manual: docs/internals/cluster.md.
+The event loop never waits for a disk here, and no lock outlasts a call. A read succeeds if the record is intact. In
+every other case the file host is asked, which finds the cause. Manual: docs/internals/cluster.md.
 """
 
 import os
 from collections import OrderedDict
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Final, NamedTuple
 
 import gevent
 
-from app.adapters.storage import segment_format
-from app.adapters.storage.cached_reads import read_if_cached
+from app.adapters.storage import segment_format, system_calls
+from app.adapters.storage.cached_reads import VERIFIED_AT_ONCE, is_cached_and_intact, read_if_cached
 from app.adapters.storage.direct_loads import DirectLoads, LoadedRange
 from app.adapters.storage.segment_format import HEAD_BYTES, PAGE, SegmentHead
 from app.core import limits
 from app.core.blob_protocol import LentRecord, covering_blocks
-from app.core.model import BlobId
-from app.ports.storage import BlobRange
-from app.runtime.page_cache import CacheProbe, find_passive_probe, read_without_waiting
+from app.core.model import BlobId, FileSpan
+from app.ports.storage import BlobRange, PinnedRange
+from app.runtime.page_cache import CacheProbe, find_passive_probe, is_resident, read_without_waiting
+from app.runtime.pinned_pages import pin_pages
 from app.runtime.reused_memory import ReusedMemory
 from app.runtime.side_thread import SideThread
 from app.runtime.telemetry.tolerated import warn_on_error
@@ -61,6 +62,7 @@ class LentSegments:
         self._monotonic = monotonic
         self._seconds = seconds
         self._retry_s = 0.0
+        self._pinned = 0  # ranges
         self.loads = DirectLoads()
         self._segments: dict[int, _Segment] = {}
         self._places: OrderedDict[BlobId, _Place] = OrderedDict()
@@ -96,6 +98,36 @@ class LentSegments:
         if not read_if_cached(segment.fd, payload_at, start, table, data):
             return None
         return data[wanted.offset - start :][: wanted.length]
+
+    def pin(self, wanted: BlobRange) -> PinnedRange | None:
+        """As `read`, without a copy. None also while PINNED_RANGES_MAX are open, and if there are too few pipes."""
+        record = self._find(wanted) if self._pinned < limits.PINNED_RANGES_MAX else None
+        if record is None:
+            return None
+        with ExitStack() as held, suppress(OSError):  # `read` needs no pipes, and the file host reports its disk
+            if spans := self._pin_verified(record, wanted, held):
+                self._pinned += 1
+                held.callback(self._count_release)
+                return PinnedRange(spans, held.pop_all().close)
+        return None
+
+    def _count_release(self) -> None:
+        self._pinned -= 1
+
+    def _pin_verified(self, record: _Record, wanted: BlobRange, held: ExitStack) -> list[FileSpan]:
+        """The pages are verified after they are pinned, so they are the same. A deletion leaves pinned pages intact,
+        but only those that were pinned before it began; hence the lock. Raises OSError."""
+        fd = record.segment.fd
+        at = record.payload_at
+        blocks = range(*covering_blocks(wanted.offset, wanted.length, wanted.size))
+        if not is_resident(fd, at + blocks.start, len(blocks)) or not system_calls.try_lock_byte_shared(fd, at - PAGE):
+            return []
+        try:
+            spans = pin_pages(fd, at + wanted.offset, wanted.length, held)
+        finally:
+            system_calls.unlock_byte(fd, at - PAGE)
+        scratch = self._memory.lend(VERIFIED_AT_ONCE)
+        return spans if is_cached_and_intact(fd, at, blocks, record.table, scratch) else []
 
     def load(self, wanted: BlobRange) -> LoadedRange | None:
         """The blocks of a range that is not cached; see DirectLoads.load."""

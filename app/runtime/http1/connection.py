@@ -20,6 +20,7 @@ from gevent.hub import Waiter
 
 from app.core import limits
 from app.core.limits import KIB, MIB
+from app.core.model import IN_PIPE
 from app.runtime.http1.send_queues import SendQueue
 
 
@@ -379,16 +380,18 @@ class ClientConnection:
                 since_yield = self._maybe_yield(since_yield)
 
     def send_file(self, fd: int, offset: int, length: int) -> None:
-        """Send bytes [offset, offset + length) of `fd` by sendfile(2).
+        """Send bytes [offset, offset + length) of `fd` by sendfile(2), or those of a pipe by splice(2); see FileSpan.
 
         Raises ClientGone, ClientStalled, SpanUnreadable, and EOFError when the file is shorter.
         """
         out = self._raw.fileno()
+        is_pipe = offset == IN_PIPE
         end = offset + length
         since_yield = 0
         while offset < end:
+            size = min(TURN_BYTES, end - offset)
             try:
-                count = os.sendfile(out, fd, offset, min(TURN_BYTES, end - offset))
+                count = os.splice(fd, out, size) if is_pipe else os.sendfile(out, fd, offset, size)
             except BlockingIOError:
                 self._await_output()
                 since_yield = 0

@@ -58,13 +58,13 @@ class Disk:
         until(is_evicted)
 
     def cached_pages(self, offset=PAYLOAD_AT, length=4 * MIB):
-        return sum(page_cache._is_resident(self.fd, at, 1) for at in range(offset, offset + length, PAGESIZE))
+        return sum(page_cache.is_resident(self.fd, at, 1) for at in range(offset, offset + length, PAGESIZE))
 
     def fetch(self, method):
         """Whether the record was a file span."""
         with self.store.open(BLOB) as reader:
             found = getattr(reader, method)(0, SIZE)
-            assert not isinstance(found, FileSpan) or page_cache._is_resident(*found)
+            assert not isinstance(found, FileSpan) or page_cache.is_resident(*found)
             assert bytes_of(found) == DATA
             return isinstance(found, FileSpan)
 
@@ -105,7 +105,7 @@ def test_the_first_read_is_one_request_and_the_second_fills_the_cache_in_any_wor
     until(lambda: disk.cached_pages() == 1)
     disk.forget()
     assert disk.fetch(method) == (method != "read")
-    assert page_cache._is_resident(disk.fd, PAYLOAD_AT, SIZE)
+    assert page_cache.is_resident(disk.fd, PAYLOAD_AT, SIZE)
     assert requests == [2 * MIB]
 
 
@@ -243,7 +243,7 @@ def test_without_cachestat_another_probe_is_chosen(disk, monkeypatch, mincore):
     if mincore:
         monkeypatch.setattr(page_cache._libc, "mincore", mincore)
     os.pread(disk.fd, 1, 0)
-    expected = page_cache._are_samples_readable if mincore else page_cache._is_resident
+    expected = page_cache._are_samples_readable if mincore else page_cache.is_resident
     assert page_cache.find_cache_probe(disk.fd) is expected
 
 

@@ -1,0 +1,60 @@
+"""The gateway of a node sends cached objects through pipes, which clients that stall cannot use up or leak."""
+
+import os
+import random
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+
+import pytest
+
+from app.core.limits import MIB, PINNED_RANGES_MAX
+from tests.support.cluster.node_machines import SECONDS_MAX, node_machines
+from tests.support.waiting import wait_until
+
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(SECONDS_MAX)]
+
+BODY = random.Random(1).randbytes(40 * MIB + 1)
+RANGES = [(0, len(BODY)), (4097, 3 * MIB), (7 * MIB + 1, 17 * MIB), (len(BODY) - MIB, len(BODY))]
+
+
+def pipes_by_worker(machine):
+    """Of the S3 workers."""
+    found = {}
+    for pid in machine.pids():
+        with suppress(OSError):  # it has ended
+            if b"worker [zapfs-metadata]" in Path(f"/proc/{pid}/cmdline").read_bytes():
+                found[pid] = sum(target_of(link).startswith("pipe:") for link in Path(f"/proc/{pid}/fd").iterdir())
+    return found
+
+
+def target_of(link):
+    try:
+        return os.readlink(link)
+    except FileNotFoundError:
+        return ""
+
+
+def test_stalled_downloads_hold_few_pipes_and_release_them(tmp_path):
+    with node_machines(tmp_path) as create:
+        machine = create("a", 11)
+        machine.enrol("node", "init")
+        machine.wait_ready()
+        client = machine.s3(*machine.root_credentials().values())
+        client.create_bucket(Bucket="bucket")
+        client.put_object(Bucket="bucket", Key="key", Body=BODY)
+        at_rest = pipes_by_worker(machine)
+
+        def get(**options):
+            return client.get_object(Bucket="bucket", Key="key", **options)["Body"]
+
+        def further_pipes():
+            return [count - at_rest[pid] for pid, count in pipes_by_worker(machine).items()]
+
+        for start, end in RANGES * 3:  # the second read fills the page cache
+            assert get(Range=f"bytes={start}-{end - 1}").read() == BODY[start:end]
+        with ExitStack() as stalling:
+            stalled = [stalling.enter_context(closing(get())) for _ in range(4 * PINNED_RANGES_MAX)]
+            assert 0 < max(further_pipes()) <= 2 * PINNED_RANGES_MAX
+            assert get().read() == BODY
+            assert all(download.read() == BODY for download in stalled[::3])
+        wait_until(lambda: not any(further_pipes()), 60, describe=machine.log_tail)
