@@ -10,6 +10,7 @@ import os
 import tempfile
 import time
 
+from app.core.errors import DataUnavailable
 from app.core.model import FileSpan
 from app.runtime.http1.connection import WireLimits
 from app.runtime.http1.worker import LeanWorker
@@ -174,6 +175,12 @@ def fail_late(environ, start_response):
     return pieces()
 
 
+def data_unavailable(environ, start_response):
+    start_response("200 OK", [("Content-Length", "100")])
+    yield b"some"
+    raise DataUnavailable("device 2 is down")
+
+
 def fail_stream(environ, start_response):
     start_response("200 OK", [("Content-Type", "text/plain")])
 
@@ -221,6 +228,7 @@ ROUTES = {
     "/span-first": span_first,
     "/span-too-long": span_too_long,
     "/span-unreadable": span_unreadable,
+    "/data-unavailable": data_unavailable,
     "/big": big,
     "/short": short,
     "/long": long,

@@ -370,9 +370,12 @@ class S3Application:
         return SignedRequest(request.method, path, query, request.headers, bucket_of_host=bucket, of_control=of_control)
 
     def _translate_store_error(self, state: _RequestState, error: StoreError) -> S3Error:
+        self._report_if_unexpected(state, error)
+        return s3_error_of(error)
+
+    def _report_if_unexpected(self, state: _RequestState, error: Exception) -> None:
         if not isinstance(error, Unavailable | Conflict | Full):
             self._report(state.request_id, error)
-        return s3_error_of(error)
 
     def _error_response(self, state: _RequestState, error: S3Error) -> Response:
         state.error = error
@@ -429,7 +432,7 @@ class S3Application:
     def on_stream_end(self, state: _RequestState, response: Response, sent: int, error: BaseException | None) -> None:
         """A streamed response has ended. `error`: what interrupted it, None if it is complete."""
         if isinstance(error, Exception):
-            self._report(state.request_id, error)
+            self._report_if_unexpected(state, error)
             state.error = S3Error("InternalError", reason=f"interrupted while streaming: {type(error).__name__}")
         self._observe_end(state, response.status, sent)
 

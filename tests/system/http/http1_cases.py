@@ -241,13 +241,20 @@ class ResponseCases:
         assert "secret" not in gunicorn.log.read_text()
         assert gunicorn.log.read_text().count("RuntimeError: the application fails before it answers") == before + 1
 
-    def test_a_disk_that_fails_during_a_response_is_logged_without_a_traceback(self, gunicorn):
+    @pytest.mark.parametrize(
+        ("path", "cause"),
+        [
+            ("/span-unreadable", "a disk failed: Bad file descriptor"),
+            ("/data-unavailable", "data cannot be read: device 2 is down"),
+        ],
+    )
+    def test_storage_that_fails_during_a_response_is_logged_without_a_traceback(self, gunicorn, path, cause):
         before = gunicorn.log.read_text()
-        heard = gunicorn.ask(request("/span-unreadable"))
+        heard = gunicorn.ask(request(path))
         assert heard.closed
         assert not any(response.whole for response in heard.answers)
         logged = gunicorn.log.read_text().removeprefix(before)
-        assert "/span-unreadable was cut short, because a disk failed: Bad file descriptor" in logged
+        assert f"{path} was cut short, because {cause}" in logged
         assert "Traceback" not in logged
 
     def test_client_address_comes_from_socket_and_ignores_headers(self, gunicorn):

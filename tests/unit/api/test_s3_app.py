@@ -55,8 +55,19 @@ def ask():
     offload = ThreadPool(1)
     access = Authenticator(CredentialStore(OneAccount(), lambda access_key, sealed: signing.SECRET), offload)
 
-    def send(handler, method="GET", target="/bucket/key", sign=True, spans=True, agent="test", *, body=None, extra=()):
-        seen = Seen()
+    def send(
+        handler,
+        method="GET",
+        target="/bucket/key",
+        sign=True,
+        spans=True,
+        agent="test",
+        *,
+        body=None,
+        extra=(),
+        seen=None,
+    ):
+        seen = seen or Seen()
         sources = ClockAndIds(lambda: int(signing.NOW * 1000), lambda: bytes(range(16)))
         names = ("GetObject", "HeadObject", "PutObject", "CopyObject", "ListObjects")
         bugs = seen.bugs
@@ -209,19 +220,21 @@ def test_streamed_response_is_counted_and_closed_once(ask, spans):
     assert [record.bytes_out for record in seen.records] == [5]
 
 
-def test_a_stream_that_breaks_is_cut_closed_and_reported(ask):
-    closed, records = [], []
+@pytest.mark.parametrize(("kind", "is_reported"), [(Corrupt, True), (KeyError, True), (DataUnavailable, False)])
+def test_a_stream_that_breaks_is_closed_and_reported_if_unexpected(ask, kind, is_reported):
+    closed, seen = [], Seen()
 
     def pieces():
         yield b"ab"
-        raise Corrupt("a block is bad")
+        raise kind("a block is bad")
 
     def handler(request):
         return Response(200, [], pieces(), 5, lambda: closed.append(1))
 
-    with pytest.raises(Corrupt):
-        records.append(ask(handler))
-    assert closed == [1]
+    with pytest.raises(kind):
+        ask(handler, seen=seen)
+    assert (closed, len(seen.bugs)) == ([1], is_reported)
+    assert [record.reason for record in seen.records] == [f"interrupted while streaming: {kind.__name__}"]
 
 
 def test_internal_probe_is_served_and_not_logged(ask):
