@@ -15,7 +15,7 @@ def show_page(name: str) -> int:
     page, mark, anchor = name.partition("#")
     place = manual.find_page(f"{manual.INDEX}{mark}{anchor}" if page == "index" else name)
     if place is None:
-        print_error(f"the manual has no page {name!r}{_suggestion(page)}. `zapfs man index` lists the pages")
+        print_error(f"the manual has no page {page!r}{_suggestion(page)}. `zapfs man index` lists the pages")
         return 2
     text = manual.read_page(place.page)
     notice = ""
