@@ -16,18 +16,15 @@ _PIPE_BYTES: Final = MIB  # the default of fs.pipe-max-size
 
 
 def pin_pages(fd: int, offset: int, length: int, held: ExitStack) -> list[FileSpan]:
-    """A cached range of a file, as consecutive spans in pipes that `held` closes. Empty if the file ends before.
-
-    Raises OSError, as when the user's pipes have reached fs.pipe-user-pages-soft.
-    """
+    """A cached range of a file, as consecutive spans in pipes that `held` closes. Empty if the file ends before,
+    or if the user's pipes have reached fs.pipe-user-pages-soft. Raises OSError."""
     spans = []
     end = offset + length
     while offset < end:
         outlet, inlet = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         held.callback(os.close, outlet)
         try:
-            fcntl.fcntl(inlet, fcntl.F_SETPIPE_SZ, _PIPE_BYTES)
-            count = os.splice(fd, inlet, end - offset, offset_src=offset)
+            count = os.splice(fd, inlet, end - offset, offset_src=offset) if _enlarge(inlet) else 0
         finally:
             os.close(inlet)
         if not count:
@@ -35,3 +32,11 @@ def pin_pages(fd: int, offset: int, length: int, held: ExitStack) -> list[FileSp
         spans.append(FileSpan(outlet, IN_PIPE, count))
         offset += count
     return spans
+
+
+def _enlarge(pipe: int) -> bool:
+    try:
+        fcntl.fcntl(pipe, fcntl.F_SETPIPE_SZ, _PIPE_BYTES)
+    except PermissionError:
+        return False
+    return True

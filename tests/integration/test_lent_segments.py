@@ -286,12 +286,13 @@ def test_pinned_ranges_are_limited(machine):
     assert {bytes_of(each) for each in (*held, machine.pin())} == {machine.data[:SLICE_BYTES]}
 
 
-def test_range_is_not_pinned_if_the_user_has_too_many_pipes(machine, monkeypatch):
+@pytest.mark.parametrize(("number", "is_logged"), [(errno.EPERM, False), (errno.ENOMEM, True)], ids=["limit", "other"])
+def test_range_is_not_pinned_if_no_pipe_can_be_enlarged(machine, monkeypatch, caplog, number, is_logged):
     control = fcntl.fcntl
 
     def refuse_large_pipes(fd, command, *arguments):
         if command == fcntl.F_SETPIPE_SZ:
-            raise PermissionError(errno.EPERM, "Operation not permitted")
+            raise OSError(number, os.strerror(number))
         return control(fd, command, *arguments)
 
     machine.store_cached()
@@ -299,4 +300,5 @@ def test_range_is_not_pinned_if_the_user_has_too_many_pipes(machine, monkeypatch
     before = open_files()
     assert machine.pin() is None
     assert open_files() == before
+    assert (os.strerror(number) in caplog.text) is is_logged
     until(lambda: machine.own.delete_many([NAME.blob_id]) == [True])

@@ -7,7 +7,7 @@ every other case the file host is asked, which finds the cause. Manual: docs/int
 import os
 from collections import OrderedDict
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Final, NamedTuple
@@ -104,7 +104,10 @@ class LentSegments:
         record = self._find(wanted) if self._pinned < limits.PINNED_RANGES_MAX else None
         if record is None:
             return None
-        with ExitStack() as held, suppress(OSError):  # `read` needs no pipes, and the file host reports its disk
+        with (
+            ExitStack() as held,
+            warn_on_error("cached pages cannot be sent through pipes, so they are copied", OSError),
+        ):
             if spans := self._pin_verified(record, wanted, held):
                 self._pinned += 1
                 held.callback(self._count_release)
