@@ -49,7 +49,7 @@ from app.core import limits
 from app.core.audit_fields import RECORDED, folded
 from app.core.auth.sigv4 import SignedRequest
 from app.core.callbacks import do_nothing
-from app.core.errors import Conflict, Full, S3Error, StoreError, Unavailable, s3_error_of
+from app.core.errors import Conflict, Corrupt, Full, S3Error, StoreError, Unavailable, s3_error_of
 from app.core.model import BodyPiece, FileSpan
 from app.core.s3 import control, operations
 from app.core.s3.compatibility import Extensions
@@ -374,7 +374,7 @@ class S3Application:
         return s3_error_of(error)
 
     def _report_if_unexpected(self, state: _RequestState, error: Exception) -> None:
-        if not isinstance(error, Unavailable | Conflict | Full):
+        if not isinstance(error, Unavailable | Conflict | Full | Corrupt):
             self._report(state.request_id, error)
 
     def _error_response(self, state: _RequestState, error: S3Error) -> Response:

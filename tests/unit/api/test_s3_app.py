@@ -188,7 +188,7 @@ def test_the_details_of_a_request_bear_no_signature(ask):
         (OutcomeUnknown("cut off"), 503, "ServiceUnavailable", False),
         (Conflict("changed"), 409, "OperationAborted", False),
         (Full("disk"), 507, "InsufficientStorage", False),
-        (Corrupt("bad"), 503, "ServiceUnavailable", True),
+        (Corrupt("bad"), 503, "ServiceUnavailable", False),
         (Missing("gone"), 500, "InternalError", True),
         (ZeroDivisionError("secret detail"), 500, "InternalError", True),
     ],
@@ -220,7 +220,7 @@ def test_streamed_response_is_counted_and_closed_once(ask, spans):
     assert [record.bytes_out for record in seen.records] == [5]
 
 
-@pytest.mark.parametrize(("kind", "is_reported"), [(Corrupt, True), (KeyError, True), (DataUnavailable, False)])
+@pytest.mark.parametrize(("kind", "is_reported"), [(Corrupt, False), (KeyError, True), (DataUnavailable, False)])
 def test_a_stream_that_breaks_is_closed_and_reported_if_unexpected(ask, kind, is_reported):
     closed, seen = [], Seen()
 
