@@ -1,5 +1,6 @@
 """Facilities common to all worker processes: clock, IDs, thread pool, log, periodic tasks and graceful shutdown."""
 
+import errno
 import os
 import ssl
 import time
@@ -167,7 +168,8 @@ class WorkerProcess:
         self._log_failure("task deferred", "task failed", error, task=name)
 
     def _log_failure(self, deferred: str, failed: str, error: BaseException, **fields: Unpack[FailureFields]) -> None:
-        if isinstance(error, Unavailable | Full):  # a store that is unreachable for a while is no fault of this process
+        lacks_descriptors = isinstance(error, OSError) and error.errno in (errno.EMFILE, errno.ENFILE)
+        if lacks_descriptors or isinstance(error, Unavailable | Full):  # neither is a bug
             self.log.write("warning", deferred, reason=f"{type(error).__name__}: {error}", **fields)
         else:
             self.log.failure(failed, error, **fields)
