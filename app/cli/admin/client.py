@@ -369,8 +369,9 @@ def _send_command(client: AdminClient, command: AdminCommand, given: argparse.Na
     print_lines([format_json(response)] if given.json else _format_response(command, given, response))
     if reason := command.failure(response):
         raise RequestRefused(reason)
-    if bucket := command.bucket(chosen):
-        _warn_if_missing(client, bucket)
+    with suppress(RequestRefused):
+        for warning in command.warnings(client.request, chosen):
+            print_error(f"warning: {warning}")
     return response
 
 
@@ -398,15 +399,6 @@ def final_response(client: AdminClient, command: AdminCommand, response: Any) ->
             "stopped waiting; the job continues unless you run `zapfs admin job cancel JOB`"
         ) from None
     return response
-
-
-def _warn_if_missing(client: AdminClient, bucket: str) -> None:
-    """Silent where that cannot be found out: no gateway may be up, and the caller may lack the permission."""
-    try:
-        client.request("GET", f"/v1/buckets/{bucket}")
-    except (RequestRefused, ServerUnavailable, Absent) as error:
-        if str(error).startswith("NoSuchBucket"):
-            print_error(f"warning: bucket {bucket} does not exist; the setting applies once it is created")
 
 
 def _save_response(send: Any, command: AdminCommand, target: str, path: Path) -> None:

@@ -1,13 +1,13 @@
 """The commands of `zapfs admin cluster` and `zapfs admin disk`."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
 from app.cli import output
 from app.cli.admin.layout_progress import conversion_outcome, drain_outcome
-from app.cli.admin.spec import AdminCommand, Arguments, RequestBody
+from app.cli.admin.spec import AdminCommand, Arguments, RequestBody, SendRequest
 from app.cli.output import ProgressOf, parse_size
 
 _CLUSTER: Final = "/v1/cluster"
@@ -47,6 +47,14 @@ def _profile(given: Arguments) -> RequestBody:
     if given.get("inline"):
         content["inline_bytes"] = parse_size(given["inline"])
     return content | _flags(given, "convert", "force", "dry_run")
+
+
+def _profile_shortfalls(send: SendRequest, given: Arguments) -> Iterator[str]:
+    """A cluster accepts a profile for which it has too few devices, because they may be added afterwards."""
+    status = {} if given.get("dry_run") else send("GET", _CLUSTER, None)
+    for one in status.get("health", {}).get("conditions", ()):  # releases before 0.4.0 have none
+        if one["code"] == "layout_degraded" and one["message"].startswith(f"{given['storage_class']} ("):
+            yield f"{one['message']}. Next step: {one['remedy']}"
 
 
 def _healing(given: Arguments) -> RequestBody:
@@ -160,7 +168,12 @@ CLUSTER_COMMANDS: Final[Mapping[str, AdminCommand]] = {
         output.format_profile_change,
         settled=lambda _: None,
         outcome=conversion_outcome,
-        helps={**_HELPS, "number": "define a profile that a restore has lost again, under its original number"},
+        warnings=_profile_shortfalls,
+        helps={
+            **_HELPS,
+            "force": "start even if the data would fill a device",
+            "number": "define a profile that a restore has lost again, under its original number",
+        },
     ),
     "repair": _healing_command(
         "repair", "limit, pause or resume the repair of missing copies and fragments", output.repair_progress

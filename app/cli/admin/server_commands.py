@@ -1,6 +1,6 @@
 """Commands for limits, garbage collection, backups of the control state, the configuration and tokens."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from app.cli.admin.space_output import format_collection
@@ -8,6 +8,8 @@ from app.cli.admin.spec import (
     AdminCommand,
     Arguments,
     RequestBody,
+    RequestRefused,
+    SendRequest,
     given_fields,
     number_field,
 )
@@ -22,6 +24,16 @@ def _limits(given: Arguments) -> RequestBody:
     """All four limits; 0 is none."""
     counts = {name: number_field(given, name, name).get(name, 0) for name in _COUNTS}
     return {**counts, **{name: parse_size(given[name]) if given.get(name) else 0 for name in _SIZES}}
+
+
+def _missing_bucket(send: SendRequest, given: Arguments) -> Iterator[str]:
+    if given["kind"] != "bucket":
+        return
+    try:
+        send("GET", f"/v1/buckets/{given['name']}", None)
+    except RequestRefused as error:
+        if str(error).startswith("NoSuchBucket"):
+            yield f"bucket {given['name']} does not exist; the setting applies once it is created"
 
 
 def _check_scope(given: Arguments) -> None:
@@ -45,7 +57,7 @@ LIMIT_COMMANDS: Final[Mapping[str, AdminCommand]] = {
         (*_SIZES, *_COUNTS),
         _limits,
         check=_check_scope,
-        bucket=lambda given: given["name"] if given["kind"] == "bucket" else "",
+        warnings=_missing_bucket,
     ),
     "delete": AdminCommand("remove the limits", "DELETE", _LIMIT, ("kind", "name?"), check=_check_scope),
 }

@@ -1,6 +1,6 @@
 """The definition of a `zapfs admin` command, and functions that build request bodies from its arguments."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, TypeVar
@@ -50,7 +50,8 @@ class AdminCommand:
     - `settled`: progress of the work that continues after the response, for --wait.
     - `outcome`: for --wait, what remains to be done for the command with this response. Raises WorkFailed.
     - `check`: raises ValueError for arguments that do not go together.
-    - `bucket`: the bucket that is configured, if it need not exist yet; a warning is printed if it does not.
+    - `warnings`: about a change that has succeeded. It may raise RequestRefused, which is ignored: no gateway may be
+      up, and the caller may lack the permission.
     - `failure`: why the response, which is printed anyway, means exit code 1; "" for success.
     - `pending`: for a response that is not final, the path to poll for the final one; otherwise "".
     - `progress`: a line about a pending response of a job. With it, polling survives a restart of the server.
@@ -76,7 +77,7 @@ class AdminCommand:
     settled: ProgressOf | None = None
     outcome: Callable[[SendRequest, Any], ProgressReport] = lambda _send, _response: None
     check: Callable[[Arguments], object] = lambda _: None
-    bucket: Callable[[Arguments], str] = lambda _: ""
+    warnings: Callable[[SendRequest, Arguments], Iterable[str]] = lambda _send, _given: ()
     failure: Callable[[Any], str] = lambda _: ""
     pending: Callable[[Any], str] = lambda _: ""
     progress: Callable[[Any], str] | None = None

@@ -575,6 +575,15 @@ def n_hosts(count: int) -> str:
     return f"{count or 'no'} host{'' if count <= 1 else 's'}"
 
 
+def quorum_shortfall(placement: Placement, profile: Profile) -> str:
+    """Why a cluster has too few devices for any write with this profile; "" if it has enough."""
+    inside = sum(device.state == IN for device in placement.devices.values())
+    if profile.quorum <= inside:
+        return ""
+    counts = f"the write quorum is {profile.quorum} devices, but only {inside} are in service"
+    return f"{profile.storage_class} ({profile.text}) cannot accept writes: {counts}"
+
+
 def _layout_shortfalls(placement: Placement, replaced: set[int]) -> Iterator[str]:
     """Report what the layout lacks. `replaced`: the devices of replaced machines, which cannot return."""
     inside = [device for device in placement.devices.values() if device.state == IN]
@@ -583,11 +592,8 @@ def _layout_shortfalls(placement: Placement, replaced: set[int]) -> Iterator[str
     for storage_class, number in sorted(placement.classes.items()):
         profile = placement.profiles[number]
         how = f"{storage_class} ({profile.text})"
-        if profile.quorum > len(inside):
-            yield (
-                f"{how} cannot accept writes: the write quorum is {profile.quorum} devices, but only {len(inside)} "
-                "are in service"
-            )
+        if shortfall := quorum_shortfall(placement, profile):
+            yield shortfall
         elif hosts > 1 and not host_losses_survived(placement, profile):
             yield f"{how} does not survive the loss of one host: with {hosts} hosts it needs another profile"
         elif hosts > 2 and profile.erasure and profile.quorum > remaining:

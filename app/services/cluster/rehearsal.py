@@ -27,7 +27,7 @@ from app.core.placement.shared_disks import physical_losses_survived
 from app.core.placement.zones import zone_losses_survived
 from app.ports.cluster import Cluster, HeartbeatClient
 from app.ports.storage import DeviceHealth, DiskDirectories, PreparedDisk
-from app.services.cluster.admin import n_hosts
+from app.services.cluster.admin import n_hosts, quorum_shortfall
 from app.services.cluster.changes import ClusterChanges, change_effects
 from app.services.cluster.disks import DiskChanges, ReadCopies
 from app.services.cluster.last_copies import harm_of_loss, is_given_up, risk_of_loss
@@ -71,7 +71,11 @@ class Rehearsal:
         copy = _Copy(self._commands.cluster)
         changes = ClusterChanges(self._commands.with_cluster(copy), self._heartbeats, wide=self._wide)
         converts = changes.put_profile(storage_class, options) is not None
-        return self._compare(copy, {}, storage_class, storage_class if converts else "")
+        result = self._compare(copy, {}, storage_class, storage_class if converts else "")
+        after = copy.state().placement
+        if shortfall := quorum_shortfall(after, after.profiles[after.classes[storage_class]]):
+            result["effects"].append(shortfall)
+        return result
 
     def disks(
         self,

@@ -84,6 +84,7 @@ class Rig:
         code = main(["admin", "cluster", *words, "--endpoint", self._endpoint])
         reported = self._capsys.readouterr()
         assert code == 0, reported.err
+        self.warnings = reported.err
         return reported.out
 
     def refused(self, *words: str) -> str:
@@ -370,6 +371,18 @@ def test_a_storage_class_is_defined_and_shown(rig):
         ("2 copies", True, 16_384),
     ]
     assert rig("profiles").splitlines()[2].split()[:5] == ["2", "STANDARD", "yes", "no", "4+2"]
+
+
+def test_profile_that_stops_uploads_is_accepted_with_a_warning(rig):
+    rig.register(1)
+    rig("add", "--waiting")
+    shortfall = "STANDARD (4+2) cannot accept writes: the write quorum is 5 devices, but only 2 are in service"
+    assert f"note: {shortfall}" in rig("profile", "STANDARD", "4+2", "--dry-run")
+    assert rig("profile", "STANDARD", "4+2") == "cluster profile: done\n"
+    assert f"warning: {shortfall}. Next step: " in rig.warnings
+    rig("profile", "STANDARD_IA", "2")
+    assert not rig.warnings
+    assert "cannot accept writes" not in rig("profile", "STANDARD", "2", "--dry-run")
 
 
 def test_healing_is_throttled_paused_and_requested_keeping_omitted_options(rig):
