@@ -357,7 +357,7 @@ class ClusterStatus:
         disks_may_fail = margin.disks if margin else 0
         if not placement.current.epoch:
             yield codes.NO_DEVICES()
-        redundancy = redundancy_conditions(level, disks_may_fail)
+        redundancy = redundancy_conditions(level, disks_may_fail, is_moving=self._is_only_moving(placement, health))
         if (probed := self.probed()) and not probed.has_leader:
             quorum = probed_quorum_conditions(placement, probed.nodes, probed.intact_hosts)
             yield from probed.without_leader([*redundancy, *quorum])
@@ -376,6 +376,13 @@ class ClusterStatus:
             yield from self._cluster_conditions(placement, health)
         else:
             yield from server_metadata_conditions(self.metadata(), needs_standby=disks_may_fail > 0)
+
+    def _is_only_moving(self, placement: Placement, health: Mapping[str, NodeHealth]) -> bool:
+        """Whether a change of devices is proceeding, and no device is missing."""
+        if not placement.pending or any(device.state == OUT for device in placement.devices.values()):
+            return False
+        facts = self._device_facts(placement, health)
+        return facts.repairing and not facts.down
 
     def _cluster_conditions(self, placement: Placement, health: Mapping[str, NodeHealth]) -> Iterator[Condition]:
         now_ms, managers = self._now_ms(), self._managers()

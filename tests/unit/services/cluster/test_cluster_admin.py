@@ -669,3 +669,28 @@ def test_removal_beyond_the_write_quorum_waits_for_the_sweep(rig):
     assert "cannot be read" in rig.refused("remove", "file-2")
     rig.beat(1, RedundancyCounts(critical=10))
     assert "out: 3, 4" in rig("remove", "file-2")
+
+
+@pytest.mark.parametrize("level", ["reduced", "critical"])
+def test_next_step_is_to_wait_while_data_only_moves_to_new_devices(rig, level):
+    def remedy():
+        for node in (1, 2, 3, 4):
+            if rig.heard.nodes[f"file-{node}"].up:
+                rig.beat(node, RedundancyCounts(**{level: 5}))
+        (found,) = [one for one in rig.status.conditions() if one.code == f"redundancy_{level}"]
+        return found.remedy
+
+    rig.register(1, 2, 3)
+    rig("add", "--waiting")
+    rig.settle()
+    rig.register(4)
+    rig("add", "--waiting")
+    assert remedy().startswith("wait, and do not stop")
+    rig("repair", "--pause")
+    assert "disks and hosts" in remedy()
+    rig("repair", "--resume")
+    rig.heard.silence("file-1")
+    assert "disks and hosts" in remedy()
+    rig.beat(1)
+    rig.settle()
+    assert "disks and hosts" in remedy()
