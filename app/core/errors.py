@@ -305,6 +305,10 @@ class WrongDatabase(Unavailable):
     """The metadata database is empty, older than it was, or another store's. The text names the next step."""
 
 
+class DatabaseUnverified(WrongDatabase):
+    """A gateway that has just started does not know yet whether the other gateways use its database."""
+
+
 class ReadOnlySite(Unavailable):
     """A transaction found that its bucket belongs to a read-only site. Nothing was changed."""
 

@@ -8,6 +8,7 @@ from typing import Protocol
 
 from app.core.cluster.database import DatabaseMark, FoundDatabase, ShardChecks
 from app.core.cluster.versions import ControlVersion
+from app.core.errors import WrongDatabase
 from app.core.garbage_collection import Pause
 from app.core.partitions import Shard
 
@@ -55,8 +56,8 @@ class ClusterDatabase(Protocol):
         """Withdraw that request. The database stays refused until an operator accepts it."""
         ...
 
-    def suspend(self, reason: str) -> None:
-        """Make this process refuse a database that is otherwise the right one; "" ends that."""
+    def suspend(self, refusal: WrongDatabase | None) -> None:
+        """Make this process refuse a database that is otherwise the right one; None ends that."""
         ...
 
     def restrict(self, check: Callable[[], None]) -> None:

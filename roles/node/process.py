@@ -16,7 +16,7 @@ import gevent
 from app.api.wsgi import TrustedProxies
 from app.core import limits
 from app.core.callbacks import always_false, do_nothing
-from app.core.errors import Full, S3Error, StoreError, Unavailable
+from app.core.errors import DatabaseUnverified, Full, S3Error, StoreError, Unavailable
 from app.core.health.conditions import Condition
 from app.operations.clock import now_ms
 from app.operations.node.data_dir import DataDir
@@ -170,7 +170,8 @@ class WorkerProcess:
     def _log_failure(self, deferred: str, failed: str, error: BaseException, **fields: Unpack[FailureFields]) -> None:
         lacks_descriptors = isinstance(error, OSError) and error.errno in (errno.EMFILE, errno.ENFILE)
         if lacks_descriptors or isinstance(error, Unavailable | Full):  # neither is a bug
-            self.log.write("warning", deferred, reason=f"{type(error).__name__}: {error}", **fields)
+            level = "info" if isinstance(error, DatabaseUnverified) else "warning"
+            self.log.write(level, deferred, reason=f"{type(error).__name__}: {error}", **fields)
         else:
             self.log.failure(failed, error, **fields)
 

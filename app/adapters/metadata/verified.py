@@ -49,7 +49,7 @@ from app.core.cluster.database import (
     wrong_shard_reason,
 )
 from app.core.cluster.versions import ControlVersion
-from app.core.errors import Missing, StoreError, Unavailable, WrongDatabase
+from app.core.errors import Missing, StoreError, Unavailable, WrongDatabase, copy_error
 from app.core.garbage_collection import PAUSE_NOTE, Pause
 from app.core.partitions import PARTITIONS, UNSHARDED, Shard
 from app.runtime.telemetry.tolerated import warn_on_error
@@ -162,7 +162,7 @@ class VerifiedDatabase(_VerifiedPartition):
         self._monotonic = monotonic
         self._slots = count(first_slot)
         self._positions = KnownPositions()
-        self._suspension = ""
+        self._suspension: WrongDatabase | None = None
         self._restriction: Callable[[], None] = do_nothing
         self._shards = defaultdict[Shard, _ShardCheck](_ShardCheck)
         self._connections: WeakSet[Any] = WeakSet()
@@ -235,9 +235,9 @@ class VerifiedDatabase(_VerifiedPartition):
         """See ClusterDatabase."""
         self._database.change(_decline)
 
-    def suspend(self, reason: str) -> None:
+    def suspend(self, refusal: WrongDatabase | None) -> None:
         """See ClusterDatabase."""
-        self._suspension = reason
+        self._suspension = refusal
         for check in self._shards.values():
             check.valid_until = 0.0
 
@@ -419,7 +419,7 @@ class VerifiedDatabase(_VerifiedPartition):
                 raise _OlderDatabase(reason, expected)
             raise WrongDatabase(reason)
         if self._suspension:
-            raise WrongDatabase(self._suspension)
+            raise copy_error(self._suspension)
 
     def _run_verified(
         self, partition: int, run: Callable[[Callable[[SqlSession], T]], T], work: Callable[[SqlSession], T]

@@ -13,7 +13,7 @@ from app.core.callbacks import do_nothing
 from app.core.cluster.commands import BindDatabase, RecordDatabase, RecordPartitions
 from app.core.cluster.database import DatabaseMark, foreign_incarnation_reason, recorded_mark
 from app.core.cluster.state import DATABASE_POSITIONS, SPREAD_BUCKETS
-from app.core.errors import CommandRefused, StoreError, Unavailable, WrongDatabase
+from app.core.errors import CommandRefused, DatabaseUnverified, StoreError, Unavailable, WrongDatabase
 from app.core.garbage_collection import RESTORED_DATABASE, Pause
 from app.ports.cluster import Cluster
 from app.ports.cluster_database import ClusterDatabase
@@ -89,7 +89,8 @@ class DatabaseBinding:
             mark = self._database.verify()
         except WrongDatabase as error:
             self._current = DatabaseMark()
-            self._report(str(error))
+            if not isinstance(error, DatabaseUnverified):  # part of every start
+                self._report(str(error))
             return
         self._was_verified = True
         self._report("")

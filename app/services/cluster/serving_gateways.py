@@ -5,7 +5,7 @@ from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from app.core.cluster.database import ACCEPT_COMMAND
-from app.core.errors import Unavailable
+from app.core.errors import DatabaseUnverified, Unavailable, WrongDatabase
 from app.core.limits import HEARTBEAT_SECONDS, HEARTBEAT_SECONDS_MAX, NODE_NAME_CHARS_MAX
 from app.core.placement.cluster_map import NodeHealth, NodeReport
 from app.core.placement.database_report import REFUSED
@@ -109,7 +109,7 @@ class SharedDatabaseCheck:
         if others.has_same_address or not (others.serving or self._is_copy):
             self.end()
         elif others.serving:
-            self._database.suspend(_COPY if self._is_copy else _UNVERIFIED)
+            self._database.suspend(WrongDatabase(_COPY) if self._is_copy else DatabaseUnverified(_UNVERIFIED))
             leases = self._database.activity()
             self._is_copy |= others.is_settled
             if any(self._leases.setdefault(name, leases.get(name)) != leases.get(name) for name in others.serving):
@@ -118,4 +118,4 @@ class SharedDatabaseCheck:
     def end(self) -> None:
         """Use the database from now on."""
         self._has_passed = True
-        self._database.suspend("")
+        self._database.suspend(None)

@@ -12,13 +12,14 @@ import errno, sys
 from pathlib import Path
 from types import SimpleNamespace
 import gevent
-from app.core.errors import Unavailable
+from app.core.errors import DatabaseUnverified, Unavailable
 from roles.node.process import WorkerProcess
 
-settings = SimpleNamespace(log_level="warning", tls_certificates=(), data_dir=Path(sys.argv[1]))
+settings = SimpleNamespace(log_level="info", tls_certificates=(), data_dir=Path(sys.argv[1]))
 node = WorkerProcess(SimpleNamespace(role="metadata-keeper", settings=settings), 1)
 errors = {
     "store": Unavailable("away"),
+    "start": DatabaseUnverified("checking"),
     "descriptors": OSError(errno.EMFILE, "Too many open files"),
     "bug": OSError(errno.EBADF, "Bad file descriptor"),
 }
@@ -40,9 +41,10 @@ def test_task_is_deferred_if_a_store_is_unavailable_or_too_many_files_are_open(t
     environment = os.environ | {"PROMETHEUS_MULTIPROC_DIR": str(tmp_path)}
     command = [sys.executable, "-c", NODE, str(tmp_path)]
     result = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=120, check=True)
-    records = map(json.loads, result.stderr.splitlines())
-    assert {record["task"]: (record["event"], "traceback" in record) for record in records} == {
-        "store": ("task deferred", False),
-        "descriptors": ("task deferred", False),
-        "bug": ("task failed", True),
+    records = [record for record in map(json.loads, result.stderr.splitlines()) if "task" in record]
+    assert {record["task"]: (record["level"], record["event"], "traceback" in record) for record in records} == {
+        "store": ("warning", "task deferred", False),
+        "start": ("info", "task deferred", False),
+        "descriptors": ("warning", "task deferred", False),
+        "bug": ("error", "task failed", True),
     }

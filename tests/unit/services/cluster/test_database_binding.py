@@ -89,7 +89,8 @@ class Gateway:
         )
         self.managers = managers
         others = ServingGateways("own", path.name, managers.fetch_health, lambda: managers.now_s)
-        hooks = BindingHooks(self._remember, lambda *_: None, lambda: managers.now_s, managers.advance, others.observe)
+        self.log = Mock()
+        hooks = BindingHooks(self._remember, self.log, lambda: managers.now_s, managers.advance, others.observe)
         self.created = Mock()
         self.binding = DatabaseBinding(self.database, managers, SOURCES, hooks._replace(created=self.created))
 
@@ -311,9 +312,11 @@ def test_database_is_called_a_copy_only_after_the_other_gateways_had_time_to_wri
     spare.run(2)
     with pytest.raises(WrongDatabase, match="checking that the other gateways"):
         spare.write()
+    spare.log.assert_not_called()
     spare.run(60)
     with pytest.raises(WrongDatabase, match="may be a copy"):
         spare.write()
+    assert [call.args[:2] for call in spare.log.call_args_list] == [("error", "database refused")]
 
 
 def test_only_a_hint_is_read_from_a_wrong_database(copies: Copies) -> None:
