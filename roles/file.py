@@ -27,7 +27,7 @@ from app.runtime.buffers import BufferPool
 from app.runtime.read_memory import limit_reads
 from app.runtime.spill import SpillDirectory
 from app.runtime.telemetry import metrics
-from app.runtime.telemetry.tolerated import warn_on_error
+from app.runtime.telemetry.tolerated import Warnings, warn_on_error
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
 from roles.storage.host_devices import open_devices, publish_hung_calls
@@ -151,12 +151,14 @@ def _is_out(placement: Placement, device_id: str) -> bool:
 
 def _observer(running: WorkerProcess) -> Callable[[BlobRequestRecord], None]:
     logged = running.log.wants("debug")
+    refusals = Warnings()
 
     def observe(record: BlobRequestRecord) -> None:
         metrics.count_request(
             f"blob {record.what}", record.status, record.bytes_in, record.bytes_out, record.seconds, {}
         )
-        if logged or (record.line and record.status not in (404, 409)):
+        is_refusal = bool(record.line) and record.status not in (404, 409)
+        if logged or (is_refusal and refusals.is_due(f"blob {record.status}", f"{record.what} {record.line}")):
             running.log.write(
                 "warning" if record.line else "debug",
                 "blob request refused" if record.line else "blob request",

@@ -37,14 +37,15 @@ class Warnings:
     def warn(self, event: str, error: BaseException, **fields: "Unpack[FailureFields]") -> None:
         """Write a warning, unless the same one, or WARNING_VARIANTS_MAX of this event, were written recently."""
         subject = "".join(f", {name} {value}" for name, value in fields.items())
-        if not self._is_due(event, type(error).__name__ + subject):
+        if not self.is_due(event, type(error).__name__ + subject):
             return
         if self.log is None:
             logging.getLogger("zapfs").warning("%s%s: %s", event, subject, describe_error(error))
         else:
             self.log.write("warning", event, reason=describe_error(error), **fields)
 
-    def _is_due(self, event: str, variant: str) -> bool:
+    def is_due(self, event: str, variant: str) -> bool:
+        """Whether a warning is no repetition. If so, it counts as written."""
         now = self._monotonic()
         interval = self._intervals.get(event)
         if interval is None or now - interval.started >= WARNING_REPEAT_SECONDS:
