@@ -20,8 +20,9 @@ from app.ports.cluster_database import ClusterDatabase
 from app.runtime.telemetry.tolerated import warn_on_error
 
 REFUSAL: Final = (
-    "This gateway lacks recent changes of users and policies, and serves no requests until it receives them. Use "
-    "another gateway, or restore the connection of this one to the managers."
+    "This gateway may lack recent changes of users and policies, and serves no requests until it is up to date. That "
+    "takes some seconds after its start. Otherwise use another gateway, or restore the connection of this one to the "
+    "managers."
 )
 _READINGS_MAX: Final = 256  # more than are taken within CONTROL_LAG_SECONDS_MAX
 
