@@ -3,6 +3,7 @@
 import argparse
 import os
 from collections.abc import Mapping
+from dataclasses import replace
 from functools import partial
 from importlib import import_module
 from typing import Final
@@ -11,6 +12,7 @@ from app.cli.admin.spec import RequestRefused
 from app.cli.node.plan import check_settings, read_plan
 from app.cli.node.shared import SettingsSource
 from app.cli.output import print_error
+from app.config.settings import Settings, SettingsError
 from app.core.callbacks import do_nothing
 from app.core.errors import Corrupt, StoreError
 from app.operations.node.data_dir import CannotStart, InvalidSetting
@@ -36,12 +38,27 @@ def run(given: argparse.Namespace, flags: Mapping[str, str]) -> int:
         check_settings(settings)
         if sum(bool(word.strip()) for word in flags.get("devices", "").split(",")) > len(settings.devices):
             raise InvalidSetting("--devices names a directory twice; list one directory on each disk")
+        _warn_about_ignored_devices(source, settings)
         return _run_verb(given, source)
     except (CannotStart, StoreError, RequestRefused, OSError) as error:
         is_denied = isinstance(error, PermissionError) and os.geteuid() != 0
         print_error(f"{error}{'; run this command as root' if is_denied else ''}")
         service_manager.show_status(str(error))
         return InvalidSetting.code if isinstance(error, InvalidSetting | Corrupt) else CannotStart.code
+
+
+def _warn_about_ignored_devices(source: SettingsSource, settings: Settings) -> None:
+    """A disk is added in the settings file, but a restart of `--foreground` repeats the flags of the first start."""
+    if "devices" not in source.flags:
+        return
+    without_flag = replace(source, flags={name: value for name, value in source.flags.items() if name != "devices"})
+    try:
+        listed = without_flag.read().devices
+    except SettingsError:  # the flag corrects it
+        return
+    if ignored := [str(device) for device in listed if device not in settings.devices]:
+        names = ", ".join(ignored)
+        print_error(f"warning: --devices overrides the setting `devices`. To use {names}, start without that flag")
 
 
 def _run_verb(given: argparse.Namespace, source: SettingsSource) -> int:
