@@ -317,11 +317,15 @@ class ClusterStatus:
         inside = [device for device in placement.devices.values() if device.state == IN]
         current = [one for one in _up_reports(placement, health) if one.epoch == placement.current.epoch]
         heard = {device.number for device in down} | {each.number for one in current for each in one.devices}
+        if placement.pending:
+            is_blocked = bool(self._blocked_moves(placement))
+        else:
+            is_blocked = any(drive.up and not drive.takes_data for drive in drives_of(placement, health).values())
         return DeviceFacts(
             down,
             reported=all(device.number in heard for device in inside),
             by_hosts=len({device.node_id for device in inside}) > 1,
-            repairing=not (placement.heal_settings(REPAIR).paused or self._blocked_moves(placement)),
+            repairing=not (placement.heal_settings(REPAIR).paused or is_blocked),
         )
 
     def _losses_survived(self, placement: Placement) -> dict[int, tuple[int, int]]:

@@ -506,6 +506,11 @@ def test_the_status_says_since_when_and_until_when_the_redundancy_is_reduced(rig
     assert (
         after["profiles"][0] | {"level": "reduced", "kept_as": "3 copies", "since_ms": 10_000} == after["profiles"][0]
     )
+    report = rig.heard.nodes["file-3"].report
+    rig.heard.send_heartbeat(replace(report, devices=tuple(replace(one, bytes_free=0) for one in report.devices)))
+    assert (reported()["restored_percent"], reported()["done_ms"]) == (None, None), "nothing is restored to a full disk"
+    rig.beat(3)
+    assert reported()["restored_percent"] is not None
     rig("repair", "--pause")
     assert reported()["done_ms"] is None
     rig.heard.silence("file-2")
