@@ -15,6 +15,7 @@ from app.cli.output import print_error
 from app.config.settings import Settings, SettingsError
 from app.core.callbacks import do_nothing
 from app.core.errors import Corrupt, StoreError
+from app.core.foreign_text import shell_word
 from app.operations.node.data_dir import CannotStart, InvalidSetting
 from app.runtime import process, service_manager
 
@@ -57,8 +58,11 @@ def _warn_about_ignored_devices(source: SettingsSource, settings: Settings) -> N
     except SettingsError:  # the flag corrects it
         return
     if ignored := [str(device) for device in listed if device not in settings.devices]:
-        names = ", ".join(ignored)
-        print_error(f"warning: --devices overrides the setting `devices`. To use {names}, start without that flag")
+        every = ",".join([*map(str, settings.devices), *ignored])
+        print_error(
+            f"warning: --devices overrides the setting `devices`, so this machine does not use {', '.join(ignored)}. "
+            f"To add to its devices, start with `--devices {shell_word(every)}`"
+        )
 
 
 def _run_verb(given: argparse.Namespace, source: SettingsSource) -> int:

@@ -157,11 +157,12 @@ def test_token_file_may_have_a_byte_order_mark(plan, tmp_path, encoding):
 
 
 @pytest.mark.parametrize(("flag", "is_ignored"), [("/disks/a", True), ("/disks/b/,/disks/a", False)])
-def test_device_that_only_the_settings_file_lists_causes_a_warning(tmp_path, capsys, flag, is_ignored):
-    (tmp_path / "node.toml").write_text('devices = ["/disks/a", "/disks/b"]')
+@pytest.mark.parametrize("listed", ['["/disks/a", "/disks/b"]', '["/disks/b"]'])
+def test_device_that_only_the_settings_file_lists_causes_a_warning(tmp_path, capsys, listed, flag, is_ignored):
+    (tmp_path / "node.toml").write_text(f"devices = {listed}")
     files = ["--data-dir", str(tmp_path / "node"), "--config", str(tmp_path / "node.toml")]
     assert main(["node", "join", "zapfs1-abc", *files, "--devices", flag]) == 2
-    assert ("To use /disks/b, start without that flag" in capsys.readouterr().err) is is_ignored
+    assert ("start with `--devices /disks/a,/disks/b`" in capsys.readouterr().err) is is_ignored
 
 
 def test_device_that_is_named_twice_is_rejected(tmp_path, capsys):
