@@ -153,7 +153,7 @@ class ClusterStatus:
         node_tls = node_tls_status(placement, health)
         transition = self._transition(placement)
         work = [_work(placement, health, kind) for kind in ("repair", "rebalance", "scrub")]
-        if transition and transition["blocked_by"]:
+        if self._is_blocked(placement, health):
             work = [one | {"eta_s": None} if one["waiting"] and one["kind"] != "scrub" else one for one in work]
         return {
             "cluster_id": state.cluster_id,
@@ -191,6 +191,12 @@ class ClusterStatus:
             return []
         health = self._heartbeats.health()
         return list(blocked_moves(placement, health, reports_by_device(placement, health), self.disk_paths()))
+
+    def _is_blocked(self, placement: Placement, health: Mapping[str, NodeHealth]) -> bool:
+        """Whether a device prevents the end of the transition or, without one, cannot take its missing fragments."""
+        if placement.pending:
+            return bool(self._blocked_moves(placement))
+        return any(drive.up and not drive.takes_data for drive in drives_of(placement, health).values())
 
     def is_healed(self) -> bool:
         """Whether everything is known to be fully redundant."""
@@ -317,15 +323,11 @@ class ClusterStatus:
         inside = [device for device in placement.devices.values() if device.state == IN]
         current = [one for one in _up_reports(placement, health) if one.epoch == placement.current.epoch]
         heard = {device.number for device in down} | {each.number for one in current for each in one.devices}
-        if placement.pending:
-            is_blocked = bool(self._blocked_moves(placement))
-        else:
-            is_blocked = any(drive.up and not drive.takes_data for drive in drives_of(placement, health).values())
         return DeviceFacts(
             down,
             reported=all(device.number in heard for device in inside),
             by_hosts=len({device.node_id for device in inside}) > 1,
-            repairing=not (placement.heal_settings(REPAIR).paused or is_blocked),
+            repairing=not (placement.heal_settings(REPAIR).paused or self._is_blocked(placement, health)),
         )
 
     def _losses_survived(self, placement: Placement) -> dict[int, tuple[int, int]]:
@@ -591,7 +593,8 @@ def quorum_shortfall(placement: Placement, profile: Profile) -> str:
     inside = sum(device.state == IN for device in placement.devices.values())
     if profile.quorum <= inside:
         return ""
-    counts = f"the write quorum is {profile.quorum} devices, but only {inside} are in service"
+    verb = "is" if inside == 1 else "are"
+    counts = f"the write quorum is {profile.quorum} devices, but only {inside} {verb} in service"
     return f"{profile.storage_class} ({profile.text}) cannot accept writes: {counts}"
 
 

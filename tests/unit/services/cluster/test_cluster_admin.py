@@ -507,7 +507,10 @@ def test_the_status_says_since_when_and_until_when_the_redundancy_is_reduced(rig
         after["profiles"][0] | {"level": "reduced", "kept_as": "3 copies", "since_ms": 10_000} == after["profiles"][0]
     )
     report = rig.heard.nodes["file-3"].report
-    rig.heard.send_heartbeat(replace(report, devices=tuple(replace(one, bytes_free=0) for one in report.devices)))
+    devices = tuple(replace(one, bytes_free=0) for one in report.devices)
+    work = HealingProgress("repair", done=0, waiting=10, bytes_per_s=1 << 20, errors=70)
+    rig.heard.send_heartbeat(replace(report, devices=devices, work=(work,)))
+    assert rig.status.summary()["work"][0]["eta_s"] is None
     assert (reported()["restored_percent"], reported()["done_ms"]) == (None, None), "nothing is restored to a full disk"
     rig.beat(3)
     assert reported()["restored_percent"] is not None
