@@ -9,6 +9,8 @@ from app.cli import output
 from app.cli.admin.layout_progress import conversion_outcome, drain_outcome
 from app.cli.admin.spec import AdminCommand, Arguments, RequestBody, SendRequest
 from app.cli.output import ProgressOf, parse_size
+from app.core.health import codes
+from app.core.health.verdict import Verdict
 
 _CLUSTER: Final = "/v1/cluster"
 _HELPS: Final = {
@@ -52,9 +54,11 @@ def _profile(given: Arguments) -> RequestBody:
 def _profile_shortfalls(send: SendRequest, given: Arguments) -> Iterator[str]:
     """A cluster accepts a profile for which it has too few devices, because they may be added afterwards."""
     status = {} if given.get("dry_run") else send("GET", _CLUSTER, None)
-    for one in status.get("health", {}).get("conditions", ()):  # releases before 0.4.0 have none
-        if one["code"] == "layout_degraded" and one["message"].startswith(f"{given['storage_class']} ("):
-            yield f"{one['message']}. Next step: {one['remedy']}"
+    if "health" not in status:  # also in releases before 0.4.0
+        return
+    for one in Verdict.from_json(status["health"]).conditions:
+        if one.code == codes.LAYOUT_DEGRADED.code and one.message.startswith(f"{given['storage_class']} ("):
+            yield f"{one.message}. Next step: {one.remedy}"
 
 
 def _healing(given: Arguments) -> RequestBody:
