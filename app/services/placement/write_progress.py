@@ -1,0 +1,182 @@
+"""Decides where the fragments of one put are written, and when it may be acknowledged. store.py does the I/O."""
+
+from collections import Counter
+from collections.abc import Callable, Container, Sequence
+from typing import Final, NamedTuple
+
+from app.core.errors import Conflict, DataUnavailable, Full, StoreError
+from app.core.placement.cluster_map import Placement, Profile
+from app.core.placement.zones import zone_of
+from app.services.placement.fragments import home_of, write_quorum
+
+_ZONE: Final = 0
+_HOST: Final = 1
+
+
+def domains_of(placement: Placement, number: int) -> tuple[str, str]:
+    """The zone and the host of a device."""
+    device = placement.devices.get(number)
+    return ("", "") if device is None else (zone_of(placement, number), device.node_id)
+
+
+class FragmentWrite(NamedTuple):
+    """The write of fragment (or copy) `fragment` to device number `device`."""
+
+    fragment: int
+    device: int
+
+
+class WriteProgress:
+    """The state of one put: which writes were started, which fragments are durable, and where to write next. Pure.
+
+    `handoffs` is called once, and only when a home device fails. `is_promising` is False for a device that is likely
+    down or slow; it is tried only when no other is left. `devices_up`: see fragments.write_quorum. `domains_of`:
+    the zone and the host of a device."""
+
+    def __init__(
+        self,
+        profile: Profile,
+        homes: tuple[int, ...],
+        handoffs: Callable[[], Sequence[int]],
+        is_promising: Callable[[int], bool] = lambda number: True,
+        devices_up: Callable[[], int] | None = None,
+        domains_of: Callable[[int], tuple[str, str]] = lambda number: ("", ""),
+    ) -> None:
+        self._domains_of = domains_of
+        self._profile = profile
+        self._devices_up = devices_up
+        self._homes = homes
+        self._handoffs = handoffs
+        self._spares: list[int] | None = None
+        self._is_promising = is_promising
+        self._left_out: list[FragmentWrite] = []
+        self.begun: list[FragmentWrite] = []
+        self.pending: set[FragmentWrite] = set()
+        self.stored: list[FragmentWrite] = []
+        self.durable: dict[int, int] = {}
+        self.failures: dict[int, StoreError] = {}
+        self.conflicts = 0
+
+    def begin(self) -> list[FragmentWrite]:
+        """The first write of every fragment."""
+        return [step for step in map(self._first, range(self._profile.width)) if step is not None]
+
+    def on_stored(self, step: FragmentWrite) -> None:
+        """The device holds the fragment durably."""
+        self.pending.discard(step)
+        self.stored.append(step)
+        if self.durable.get(step.fragment) != self._home(step.fragment):
+            self.durable[step.fragment] = step.device
+
+    def on_failed(self, step: FragmentWrite, error: StoreError) -> FragmentWrite | None:
+        """The device refused or did not respond. Returns the next write, None when none is possible or needed."""
+        self.pending.discard(step)
+        if isinstance(error, Conflict):  # an id is never reused for other bytes, so the device has this fragment
+            self.conflicts += 1
+            self.durable.setdefault(step.fragment, step.device)
+            return None
+        self.failures[step.device] = error
+        under_way = any(other.fragment == step.fragment for other in self.pending)
+        return None if under_way or step.fragment in self.durable else self._next_handoff(step.fragment)
+
+    def on_late(self, step: FragmentWrite) -> FragmentWrite | None:
+        """The device is late. Returns another write to start meanwhile, None when none is possible or needed."""
+        return self._next_handoff(step.fragment) if step in self.pending and step.fragment not in self.durable else None
+
+    @property
+    def has_quorum(self) -> bool:
+        """Whether a write quorum of distinct devices holds the chunk. False when all devices had the id already: then
+        it was used twice."""
+        if (self.conflicts and not self.stored) or len(self.durable) < self._profile.needed:
+            return False
+        return len(set(self.durable.values())) >= write_quorum(self._profile, self._devices_up)
+
+    def awaits_redundancy(self, late: Container[FragmentWrite]) -> bool:
+        """Whether the loss of one host or zone would lose the chunk now, but not once the pending writes are done. That
+        happens when one stores several fragments. Writes that are `late` or unlikely to succeed do not count."""
+        durable = [FragmentWrite(*step) for step in self.durable.items()]
+        expected = [step for step in self.pending if step not in late and self._is_promising(step.device)]
+        return any(
+            not self._survives_any(level, durable) and self._survives_any(level, [*durable, *expected])
+            for level in (_HOST, _ZONE)
+        )
+
+    def awaits_any(self, late: Container[FragmentWrite]) -> bool:
+        """Whether a write is pending that is neither `late` nor unlikely to succeed."""
+        return any(step not in late and self._is_promising(step.device) for step in self.pending)
+
+    def can_do_without(self, steps: Container[FragmentWrite]) -> bool:
+        """Whether the other pending writes are likely to reach the quorum."""
+        others = [step for step in self.pending if step not in steps and self._is_promising(step.device)]
+        if len({step.fragment for step in others}) < self._profile.needed:
+            return False
+        return len({step.device for step in others}) >= write_quorum(self._profile, self._devices_up)
+
+    def _survives_any(self, level: int, steps: Sequence[FragmentWrite]) -> bool:
+        """Whether these fragments stay readable after the loss of any one host or zone."""
+        fragments = [(step.fragment, self._domains_of(step.device)[level]) for step in steps]
+        return all(
+            len({index for index, domain in fragments if domain != lost}) >= self._profile.needed
+            for lost in {domain for _, domain in fragments}
+        )
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether every fragment is durable on its home device."""
+        return all(self.durable.get(index) == self._home(index) for index in range(self._profile.width))
+
+    def error(self) -> StoreError:
+        """Why the write quorum was not reached."""
+        if self.conflicts and not self.stored:
+            return Conflict("a blob id was used twice")
+        devices = len(set(self.durable.values()))
+        why = "; ".join(f"device {number}: {error}" for number, error in sorted(self.failures.items())[:4])
+        needed = max(1, write_quorum(self._profile, self._devices_up))
+        what = f"{devices} of {needed} required devices stored the chunk ({why or 'too few devices'})"
+        full = {number for number, error in self.failures.items() if isinstance(error, Full)}
+        would_suffice = len(full.union(self.durable.values())) >= needed  # with space, despite the failed devices
+        return Full(what) if full and (would_suffice or full == self.failures.keys()) else DataUnavailable(what)
+
+    def _home(self, index: int) -> int:
+        return home_of(self._homes, index)
+
+    def _first(self, index: int) -> FragmentWrite | None:
+        step = FragmentWrite(index, self._home(index))
+        if self._is_promising(step.device):
+            return self._begun(step)
+        self._left_out.append(step)
+        return self._next_handoff(index)
+
+    def _next_handoff(self, index: int) -> FragmentWrite | None:
+        if self._spares is None:
+            self._spares = sorted(self._handoffs(), key=lambda number: not self._is_promising(number))
+        home = next((step for step in self._left_out if step.fragment == index), None)
+        if self._spares and (home is None or self._is_promising(self._spares[0])):
+            return self._begun(FragmentWrite(index, self._take_spare(self._spares, index)))
+        if home is None:
+            return None
+        self._left_out.remove(home)
+        return self._begun(home)
+
+    def _take_spare(self, spares: list[int], index: int) -> int:
+        """Take the first handoff in the zone, and then on the host, with the fewest other fragments."""
+        places = {other: self._home(other) for other in range(self._profile.width)}
+        for step in self._left_out:
+            del places[step.fragment]
+        places.update(self.begun)  # the latest write of each fragment
+        places.update(self.durable)
+        others = [self._domains_of(device) for other, device in places.items() if other != index]
+        zones, hosts = Counter(domains[_ZONE] for domains in others), Counter(domains[_HOST] for domains in others)
+
+        def crowding(number: int) -> tuple[bool, int, int]:
+            zone, host = self._domains_of(number)
+            return not self._is_promising(number), zones[zone], hosts[host]
+
+        spare = min(spares, key=crowding)
+        spares.remove(spare)
+        return spare
+
+    def _begun(self, step: FragmentWrite) -> FragmentWrite:
+        self.pending.add(step)
+        self.begun.append(step)
+        return step
