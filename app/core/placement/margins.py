@@ -1,8 +1,10 @@
 """How many failures a blob survives, by the fragments that exist instead of those that its profile calls for."""
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from functools import partial
 from itertools import accumulate
+from operator import eq
 from typing import Final, NamedTuple
 
 from app.core.placement.cluster_map import IN, Placement, Profile
@@ -16,8 +18,24 @@ class Margin(NamedTuple):
     disks: int
     zones: int = 0
 
+    def covers(self, other: "Margin") -> bool:
+        """Whether it is at least as large for every kind of failure."""
+        return self.hosts >= other.hosts and self.disks >= other.disks and self.zones >= other.zones
+
+    def at_most(self, other: "Margin") -> "Margin":
+        """The minimum for each kind of failure."""
+        return Margin(*map(min, self, other))
+
 
 NO_MARGIN: Final = Margin(0, 0, 0)
+HOST: Final = 0
+DISK: Final = 1
+ZONE: Final = 2
+"""The kinds of failure domains, as positions in Margin and in the result of `domains_of`."""
+_KINDS: Final = (HOST, DISK, ZONE)
+
+Where = Mapping[int, Collection[int]]
+"""The numbers of the devices that have each fragment of a blob, by its index."""
 
 
 def failures_survived(shares: Iterable[int], spare: int) -> int:
@@ -38,16 +56,70 @@ def smallest(margins: Iterable[Margin | None]) -> Margin | None:
     return Margin(*map(min, zip(*known, strict=True))) if known else None
 
 
-def margin_of(placement: Placement, profile: Profile, where: Mapping[int, Collection[int]]) -> Margin:
+def margin_of(placement: Placement, profile: Profile, where: Where, homes: Sequence[int] = ()) -> Margin:
     """Return how many host, disk and zone failures a blob tolerates.
 
-    `where`: device numbers by fragment index. A lower bound: a fragment on several devices counts on one of them.
+    A lower bound: a fragment on several devices counts on one of them. That is its home, if it is there, because the
+    others may be deleted at any time.
     """
-    disks = [min(devices) for devices in where.values() if devices]
-    hosts = [placement.devices[number].node_id for number in disks]
-    zones = [placement.nodes[host].zone for host in hosts]
-    spare = len(disks) - profile.needed
-    return Margin(*(failures_survived(Counter(domains).values(), spare) for domains in (hosts, disks, zones)))
+    domains = partial(domains_of, placement)
+    places = list(map(domains, counted_devices(where, homes, domains)))
+    spare = len(places) - profile.needed
+    return Margin(*(failures_survived(Counter(one[kind] for one in places).values(), spare) for kind in _KINDS))
+
+
+def counted_devices(
+    where: Where, homes: Sequence[int], domains: Callable[[int], Sequence[object]] = lambda number: (number,)
+) -> list[int]:
+    """The device on which each fragment counts: its home, or else the one that shares the fewest failure domains."""
+    counted: list[int] = []
+    misplaced = []
+    for index, devices in where.items():
+        if len(devices) == 1:
+            counted.extend(devices)
+        elif homes and homes[index % len(homes)] in devices:
+            counted.append(homes[index % len(homes)])
+        elif devices:
+            misplaced.append(devices)
+
+    def crowding(number: int) -> tuple[int, int]:
+        return sum(sum(map(eq, domains(number), domains(other))) for other in counted), number
+
+    for devices in misplaced:
+        counted.append(min(devices, key=crowding))
+    return counted
+
+
+def margin_at_home(placement: Placement, profile: Profile, homes: Sequence[int]) -> Margin:
+    """The margin of a blob that has all its fragments at their homes."""
+    return margin_of(placement, profile, {index: (homes[index % len(homes)],) for index in range(profile.width)})
+
+
+def largest_margin_of(placement: Placement, profile: Profile, where: Where) -> Margin:
+    """An upper bound of what a blob tolerates, if a fragment counts on all its devices. Exact if each is on one."""
+    fragments = [[domains_of(placement, number) for number in devices] for devices in where.values() if devices]
+    by_kind = ([{domains[kind] for domains in each} for each in fragments] for kind in _KINDS)
+    return Margin(*(_failures_before_loss(each, profile.needed) for each in by_kind))
+
+
+def _failures_before_loss(fragments: list[set[str]], needed: int) -> int:
+    """Fail the domain that holds the most, until too few fragments are left. `fragments`: the domains of each."""
+    failures = 0
+    while len(fragments) >= needed:
+        shares = {domain: 0.0 for domains in fragments for domain in domains}
+        for domains in fragments:
+            for domain in domains:
+                shares[domain] += 1 / len(domains)
+        worst = max(sorted(shares), key=shares.__getitem__)
+        fragments = [rest for domains in fragments if (rest := domains - {worst})]
+        failures += 1
+    return max(0, failures - 1)
+
+
+def domains_of(placement: Placement, number: int) -> tuple[str, str, str]:
+    """The host, the disk and the zone of a device."""
+    device = placement.devices[number]
+    return device.node_id, str(number), placement.nodes[device.node_id].zone
 
 
 def assumed_margin(placement: Placement, profile: Profile, *, reduced: bool) -> Margin:

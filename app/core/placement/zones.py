@@ -4,7 +4,7 @@ Maps depend on these functions, so their results for existing commands must neve
 """
 
 from collections import Counter
-from collections.abc import Collection, Container, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from app.core.placement.cluster_map import IN, Device, GroupMap, Node, Placement, Profile
@@ -152,9 +152,9 @@ def zone_losses_survived_now(placement: Placement, profile: Profile, down: Colle
     return min(survived)
 
 
-def zone_losses_with_quorum(placement: Placement, profile: Profile, unusable: Container[int] = ()) -> int:
+def zone_losses_with_quorum(placement: Placement, profile: Profile) -> int:
     """How many zones can fail while the devices in the others have the write quorum."""
-    usable = [device.number for device in devices_in(placement) if device.number not in unusable]
+    usable = [device.number for device in devices_in(placement)]
     return failures_survived(
         Counter(zone_of(placement, number) for number in usable).values(), len(usable) - profile.quorum
     )

@@ -38,12 +38,13 @@ from app.core.placement.group_assignment import (
     disk_losses_survived,
     host_losses_survived,
 )
-from app.core.placement.margins import NO_MARGIN, Margin, smallest
+from app.core.placement.margins import NO_MARGIN, ZONE, Margin, smallest
 from app.core.placement.savings import status_field
 from app.core.placement.shared_disks import count_unverified, physical_losses_survived
-from app.core.placement.zones import zone_losses_survived_now, zone_losses_with_quorum, zones_in_service
+from app.core.placement.upload_room import losses_with_uploads
+from app.core.placement.zones import zone_losses_survived_now, zones_in_service
 from app.ports.cluster import Cluster, HeartbeatClient
-from app.services.cluster.availability import drives_of, probed_quorum_conditions, quorum_conditions
+from app.services.cluster.availability import drives_of, probed_quorum_conditions, quorum_conditions, upload_devices
 from app.services.cluster.census_exchange import result_of
 from app.services.cluster.conditions import (
     disk_down,
@@ -266,9 +267,9 @@ class ClusterStatus:
         placement, health = self._cluster.state().placement, self._heartbeats.health()
         margin = self._levels()[_EVERYTHING].margin
         reads = margin.zones if margin else None if len(zones_in_service(placement)) > 1 else 0
-        unusable = {number for number, drive in drives_of(placement, health).items() if not drive.takes_data}
+        devices = upload_devices(placement, drives_of(placement, health))
         in_force = (placement.profiles[number] for number in placement.classes.values())
-        writes = min((zone_losses_with_quorum(placement, profile, unusable) for profile in in_force), default=0)
+        writes = min((losses_with_uploads(placement, profile, *devices, ZONE) for profile in in_force), default=0)
         return zone_summary(placement, reads, writes, self._spreads())
 
     def _spreads(self) -> dict[str, ZoneSpread]:
@@ -363,14 +364,16 @@ class ClusterStatus:
         disks_may_fail = margin.disks if margin else 0
         if not placement.current.epoch:
             yield codes.NO_DEVICES()
-        redundancy = redundancy_conditions(level, disks_may_fail, is_moving=self._is_only_moving(placement, health))
+        is_moving, lacks_space = self._is_only_moving(placement, health), _is_only_full(placement, health)
+        redundancy = redundancy_conditions(level, disks_may_fail, is_moving=is_moving, lacks_space=lacks_space)
         if (probed := self.probed()) and not probed.has_leader:
             quorum = probed_quorum_conditions(placement, probed.nodes, probed.intact_hosts)
             yield from probed.without_leader([*redundancy, *quorum])
         else:
             yield from redundancy
             yield from quorum_conditions(placement, health, is_cluster=self._copies is None)
-        yield from self.layout_conditions()
+        if self._copies is None:  # a server has one host, and lowers its write quorum
+            yield from self.layout_conditions()
         if result_of(self._cluster.state(), health) is None:
             yield from self._stranded_conditions(placement)
         yield from repair_conditions(placement)
@@ -627,6 +630,12 @@ def _layout_shortfalls(placement: Placement, replaced: set[int]) -> Iterator[str
         yield (
             f"{n_hosts(silent)} unreachable for too long: the affected devices are marked out until heartbeats resume"
         )
+
+
+def _is_only_full(placement: Placement, health: Mapping[str, NodeHealth]) -> bool:
+    """Whether all devices work, and one of them cannot take its missing fragments."""
+    drives = drives_of(placement, health).values()
+    return all(drive.up for drive in drives) and not all(drive.takes_data for drive in drives)
 
 
 def _labels_of(profile: Profile) -> Labels:

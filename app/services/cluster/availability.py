@@ -9,6 +9,7 @@ from app.core.health import codes
 from app.core.health.conditions import UNKNOWN, Condition
 from app.core.limits import CHUNK_BYTES_MAX
 from app.core.placement.cluster_map import DRAINING, IN, STANDARD, NodeHealth, Placement, Profile
+from app.core.placement.upload_room import can_store, full_hosts, lacks_room
 from app.ports.storage import DEVICE_UP
 from app.services.cluster.redundancy_levels import has_unreachable_group
 
@@ -32,6 +33,7 @@ class Drive:
         return self.up and self.bytes_free >= CHUNK_BYTES_MAX
 
 
+_ADD_SPACE: Final = "add disks to the hosts that are full, or delete objects"
 _WORKING: Final = Drive("", True, CHUNK_BYTES_MAX, CHUNK_BYTES_MAX)
 
 
@@ -117,7 +119,33 @@ def _quorum_conditions(
         yield codes.READS_UNCONFIRMED() if _is_readable(placement, at_best) else codes.READS_UNAVAILABLE()
     is_writable = partial(_is_writable, placement, standard, is_cluster=is_cluster)
     if not is_writable(drives):
-        yield codes.WRITES_UNCONFIRMED() if is_writable(at_best) else codes.WRITES_UNAVAILABLE()
+        cause = _full_hosts_text(placement, standard, at_best) if is_cluster else ""
+        yield codes.WRITES_UNCONFIRMED() if is_writable(at_best) else codes.WRITES_UNAVAILABLE(cause)
+    for name, number in sorted(placement.classes.items()):
+        profile = placement.profiles[number]
+        if name != STANDARD and lacks_room(placement, profile, *upload_devices(placement, at_best)):
+            yield codes.LAYOUT_DEGRADED(_full_hosts_text(placement, profile, at_best), subject=name, remedy=_ADD_SPACE)
+
+
+def upload_devices(placement: Placement, drives: Mapping[int, Drive]) -> tuple[set[int], set[int]]:
+    """The devices that are in and up, and those of them that have free space."""
+    up = {number for number, drive in drives.items() if drive.up and placement.devices[number].state == IN}
+    return up, {number for number in up if drives[number].takes_data}
+
+
+def _full_hosts_text(placement: Placement, profile: Profile, drives: Mapping[int, Drive]) -> str:
+    """Why uploads are refused; "" if no host lacks space."""
+    up, with_room = upload_devices(placement, drives)
+    hosts = full_hosts(placement, profile, up, with_room)
+    if not hosts:
+        return ""
+    cause = f"disks of {', '.join(hosts)} are full"
+    if len(with_room) < profile.quorum:
+        return f"{codes.WRITES_UNAVAILABLE.summary}: {cause}"
+    return (
+        f"uploads of {profile.storage_class} are refused: {cause}, so new objects would not survive the loss of one "
+        "host or zone"
+    )
 
 
 def _is_awaited(placement: Placement, health: Mapping[str, NodeHealth], number: int) -> bool:
@@ -138,7 +166,8 @@ def _is_readable(placement: Placement, drives: Mapping[int, Drive]) -> bool:
 
 
 def _is_writable(placement: Placement, profile: Profile, drives: Mapping[int, Drive], *, is_cluster: bool) -> bool:
-    working = [drive for number, drive in drives.items() if drive.up and placement.devices[number].state == IN]
+    up, with_room = upload_devices(placement, drives)
+    if is_cluster:
+        return can_store(placement, profile, up, with_room)
     # See WriteProgress.has_quorum: a single server lowers its quorum for devices that are down, not for full ones.
-    quorum = profile.quorum if is_cluster else max(profile.needed, min(profile.quorum, len(working)))
-    return sum(drive.takes_data for drive in working) >= quorum
+    return len(with_room) >= max(profile.needed, min(profile.quorum, len(up)))

@@ -5,7 +5,7 @@ from dataclasses import asdict, fields
 from typing import NamedTuple
 
 from app.core.placement.cluster_map import Device, Placement, Profile, RedundancyCounts
-from app.core.placement.margins import NO_MARGIN, Margin, assumed_margin, smallest
+from app.core.placement.margins import DISK, HOST, NO_MARGIN, Margin, assumed_margin, smallest
 from app.services.cluster.redundancy_history import CRITICAL, LOST, REDUCED, UNKNOWN, level_of
 
 
@@ -61,15 +61,18 @@ def redundancy_of(counts: RedundancyCounts, layout: Margin, facts: DeviceFacts, 
     # Whatever survives the loss of a zone also survives the loss of one of its hosts or disks.
     hosts = max(layout.zones, layout.hosts - len({one.node_id for one in down}))
     margin = Margin(hosts, max(layout.zones, layout.disks - len(down)), layout.zones)
-    level = level_of(asdict(counts), len(down), margin.hosts if facts.by_hosts else margin.disks, settled=settled)
-    if counts.unreadable:
-        level = LOST
+    kind = HOST if facts.by_hosts else DISK
+    level = level_of(asdict(counts), len(down), margin[kind], settled=settled)
     if counts.hosts_survived is not None and counts.disks_survived is not None:
         margin = Margin(
             min(margin.hosts, counts.hosts_survived),
             min(margin.disks, counts.disks_survived),
             min(margin.zones, counts.zones_survived or 0),
         )
+    if counts.unreadable:
+        level = LOST
+    elif level == REDUCED and layout[kind] and not margin[kind]:  # the fragments are on too few hosts or disks
+        level = CRITICAL
     is_known = margin == NO_MARGIN or (facts.reported and not counts.unswept)
     return Redundancy(level, _waiting(level, counts, facts), margin if is_known else None)
 

@@ -8,7 +8,8 @@ from app.core.cluster import ClusterState
 from app.core.errors import CommandRefused
 from app.core.placement.cluster_map import IN, NodeHealth, NodeReport, Profile, RedundancyCounts
 from app.core.placement.database_report import SYNCED, UNKNOWN, UNREACHABLE, UP, DatabaseMember, ShardReport
-from app.services.cluster.availability import drives_of
+from app.core.placement.upload_room import can_store
+from app.services.cluster.availability import drives_of, upload_devices
 from app.services.cluster.redundancy_levels import has_unreachable_group, sum_ledgers
 from app.services.cluster.rollout import Releases
 from app.services.cluster.shard_status import shards_of_cluster
@@ -156,7 +157,7 @@ class StopCheck:
             number for number in hosts.keys() - leaving if drives[number].up and hosts[number] in self.confirmed
         }
         inside = {number for number in hosts if placement.devices[number].state == IN}
-        writable = {number for number in inside if drives[number].takes_data}
+        up, writable = upload_devices(placement, drives)
         reports = [one.report for name, one in self.health.items() if one.up and one.report and name in hosts.values()]
         if placement.previous is not None:
             yield StopObstacle("data", "data is being moved; `zapfs admin cluster status` shows the progress")
@@ -173,10 +174,10 @@ class StopCheck:
                 yield StopObstacle("data", f"objects of {name} are still being repaired, and could become unreadable")
             if (
                 is_in_force
-                and not self._can_store(profile, writable & remaining)
-                and self._can_store(profile, writable)
+                and not self._can_store(profile, up & remaining, writable & remaining)
+                and self._can_store(profile, up, writable)
             ):
-                is_inherent = not self._can_store(profile, inside - leaving)
+                is_inherent = not self._can_store(profile, inside - leaving, inside - leaving)
                 yield StopObstacle(
                     "data", f"too few hosts or devices would remain to store objects of {name}", is_inherent
                 )
@@ -185,10 +186,10 @@ class StopCheck:
         zones = {self.state.placement.nodes[host].zone for host in hosts}
         return len(hosts) <= (counts.hosts_survived or 0) or len(zones) <= (counts.zones_survived or 0)
 
-    def _can_store(self, profile: Profile, numbers: Set[int]) -> bool:
-        """Whether these devices have the write quorum, without all copies of a new object being on one host."""
-        hosts = {self.state.placement.devices[number].node_id for number in numbers}
-        return len(numbers) >= profile.quorum and len(hosts) >= min(2, profile.quorum)
+    def _can_store(self, profile: Profile, up: Set[int], with_room: Set[int]) -> bool:
+        """Whether these devices accept uploads, without all copies of a new object being on one host."""
+        hosts = {self.state.placement.devices[number].node_id for number in with_room}
+        return can_store(self.state.placement, profile, up, with_room) and len(hosts) >= min(2, profile.quorum)
 
     def _gateways(self) -> list[NodeReport]:
         return [one.report for one in self.health.values() if one.report and one.report.role == "metadata"]

@@ -21,7 +21,6 @@ from app.core import limits
 from app.core.errors import DataUnavailable, Overloaded, StoreError
 from app.core.model import BlobId
 from app.core.placement.cluster_map import ZSTD, Profile, blob_id_of, fragment_id
-from app.core.placement.group_assignment import handoffs
 from app.ports.storage import DISCARDED, BlobFootprint, BlobName, ChunkStoreStats
 from app.runtime.buffers import MemoryBudget
 from app.runtime.greenlets import run_beside
@@ -45,7 +44,7 @@ from app.services.placement.reader import (
     FragmentSources,
     ReadHistory,
 )
-from app.services.placement.write_progress import FragmentWrite, WriteProgress, domains_of
+from app.services.placement.write_progress import FragmentWrite, WriteProgress
 from app.services.placement.write_times import WriteTimes, straggler_seconds
 
 
@@ -63,8 +62,8 @@ class ClusterChunkStore:
     def put(self, name: BlobName, data: memoryview) -> None:
         """See ChunkStore: on return a write quorum of distinct devices holds the chunk durably.
 
-        Raises Full when the quorum fails for lack of space, Unavailable when it fails otherwise, and Conflict for an id
-        used before. Nothing of a put that failed stays."""
+        Raises Full when a lack of space prevents the quorum or makes the chunk depend on one host or zone, Unavailable
+        when the quorum fails otherwise, and Conflict for an id used before. Nothing of a put that failed stays."""
         self._writer.put(name, data)
 
     def is_complete(self, blob_id: BlobId) -> bool:
@@ -223,16 +222,8 @@ class FragmentWriter:
         """See ClusterChunkStore.put. The caller may reuse the buffer of `data` on return."""
         if not 0 < len(data) <= limits.CHUNK_BYTES_MAX:
             raise ValueError(f"a blob has 1 to {limits.CHUNK_BYTES_MAX} bytes, not {len(data)}")
-        placement = self._deps.placement()
-        profile, homes = profile_and_homes(placement, name.blob_id)
-        progress = WriteProgress(
-            profile,
-            homes,
-            partial(handoffs, placement, name.blob_id),
-            self._is_promising,
-            self._deps.devices_up,
-            partial(domains_of, placement),
-        )
+        progress = WriteProgress(self._deps.placement(), name.blob_id, self._is_promising, self._deps.devices_up)
+        profile = progress.profile
         memory = min(encoding_memory_bytes(profile, len(data)), self._deps.fragment_bytes)
         self._budget.take(memory)
         self._memory.begin()
@@ -248,7 +239,7 @@ class FragmentWriter:
         except BaseException:
             self._run_in_background(attempt.abandon)
             raise
-        if not progress.has_quorum:
+        if not progress.is_acceptable:
             self._run_in_background(attempt.abandon).join(limits.UNDO_SECONDS_MAX)
             raise progress.error()
         if progress.pending:
@@ -324,10 +315,10 @@ class _QuorumWrite:
             self._start(progress.on_failed(step, Overloaded("its queue is too long")) if is_omitted else step)
 
     def run_until_acknowledged(self) -> None:
-        """Return when the put may return, or cannot reach its quorum."""
+        """Return when the put may return, or cannot become acceptable."""
         begun_s = self._deps.now_s()
         self._run_until(self._may_acknowledge)
-        if not self._progress.has_quorum:
+        if not self._progress.is_acceptable:
             return
         now_s = self._deps.now_s()
         self._times.record_quorum(now_s - begun_s)
@@ -335,10 +326,10 @@ class _QuorumWrite:
             self._run_until(lambda: not self._progress.awaits_any(self._late), now_s + more_s)
 
     def _may_acknowledge(self) -> bool:
-        """Whether the put can return: it has its quorum, and waiting would not protect it from the loss of a host or
+        """Whether the put can return: it is acceptable, and waiting would not protect it from the loss of a host or
         zone."""
         progress = self._progress
-        return progress.has_quorum and not (progress.pending and progress.awaits_redundancy(self._late))
+        return progress.is_acceptable and not (progress.pending and progress.awaits_redundancy(self._late))
 
     def _run_until(self, enough: Callable[[], bool], until_s: float = math.inf) -> None:
         """Process responses and start further writes until `enough()`, until no write is in flight, or until
@@ -357,6 +348,8 @@ class _QuorumWrite:
                 self._progress.on_stored(step)
             else:
                 self._start(self._progress.on_failed(step, error))
+            for further in self._progress.spread_further():
+                self._start(further)
 
     def finish(self) -> None:
         """Continue until every fragment is stored or no device is left to try; an incomplete blob is queued for

@@ -1,22 +1,16 @@
 """Decides where the fragments of one put are written, and when it may be acknowledged. store.py does the I/O."""
 
 from collections import Counter
-from collections.abc import Callable, Container, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Callable, Container, Iterable, Sequence
+from typing import NamedTuple
 
 from app.core.errors import Conflict, DataUnavailable, Full, StoreError
-from app.core.placement.cluster_map import Placement, Profile
-from app.core.placement.zones import zone_of
-from app.services.placement.fragments import home_of, write_quorum
-
-_ZONE: Final = 0
-_HOST: Final = 1
-
-
-def domains_of(placement: Placement, number: int) -> tuple[str, str]:
-    """The zone and the host of a device."""
-    device = placement.devices.get(number)
-    return ("", "") if device is None else (zone_of(placement, number), device.node_id)
+from app.core.model import BlobId
+from app.core.placement.cluster_map import Placement
+from app.core.placement.group_assignment import handoffs
+from app.core.placement.margins import HOST, ZONE, domains_of
+from app.core.placement.upload_room import is_guarded, survives_one
+from app.services.placement.fragments import home_of, profile_and_homes, write_quorum
 
 
 class FragmentWrite(NamedTuple):
@@ -29,24 +23,20 @@ class FragmentWrite(NamedTuple):
 class WriteProgress:
     """The state of one put: which writes were started, which fragments are durable, and where to write next. Pure.
 
-    `handoffs` is called once, and only when a home device fails. `is_promising` is False for a device that is likely
-    down or slow; it is tried only when no other is left. `devices_up`: see fragments.write_quorum. `domains_of`:
-    the zone and the host of a device."""
+    `is_promising` is False for a device that is likely down or slow; it is tried only when no other is left.
+    `devices_up`: see fragments.write_quorum. Raises as `profile_and_homes`."""
 
     def __init__(
         self,
-        profile: Profile,
-        homes: tuple[int, ...],
-        handoffs: Callable[[], Sequence[int]],
-        is_promising: Callable[[int], bool] = lambda number: True,
-        devices_up: Callable[[], int] | None = None,
-        domains_of: Callable[[int], tuple[str, str]] = lambda number: ("", ""),
+        placement: Placement,
+        blob_id: BlobId,
+        is_promising: Callable[[int], bool],
+        devices_up: Callable[[], int] | None,
     ) -> None:
-        self._domains_of = domains_of
-        self._profile = profile
+        self.profile, self._homes = profile_and_homes(placement, blob_id)
+        self._placement = placement
+        self._blob_id = blob_id
         self._devices_up = devices_up
-        self._homes = homes
-        self._handoffs = handoffs
         self._spares: list[int] | None = None
         self._is_promising = is_promising
         self._left_out: list[FragmentWrite] = []
@@ -55,11 +45,12 @@ class WriteProgress:
         self.stored: list[FragmentWrite] = []
         self.durable: dict[int, int] = {}
         self.failures: dict[int, StoreError] = {}
+        self._full: set[int] = set()  # those of the failed devices that lack space
         self.conflicts = 0
 
     def begin(self) -> list[FragmentWrite]:
         """The first write of every fragment."""
-        return [step for step in map(self._first, range(self._profile.width)) if step is not None]
+        return [step for step in map(self._first, range(self.profile.width)) if step is not None]
 
     def on_stored(self, step: FragmentWrite) -> None:
         """The device holds the fragment durably."""
@@ -76,6 +67,8 @@ class WriteProgress:
             self.durable.setdefault(step.fragment, step.device)
             return None
         self.failures[step.device] = error
+        if isinstance(error, Full):
+            self._full.add(step.device)
         under_way = any(other.fragment == step.fragment for other in self.pending)
         return None if under_way or step.fragment in self.durable else self._next_handoff(step.fragment)
 
@@ -87,9 +80,73 @@ class WriteProgress:
     def has_quorum(self) -> bool:
         """Whether a write quorum of distinct devices holds the chunk. False when all devices had the id already: then
         it was used twice."""
-        if (self.conflicts and not self.stored) or len(self.durable) < self._profile.needed:
+        if (self.conflicts and not self.stored) or len(self.durable) < self.profile.needed:
             return False
-        return len(set(self.durable.values())) >= write_quorum(self._profile, self._devices_up)
+        return len(set(self.durable.values())) >= write_quorum(self.profile, self._devices_up)
+
+    @property
+    def is_acceptable(self) -> bool:
+        """Whether the put may be acknowledged."""
+        return self.has_quorum and not self._weakened_by_full_devices()
+
+    def spread_further(self) -> list[FragmentWrite]:
+        """The next writes of a put that full devices have left on too few hosts or zones, once all others have ended:
+        to the homes that were left out, and then to one more handoff at a time."""
+        kinds = [] if self.pending else self._weakened_by_full_devices()
+        if not kinds:
+            return []
+        if left_out := self._left_out:
+            self._left_out = []
+            return list(map(self._begun, left_out))
+        shares = {kind: self._shares(kind, self.durable.values()) for kind in (HOST, ZONE)}
+        most = len(self.durable) - self.profile.needed
+
+        def share(kind: int, number: int) -> int:
+            return shares[kind][self._domains_of(number)[kind]]
+
+        away = (index for index, number in self.durable.items() if number != self._home(index))
+        crowded = (index for index in away if share(kinds[0], self.durable[index]) > most)
+        roomy = (number for number in self._spares or () if all(share(kind, number) < most for kind in kinds))
+        index, number = next(crowded, None), next(roomy, None)
+        if index is None or number is None or self._spares is None:
+            return []
+        self._spares.remove(number)
+        return [self._begun(FragmentWrite(index, number))]
+
+    def _weakened_by_full_devices(self) -> list[int]:
+        """The kinds of failure domains, HOST and ZONE, of which the chunk depends on one, but would not if no device
+        were full. See upload_room.py."""
+        if not self._full:
+            return []
+        usable = [step for step in self.begun if step.device not in self.failures or step.device in self._full]
+        with_room = dict(reversed(usable))  # the first choice for each fragment
+        with_room |= {step.fragment: step.device for step in (*usable, *self._left_out) if self._is_at_home(step)}
+        return [
+            kind
+            for kind in (HOST, ZONE)
+            if self._is_displaced(kind)
+            and not survives_one(self._shares(kind, self.durable.values()).values(), self.profile)
+            and survives_one(self._shares(kind, with_room.values()).values(), self.profile)
+            and is_guarded(self._placement, self.profile, kind)
+        ]
+
+    def _is_displaced(self, kind: int) -> bool:
+        """Whether a fragment is not stored in the host or zone of a full device that refused it."""
+        return any(
+            step.fragment not in self.durable
+            or self._domains_of(self.durable[step.fragment])[kind] != self._domains_of(step.device)[kind]
+            for step in self.begun
+            if step.device in self._full
+        )
+
+    def _shares(self, kind: int, numbers: Iterable[int]) -> Counter[str]:
+        return Counter(self._domains_of(number)[kind] for number in numbers)
+
+    def _domains_of(self, number: int) -> tuple[str, str, str]:
+        return domains_of(self._placement, number) if number in self._placement.devices else ("", "", "")
+
+    def _is_at_home(self, step: FragmentWrite) -> bool:
+        return step.device == self._home(step.fragment)
 
     def awaits_redundancy(self, late: Container[FragmentWrite]) -> bool:
         """Whether the loss of one host or zone would lose the chunk now, but not once the pending writes are done. That
@@ -98,7 +155,7 @@ class WriteProgress:
         expected = [step for step in self.pending if step not in late and self._is_promising(step.device)]
         return any(
             not self._survives_any(level, durable) and self._survives_any(level, [*durable, *expected])
-            for level in (_HOST, _ZONE)
+            for level in (HOST, ZONE)
         )
 
     def awaits_any(self, late: Container[FragmentWrite]) -> bool:
@@ -108,32 +165,35 @@ class WriteProgress:
     def can_do_without(self, steps: Container[FragmentWrite]) -> bool:
         """Whether the other pending writes are likely to reach the quorum."""
         others = [step for step in self.pending if step not in steps and self._is_promising(step.device)]
-        if len({step.fragment for step in others}) < self._profile.needed:
+        if len({step.fragment for step in others}) < self.profile.needed:
             return False
-        return len({step.device for step in others}) >= write_quorum(self._profile, self._devices_up)
+        return len({step.device for step in others}) >= write_quorum(self.profile, self._devices_up)
 
     def _survives_any(self, level: int, steps: Sequence[FragmentWrite]) -> bool:
         """Whether these fragments stay readable after the loss of any one host or zone."""
         fragments = [(step.fragment, self._domains_of(step.device)[level]) for step in steps]
         return all(
-            len({index for index, domain in fragments if domain != lost}) >= self._profile.needed
+            len({index for index, domain in fragments if domain != lost}) >= self.profile.needed
             for lost in {domain for _, domain in fragments}
         )
 
     @property
     def is_complete(self) -> bool:
         """Whether every fragment is durable on its home device."""
-        return all(self.durable.get(index) == self._home(index) for index in range(self._profile.width))
+        return all(self.durable.get(index) == self._home(index) for index in range(self.profile.width))
 
     def error(self) -> StoreError:
-        """Why the write quorum was not reached."""
+        """Why the put is not acceptable."""
         if self.conflicts and not self.stored:
             return Conflict("a blob id was used twice")
+        if self.has_quorum:
+            hosts = ", ".join(sorted(self._shares(HOST, self._full)))
+            return Full(f"the chunk would not survive the loss of one host or zone, because disks of {hosts} are full")
         devices = len(set(self.durable.values()))
         why = "; ".join(f"device {number}: {error}" for number, error in sorted(self.failures.items())[:4])
-        needed = max(1, write_quorum(self._profile, self._devices_up))
+        needed = max(1, write_quorum(self.profile, self._devices_up))
         what = f"{devices} of {needed} required devices stored the chunk ({why or 'too few devices'})"
-        full = {number for number, error in self.failures.items() if isinstance(error, Full)}
+        full = self._full
         would_suffice = len(full.union(self.durable.values())) >= needed  # with space, despite the failed devices
         return Full(what) if full and (would_suffice or full == self.failures.keys()) else DataUnavailable(what)
 
@@ -149,7 +209,8 @@ class WriteProgress:
 
     def _next_handoff(self, index: int) -> FragmentWrite | None:
         if self._spares is None:
-            self._spares = sorted(self._handoffs(), key=lambda number: not self._is_promising(number))
+            spares = handoffs(self._placement, self._blob_id)
+            self._spares = sorted(spares, key=lambda number: not self._is_promising(number))
         home = next((step for step in self._left_out if step.fragment == index), None)
         if self._spares and (home is None or self._is_promising(self._spares[0])):
             return self._begun(FragmentWrite(index, self._take_spare(self._spares, index)))
@@ -160,16 +221,16 @@ class WriteProgress:
 
     def _take_spare(self, spares: list[int], index: int) -> int:
         """Take the first handoff in the zone, and then on the host, with the fewest other fragments."""
-        places = {other: self._home(other) for other in range(self._profile.width)}
+        places = {other: self._home(other) for other in range(self.profile.width)}
         for step in self._left_out:
             del places[step.fragment]
         places.update(self.begun)  # the latest write of each fragment
         places.update(self.durable)
         others = [self._domains_of(device) for other, device in places.items() if other != index]
-        zones, hosts = Counter(domains[_ZONE] for domains in others), Counter(domains[_HOST] for domains in others)
+        zones, hosts = Counter(domains[ZONE] for domains in others), Counter(domains[HOST] for domains in others)
 
         def crowding(number: int) -> tuple[bool, int, int]:
-            zone, host = self._domains_of(number)
+            host, _, zone = self._domains_of(number)
             return not self._is_promising(number), zones[zone], hosts[host]
 
         spare = min(spares, key=crowding)
