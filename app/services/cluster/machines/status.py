@@ -12,7 +12,7 @@ from app.core.health.verdict import Verdict, kind_of
 from app.core.placement.cluster_map import DRAINING, IN
 from app.core.placement.machine_check import MachineCheck
 from app.services.cluster.admin import ClusterStatus
-from app.services.cluster.availability import drives_of
+from app.services.cluster.availability import drives_of, upload_devices
 from app.services.cluster.machines.connections import Blockage, blockages, why_too_old
 from app.services.cluster.machines.view import MachinesView
 
@@ -108,16 +108,16 @@ class MachineStatus:
             if any(device.state in (IN, DRAINING) for device in view.devices_of(machine))
         ]
         running = [machine for machine in storing if view.is_file_host_up(machine)]
-        drives = drives_of(view.state.placement, view.health)
-        usable = {number for number, drive in drives.items() if drive.takes_data}
+        up, usable = upload_devices(view.state.placement, drives_of(view.state.placement, view.health))
         redundancy = self._cluster.redundancy()
         unconverted = set(view.roster.former_profiles) - set(view.state.placement.retired)
         if len(storing) < VOTING_NODES:
             yield _Risk(storing, "data is spread once three machines have devices")
-        elif not view.keeps_write_quorum(usable):
+            return
+        if not view.keeps_write_quorum((up, usable)):
             needed = [one for one in running if any(device.number in usable for device in view.devices_of(one))]
             yield _Risk(needed, "too few devices would remain for uploads")
-        elif not redundancy["may_fail_known"]:
+        if not redundancy["may_fail_known"]:
             yield _Risk(running, "the stored data is still being compared")
         elif not redundancy["data_hosts_may_fail"] or unconverted or not view.roster.is_spread:
             failed = ", ".join(str(number) for machine in running for number in view.failed_devices(machine))

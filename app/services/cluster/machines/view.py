@@ -1,7 +1,6 @@
 """One observation of the machines, and the way to change their roster."""
 
-from collections import Counter
-from collections.abc import Container, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 
@@ -11,6 +10,8 @@ from app.core.cluster.machines import VOTING, Machine, MachineReport, Roster
 from app.core.placement.cluster_map import DRAINING, IN, STANDARD, Device, NodeHealth
 from app.core.placement.database_report import DONOR, SYNCED, UNKNOWN
 from app.core.placement.machine_check import MachineCheck
+from app.core.placement.margins import HOST
+from app.core.placement.upload_room import losses_with_uploads
 from app.services.cluster.last_copies import working_devices
 from app.services.cluster.outage import ProbedMachines
 from app.services.cluster.rollout import Releases
@@ -124,13 +125,14 @@ class MachinesView:
         known = ((machine, self.report_of(machine).gateway_members) for machine in running)
         return [machine for machine, members in known if members and members != self.roster.members]
 
-    def keeps_write_quorum(self, usable: Container[int] | None = None) -> bool:
-        """Whether objects of STANDARD can be written without any one host. `usable`: the devices that count; by default
-        all that are in service."""
+    def keeps_write_quorum(self, devices: tuple[set[int], set[int]] | None = None) -> bool:
+        """Whether objects of STANDARD can be written without any one host. `devices`: those that are up, and those with
+        free space; by default all that are in service."""
         placement = self.state.placement
         standard = placement.profile_for(STANDARD)
-        inside = (device for device in placement.devices.values() if device.state == IN)
-        by_host = Counter(device.node_id for device in inside if usable is None or device.number in usable)
-        if standard is None or len(by_host) <= min(2, standard.quorum):
+        inside = {number for number, device in placement.devices.items() if device.state == IN}
+        up, with_room = devices or (inside, inside)
+        hosts = {placement.devices[number].node_id for number in with_room}
+        if standard is None or len(hosts) <= min(2, standard.quorum):
             return False
-        return by_host.total() - max(by_host.values()) >= standard.quorum
+        return losses_with_uploads(placement, standard, up, with_room, HOST) > 0

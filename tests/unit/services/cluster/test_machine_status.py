@@ -7,6 +7,7 @@ import pytest
 from app.cli.admin.node_commands import format_machines
 from app.core.health import codes
 from app.core.health.verdict import judge
+from app.core.placement.cluster_map import RedundancyCounts
 from app.core.placement.database_report import EXCLUDED
 from app.core.sick_members import Symptom
 from tests.support.cluster.simulated_machines import SimulatedCluster
@@ -56,3 +57,15 @@ def test_full_member_is_a_warning_whose_cause_and_next_step_are_in_the_list(clus
     assert f"the disk of database member {full} is full" in output
     assert "next step free space on that disk" in output
     assert "a, b must not fail" in output
+
+
+def test_risk_to_uploads_does_not_hide_the_machines_that_stored_data_needs(cluster):
+    full = cluster.nodes["file-b"]
+    devices = tuple(replace(device, bytes_free=0) for device in full.report.devices)
+    cluster.nodes["file-b"] = replace(full, report=replace(full.report, devices=devices))
+    assert cluster.status.listing()["summary"] == "a, c must not fail: too few devices would remain for uploads"
+    weak = dict.fromkeys(full.report.ledger, RedundancyCounts(reduced=1, hosts_survived=0, disks_survived=2))
+    cluster.nodes["file-b"] = replace(full, report=replace(full.report, devices=devices, ledger=weak))
+    assert cluster.status.listing()["must_not_fail"] == ["a", "b", "c"]
+    critical = next(one for one in cluster.cluster_status.conditions() if one.code == codes.REDUNDANCY_CRITICAL.code)
+    assert critical.remedy.startswith("add disks or delete objects")
