@@ -15,6 +15,7 @@ from app.core.cluster.commands import PutHealSettings, RaiseFormats
 from app.core.cluster.state import LAYOUT_CHANGES
 from app.core.placement.cluster_map import IN, OUT, SCRUB, HealSettings, blob_id_of, fragment_id, fragment_index
 from app.services.healing.redundancy import fragment_homes
+from tests.model.healing_changes import ChangingWorld
 from tests.model.healing_world import World
 
 QUIET_ROUNDS_MAX = 60
@@ -25,13 +26,54 @@ def run(seed, steps):
     gevent.get_hub().exception_stream = None  # turns are killed on purpose
     bulk_min = 1 if seed % 2 else limits.BULK_FRAGMENTS_MIN  # half of the histories heal in disk order
     with patch.multiple(limits, BULK_FRAGMENTS_MIN=bulk_min, BULK_PAGE_NAMES=8):
+        if seed % 3:
+            return _run_changes(ChangingWorld(seed, is_server=seed % 3 == 1), steps // 3)
         world = World(seed)
         if seed % 4 < 2:  # the others stage changes, as during a rolling upgrade
             world.command(RaiseFormats("", LAYOUT_CHANGES))
-        return _run(world, steps)
+        return _run_faults(world, steps)
 
 
-def _run(world, steps):
+def _run_changes(world, steps):
+    """Only some nodes do some kinds of healing for a moment, so most changes begin before the last one has ended."""
+    happenings = {
+        world.write: 12,
+        world.delete: 1,
+        world.add: 3,
+        world.drain: 2,
+        world.remove: 1,
+        world.replace: 2,
+        world.cancel: 2,
+        world.interrupt: 3,
+        world.mark_out: 4,
+        world.come_back: 3,
+        world.fill: 2,
+        world.define_profile: 0.5,
+        world.compare_all: 4,
+    }
+    for _ in range(24):
+        world.write()
+    for _ in range(steps):
+        world.random.choices(list(happenings), list(happenings.values()))[0]()
+        for _ in range(world.random.randint(0, 3)):
+            world.tick(world.random.choice((1, 8, 20, 20, 150)))
+            world.kill_in = world.random.randint(1, 60) if world.random.random() < 0.1 else 0
+            members = list(world.members.values())
+            turns = [
+                "compare",
+                *(turn for turn in ("repair_queue", "repair", "rebalance") if world.random.random() < 0.6),
+            ]
+            with patch.object(limits, "HEAL_PAGES_MAX", world.random.choice((2, 8, 64))):
+                world.heal(world.random.sample(members, world.random.randint(1, len(members))), turns)
+        check_readable(world)
+        world.check_status()
+    world.kill_in, world.room = 0, {}
+    world.come_back()
+    settle(world)
+    return world
+
+
+def _run_faults(world, steps):
     happenings = {
         world.write: 40,
         world.delete: 8,
@@ -61,8 +103,7 @@ def _run(world, steps):
 
 def check_readable(world):
     """Nothing promised has fewer sound fragments than it takes to read it, whoever is down for now."""
-    for blob in world.live.values():
-        assert len(world.sound(blob)) >= blob.profile.needed, blob.name.blob_id.hex()
+    assert world.may_lose()
 
 
 def settle(world):
@@ -126,7 +167,7 @@ def main():
     begun, failed, deletes = monotonic(), 0, 0
     for seed in range(options.first, options.first + options.seeds):
         try:
-            deletes += run(seed, options.steps).healing_deletes
+            deletes += run(seed, options.steps).floors.checked
         except AssertionError as error:
             failed += 1
             print(f"seed {seed}: {error}", flush=True)

@@ -3,11 +3,32 @@
 Knows the rules of app.ports.storage. Rot is flipped into what is stored; every read notices it.
 """
 
+from contextlib import AbstractContextManager
 from functools import partial
 
-from app.core.errors import Conflict, Corrupt, Missing, Unavailable, result_or_error
+from app.core.errors import Conflict, Corrupt, Missing, result_or_error
 from app.ports.storage import ChunkStoreStats, StoredFragment
 from tests.support.storage.memory_order import MemoryOrder
+
+
+class WorldReader(AbstractContextManager):
+    """app.ports.storage.ChunkReader of a sound fragment."""
+
+    def __init__(self, data):
+        self._data = memoryview(data)
+        self.length = len(data)
+
+    def read(self, offset, length):
+        return self._data[offset : offset + length]
+
+    def span(self, offset, length):
+        """There is no file to send."""
+
+    def close(self):
+        """Nothing is open."""
+
+    def __exit__(self, *_):
+        self.close()
 
 
 class WorldDevice(MemoryOrder):
@@ -84,7 +105,13 @@ class WorldDevice(MemoryOrder):
         return ChunkStoreStats(len(self.held_by_id), size, size, 1 << 40, 1)
 
     def open(self, blob_id, length=0):
-        raise Unavailable("healing reads whole fragments")
+        self._before("open", self, blob_id)
+        return WorldReader(self._sound(blob_id))
+
+    def read_cached(self, wanted):
+        """Nothing is cached."""
+
+    span_cached = read_cached
 
     def close(self):
         """Nothing is open."""

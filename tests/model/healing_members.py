@@ -93,7 +93,9 @@ class Member:
         if self.up and not self.cut_off:
             self.placement, self.reported_s = self.world.truth, self.world.now_s
             self.health = {
-                node_id: NodeHealth(node_id, member.up and not member.cut_off, self.world.now_ms())
+                node_id: NodeHealth(
+                    node_id, member.up and not member.cut_off, self.world.now_ms(), self.world.report(node_id)
+                )
                 for node_id, member in self.world.members.items()
             }
 
@@ -101,9 +103,10 @@ class Member:
 class Blob:
     """What was promised of a blob."""
 
-    def __init__(self, name, profile, fragments, epoch):
+    def __init__(self, name, profile, chunk, fragments, epoch):
         self.name = name
         self.profile = profile
+        self.chunk = chunk
         self.fragments = fragments
         self.epoch = epoch
 

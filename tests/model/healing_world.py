@@ -1,10 +1,12 @@
 """A cluster in memory for healing's model: nodes with stale views, devices that fail, writers that are cut off.
 
-Knows what must never happen and checks it at every deletion healing makes: the last sound copy of a fragment of a blob
-that somebody was promised. Everything is drawn from one seed; turns of several nodes run at once and interleave at
-calls of devices.
+Checks at every deletion that healing makes that the last sound copy of a fragment stays, and that the blob still
+survives enough failures (healing_margins.py). Everything is drawn from one seed; turns of several nodes run at once and
+interleave at calls of devices.
 """
 
+from collections import Counter
+from contextlib import contextmanager
 from dataclasses import replace
 from random import Random
 
@@ -32,7 +34,8 @@ from app.core.placement.group_assignment import handoffs
 from app.ports.storage import BlobName
 from app.services.healing.redundancy import fragment_homes
 from tests.model.healing_device import WorldDevice
-from tests.model.healing_members import Blob, Killed, KilledTurn, Member, Reached
+from tests.model.healing_margins import Floors
+from tests.model.healing_members import CONFIRMED_S, Blob, Killed, KilledTurn, Member, Reached
 
 GROUPS = 4
 PROFILES = (
@@ -45,6 +48,8 @@ CHUNK = 96
 
 class World:
     """See the module docstring. `live`: acknowledged and not deleted."""
+
+    groups = GROUPS
 
     def __init__(self, seed, calm=False, devices=None):
         self.random = Random(seed)
@@ -60,11 +65,12 @@ class World:
         self.gone = {}
         self.calling = None  # the member whose turn is calling a device; None = the model itself
         self.kill_in = 0
-        self.healing_deletes = 0
         self.races = 0
         self.dead = set()  # devices that will not respond before they come in again, empty
+        self.floors = Floors(self)
+        self.epoch_s = self.now_s  # when the current epoch began
         self.state = ClusterState()
-        self.command(FoundCluster("", "0" * 32, GROUPS))
+        self.command(FoundCluster("", "0" * 32, self.groups))
         if devices is None:
             self.found_at_random()
         else:
@@ -118,7 +124,7 @@ class World:
     def check_moved(self, command):
         """A group is complete when all of it that was written before the epoch began is at home."""
         for blob in self.live.values():
-            key = blob.profile.width, group_of(blob.name.blob_id, GROUPS)
+            key = blob.profile.width, group_of(blob.name.blob_id, self.groups)
             if blob.epoch == command.epoch or key[0] != command.width or key[1] not in command.groups:
                 continue
             for index, home in fragment_homes(blob.profile, self.truth.homes(blob.name.blob_id)):
@@ -128,7 +134,11 @@ class World:
 
     def command(self, command):
         self.commands += 1
+        epoch = self.truth.current.epoch
         self.state, outcome = apply(self.state, replace(command, command_id=str(self.commands)))
+        if self.truth.current.epoch != epoch:
+            self.epoch_s = self.now_s
+            self.floors.follow(may_rise=False)
         return outcome
 
     def set_state(self, state, *numbers):
@@ -140,14 +150,40 @@ class World:
         number = self.truth.numbered + 1
         mine = {d.device_id: d.capacity_bytes for d in self.truth.devices.values() if d.node_id == node_id}
         mine[f"{number:032x}"] = (1 if self.calm else self.random.choice((1, 1, 2))) << 40
-        outcome = self.command(RegisterNode("", node_id, "127.0.0.1:1", f"zone-{number % 3}", mine, self.now_ms()))
+        outcome = self.command(
+            RegisterNode("", node_id, "127.0.0.1:1", self.zone(node_id, number), mine, self.now_ms())
+        )
         assert not outcome.error, outcome.message
         self.devices[number] = WorldDevice(number, self.before, lambda: self.now_s)
         if node_id not in self.members:
             self.members[node_id] = Member(self, node_id)
         return number
 
+    def zone(self, node_id, number):
+        """Of a node that registers the device with this number."""
+        return f"zone-{number % 3}"
+
+    def report(self, node_id):
+        """The last heartbeat of a node, as other nodes hear of it."""
+
     # devices
+
+    def is_full(self, number):
+        return number in self.full
+
+    def is_silent(self, number):
+        """A device that is out gets no requests, and an outdated caller would find it silent: that is why it is out."""
+        return number in self.dead or self.truth.devices[number].state == OUT
+
+    @contextmanager
+    def undisturbed(self):
+        """No packet is lost and no process is killed meanwhile."""
+        before = self.calm, self.kill_in
+        self.calm, self.kill_in = True, 0
+        try:
+            yield
+        finally:
+            self.calm, self.kill_in = before
 
     def node_of(self, number):
         return self.members[self.truth.devices[number].node_id]
@@ -160,15 +196,14 @@ class World:
         if member is None:
             return
         owner = self.node_of(device.number)
-        if device.number in self.dead or self.truth.devices[device.number].state == OUT:
-            # A member that is out gets no requests, and an outdated caller would find it silent: that is why it is out.
+        if self.is_silent(device.number):
             raise Unavailable("silent")
         if owner is not member and not (owner.up and member.up):
             raise Unavailable("down")
         if not self.calm and self.random.random() < 0.01:
             raise Unavailable("a lost packet")
         self.watch(what, device, fragment)
-        if what == "put" and device.number in self.full:
+        if what == "put" and self.is_full(device.number):
             raise Full("full")
         if self.kill_in:
             self.kill_in -= 1
@@ -179,28 +214,31 @@ class World:
 
     def check_delete(self, device, fragment):
         """Healing may delete what is damaged, and what was seen sound elsewhere; never the last of a promised blob."""
-        self.healing_deletes += 1
-        if blob_id_of(fragment) not in self.live or not device.is_sound(fragment):
+        if blob_id_of(fragment) not in self.live or fragment not in device.held_by_id:
+            return
+        if not device.is_sound(fragment):
+            self.floors.forgive(blob_id_of(fragment))
             return
         if self.now_s - device.repaired_s.get(fragment, 0) < 1:
             # Two nodes replace the same damaged fragment at once: the second takes out what the first put, with the
             # same bytes in hand. Never less is left than there was before either began.
             self.races += 1
+            self.floors.forgive(blob_id_of(fragment))
             return
         others = [d for d in self.devices.values() if d is not device and self.counts(d) and d.is_sound(fragment)]
         assert others, f"the last sound fragment {fragment_index(fragment)} of a live blob is deleted"
+        self.floors.check_deletion(device.number, fragment)
 
     def counts(self, device):
         return self.truth.devices[device.number].state in (IN, DRAINING)
 
-    def sound(self, blob, without=()):
+    def sound(self, blob):
         """Indices of a blob's fragments that are sound on some device of the cluster."""
         return {
             index
             for index in range(blob.profile.width)
-            for number, device in self.devices.items()
-            if number not in without and self.counts(device)
-            if device.is_sound(fragment_id(blob.name.blob_id, index))
+            for device in self.devices.values()
+            if self.counts(device) and device.is_sound(fragment_id(blob.name.blob_id, index))
         }
 
     # what clients do
@@ -236,7 +274,7 @@ class World:
         if profile.erasure:
             fragments = [bytes(f) for f in codec_for(profile.data, profile.parity).encode(chunk)]
         name = BlobName(blob_id_for(profile.number, self.fresh_id()), self.random.randbytes(32), self.fresh_id())
-        return Blob(name, profile, fragments, self.truth.current.epoch)
+        return Blob(name, profile, chunk, fragments, self.truth.current.epoch)
 
     def answers(self, number):
         return self.node_of(number).up and number not in self.dead
@@ -262,14 +300,15 @@ class World:
     # what fails
 
     def may_lose(self, without=(), fragment=None):
-        """Whether every live blob still has enough sound fragments, and one to spare, without these devices."""
-        for blob in self.live.values():
-            sound = self.sound(blob, without)
-            if fragment is not None and blob_id_of(fragment) == blob.name.blob_id:
-                sound = sound - {fragment_index(fragment)}
-            if len(sound) < blob.profile.needed:
-                return False
-        return True
+        """Whether every live blob still has enough sound fragments without these devices, or without this fragment."""
+        sound = {
+            held
+            for number, device in self.devices.items()
+            for held, (_, _, is_sound) in (device.held_by_id.items() if self.counts(device) else ())
+            if is_sound and number not in without
+        }
+        counts = Counter(map(blob_id_of, sound - {fragment}))
+        return all(counts[blob_id] >= blob.profile.needed for blob_id, blob in self.live.items())
 
     def rot(self):
         device = self.random.choice(list(self.devices.values()))
@@ -333,6 +372,7 @@ class World:
 
     def heal(self, members, turns=("repair_queue", "compare", "repair", "rebalance", "scrub")):
         """Turns of these nodes at once, interleaving at calls of devices; a process may be killed in one."""
+        self.floors.follow(may_rise=self.now_s - self.epoch_s > CONFIRMED_S)
         running = [
             gevent.spawn(self.turn, member, name) for member in members if member.up for name in self.shuffled(turns)
         ]

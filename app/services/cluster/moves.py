@@ -90,10 +90,10 @@ def _remedy_if_space_is_needed(placement: Placement, health: Health, number: int
         for group in groups:
             homes = placement.current.homes(width, group)
             is_home |= number in homes
-            for index, holders in enumerate(placement.holders(width, group)):
-                if number in holders and len(holders) > 1:
-                    receives |= homes[index % len(homes)] == number
-                    gives |= homes[index % len(homes)] in with_space
+            moving = enumerate(placement.holders(width, group))
+            targets = {homes[index % len(homes)] for index, each in moving if number in each and len(each) > 1}
+            receives |= number in targets
+            gives |= number not in targets and not targets.isdisjoint(with_space)  # an exchange needs space first
     fill = capacity.projected(placement).get(number)
     if not is_home or (gives and (fill is None or fill.ratio < 1)):
         return ""

@@ -4,11 +4,14 @@ Sweeps do not count blobs that may still be being written, and come back to a gr
 counted here until sweeps do, and tried again as soon as a device returns.
 """
 
-from collections import deque
+from collections import defaultdict, deque
+from functools import cache
 
 from app.core import limits
 from app.core.model import BlobId
-from app.services.healing.redundancy import REDUCED, is_write_in_progress
+from app.core.placement.cluster_map import profile_number_of
+from app.core.placement.margins import Margin, margin_of
+from app.services.healing.redundancy import ClusterView, FragmentLocations, FragmentPlace, is_write_in_progress
 
 _COUNTED_MS = limits.HEAL_RETRY_SECONDS * 1000
 
@@ -17,16 +20,17 @@ class IncompleteBlobs:
     """Bounded: the oldest are left to the sweeps."""
 
     def __init__(self) -> None:
-        self._kept: dict[BlobId, None] = {}
+        self._kept: dict[BlobId, tuple[FragmentPlace, ...]] = {}
         self._due: deque[BlobId] = deque()
         self._up: frozenset[int] = frozenset()
 
-    def note(self, blob_id: BlobId, complete: bool) -> None:
-        """Keep a blob that is incomplete, and forget one that is complete or gone."""
-        if complete:
-            self._kept.pop(blob_id, None)
-            return
-        self._kept[blob_id] = None
+    def forget(self, blob_id: BlobId) -> None:
+        """The blob is complete or gone."""
+        self._kept.pop(blob_id, None)
+
+    def keep(self, blob: FragmentLocations) -> None:
+        """The blob is incomplete."""
+        self._kept[blob.blob_id] = tuple((index, number) for index, each in blob.where.items() for number in each)
         while len(self._kept) > limits.HEAL_DAMAGED_KEPT_MAX:
             del self._kept[next(iter(self._kept))]
 
@@ -37,6 +41,19 @@ class IncompleteBlobs:
         self._up = up
         return [self._due.popleft() for _ in range(min(limit, len(self._due)))]
 
-    def levels(self, now_ms: int) -> dict[BlobId, str]:
-        """The redundancy of those that sweeps have not counted yet, by their age."""
-        return {blob_id: REDUCED for blob_id in self._kept if is_write_in_progress(blob_id, now_ms - _COUNTED_MS)}
+    def margins(self, view: ClusterView, now_ms: int) -> dict[BlobId, Margin]:
+        """Of those that sweeps have not counted yet, by their age."""
+        placement = view.placement
+
+        @cache
+        def margin(profile: int, homes: tuple[int, ...], places: tuple[FragmentPlace, ...]) -> Margin:
+            where: dict[int, list[int]] = defaultdict(list)
+            for index, number in places:
+                where[index] += view.up & {number}
+            return margin_of(placement, placement.profiles[profile], where, homes)
+
+        return {
+            blob_id: margin(profile_number_of(blob_id), placement.homes(blob_id), places)
+            for blob_id, places in self._kept.items()
+            if is_write_in_progress(blob_id, now_ms - _COUNTED_MS) and placement.profile(blob_id)
+        }

@@ -1,24 +1,28 @@
 """Moves misplaced fragments to their home devices.
 
-A fragment is deleted only after its copy was verified on the home device. See docs/internals/cluster.md.
+A fragment is copied home and verified there. moves.py decides which ones, and deletes them at their old places. See
+docs/internals/cluster.md.
 """
 
+import math
 from collections import defaultdict
-from collections.abc import Callable, Container, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from typing import Final, NamedTuple
 
 from app.core import limits
 from app.core.errors import Conflict, Corrupt, Missing, StoreError
 from app.core.model import BlobId
-from app.core.placement.cluster_map import DRAINING, group_range
+from app.core.placement.cluster_map import DRAINING, blob_id_of, group_range
 from app.ports.storage import BlobName, DiskPosition, StoredFragment, in_portions
 from app.runtime.tasks import Throttle, run_concurrently
 from app.services.healing import bulk
 from app.services.healing.batches import FragmentBatches, in_batches
 from app.services.healing.bulk import put_fragment
 from app.services.healing.digests import count_misplaced, digests_of
+from app.services.healing.moves import Move, SafeMoves
 from app.services.healing.redundancy import (
     ClusterDeps,
     ClusterView,
@@ -28,13 +32,7 @@ from app.services.healing.redundancy import (
     TimeDeps,
 )
 
-
-@dataclass(slots=True)
-class _Epoch:
-    """The newest epoch known here, and since when, by the monotonic clock."""
-
-    number: int
-    since_ms: int
+_LARGE_BLOBS_MAX: Final = 4 * limits.HEAL_AT_ONCE  # copied one by one before their old fragments are deleted together
 
 
 @dataclass(slots=True)
@@ -47,16 +45,18 @@ class _Misplaced:
     stored: int = 0
 
 
-_Moves = tuple[Mapping[int, Sequence[StoredFragment]], Mapping[BlobId, memoryview]]
-"""Fragments by their home, and the bytes of those that it lacks."""
+class _Batch(NamedTuple):
+    """The moves of each blob, the length of its fragments, and the bytes of those that their homes lack."""
+
+    plans: Sequence[Sequence[Move]]
+    lengths: Mapping[BlobId, int]
+    data: Mapping[BlobId, memoryview]
 
 
 class Rebalancer:
     """Moves fragments that do not belong on this node's devices to their homes.
 
-    Walks over the devices at once when the epoch changes or a device comes up, and else every HEAL_SWEEP_SECONDS. A
-    fragment is copied home, verified there, and then deleted here. It is deleted only while no other node can use an
-    older placement, by which this device would be the home: see `_is_placement_settled`.
+    Walks over the devices at once when the epoch changes or a device comes up, and else every HEAL_SWEEP_SECONDS.
     """
 
     def __init__(
@@ -68,20 +68,21 @@ class Rebalancer:
         self._throttle = throttle
         self._errors = errors
         self._batches = FragmentBatches(data, throttle, clocks.monotonic)
-        self._epoch: _Epoch | None = None
+        self._moves = SafeMoves(cluster, data.device, clocks, self._failed)
         self._up: frozenset[int] = frozenset()
         self._steps: Iterator[None] | None = None
-        self._due_ms = 0
+        self._due_ms: float = 0
+        self._begun = (0, 0)  # when the running walk began, and the bytes handled before it
         self._everywhere_ms = 0
         self._left = 0
         self._capable: dict[int, bool] = {}
-        self._damaged: dict[BlobId, int] = {}  # fragment -> device, found by the running walk
-        self._stuck: dict[BlobId, int] = {}  # the same, of the last complete walk
+        self._stuck: dict[BlobId, int] = {}  # SafeMoves.damaged of the last complete walk
         self.counters = HealingCounters()
 
     def blocking_drains(self) -> dict[BlobId, int]:
         """The fragments that can be neither moved nor rebuilt, each with the draining device that keeps it."""
-        draining = {n for n, device in self._cluster.placement().devices.items() if device.state == DRAINING}
+        devices = self._cluster.placement().devices
+        draining = {number for number, device in devices.items() if device.state == DRAINING} & self._cluster.own()
         return {fragment: number for fragment, number in self._stuck.items() if number in draining}
 
     def step(self) -> bool:
@@ -97,10 +98,8 @@ class Rebalancer:
         return True
 
     def _note_changes(self, view: ClusterView, at_ms: int) -> None:
-        epoch = view.placement.current.epoch
-        if self._epoch is None or self._epoch.number != epoch:
-            # The running walk chose its groups by the previous epoch.
-            self._epoch, self._steps = _Epoch(epoch, at_ms), None
+        if self._moves.follow_epoch(view):
+            self._steps = None  # the running walk chose its groups by the previous epoch
             self._everywhere_ms = self._due_ms = at_ms
         elif view.up - self._up:
             self._due_ms = at_ms
@@ -110,20 +109,23 @@ class Rebalancer:
         everywhere = at_ms >= self._everywhere_ms
         if everywhere:
             self._everywhere_ms = at_ms + limits.HEAL_STRAY_SCAN_SECONDS * 1000
-        self._due_ms = at_ms + limits.HEAL_SWEEP_SECONDS * 1000
-        self._left, self._capable, self._damaged = 0, {}, {}
+        self._due_ms, self._begun = math.inf, (at_ms, self._throttle.spent)
+        self._left, self._capable, self._moves.damaged = 0, {}, {}
         return self._walk(everywhere=everywhere)
 
     def _end_walk(self, at_ms: int) -> None:
-        self._steps, self._stuck = None, self._damaged
+        self._steps, self._stuck = None, self._moves.damaged
         self.counters.waiting = self._left
-        if self._left:  # home devices are down or full, or the epoch is too new
-            self._due_ms = min(self._due_ms, at_ms + limits.HEAL_RETRY_SECONDS * 1000)
-            self._everywhere_ms = at_ms
+        begun_ms, spent = self._begun
+        rest_ms = limits.HEAL_SWEEP_SECONDS * 1000
+        if self._left:  # home devices are down or full, other fragments must move first, or the epoch is too new
+            in_vain_ms = at_ms - begun_ms if self._throttle.spent == spent else 0  # at most half of the time
+            rest_ms, self._everywhere_ms = max(limits.HEAL_RETRY_SECONDS * 1000, in_vain_ms), at_ms
+        self._due_ms = min(self._due_ms, at_ms + rest_ms)
 
     def _walk(self, *, everywhere: bool) -> Iterator[None]:
-        """Yields after each page or batch. Devices with many misplaced fragments are read in disk order, all at once.
-        The others, and whatever that leaves, are listed by group."""
+        """Yields after each page or batch. Devices with many misplaced fragments are read in disk order, all at once,
+        for as long as that makes progress. The others, and whatever that leaves, are listed by group."""
         view = self._cluster.view()
         found = {number: self._misplaced(view, number, everywhere) for number in sorted(view.own_active)}
         self.counters.waiting = max(self.counters.waiting, sum(one.movable for one in found.values()))
@@ -131,11 +133,15 @@ class Rebalancer:
         walks = [self._walk_in_disk_order(number, limits.BULK_MEMORY_BYTES // len(crowded)) for number in crowded]
         while any(each is not _END for each in bulk.run_all(partial(next, walk, _END) for walk in walks)):
             yield
-        if crowded and not self._is_placement_settled(self._cluster.view()):
+        if crowded and not self._moves.is_settled(self._cluster.view()):
             self._left = self.counters.waiting  # the next walk deletes them in disk order
             return
-        for number, misplaced in found.items():
-            for group in (self._misplaced(view, number, everywhere) if number in crowded else misplaced).groups:
+        for number, before in found.items():
+            now = self._misplaced(view, number, everywhere) if number in crowded else before
+            if now.movable < before.movable and bulk.is_bulk(now.movable, now.stored):
+                self._left += now.movable
+                continue
+            for group in now.groups:
                 yield from self._walk_group(number, group)
 
     def _misplaced(self, view: ClusterView, number: int, everywhere: bool) -> _Misplaced:
@@ -156,24 +162,24 @@ class Rebalancer:
     def _walk_in_disk_order(self, number: int, batch_bytes: int) -> Iterator[None]:
         """Needs no stored position: fragments that were moved are no longer listed."""
         for _ in range(2):  # again for those that were copied before they could be deleted
-            was_settled = self._is_placement_settled(self._cluster.view())
-            yield from bulk.pipeline(self._batches_of(number, batch_bytes), partial(self._finish_moves, number))
-            if was_settled or not self._is_placement_settled(self._cluster.view()):
+            was_settled = self._moves.is_settled(self._cluster.view())
+            yield from bulk.pipeline(self._batches_of(number, batch_bytes), self._finish_batch)
+            if was_settled or not self._moves.is_settled(self._cluster.view()):
                 return
 
-    def _batches_of(self, number: int, batch_bytes: int) -> Iterator[_Moves]:
+    def _batches_of(self, number: int, batch_bytes: int) -> Iterator[_Batch]:
         position: DiskPosition | None = DiskPosition()
         while position is not None:
             try:
                 page, position = self._data.device(number).list_in_disk_order(position, limits.BULK_PAGE_NAMES)
             except StoreError as error:
-                self._failed(number, error, 0)
+                self._failed(number, error)
                 return
-            view = self._cluster.view()
+            view, step_bytes = self._cluster.view(), self._throttle.step_bytes(batch_bytes)
             homes = {one for one in view.up - {number} if self._takes_bulk(view, one)}
             strays = [each for each in page if view.home(each.name.blob_id) in homes]
-            batches = list(in_portions(strays, lambda each: each.length, self._throttle.step_bytes(batch_bytes)))
-            yield from (self._read_strays(view, number, batch) for batch in batches or [[]])
+            for portion in list(in_portions(strays, lambda each: each.length, step_bytes)) or [[]]:
+                yield from self._read_strays(view, number, portion, step_bytes)
 
     def _takes_bulk(self, view: ClusterView, number: int) -> bool:
         """False for a host of 0.3.0 or earlier, which cannot verify a whole batch."""
@@ -181,52 +187,45 @@ class Rebalancer:
             self._capable[number] = bool(digests_of(self._data.device, view, number, [0]))
         return self._capable[number]
 
-    def _read_strays(self, view: ClusterView, number: int, strays: Sequence[StoredFragment]) -> _Moves:
-        by_home: dict[int, list[StoredFragment]] = defaultdict(list)
-        for each in strays:
-            by_home[view.home(each.name.blob_id) or number].append(each)
-        absent: set[BlobId] = set()
-        for home, fragments in by_home.items():
-            ids = [each.name.blob_id for each in fragments]
-            try:
-                absent.update(
-                    one for one, has in zip(ids, self._data.device(home).has_many(ids), strict=True) if not has
-                )
-            except StoreError as error:
-                self._failed(home, error, 0)
-        wanted = {name.blob_id: length for name, length in strays if name.blob_id in absent}
-        return by_home, bulk.read_fragments(self._data.device, {number: wanted})
+    def _read_strays(
+        self, view: ClusterView, number: int, strays: Sequence[StoredFragment], batch_bytes: int
+    ) -> Iterator[_Batch]:
+        """At least one batch. The fragments of a blob have the same length, and those that move together share one."""
+        of_blob = {blob_id_of(name.blob_id): length for name, length in strays}
+        plans = self._moves.plan(view, number, [each.name for each in strays])
+        lengths = {move.name.blob_id: of_blob[blob_id_of(move.name.blob_id)] for moves in plans for move in moves}
+        portions = in_portions(plans, lambda moves: len(moves) * lengths[moves[0].name.blob_id], batch_bytes)
+        for portion in list(portions) or [[]]:
+            wanted: dict[int, dict[BlobId, int]] = defaultdict(dict)
+            for name, source, _, _ in (move for moves in portion for move in moves if not move.is_held):
+                wanted[source][name.blob_id] = lengths[name.blob_id]
+            yield _Batch(portion, lengths, bulk.read_fragments(self._data.device, wanted))
 
-    def _finish_moves(self, number: int, moves: _Moves) -> None:
-        """As `_move_home`. Fragments that remain are counted by the walk over their groups."""
-        (by_home, data), sure = moves, self._is_placement_settled(self._cluster.view())
-        writes = {
-            home: [(name, data[name.blob_id]) for name, _ in fragments if name.blob_id in data]
-            for home, fragments in by_home.items()
-        }
-        copies = {
-            home: {name.blob_id: length for name, length in fragments if sure or name.blob_id in data}
-            for home, fragments in by_home.items()
-        }
-        self._throttle.spend(sum(map(len, data.values())) + sum(sum(each.values()) for each in copies.values()))
+    def _finish_batch(self, batch: _Batch) -> None:
+        """Fragments that remain are counted by the walk over their groups."""
+        self._delete(_copy_in_order(batch.plans, partial(self._write_home, batch)))
+
+    def _write_home(self, batch: _Batch, moves: Sequence[Move]) -> list[Move]:
+        """As `_copy_home`, for fragments that were read already."""
+        _, lengths, data = batch
+        is_settled = self._moves.is_settled(self._cluster.view())
+        writes: dict[int, list[tuple[BlobName, memoryview]]] = defaultdict(list)
+        copies: dict[int, dict[BlobId, int]] = defaultdict(dict)
+        for name, _, home, is_held in moves:
+            if name.blob_id in data:
+                writes[home].append((name, data[name.blob_id]))
+            if name.blob_id in data or (is_held and is_settled):
+                copies[home][name.blob_id] = lengths[name.blob_id]
+        written = sum(len(fragment) for each in writes.values() for _, fragment in each)
+        self._throttle.spend(written + sum(sum(each.values()) for each in copies.values()))
         bulk.write_fragments(self._data.device, writes)
         intact = bulk.verify_fragments(self._data.device, copies)
-        if sure:
-            self._delete_moved(number, {one: home for home, each in copies.items() for one in each if one in intact})
+        return [move for move in moves if move.name.blob_id in intact]
 
-    def _delete_moved(self, number: int, verified_on: Mapping[BlobId, int]) -> int:
-        """Delete the fragments that were just verified on the device that is still their home; returns their number."""
-        now = self._cluster.view()
-        leaving = [one for one, home in verified_on.items() if now.home(one) == home != number]
-        if not leaving or not self._is_placement_settled(now):
-            return 0
-        try:
-            deleted = sum(self._data.device(number).delete_bulk(leaving))
-        except StoreError as error:
-            self._failed(number, error, 0)
-            return 0
-        self.counters.done += deleted
-        self.counters.waiting = max(0, self.counters.waiting - deleted)
+    def _delete(self, verified: Sequence[Move]) -> list[Move]:
+        deleted = self._moves.delete(verified)
+        self.counters.done += len(deleted)
+        self.counters.waiting = max(0, self.counters.waiting - len(deleted))
         return deleted
 
     def _walk_group(self, number: int, group: int) -> Iterator[None]:
@@ -247,115 +246,92 @@ class Rebalancer:
             after = page[-1].blob_id
 
     def _send_home(self, view: ClusterView, number: int, page: list[BlobName]) -> None:
-        """Move the misplaced fragments of a page, several at once."""
-        strays: dict[int, list[BlobName]] = {}
-        for name in page:
-            home = view.home(name.blob_id)
-            if home is not None and home != number:
-                strays.setdefault(home, []).append(name)
-        jobs: list[Callable[[], object]] = []
-        for home, names in strays.items():
-            if home not in view.up:
-                self._left += len(names)
-                continue
-            try:
-                flags = self._data.device(home).has_many([name.blob_id for name in names])
-            except StoreError as error:
-                self._failed(home, error, len(names))
-                continue
-            held = {name.blob_id for name, is_held in zip(names, flags, strict=True) if is_held}
-            done = set[BlobId]()
-            for batch in in_batches(names):
-                done.update(self._move_small_home(view, batch, (number, home), held))
-            jobs += [
-                partial(self._move_home, view, name, (number, home), name.blob_id in held)
-                for name in names
-                if name.blob_id not in done
-            ]
-        run_concurrently(jobs)
+        """Move the misplaced fragments of a page: the small ones in batches, and several of the others at once."""
+        homes = {name: home for name in page if (home := view.home(name.blob_id)) not in (None, number)}
+        plans = self._moves.plan(view, number, [name for name, home in homes.items() if home in view.up])
+        small = set(_copy_in_order(plans, self._copy_small_home))
+        deleted = self._delete([move for moves in plans if small.issuperset(moves) for move in moves])
+        plans = [moves for moves in plans if not small.issuperset(moves)]
+        for start in range(0, len(plans), _LARGE_BLOBS_MAX):
+            portion = plans[start : start + _LARGE_BLOBS_MAX]
+            deleted += self._delete(_copy_in_order(portion, partial(self._copy_each_home, view, small)))
+        self._left += len(homes.keys() - {move.name for move in deleted if move.source == number})
 
-    def _move_small_home(
-        self, view: ClusterView, names: Sequence[BlobName], way: tuple[int, int], held: Container[BlobId]
-    ) -> list[BlobId]:
-        """As `_move_home`, for a batch; returns the fragments that it dealt with."""
-        number, home = way
-        sure = self._is_placement_settled(view)
-        intact = self._batches.copy([name for name in names if name.blob_id not in held], number, home)
-        if not sure:
-            self._left += len(intact)
-            return intact
-        intact += self._batches.verify([name.blob_id for name in names if name.blob_id in held], home)
-        deleted = self._delete_moved(number, dict.fromkeys(intact, home))
-        self._left += len(intact) - deleted
-        return intact
+    def _copy_small_home(self, moves: Sequence[Move]) -> list[Move]:
+        """As `_copy_home`, in batches."""
+        ways: dict[tuple[int, int], list[Move]] = defaultdict(list)
+        for move in moves:
+            ways[move.source, move.home].append(move)
+        intact = set[BlobId]()
+        for (source, home), alike in ways.items():
+            for batch in in_batches(alike):
+                intact.update(self._batches.copy([move.name for move in batch if not move.is_held], source, home))
+                intact.update(self._batches.verify([move.name.blob_id for move in batch if move.is_held], home))
+        return [move for move in moves if move.name.blob_id in intact]
 
-    def _move_home(self, view: ClusterView, name: BlobName, way: tuple[int, int], held: bool) -> None:
-        """Copy one fragment home unless it is there (`held`), verify it there, and delete it here when the placement is
-        settled."""
-        number, home = way
-        sure = self._is_placement_settled(view)
+    def _copy_each_home(self, view: ClusterView, done: Container[Move], moves: Sequence[Move]) -> list[Move]:
+        verified: list[Move] = []
+
+        def copy(move: Move) -> None:
+            if move in done or self._copy_home(view, move):
+                verified.append(move)
+
+        run_concurrently(partial(copy, move) for move in moves)
+        return verified
+
+    def _copy_home(self, view: ClusterView, move: Move) -> bool:
+        """Copy one fragment home unless it is there; returns whether it was then read there intact."""
+        name = move.name
         try:
-            here, there = self._data.device(number), self._data.device(home)
-            if not held:
+            here, there = self._data.device(move.source), self._data.device(move.home)
+            if not move.is_held:
                 data = here.read_fragment(name.blob_id)
                 self._throttle.spend(len(data))
                 with suppress(Conflict):  # another node wrote it meanwhile; it is verified below
                     put_fragment(there, name, data)
-            if sure or not held:
-                self._throttle.spend(there.verify(name.blob_id))
-            if not sure:
-                self._left += 1
-                return
-            now = self._cluster.view()
-            if (
-                self._is_placement_settled(now)
-                and now.home(name.blob_id) == home
-                and here.delete_many([name.blob_id])[0]
-            ):
-                self.counters.done += 1
-            else:
-                self._left += 1
+            self._throttle.spend(there.verify(name.blob_id))
         except Corrupt:
-            self._replace_damaged_copy(view, name, way)
+            self._replace_damaged_copy(view, move)
         except Missing:
-            self._left += 1  # deleted meanwhile; the next walk checks again
+            pass  # deleted meanwhile; the next walk checks again
         except StoreError as error:
-            self._failed(home, error, 1, name.blob_id)
+            self._failed(move.home, error, name.blob_id)
+        else:
+            return True
+        return False
 
-    def _replace_damaged_copy(self, view: ClusterView, name: BlobName, way: tuple[int, int]) -> None:
-        """Handle a damaged copy: one at home is replaced by that of this device; one here is left to the group's
-        leader, which rebuilds the fragment. The next walk verifies it again before it deletes the copy here."""
-        number, home = way
+    def _replace_damaged_copy(self, view: ClusterView, move: Move) -> None:
+        """Handle a damaged copy: one at home is replaced by the misplaced one; a misplaced one is left to the group's
+        leader, which rebuilds the fragment. The next walk verifies it again before it deletes the misplaced one."""
+        name, damaged = move.name, self._moves.damaged
         try:
-            here, there = self._data.device(number), self._data.device(home)
+            here, there = self._data.device(move.source), self._data.device(move.home)
             data = here.read_fragment(name.blob_id)
             if all(there.delete_many([name.blob_id])):
                 put_fragment(there, name, data)
         except StoreError as error:
-            self._failed(number, error, 1, name.blob_id)
+            self._failed(move.source, error, name.blob_id)
             key = view.group_key_of(name.blob_id)
             is_given_up = key is not None and not view.is_pending(key)  # the leader has rebuilt all that it can
-            if isinstance(error, Corrupt) and is_given_up and len(self._damaged) < limits.HEAL_DAMAGED_KEPT_MAX:
-                self._damaged[name.blob_id] = number
-        else:
-            self._left += 1
+            if isinstance(error, Corrupt) and is_given_up and len(damaged) < limits.HEAL_DAMAGED_KEPT_MAX:
+                damaged[name.blob_id] = move.source
 
-    def _is_placement_settled(self, view: ClusterView) -> bool:
-        """Whether no other node can still use an older placement: this epoch has been known here for
-        HEAL_EPOCH_SETTLE_SECONDS, and a manager confirms that it is the newest."""
-        epoch = self._epoch
-        settled_ms = limits.HEAL_EPOCH_SETTLE_SECONDS * 1000
-        return (
-            epoch is not None
-            and epoch.number == view.placement.current.epoch
-            and self._clocks.monotonic_ms() - epoch.since_ms >= settled_ms
-            and self._cluster.is_placement_confirmed()
-        )
-
-    def _failed(self, number: int, error: StoreError, left: int, fragment: BlobId | None = None) -> None:
+    def _failed(self, number: int, error: StoreError, fragment: BlobId | None = None) -> None:
         self._errors.note(number, error, fragment)
         self.counters.errors += 1
-        self._left += left
+
+
+def _copy_in_order(plans: Iterable[Sequence[Move]], copy: Callable[[Sequence[Move]], list[Move]]) -> list[Move]:
+    """Copy the fragments of each blob in the order of their homes, and stop at its first failure; returns those that
+    are verified. Two nearly full devices could otherwise fill each other with halves of different exchanges."""
+    waiting = [sorted(moves, key=lambda move: (not move.is_held, move.home)) for moves in plans]
+    verified: list[Move] = []
+    while waiting:
+        copied = copy([moves[0] for moves in waiting])
+        verified += copied
+        done = set(copied)
+        waiting = [rest for first, *rest in waiting if rest and (first in done or first.is_held)]
+    return verified
 
 
 _END = object()

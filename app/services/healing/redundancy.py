@@ -29,6 +29,7 @@ from app.core.placement.cluster_map import (
     profile_number_of,
 )
 from app.core.placement.group_assignment import handoffs, handoffs_of_group
+from app.core.placement.margins import counted_devices
 from app.core.snapshot_model import DataHolder, HolderCursor
 from app.ports.storage import DEVICE_DOWN, BlobName, DeviceStore, DiskError, ErasureCodec
 from app.runtime.tasks import ThreadPool
@@ -58,6 +59,12 @@ class ClusterView:
         """Devices that requests are sent to: part of the cluster, on a node that is up, and not reported as down.
         Failing devices are included, since they can often still be read."""
         return frozenset(number for number in self.serving if self._is_up(number))
+
+    @cached_property
+    def with_room(self) -> frozenset[int]:
+        """Devices that are up, and not reported as too full for a fragment of any size."""
+        reports = (each for node in self.health.values() if node.report for each in node.report.devices)
+        return self.up - {each.number for each in reports if each.bytes_free < limits.CHUNK_BYTES_MAX}
 
     @cached_property
     def behind(self) -> frozenset[int]:
@@ -298,16 +305,17 @@ def is_full(profile: Profile, homes: Sequence[int], blob: FragmentLocations) -> 
 
 
 def redundancy_level(profile: Profile, homes: Sequence[int], blob: FragmentLocations, *, all_responded: bool) -> str:
-    """FULL: every fragment is on its home device. REDUCED: at least one fragment can be lost. CRITICAL: none can.
+    """FULL: every fragment is on its home device. REDUCED: any one device can be lost. CRITICAL: one cannot.
 
     LOST: too few fragments exist to read the blob. It requires a response of every device (`all_responded`); until
     then too few fragments mean CRITICAL.
     """
     if is_full(profile, homes, blob):
         return FULL
-    if blob.distinct_fragments > profile.needed:
+    devices = counted_devices(blob.where, homes)
+    if len(devices) - max(map(devices.count, devices), default=0) >= profile.needed:
         return REDUCED
-    return LOST if blob.distinct_fragments < profile.needed and all_responded else CRITICAL
+    return LOST if len(devices) < profile.needed and all_responded else CRITICAL
 
 
 def is_write_in_progress(blob_id: BlobId, now_ms: int) -> bool:

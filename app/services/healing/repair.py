@@ -6,11 +6,13 @@ the same bytes under the same id. See docs/internals/cluster.md.
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
+from typing import Final
 
 from app.core import limits
 from app.core.errors import Conflict, Corrupt, Full, Missing, StoreError, Unavailable
 from app.core.model import BlobId
-from app.core.placement.cluster_map import Profile, blob_id_of
+from app.core.placement.cluster_map import Profile, blob_id_of, profile_number_of
+from app.core.placement.move_rule import MoveRule
 from app.ports.storage import BlobName
 from app.runtime.tasks import Throttle
 from app.services.healing.batches import FragmentBatches, RestorePlan
@@ -28,6 +30,8 @@ from app.services.healing.redundancy import (
     is_abandoned_write,
 )
 from app.services.placement.fragments import FragmentHolder, collect_fragments, reconstruct
+
+_HANDOFFS_MAX: Final = 4  # tried for one fragment
 
 
 class FragmentRepairer:
@@ -182,11 +186,15 @@ class FragmentRepairer:
         return True
 
     def _hand_off(self, view: ClusterView, blob: FragmentLocations, index: int, data: memoryview) -> None:
-        """Write a fragment that no device has to one that has nothing of the blob; its node moves it home later."""
-        if blob.where.get(index):
-            return
-        used = set[int]().union(*blob.where.values(), view.placement.homes(blob.blob_id))
-        for number in view.handoff_candidates(blob.blob_id, used)[:4]:
+        """Write a fragment whose home is full to a device that has nothing of the blob; its node moves it home later.
+
+        A fragment that a device has already is copied only if that spreads a blob which is too weak."""
+        placement, homes = view.placement, view.placement.homes(blob.blob_id)
+        candidates = view.handoff_candidates(blob.blob_id, set[int]().union(*blob.where.values(), homes))
+        with_room = [number for number in candidates if number in view.with_room]
+        candidates = with_room if with_room or blob.where.get(index) else candidates
+        rule = MoveRule(placement, placement.profiles[profile_number_of(blob.blob_id)], homes)
+        for number in rule.handoffs_for(index, blob.where, candidates)[:_HANDOFFS_MAX]:
             try:
                 self._store(number, blob.fragment(index), data)
             except StoreError as error:

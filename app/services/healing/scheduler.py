@@ -102,7 +102,7 @@ class HealingScheduler:
         view = self._cluster.view()
         for blob_id in discarded:
             self._sweeper.note_discarded(blob_id)
-            self._incomplete.note(blob_id, True)
+            self._incomplete.forget(blob_id)
             self._repairer.forget_damage(blob_id)
         groups = self._sweeps.ledger.groups
         keys = groups.keys() & set(map(view.group_key_of, discarded))
@@ -159,8 +159,8 @@ class HealingScheduler:
         Scrubber.verified_ms."""
         view = self._cluster.view()
         self._sweeps.update_led_groups(view, self._clocks.monotonic_ms())
-        known = {**self._incomplete.levels(self._clocks.sources.now_ms()), **self._repairer.damaged}
-        return self._sweeps.ledger.reports(view, known, self._scrubber.verified_ms())
+        young = self._incomplete.margins(view, self._clocks.sources.now_ms())
+        return self._sweeps.ledger.reports(view, self._repairer.damaged, young, self._scrubber.verified_ms())
 
     def reopened(self) -> Mapping[int, int]:
         """See ClusterView."""

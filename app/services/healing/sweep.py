@@ -24,7 +24,7 @@ from app.core.placement.cluster_map import (
     group_range,
     profile_number_of,
 )
-from app.core.placement.margins import Margin, assumed_margin, margin_of, smallest
+from app.core.placement.margins import NO_MARGIN, Margin, margin_of, smallest
 from app.ports.storage import BlobName
 from app.runtime.tasks import run_concurrently
 from app.services.healing.batches import RestorePlan, in_batches, plan_restore
@@ -232,36 +232,35 @@ class RedundancyReport:
         return sum(state.counts.not_full for state in self.groups.values() if state.counts.blobs)
 
     def reports(
-        self, view: ClusterView, damaged: Mapping[BlobId, str], verified_ms: int
+        self, view: ClusterView, damaged: Mapping[BlobId, str], young: Mapping[BlobId, Margin], verified_ms: int
     ) -> dict[str, RedundancyCounts]:
-        """Counts by profile number, as text, for heartbeats. `damaged`: levels of blobs that sweeps do not count, or
-        count as full although a fragment is damaged; every node that found one counts it."""
+        """Counts by profile number, as text, for heartbeats. `damaged`: levels of blobs that sweeps count as full
+        although a fragment is damaged; every node that found one counts it. `young`: incomplete blobs that sweeps do
+        not count yet."""
         unswept: dict[int, int] = {}
         for key in self.groups:
             if not self.is_current(view, key) or self.groups[key].doubts.is_open:
                 unswept[key[0]] = unswept.get(key[0], 0) + 1
-        known = Counter((profile_number_of(blob_id), level) for blob_id, level in damaged.items())
+        uncounted = GroupCounts()
+        known = {blob_id: (REDUCED, margin) for blob_id, margin in young.items()}
+        known |= {blob_id: (level, NO_MARGIN) for blob_id, level in damaged.items()}
+        for (profile, level, margin), count in Counter((profile_number_of(one), *known[one]) for one in known).items():
+            uncounted.add(profile, level, count)
+            uncounted.add_margin(profile, margin)
         return {
-            str(number): self._report(view, number, known, unswept.get(profile.width, 0), verified_ms)
+            str(number): self._report(number, uncounted, unswept.get(profile.width, 0), verified_ms)
             for number, profile in view.placement.profiles.items()
         }
 
-    def _report(
-        self, view: ClusterView, profile: int, known: Mapping[tuple[int, str], int], unswept: int, verified_ms: int
-    ) -> RedundancyCounts:
+    def _report(self, profile: int, uncounted: GroupCounts, unswept: int, verified_ms: int) -> RedundancyCounts:
         groups = [state.counts for state in self.groups.values()]
         totals = _totals(groups)
         # A blob repaired before it was counted makes a sum one too small, until the sweep of its group ends.
         full, reduced, critical, lost = (
-            max(0, totals[profile, level]) + known.get((profile, level), 0) for level in (FULL, REDUCED, CRITICAL, LOST)
+            max(0, totals[profile, level]) + uncounted.blobs.get((profile, level), 0)
+            for level in (FULL, REDUCED, CRITICAL, LOST)
         )
-        margins = [counts.margins.get(profile) for counts in groups]
-        margins += [
-            assumed_margin(view.placement, view.placement.profiles[n], reduced=level == REDUCED)
-            for n, level in known
-            if n == profile
-        ]
-        margin = smallest(margins) or (None, None, None)
+        margin = smallest(counts.margins.get(profile) for counts in (*groups, uncounted)) or (None, None, None)
         unreadable = sum(counts.unreadable[profile] for counts in groups if counts.unreadable)
         return RedundancyCounts(full, reduced, critical, lost, unswept, verified_ms, unreadable, *margin)
 
@@ -353,6 +352,17 @@ class GroupWalk:
         them."""
         until_ms = max(self.state.since_ms, self.state.moves_ms) + limits.HEAL_PUSH_WAIT_SECONDS * 1000
         return not self.immediate and self.view.is_pending(self.key) and self.at_ms < until_ms
+
+    def margin_of(self, profile: Profile, blob: FragmentLocations) -> Margin:
+        return margin_of(self.view.placement, profile, blob.where, self.homes)
+
+    def is_scarce(self, profile: Profile, blob: FragmentLocations) -> bool:
+        """Whether one failure could lose the fragments that were found, but not those at the homes that are up."""
+        if blob.distinct_fragments <= profile.needed:
+            return True
+        reachable = {index: (home,) for index, home in fragment_homes(profile, self.homes) if home in self.view.up}
+        expected = margin_of(self.view.placement, profile, reachable).at_most(Margin(1, 1, 1))
+        return not self.margin_of(profile, blob).covers(expected)
 
     def verifies_moves(self) -> bool:
         """Whether this walk must read the fragments that have a new home."""
@@ -471,12 +481,15 @@ class GroupSweeper:
                 self._repairer.forget_damage(blob.blob_id)
             found = WalkResult()
             self._repair_and_count(walk, batch, (profile, blob), answered, found)
-            self._incomplete.note(blob_id, found.is_complete)
+            if found.is_complete:
+                self._incomplete.forget(blob_id)
+            else:
+                self._incomplete.keep(blob)
             return not found.has_work
         if not batch.silent:
             if not is_home_away:  # otherwise the blob may still exist there
                 self._repairer.forget_damage(fragment_id(blob_id, 0))
-            self._incomplete.note(blob_id, True)
+            self._incomplete.forget(blob_id)
         return not batch.silent
 
     def _judge_batch(self, walk: GroupWalk, batch: BlobBatch, found: WalkResult) -> None:
@@ -526,12 +539,12 @@ class GroupSweeper:
 
     def _add_young_margins(self, walk: GroupWalk, young: Sequence[ProfileAndBlob], found: WalkResult) -> None:
         """Devices are listed one after another, so a blob that was written meanwhile is missing from some lists."""
-        if scarce := [blob for profile, blob in young if blob.distinct_fragments == profile.needed]:
+        if scarce := _scarce(walk, [blob for _, blob in young]):
             self._pause(_WRITE_SECONDS)
             for number in walk.devices_to_ask():
                 query_device(self._data.device, number, every_fragment(scarce, walk.key[0]))
         for profile, blob in young:
-            found.counts.add_margin(profile.number, margin_of(walk.view.placement, profile, blob.where))
+            found.counts.add_margin(profile.number, walk.margin_of(profile, blob))
 
     def _mark_garbage(self, short: Sequence[ProfileAndBlob], found: WalkResult) -> None:
         """A deletion leaves fragments on a device that is down or being rebuilt. These are no loss. After the first
@@ -600,13 +613,13 @@ class GroupSweeper:
         responded.
 
         A repairing walk asks the likely handoff devices, since copying a fragment is cheaper than rebuilding it. All
-        devices are asked for blobs with no fragment to spare."""
+        devices are asked for blobs that seem to survive no failure."""
         others = walk.view.handoff_candidates(blobs[0].blob_id, walk.devices_to_ask())
         answered = not batch.silent and walk.view.serving <= walk.view.up
         width, likely = walk.key[0], others[: walk.key[0]] if walk.repairs else []
         for number in likely:
             answered = query_device(self._data.device, number, every_fragment(blobs, width)) and answered
-        scarce = [s for s in blobs if s.distinct_fragments <= self._needed(walk, s)]
+        scarce = _scarce(walk, blobs)
         for number in others[len(likely) :] if scarce else []:
             answered = query_device(self._data.device, number, every_fragment(scarce, width)) and answered
         # A fragment may have moved home after the home devices were listed, and before the other devices were asked.
@@ -643,7 +656,7 @@ class GroupSweeper:
         if not blob.is_garbage and _is_counted(walk, pair, level, found):
             found.counts.add(profile.number, level, count)
             if level != FULL:
-                found.counts.add_margin(profile.number, margin_of(walk.view.placement, profile, blob.where))
+                found.counts.add_margin(profile.number, walk.margin_of(profile, blob))
             if level == CRITICAL and blob.distinct_fragments < profile.needed and not blob.moved:
                 if walk.awaits_hosts(profile, blob):
                     found.has_young = True  # so that it is counted again
@@ -725,6 +738,12 @@ def _alike(walk: GroupWalk, pairs: Iterable[ProfileAndBlob]) -> Iterable[tuple[P
         key = profile.number, where, blob.moved, blob.is_garbage, is_abandoned_write(blob.blob_id, walk.date_ms)
         groups.setdefault(key, (profile, []))[1].append(blob)
     return groups.values()
+
+
+def _scarce(walk: GroupWalk, blobs: Iterable[FragmentLocations]) -> list[FragmentLocations]:
+    profiles = walk.view.placement.profiles
+    groups = _alike(walk, ((profiles[profile_number_of(blob.blob_id)], blob) for blob in blobs))
+    return [blob for profile, alike in groups if walk.is_scarce(profile, alike[0]) for blob in alike]
 
 
 def _places_held(profile: Profile, homes: Sequence[int], blob: FragmentLocations) -> list[FragmentPlace]:

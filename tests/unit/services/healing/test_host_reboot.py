@@ -51,7 +51,7 @@ def total(world, level):
 @pytest.mark.parametrize(("profile", "level"), [(CODED, "reduced"), (COPIES, "reduced"), (TWO, "critical")])
 @pytest.mark.parametrize(("groups", "blobs"), [(16, 50), (128, 1_000)])
 def test_host_that_is_down_costs_requests_per_device_and_no_listing(monkeypatch, profile, level, groups, blobs):
-    monkeypatch.setattr(healing_world, "GROUPS", groups)
+    monkeypatch.setattr(healing_world.World, "groups", groups)
     world = filled(profile, blobs)
     affected = sum(any(number == 1 for _, number in homes(world, blob)) for blob in world.live.values())
     set_up(world, "node-1", is_up=False)
@@ -63,7 +63,7 @@ def test_host_that_is_down_costs_requests_per_device_and_no_listing(monkeypatch,
 
 @pytest.mark.parametrize("blobs", [100, 1_000])
 def test_after_the_return_only_groups_that_changed_are_listed(monkeypatch, blobs):
-    monkeypatch.setattr(healing_world, "GROUPS", 64)
+    monkeypatch.setattr(healing_world.World, "groups", 64)
     world = filled(CODED, blobs)
     set_up(world, "node-1", is_up=False)
     changed = {group_of(written(world).name.blob_id, 64) for _ in range(3)}
@@ -78,7 +78,7 @@ def test_after_the_return_only_groups_that_changed_are_listed(monkeypatch, blobs
 @pytest.mark.parametrize("down", [1, 2, 3])
 @pytest.mark.parametrize("change", ["none", "written", "lost"])
 def test_digests_give_the_counts_and_margins_of_a_listing(monkeypatch, profile, down, change):
-    monkeypatch.setattr(healing_world, "GROUPS", 16)
+    monkeypatch.setattr(healing_world.World, "groups", 16)
     found = []
     for has_digests in (True, False):
         world = filled(profile, 40)

@@ -118,7 +118,7 @@ def test_blobs_that_lack_the_same_fragment_are_judged_together_and_all_counted(m
     node.healing.compare_turn()
     report = node.healing.ledger()["1"]
     assert (report.full, report.reduced, report.critical, report.disks_survived) == (0, 293, 7, 0)
-    assert len(margins) == 2
+    assert len(margins) == 4  # for each of the two kinds, and two to decide whether the reduced ones need a search
 
 
 def test_batches_are_bounded_in_bytes_and_leave_large_fragments_out():

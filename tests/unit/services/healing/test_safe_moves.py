@@ -1,0 +1,233 @@
+"""Moves never pass through a weaker state, and do not deadlock. The world checks the rule at every deletion."""
+
+from collections import Counter
+from dataclasses import replace
+
+import pytest
+
+from app.core import limits
+from app.core.cluster.commands import PutProfile, RaiseFormats
+from app.core.cluster.state import FORMATS
+from app.core.errors import Unavailable
+from app.core.placement.cluster_map import IN, OUT, STANDARD, Layout, erasure_coded_profile, replicated_profile
+from app.core.placement.margins import smallest
+from tests.model.healing import problems
+from tests.model.healing_changes import ChangingWorld
+from tests.support.storage.healing import SETTLED_S, heal, homes
+
+TWO, THREE = (replicated_profile(0, STANDARD, copies) for copies in (2, 3))
+
+
+def coded(data, parity):
+    return erasure_coded_profile(0, STANDARD, data, parity)
+
+
+class Layouts(ChangingWorld):
+    """Device n is on the machine `machines[n - 1]`."""
+
+    def __init__(self, machines, profile):
+        self._machines, self._profile, self.zones = machines, profile, 1
+        super().__init__(1, is_server=len(set(machines)) == 1)
+
+    def found_at_random(self):
+        self.calm = True
+        self.command(RaiseFormats("", FORMATS))
+        self.command(PutProfile("", self._profile))
+        self.set_state(IN, *map(self.add_device, self._machines))
+
+    def stored(self, count=1):
+        """The last of some blobs, which are old enough to be judged."""
+        for _ in range(count):
+            self.write()
+        self.tick(SETTLED_S)
+        self.hear()
+        return next(reversed(self.live.values()))
+
+    def arrange(self, *numbers, pending=True):
+        """Begin an epoch in which every group has these homes."""
+        truth, width = self.truth, self._profile.width
+        current = Layout(truth.current.epoch + 1, {width: (numbers,) * self.groups})
+        moving = {"previous": truth.current, "pending": {width: frozenset(range(self.groups))}} if pending else {}
+        self.state = replace(self.state, placement=replace(truth, current=current, **moving))
+        self.hear()
+
+    def place(self, blob, *places):
+        """The blob has exactly these (index, device)."""
+        self.erase(blob)
+        for index, number in places:
+            self.devices[number].put(blob.named(index), memoryview(blob.fragments[index]))
+
+    def places(self, blob):
+        return set(self.floors.places()[blob.name.blob_id])
+
+    def run(self, *turns, rounds=3, members=None):
+        for _ in range(rounds):
+            self.tick(limits.HEAL_RETRY_SECONDS + 1)
+            self.hear()
+            self.heal(members or list(self.members.values()), turns)
+
+    def is_at_home(self):
+        return all(self.places(blob) == set(homes(self, blob)) for blob in self.live.values())
+
+
+@pytest.fixture(params=["by group", "in disk order"], autouse=True)
+def order(request, monkeypatch):
+    if request.param == "in disk order":
+        monkeypatch.setattr(limits, "BULK_FRAGMENTS_MIN", 1)
+
+
+@pytest.mark.parametrize(
+    ("machines", "profile"), [("aaaa", coded(2, 2)), ("aaaaaa", coded(4, 2)), ("abc", THREE), ("abcdef", coded(4, 2))]
+)
+def test_fragment_stays_on_its_disk_until_the_lost_one_is_rebuilt_there(machines, profile):
+    world = Layouts(machines, profile)
+    world.stored(40)
+    world.set_state(OUT, 2)
+    world.run("rebalance")
+    assert all(world.survived(blob)[1] == 1 for blob in world.live.values())
+    assert sum(map(len, world.floors.places().values())) == 40 * (profile.width - 1), "nothing is copied in vain"
+    world.run("compare", "repair", "rebalance", rounds=6)
+    assert problems(world) == []
+
+
+@pytest.mark.parametrize(("machines", "profile"), [("aabbccdd", coded(2, 1)), ("aabbccddeeffgg", coded(4, 2))])
+def test_added_disks_are_filled_in_one_walk_whichever_machine_is_first(machines, profile):
+    world = Layouts(machines, profile)
+    world.stored(100)
+    world.set_state(IN, *map(world.add_device, sorted(set(machines))))
+    world.room = dict.fromkeys(world.devices, 0)
+    world.run("rebalance", rounds=1)  # the epoch settles
+    world.room = {}
+    for member in world.members.values():
+        world.run("rebalance", rounds=1, members=[member])
+    assert world.is_at_home()
+
+
+@pytest.mark.parametrize(("before", "after"), [((1, 2), (2, 1)), ((1, 2, 3), (2, 3, 1))])
+def test_nearly_full_devices_exchange_their_fragments_without_a_sweep(before, after):
+    world = Layouts("abc"[: len(before)], TWO if len(before) == 2 else coded(2, 1))
+    world.arrange(*before, pending=False)
+    world.stored(20)
+    world.arrange(*after)
+    world.room = dict.fromkeys(world.devices, 21)
+    world.run("rebalance", rounds=25)
+    assert world.is_at_home()
+
+
+def test_old_places_that_protect_a_blob_only_together_are_both_kept():
+    """Either could go alone, so two machines that each counted on the other's would delete both."""
+    world = Layouts("abcde", replicated_profile(0, STANDARD, 4))
+    world.arrange(1, 2, 1, 3, pending=False)
+    blob = world.stored()
+    world.place(blob, (0, 1), (0, 4), (1, 2), (1, 5), (2, 1))
+    world.run("rebalance")
+    assert {(0, 4), (1, 5)} <= world.places(blob)
+
+
+@pytest.fixture
+def weak():
+    """A chunk of 2+2 that lacks fragment 3, and whose fragment 0 is at its home and on device 5."""
+    world = Layouts("abcdefghijkl", coded(2, 2))
+    world.arrange(1, 2, 3, 4, pending=False)
+    world.blob = world.stored()
+    world.place(world.blob, (0, 1), (0, 5), (1, 2), (2, 3))
+    return world
+
+
+def test_move_that_weakens_nothing_does_not_wait_for_a_repair(weak):
+    weak.run("rebalance")
+    assert weak.places(weak.blob) == {(0, 1), (1, 2), (2, 3)}
+
+
+@pytest.mark.parametrize("doubt", ["down", "silent", "young"])
+def test_fragment_of_a_weak_blob_is_kept_while_others_may_be_unknown(weak, doubt):
+    def refuse(what, device, fragment):
+        if device.number == 12:
+            raise Unavailable("silent")
+
+    weak.members["l"].up = doubt != "down"
+    weak.watch = refuse if doubt == "silent" else weak.watch
+    weak.members["e"].off_ms = -5 * SETTLED_S * 1000 if doubt == "young" else 0
+    weak.run("rebalance")
+    assert (0, 5) in weak.places(weak.blob)
+
+
+@pytest.mark.parametrize("elsewhere", range(6, 13))
+def test_fragment_on_any_device_is_evidence(elsewhere):
+    world = Layouts("abcdefghijkl", THREE)
+    world.arrange(1, 2, 3, pending=False)
+    blob = world.stored()
+    world.place(blob, (0, 1), (0, 5), (1, 2), (2, elsewhere))
+    world.run("rebalance", members=[world.members["e"]])
+    assert world.places(blob) == {(0, 1), (1, 2), (2, elsewhere)}
+
+
+def test_evidence_takes_as_many_requests_for_many_blobs_as_for_few(monkeypatch):
+    monkeypatch.setattr(Layouts, "groups", 1)
+    requests = []
+    for blobs in (10, 100):
+        world, calls = Layouts("abcde", coded(2, 2)), Counter()
+        world.arrange(1, 2, 3, 4, pending=False)
+        world.stored(blobs)
+        world.arrange(5, 2, 3, 4)
+        world.watch = lambda what, device, fragment, calls=calls: calls.update([what])
+        world.run("rebalance", rounds=2)
+        assert world.is_at_home()
+        requests.append(calls["held"])
+    assert requests[0] == requests[1]
+
+
+def reported(world):
+    ledgers = [counts for member in world.members.values() for counts in member.healing.ledger().values()]
+    margins = [(one.hosts_survived, one.disks_survived, 0) for one in ledgers if one.hosts_survived is not None]
+    return sum(one.critical for one in ledgers), smallest(margins)[:2]
+
+
+def test_reported_margin_does_not_count_a_fragment_that_may_be_deleted():
+    world = Layouts("aaaa", coded(2, 2))
+    world.arrange(2, 1, 3, 4, pending=False)
+    blob = world.stored()
+    world.arrange(2, 4, 3, 2)
+    world.place(blob, (0, 2), (2, 3), (3, 1), (3, 2))
+    heal(world, ("compare",))
+    assert reported(world) == (1, (0, 0))
+
+
+def test_blob_that_was_just_written_is_reported_with_its_own_margin():
+    world = Layouts("aabbcc", THREE)
+    world.arrange(1, 3, 5, pending=False)
+    world.write()
+    (blob,) = world.live.values()
+    world.place(blob, (0, 1), (1, 2))
+    world.room = {3: 0, 4: 0, 5: 0, 6: 0}
+    world.members["a"].suspects.blobs.append(blob.name.blob_id)
+    heal(world, ("repair_queue",))
+    assert reported(world) == (0, (0, 1))
+
+
+@pytest.mark.parametrize(
+    ("profile", "at_home", "left", "machines"),
+    [
+        (THREE, (1, 5, 9), (1, 2, 3), 2),
+        (coded(4, 2), (1, 2, 5, 6, 9, 10), (1, 2, 5, 6, 3, 7), 1),
+    ],
+    ids=["copies", "coded"],
+)
+def test_blob_on_too_few_machines_is_reported_and_spread(profile, at_home, left, machines):
+    world = Layouts("aaaabbbbcccc", profile)
+    world.arrange(*at_home, pending=False)
+    blob = world.stored()
+    world.place(blob, *enumerate(left))
+    world.room = dict.fromkeys(range(5, 13), 0)
+    world.run("compare", "repair", "rebalance")
+    assert (reported(world)[1][0], world.survived(blob)[0]) == (0, 0)
+    world.room = dict.fromkeys(at_home[1:], 0)  # the homes stay full
+    world.run("compare", "repair", "rebalance")
+    assert reported(world)[1][0] == world.survived(blob)[0] == machines
+    spread = world.places(blob)
+    world.run("compare", "repair", "rebalance")
+    assert world.places(blob) == spread
+    world.room = {}
+    world.tick(limits.HEAL_SWEEP_SECONDS)
+    world.run("compare", "repair", "rebalance")
+    assert world.is_at_home()
