@@ -279,7 +279,7 @@ def _watch(
     finish_removals: Callable[[NodeReport], list[str]],
     own: _OwnNode,
 ) -> None:
-    watch = DiskWatch(commands, disks, monotonic, running.config.settings.node_out_after_s)
+    watch = DiskWatch(commands, disks, monotonic, running.config.settings.node_out_after_s, own.health)
 
     def log(lines: list[str]) -> None:
         for line in lines:

@@ -4,6 +4,7 @@ Each disk is a device of a layout whose only node is this machine. So placement,
 cluster (docs/internals/cluster.md).
 """
 
+import math
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -39,6 +40,7 @@ from app.ports.storage import DEVICE_UP, DiskDirectories, PreparedDisk
 from app.services.cluster.conditions import disk_down
 from app.services.cluster.last_copies import Health, require_other_copies
 from app.services.cluster.moves import require_space
+from app.services.cluster.rebuilds import why_not_rebuilt
 from app.services.context import CommandSubmitter
 
 UNDRAINABLE: Final = (
@@ -47,6 +49,7 @@ UNDRAINABLE: Final = (
 )
 _ADDRESS: Final = "local"  # a node needs one; it accepts no connections
 _ZONE: Final = "default"
+_RECONSIDER_SECONDS: Final = 30  # whether a rebuild helps and fits; to compute its layout takes about 0.1 s
 
 ReadCopies = Callable[[], MetadataCopies]
 
@@ -287,29 +290,38 @@ class DiskChanges:
 
 
 class DiskWatch:
-    """Takes a disk out when it has been down for long, so that its data is made again on the others, and in again when
-    it is back. What it still holds then is not copied again."""
+    """Marks disks out when they have been down for long, if a rebuild on the others helps and fits (rebuilds.py), and
+    in again when they are back. What they still hold then is not copied again."""
 
     def __init__(
-        self, commands: CommandSubmitter, disks: DiskDirectories, monotonic: Callable[[], float], out_after_s: int
+        self,
+        commands: CommandSubmitter,
+        disks: DiskDirectories,
+        monotonic: Callable[[], float],
+        out_after_s: int,
+        health: Callable[[], Health] = empty_dict,
     ) -> None:
-        """Take disks out after `out_after_s` seconds; 0 means never."""
+        """Take disks out after `out_after_s` seconds; 0 means never. `health`: has the fill of the disks."""
         self._commands = commands
         self._disks = disks
         self._monotonic = monotonic
         self._out_after_s = out_after_s
+        self._health = health
         self._down_since: dict[int, float] = {}
         self._reported: set[int] = set()
+        self._kept: set[int] = set()  # the overdue disks that have been logged as staying in the layout
+        self._due_s = -math.inf  # when to consider them again
 
     def step(self) -> list[str]:
         """To be called about every second; a line for each change."""
         placement, now, lines = self._commands.cluster.state().placement, self._monotonic(), []
         paths = {device_id: path for path, device_id in self._disks.known().items()}
+        overdue = {}
         for number, device in placement.devices.items():
             path = paths.get(device.device_id, device.device_id)
             if self._is_up(device):
                 self._down_since.pop(number, None)
-                is_restored = device.state == OUT and device.silent and self._set_state(number, IN, silent=False)
+                is_restored = device.state == OUT and device.silent and self._set_state([number], IN)
                 if is_restored or (device.state != OUT and number in self._reported):
                     self._reported.discard(number)
                     lines.append(f"disk {path} is available again")
@@ -325,25 +337,34 @@ class DiskWatch:
             others = any(one.number != number and self._is_up(one) for one in _in_use(placement))
             if not others:  # after a stall of all disks, they return one after another
                 self._down_since[number] = now
-            if (
-                device.state == IN
-                and others
-                and 0 < self._out_after_s <= now - since
-                and self._set_state(number, OUT, silent=True)
-            ):
-                lines.append(
-                    f"disk {path} has been down for {now - since:.0f} s: its data is being rebuilt on the other disks"
-                )
+            if device.state == IN and others and 0 < self._out_after_s <= now - since:
+                overdue[number] = f"disk {path} has been down for {now - since:.0f} s"
+        self._kept &= overdue.keys()
+        if overdue and (overdue.keys() - self._kept or now >= self._due_s):
+            self._due_s = now + _RECONSIDER_SECONDS
+            lines += self._mark_out(overdue)
         return lines
+
+    def _mark_out(self, overdue: Mapping[int, str]) -> list[str]:
+        """All at once: the rebuild of one may gain nothing while another is down. `overdue`: the cause for each."""
+        state, down = self._commands.cluster.state(), set(self._down_since)
+        if reason := why_not_rebuilt(state, self._health(), overdue.keys(), down, self._disks.known()):
+            new, self._kept = overdue.keys() - self._kept, set(overdue)
+            return [
+                f"{overdue[number]}: its data is not rebuilt, because {reason}. Replace it" for number in sorted(new)
+            ]
+        if not self._set_state(overdue, OUT):
+            return []
+        return [f"{cause}: its data is being rebuilt on the other disks" for cause in overdue.values()]
 
     def _is_up(self, device: Device) -> bool:
         return self._disks.health(device.device_id).status == DEVICE_UP
 
-    def _set_state(self, number: int, state: str, *, silent: bool) -> bool:
+    def _set_state(self, numbers: Iterable[int], state: str) -> bool:
         try:
-            self._commands.submit(lambda command_id: SetDeviceState(command_id, (number,), state, silent))
+            self._commands.submit(lambda command_id: SetDeviceState(command_id, tuple(numbers), state, state == OUT))
         except (CommandRefused, StoreError):
-            return False  # the next step tries again
+            return False  # a later step tries again
         return True
 
 

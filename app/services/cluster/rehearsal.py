@@ -73,7 +73,7 @@ class Rehearsal:
         converts = changes.put_profile(storage_class, options) is not None
         result = self._compare(copy, {}, storage_class, storage_class if converts else "")
         after = copy.state().placement
-        if shortfall := quorum_shortfall(after, after.profiles[after.classes[storage_class]]):
+        if self._wide and (shortfall := quorum_shortfall(after, after.profiles[after.classes[storage_class]])):
             result["effects"].append(shortfall)
         return result
 

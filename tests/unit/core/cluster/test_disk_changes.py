@@ -1,6 +1,8 @@
 """Disks of a single machine, in the layout: taken into use, replaced, removed, and out for a while."""
 
+import itertools
 import os
+import re
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial
@@ -9,10 +11,18 @@ from pathlib import Path
 import pytest
 
 from app.adapters.cluster.local import StateFileWriter
-from app.core.cluster.commands import GroupsMoved
+from app.core.cluster.commands import GroupsMoved, PutProfile
 from app.core.errors import CommandRefused, Conflict, Unavailable
 from app.core.metadata_copies import CURRENT, MetadataCopies, Standby
-from app.core.placement.cluster_map import DRAINING, IN, OUT, DeviceReport, NodeHealth, NodeReport
+from app.core.placement.cluster_map import (
+    DRAINING,
+    IN,
+    OUT,
+    DeviceReport,
+    NodeHealth,
+    NodeReport,
+    erasure_coded_profile,
+)
 from app.core.placement.local_disks import profile_for_disks
 from app.operations.node import credentials
 from app.operations.storage.known_devices import REMOVED, relocated
@@ -301,6 +311,56 @@ def test_disk_down_for_long_is_marked_out_and_readmitted_automatically(machine_w
     machine.bay.broken.clear()
     assert watch.step() == ["disk /disks/a is available again"]
     assert machine.states()["/disks/a"] == IN
+
+
+def overdue(machine, *letters, percent=0):
+    """What is logged once these disks have been down for long. `percent`: the fill of the others."""
+    machine.settle()
+    machine.bay.broken.update(machine.bay.at[f"/disks/{letter}"] for letter in letters)
+    working = [machine.number(path) for path, disk in machine.bay.at.items() if disk not in machine.bay.broken]
+
+    def health():
+        reports = tuple(DeviceReport(n, DEVICE_UP, SIZE, SIZE * (100 - fill[0]) // 100, 1) for n in working)
+        return {"server": NodeHealth("server", True, 0, NodeReport("server", "file", 0, devices=reports))}
+
+    clock, fill = itertools.count(0, 900), [percent]
+    watch = DiskWatch(machine.commands, machine.bay, clock.__next__, 900, health)
+    return [line for line in watch.step() + watch.step() if "has been down" in line], watch, fill
+
+
+@pytest.mark.parametrize(
+    ("disks", "down", "is_rebuilt"),
+    [
+        *((2, "a", False), (3, "a", True), (4, "b", False), (4, "ab", True), (4, "abc", False), (6, "b", False)),
+        *((6, "bc", True), (11, "a", False), (11, "ab", False), (11, "abc", True), (12, "a", True)),
+    ],
+)
+def test_disks_are_marked_out_only_if_objects_then_survive_more_failures(machine_with, disks, down, is_rebuilt):
+    machine = machine_with(disks)
+    lines, watch, _ = overdue(machine, *down)
+    outcome = "is being rebuilt" if is_rebuilt else "not rebuilt, because objects would survive no more failures"
+    assert [outcome in line for line in lines] == [True] * len(down)
+    assert list(machine.states().values()).count(OUT) == len(down) * is_rebuilt
+    assert watch.step() == []
+
+
+def test_disk_is_marked_out_once_the_rebuild_leaves_room_for_uploads(machine_with):
+    machine = machine_with(3)
+    (line,), watch, fill = overdue(machine, "a", percent=62)
+    assert re.search(r"not rebuilt, because disk /disks/[bc] would be 9\d % full", line)
+    assert (watch.step(), machine.states()["/disks/a"]) == ([], IN)
+    fill[0] = 55
+    assert (len(watch.step()), machine.states()["/disks/a"]) == (1, OUT)
+
+
+def test_disk_is_marked_out_once_another_one_was_added(machine_with):
+    machine = machine_with(4)
+    machine.commands.submit(
+        lambda command_id: PutProfile(command_id, erasure_coded_profile(0, "STANDARD", 2, 2, "zstd"))
+    )
+    _, watch, _ = overdue(machine, "a")
+    machine.changes.add(["/disks/e"])
+    assert (len(watch.step()), machine.states()["/disks/a"]) == (1, OUT)
 
 
 def test_each_short_outage_of_a_disk_is_logged_once(machine_with):
