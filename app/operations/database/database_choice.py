@@ -5,24 +5,29 @@ Manual: docs/internals/standbys.md.
 
 import fcntl
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
 from app.adapters.standby.inspection import Inspection, differs, inspect_database, only_contents_are_damaged
+from app.adapters.standby.records import ServerRecord
 from app.adapters.standby.set_aside import set_aside
 from app.adapters.standby.wal_index import read_index
+from app.core.errors import Unavailable
 from app.core.foreign_text import shell_word
 from app.core.health.database_space import sqlite_floor
 from app.core.limits import COPY_SECONDS_MAX
 from app.core.lineage import Lineage
+from app.core.placement.cluster_map import OUT
 from app.operations.clock import now_ms
+from app.operations.database.state_files import read_state
 from app.operations.node import data_dir
 from app.operations.node.data_dir import MARKER, CannotStart, DataDir, DataDirInUse, InvalidSetting
 from app.operations.node.server_places import FOLDER, Survey, survey_places
 from app.operations.options import NodeOptions
+from app.operations.storage.known_devices import KnownDevices
 from app.runtime import disk_space
 from app.runtime.side_thread import call_within, map_concurrently, require_writable
 
@@ -118,17 +123,16 @@ def require_unused_disks(survey: Survey) -> None:
 
 def _require_quorum(survey: Survey) -> None:
     """Raises CannotStart if the absent disks may have a newer record: the server may have run on them while the present
-    ones were absent. A quorum is a majority of the places, or all but as many as there are standbys."""
+    ones were absent. A quorum is a majority of the places, or all but as many as there are standbys.
+
+    An absent disk that the server has marked out does not count: its failure is over, and another disk may fail."""
     record = survey.record
     if record is None or survey.original is not None or not survey.copies:
         return
-    absent = [place for place in record.places if place not in survey.present]
-    quorum = min(len(record.places) // 2 + 1, len(record.places) - len(record.standbys))
-    if record.database in absent:
-        is_certain = len(record.places) - len(absent) >= quorum
-    else:
-        is_certain = len(absent) < quorum or not set(absent) & set(record.standbys)
-    if is_certain:
+    places, absent = set(record.places), record.places.keys() - survey.present.keys()
+    if _is_quorum(record, places, absent) or _is_quorum(
+        record, places - (absent & _marked_out(survey, record)), absent
+    ):
         return
     paths = ", ".join(sorted(str(record.path_of(place)).removesuffix(f"/{FOLDER}") for place in absent))
     has_device = any(record.places[place].is_device for place in survey.present.keys() & record.places.keys())
@@ -138,6 +142,28 @@ def _require_quorum(survey: Survey) -> None:
         f"database than {source}. Mount them and start again. If they are lost, run `zapfs database "
         f"accept{'' if source == survey.primary else f' --from {source}'}`. See {RECOVERY_PAGE}"
     )
+
+
+def _is_quorum(record: ServerRecord, places: Set[str], absent: Set[str]) -> bool:
+    quorum = min(len(places) // 2 + 1, len(places) - len(record.standbys))
+    if record.database in absent:
+        return len(places - absent) >= quorum
+    return len(places & absent) < quorum or absent.isdisjoint(record.standbys)
+
+
+def _marked_out(survey: Survey, record: ServerRecord) -> set[str]:
+    """The places without a copy of the database whose devices are out, according to every copy that is present."""
+    found = record.places.keys() - {record.database, *record.standbys}
+    for directory in survey.copies:
+        state = read_state(directory)
+        out = {one.device_id for one in state.placement.devices.values() if one.state == OUT} if state else set()
+        try:
+            known = KnownDevices(directory).read()
+        except Unavailable:  # the start is then refused, and names the absent disks
+            return set()
+        paths = {Path(path, FOLDER).absolute() for path, device_id in known.items() if device_id in out}
+        found = {place for place in found if record.path_of(place) in paths}
+    return found
 
 
 def _is_locked(path: Path) -> bool:

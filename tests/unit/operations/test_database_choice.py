@@ -5,7 +5,7 @@ import shutil
 import sqlite3
 import subprocess
 from argparse import Namespace
-from contextlib import closing
+from contextlib import closing, nullcontext
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
@@ -18,11 +18,14 @@ from app.adapters.standby.page_sums import PageSums
 from app.adapters.standby.wal_frames import frame_heads, page_offset
 from app.cli import database_commands, main
 from app.core.cluster import Limits, Scope, SetLimits
+from app.core.cluster.commands import SetDeviceState
 from app.core.errors import Missing
 from app.core.garbage_collection import PAUSE_NOTE, Pause
+from app.core.placement.cluster_map import OUT
 from app.operations.database import state_files
 from app.operations.node import server_places
 from app.operations.node.data_dir import CannotStart, InvalidSetting
+from app.operations.storage.known_devices import KnownDevices
 from app.services.isolation import is_isolated
 from tests.support.stopped_server import Machine, contents, flip, flip_text
 
@@ -194,6 +197,24 @@ def test_a_standby_whose_own_record_is_outdated_is_not_used_while_most_disks_are
     two.bring_back("data", "b")
     two.start()
     assert two.names() == ["one", "two"]
+
+
+@pytest.mark.parametrize("is_marked_out", [True, False])
+def test_a_disk_that_was_marked_out_does_not_count_as_absent(tmp_path, monkeypatch, is_marked_out):
+    three = Machine(tmp_path, monkeypatch, "abc")
+    three.run("one")
+    three.start()
+    failed = min(set("abc") - set(three.standbys()))
+    device_id = KnownDevices(three.directory.root).read()[str(tmp_path / failed)]
+    copy = server_places.copied_files(three.in_use, CONTROL_STATE)
+    with closing(StateFileWriter(three.directory.cluster, copy=copy)) as writer:
+        numbers = tuple(n for n, one in writer.state().placement.devices.items() if one.device_id == device_id)
+        assert not (is_marked_out and writer.submit(SetDeviceState("id", numbers, OUT, silent=True)).error)
+    three.stop()
+    three.lose(failed, "data")
+    with nullcontext() if is_marked_out else pytest.raises(CannotStart, match="too many disks are absent"):
+        three.start()
+        assert three.names() == ["one"]
 
 
 def test_a_former_primary_does_not_start_without_the_disks_that_took_over(four):
