@@ -72,7 +72,8 @@ class Rebalancer:
         self._up: frozenset[int] = frozenset()
         self._steps: Iterator[None] | None = None
         self._due_ms: float = 0
-        self._begun = (0, 0)  # when the running walk began, and the bytes handled before it
+        self._busy_ms = 0  # of the running walk
+        self._spent = 0  # the bytes that were handled before it
         self._everywhere_ms = 0
         self._left = 0
         self._capable: dict[int, bool] = {}
@@ -95,6 +96,7 @@ class Rebalancer:
             self._steps = self._begin_walk(at_ms)
         if next(self._steps, _END) is _END:
             self._end_walk(at_ms)
+        self._busy_ms += self._clocks.monotonic_ms() - at_ms
         return True
 
     def _note_changes(self, view: ClusterView, at_ms: int) -> None:
@@ -109,17 +111,16 @@ class Rebalancer:
         everywhere = at_ms >= self._everywhere_ms
         if everywhere:
             self._everywhere_ms = at_ms + limits.HEAL_STRAY_SCAN_SECONDS * 1000
-        self._due_ms, self._begun = math.inf, (at_ms, self._throttle.spent)
+        self._due_ms, self._busy_ms, self._spent = math.inf, 0, self._throttle.spent
         self._left, self._capable, self._moves.damaged = 0, {}, {}
         return self._walk(everywhere=everywhere)
 
     def _end_walk(self, at_ms: int) -> None:
         self._steps, self._stuck = None, self._moves.damaged
         self.counters.waiting = self._left
-        begun_ms, spent = self._begun
         rest_ms = limits.HEAL_SWEEP_SECONDS * 1000
         if self._left:  # home devices are down or full, other fragments must move first, or the epoch is too new
-            in_vain_ms = at_ms - begun_ms if self._throttle.spent == spent else 0  # at most half of the time
+            in_vain_ms = self._busy_ms if self._throttle.spent == self._spent else 0  # at most half of the time
             rest_ms, self._everywhere_ms = max(limits.HEAL_RETRY_SECONDS * 1000, in_vain_ms), at_ms
         self._due_ms = min(self._due_ms, at_ms + rest_ms)
 
