@@ -5,18 +5,21 @@ import shutil
 import signal
 import tarfile
 import tomllib
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import pytest
+
 from app.cli.serve.local_database import database_command
 from app.cli.serve.role_processes import ClusterProcess
+from tests.chaos.upgrade.releases import LATEST
 from tests.support.backup.backup_cluster import cluster_at
 from tests.support.backup.backups import zapfs
 from tests.support.cluster.local_cluster import running
-from tests.support.cluster.node_machines import node_machines
+from tests.support.cluster.node_machines import NodeMachine, node_machines
 from tests.support.server import Server
 from tests.support.waiting import wait_until
 from tests.support.wire.signer import Credentials
@@ -24,6 +27,7 @@ from tests.support.wire.signer import Credentials
 METRICS_TOKEN = "a-token-for-the-scraper-0123456789"
 RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/data.tar.xz"))
 _CLUSTER_SHAPE = ("--managers", "1", "--hosts", "3", "--devices", "1", "--gateways", "1")
+_OLDEST_OF_THEIR_KIND = ("87e6b5d-disks", "2162e517-backup", "2162e517-cluster")
 
 
 class Stored(NamedTuple):
@@ -32,7 +36,8 @@ class Stored(NamedTuple):
     release: Path
     archive: str
     # "standby", "checkpoint": the database is lost, and is recovered from there. "same-boot": the machine has not
-    # restarted since the processes were killed. "server": a cluster's backup is restored into a single server.
+    # restarted since the processes were killed. "server", "node": a cluster's backup is restored into a single server,
+    # or into a new machine of `zapfs node`.
     variant: str = ""
 
     @property
@@ -49,10 +54,11 @@ class Stored(NamedTuple):
 
 
 class Endpoints(NamedTuple):
-    """The two admin APIs of a cluster. A single server is both."""
+    """The two admin APIs of a cluster. A single server is both. `machines`: of `zapfs node`."""
 
     gateway: Server
     manager: Server
+    machines: Sequence[NodeMachine] = ()
 
 
 def recorded(release: Path, name: str) -> Any:
@@ -62,7 +68,7 @@ def recorded(release: Path, name: str) -> Any:
 def all_stored() -> Iterator[Stored]:
     for release in RELEASES:
         archives = sorted(path.name.removesuffix(".tar.xz") for path in release.glob("*.tar.xz"))
-        yield from (Stored(release, archive) for archive in archives)
+        yield from (Stored(release, archive) for archive in archives if archive != "failover")  # see test_sites.py
         if "disks" in archives:
             yield Stored(release, "disks", "standby")
         if "backup" in archives:  # checkpoints and backups came in the same release
@@ -70,6 +76,18 @@ def all_stored() -> Iterator[Stored]:
         if release.name == "da679f99":  # later releases record no boot ID in an open device
             yield Stored(release, "killed", "same-boot")
         yield from (Stored(release, archive, "server") for archive in archives if archive.endswith("-backup"))
+        if "shared" in Stored(release, "nodes-backup").expected():
+            yield Stored(release, "nodes-backup", "node")
+
+
+def gate_marks(stored: Stored) -> list[pytest.MarkDecorator]:
+    """The gate opens the latest release, and the first archive of disks, of a backup and of a cluster. `make test`
+    opens the single disk of every release."""
+    if stored.release.name == LATEST:
+        is_in_gate = stored != Stored(stored.release, "nodes-backup")  # the gate restores it into a node
+    else:
+        is_in_gate = stored.name() in _OLDEST_OF_THEIR_KIND
+    return [] if is_in_gate else [pytest.mark.outside_gate]
 
 
 def unpack(archive: Path, root: Path) -> None:
@@ -96,7 +114,8 @@ def serving(stored: Stored, root: Path) -> Iterator[Endpoints]:
     """Unpack the archive into `root`, restore it if necessary, and serve it."""
     unpack(stored.release / f"{stored.archive}.tar.xz", root)
     if stored.is_cluster:
-        with {"cluster": _cluster, "nodes": _nodes}.get(stored.archive, _restored_cluster)(stored, root) as endpoints:
+        restored = _restored_node if stored.variant == "node" else _restored_cluster
+        with {"cluster": _cluster, "nodes": _nodes}.get(stored.archive, restored)(stored, root) as endpoints:
             yield endpoints
     else:
         with prepare_server(stored, root) as server:
@@ -106,6 +125,8 @@ def serving(stored: Stored, root: Path) -> Iterator[Endpoints]:
 
 def prepare_server(stored: Stored, root: Path) -> Server:
     """The server of an unpacked archive. It is not started yet."""
+    if stored.archive == "sites":
+        return site_server(root, "a")
     disks = sorted(root.glob("*/disk?"))
     environment = {"ZAPFS_METRICS_TOKEN": METRICS_TOKEN}
     if disks:
@@ -125,6 +146,25 @@ def prepare_server(stored: Stored, root: Path) -> Server:
     if stored.archive.endswith("backup"):
         zapfs(server, "backup", "restore", root / stored.archive / "destination", *backup_keys(root / stored.archive))
     return server
+
+
+def site_server(root: Path, name: str) -> Server:
+    """One of two unpacked sites. It keeps its ports, because the other site has stored them."""
+    directory = root / "sites" / name
+    settings = tomllib.loads((directory / "server.toml").read_text())
+    environment = {"ZAPFS_METRICS_TOKEN": METRICS_TOKEN}
+    if disks := sorted(directory.glob("disk?")):
+        environment["ZAPFS_DEVICES"] = ",".join(map(str, disks))
+    return Server(
+        directory / "data",
+        workers=1,
+        credentials=root_credentials(directory, "server.toml"),
+        arguments=["--config", str(directory / "server.toml")],
+        environment=environment,
+        s3_port=int(settings["s3_bind"].rpartition(":")[2]),
+        admin_port=int(settings["admin_bind"].rpartition(":")[2]),
+        keeps_ports=True,
+    )
 
 
 def _set_current_boot(state: Path, recorded_boot: str) -> None:
@@ -173,9 +213,25 @@ def _nodes(stored: Stored, root: Path) -> Iterator[Endpoints]:
             machine.wait_ready()
         first = machines[0]
         first.wait_highly_available(*(machine.name for machine in machines))
-        keys = root_credentials(first.root, first.config.name)
-        gateway = Server(root, credentials=keys, host=first.address, s3_port=8082, admin_port=8085)
-        yield Endpoints(gateway, replace(gateway, admin_port=8060))
+        yield _node_endpoints(root, machines, root_credentials(first.root, first.config.name))
+
+
+@contextmanager
+def _restored_node(stored: Stored, root: Path) -> Iterator[Endpoints]:
+    """A new cluster of one machine, after the restore of a cluster's backup. Its output is in `restore.txt`."""
+    backup = root / stored.archive
+    with node_machines(root) as create:
+        machine = create("new", 11)
+        machine.enrol("node", "init")
+        machine.wait_ready()
+        words = "backup", "restore", backup / "destination", *backup_keys(backup)
+        (root / "restore.txt").write_text(machine.output(*map(str, words)))
+        yield _node_endpoints(root, [machine], root_credentials(backup))
+
+
+def _node_endpoints(root: Path, machines: Sequence[NodeMachine], keys: Credentials) -> Endpoints:
+    gateway = Server(root, credentials=keys, host=machines[0].address, s3_port=8082, admin_port=8085)
+    return Endpoints(gateway, replace(gateway, admin_port=8060), machines)
 
 
 def _restore_database(root: Path, plan: dict[str, Any]) -> None:

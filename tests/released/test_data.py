@@ -3,8 +3,10 @@
 import hashlib
 import json
 import re
-import urllib.request
+import tomllib
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
 import pytest
 from botocore.exceptions import ClientError
@@ -14,8 +16,8 @@ from app.adapters.cluster.local import StateFileFollower, StateFileMirror
 from app.adapters.cluster.state_journal import STATE_FILE
 from app.adapters.cluster.state_machine import ControlStateMachine
 from app.core.cluster import Create, User, apply
-from tests.chaos.upgrade.releases import LATEST
-from tests.released.stores import METRICS_TOKEN, RELEASES, Stored, all_stored, recorded, serving, unpack
+from tests.released.comparing import admin_get, assert_same_fields, digest, digests, metrics, recorded_fields
+from tests.released.stores import METRICS_TOKEN, RELEASES, Stored, all_stored, gate_marks, recorded, serving, unpack
 from tests.support.admin_api import ask
 from tests.support.backup.backups import zapfs
 from tests.support.server import Server
@@ -23,15 +25,17 @@ from tests.support.waiting import eventually, wait_until
 from tests.support.wire.signer import Credentials
 
 JOB_RETENTION = timedelta(days=7)
-WITH_BACKUPS = [release for release in RELEASES if (release / "backup.tar.xz").exists()]
+WITH_BACKUPS = [
+    pytest.param(release, marks=gate_marks(Stored(release, "backup")), id=release.name)
+    for release in RELEASES
+    if (release / "backup.tar.xz").exists()
+]
 
 
 def marks_of(stored):
     if stored.is_cluster:
-        return pytest.mark.system, pytest.mark.cluster, pytest.mark.timeout(900)
-    if stored.variant and stored.release.name != LATEST:  # another way to open an archive that the gate opens
-        return pytest.mark.system, pytest.mark.outside_gate
-    return () if stored == Stored(stored.release, "data") else pytest.mark.system
+        return pytest.mark.system, pytest.mark.cluster, pytest.mark.timeout(900), *gate_marks(stored)
+    return () if stored == Stored(stored.release, "data") else (pytest.mark.system, *gate_marks(stored))
 
 
 @pytest.fixture(
@@ -52,44 +56,30 @@ def server(endpoints):
     return endpoints.gateway
 
 
-def digest(client, bucket, key, **options):
-    return hashlib.sha256(client.get_object(Bucket=bucket, Key=key, **options)["Body"].read()).hexdigest()
-
-
-def digests(client, bucket):
-    listed = client.list_objects_v2(Bucket=bucket).get("Contents", [])
-    return {one["Key"]: digest(client, bucket, one["Key"]) for one in listed}
-
-
-def admin_get(server, path):
-    status, content = ask(server, "GET", path)
-    assert status == 200, content
-    return content
-
-
-def recorded_fields(found, expected):
-    """A value without the fields that later releases have added to its records."""
-    if isinstance(expected, dict) and expected and isinstance(found, dict):
-        return {name: recorded_fields(found[name], value) for name, value in expected.items()}
-    return found
-
-
-def assert_same_fields(found, expected):
-    """Compare two lists of records."""
-    assert [recorded_fields(record, old) for record, old in zip(found, expected, strict=True)] == expected
-
-
 def missing_routes(server, expected):
     paths = admin_get(server, "/v1/openapi.json")["paths"]
     return set(expected) - {f"{method.upper()} {path}" for path, methods in paths.items() for method in methods}
 
 
 def missing_metrics(server, interface):
-    request = urllib.request.Request(f"{server.console}/metrics")
-    request.add_header("Authorization", f"Bearer {METRICS_TOKEN}")
-    with urllib.request.urlopen(request, timeout=30) as response:
-        types = re.findall(r"^# TYPE (\S+ \S+)$", response.read().decode(), re.MULTILINE)
+    types = re.findall(r"^# TYPE (\S+ \S+)$", metrics(server, METRICS_TOKEN), re.MULTILINE)
     return set(interface["metrics_seen"]) - set(types)
+
+
+def shared_values(file):
+    """Those of a settings file, as the release has recorded them."""
+    values = tomllib.loads(file.read_text())
+    authority = hashlib.sha256(Path(values["identity_ca_file"]).read_bytes()).hexdigest()
+    (domain,) = values["s3_domain"]
+    return {"s3_domain": domain, "metrics_token": values["metrics_token"], "identity_ca_file": authority}
+
+
+def assert_settings_in_force(machine, first_gateway, expected):
+    shared, gateway = expected["shared"], replace(first_gateway, host=machine.address)
+    assert shared_values(machine.directory.root / "gateway.toml") == shared
+    assert "# TYPE" in metrics(gateway, shared["metrics_token"])
+    response = gateway.raw().call("GET", "/small", headers={"host": f"plain.{shared['s3_domain']}"})
+    assert hashlib.sha256(response.body).hexdigest() == expected["objects"]["plain/small"]
 
 
 def restore_bucket(server, bucket):
@@ -182,7 +172,7 @@ def test_replication_rule_and_replica_are_kept(server, stored):
 def test_replication_rule_without_a_principal_works_until_its_account_is_denied(tmp_path):
     stored = Stored(next(each for each in RELEASES if each.name == "2162e517"), "data")
     source, target = (stored.expected()["replication"][name] for name in ("source", "destination"))
-    with serving(stored, tmp_path) as (server, _):
+    with serving(stored, tmp_path) as (server, *_):
         client = server.client()
         denial = {"Effect": "Deny", "Principal": "*", "Action": "s3:*", "Resource": f"arn:aws:s3:::{target}/denied"}
         client.put_bucket_policy(Bucket=target, Policy=json.dumps({"Statement": [denial]}))
@@ -229,9 +219,10 @@ def test_silences_are_kept_until_they_expire(endpoints, stored):
 
 def test_machines_and_their_zones_are_kept(endpoints, stored):
     expected = stored.expected()
-    if stored.archive != "nodes":
+    if stored.archive != "nodes":  # a restore brings no machines
         status, listing = ask(endpoints.manager, "GET", "/v1/cluster/machines")
-        assert status == 404 or listing["machines"] == []
+        listed = [] if status == 404 else listing["machines"]
+        assert [machine["name"] for machine in listed] == [machine.name for machine in endpoints.machines]
         return
     assert_same_fields(admin_get(endpoints.manager, "/v1/cluster/machines")["machines"], expected["machines"])
 
@@ -239,6 +230,19 @@ def test_machines_and_their_zones_are_kept(endpoints, stored):
         return recorded_fields(admin_get(endpoints.manager, "/v1/cluster")["zones"], expected["zones"])
 
     wait_until(lambda: zones() == expected["zones"], describe=zones)
+
+
+def test_shared_settings_are_in_force_and_a_restore_only_writes_them_to_a_file(endpoints, stored):
+    shared = stored.expected().get("shared", {})
+    in_force = shared if stored.archive == "nodes" else {}
+    if endpoints.machines:
+        listed = endpoints.machines[0].output("node", "configure")
+        assert re.findall(r"^(\w+) = ", listed, re.MULTILINE) == sorted(in_force)
+    for machine in endpoints.machines if in_force else ():
+        assert_settings_in_force(machine, endpoints.gateway, stored.expected())
+    if stored.variant == "node":
+        output = (endpoints.gateway.data_dir / "restore.txt").read_text()
+        assert shared_values(Path(re.search(r"`zapfs node configure (\S+)`", output)[1])) == shared
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
@@ -283,7 +287,7 @@ def test_every_route_and_metric_of_the_release_is_there(server, endpoints, store
 
 
 @pytest.mark.system
-@pytest.mark.parametrize("release", WITH_BACKUPS, ids=lambda path: path.name)
+@pytest.mark.parametrize("release", WITH_BACKUPS)
 def test_older_backups_and_checkpoints_pass_verification(release, tmp_path):
     for archive in ("data", "backup"):
         unpack(release / f"{archive}.tar.xz", tmp_path)

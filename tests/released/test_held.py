@@ -6,19 +6,18 @@ import shutil
 import pytest
 from botocore.exceptions import ClientError
 
-from tests.released.stores import RELEASES, Stored, backup_keys, prepare_server, serving
+from tests.released.stores import RELEASES, Stored, backup_keys, gate_marks, prepare_server, serving
 from tests.support.admin_api import ask
-from tests.support.backup.backups import zapfs
 
 HELD = [Stored(release, "held") for release in RELEASES if (release / "held.tar.xz").exists()]
 
 pytestmark = pytest.mark.system
 
 
-@pytest.mark.parametrize("stored", HELD, ids=Stored.name)
+@pytest.mark.parametrize("stored", [pytest.param(each, marks=gate_marks(each), id=each.name()) for each in HELD])
 def test_a_delayed_lock_and_a_backup_hold_outlast_garbage_collection(stored, tmp_path):
     expected = stored.expected()
-    with serving(stored, tmp_path) as (server, _):
+    with serving(stored, tmp_path) as (server, *_):
         # From 60 days after the release, the date is in doubt until it is confirmed.
         assert ask(server, "POST", "/v1/gc/resume", b'{"clock": true}')[0] == 200
         assert ask(server, "POST", "/v1/gc")[0] == 200
@@ -31,7 +30,11 @@ def test_a_delayed_lock_and_a_backup_hold_outlast_garbage_collection(stored, tmp
         shutil.rmtree(lost)
     backup = tmp_path / "held/backup"
     restored = prepare_server(stored, tmp_path)
-    zapfs(restored, "backup", "restore", backup / "destination", *backup_keys(backup), code=1)  # newer data exists
+    words = "backup", "restore", backup / "destination", *backup_keys(backup)
+    done = restored.launch_raw(list(map(str, words)), timeout_s=100)
+    assert "objects whose data is gone: 0" in done.stdout, done.stderr
+    has_newer_data = "belongs to no object: 0 chunks" not in done.stdout  # depends on the archive
+    assert done.returncode == int(has_newer_data), done.stderr
     with restored:
         bucket, key = expected["held"]["object"].split("/")
         body = restored.client().get_object(Bucket=bucket, Key=key)["Body"].read()

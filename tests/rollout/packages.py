@@ -69,12 +69,12 @@ def copy(host: Host, *paths: Path) -> None:
 
 
 def released_wheelhouse() -> Path:
-    """As `make wheelhouse` of the last release builds it."""
-    made = debian.cache_directory() / f"release-{releases.LATEST}" / "wheelhouse"
+    """As `make wheelhouse` of the last release without a package builds it."""
+    made = debian.cache_directory() / f"release-{releases.LAST_WITHOUT_PACKAGE}" / "wheelhouse"
     if not made.exists():
         with tempfile.TemporaryDirectory() as work:
             tree = Path(work, "tree")
-            releases.unpack(releases.LATEST, tree)
+            releases.unpack(releases.LAST_WITHOUT_PACKAGE, tree)
             options = ("--quiet", f"--constraint={tree}/requirements.txt", f"--wheel-dir={made}.part")
             call(sys.executable, "-m", "pip", "wheel", *options, f"{tree}[amqp,c-parser,kafka,nats,redis]")
         made.with_suffix(".part").rename(made)

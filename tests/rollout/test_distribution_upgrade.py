@@ -1,4 +1,4 @@
-"""A node cluster of the last release moves to the package, and then from Debian 12 to 13, while clients write."""
+"""A node cluster of release 0.5.0 moves to the package, and then from Debian 12 to 13, while clients write."""
 
 import json
 import re
@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.chaos.upgrade import releases
+from tests.chaos.upgrade.releases import LAST_WITHOUT_PACKAGE
 from tests.rollout import debian, packages
 from tests.rollout.cluster import running_load
 from tests.rollout.engine import until
@@ -23,9 +23,9 @@ UNATTENDED = "set -e; export DEBIAN_FRONTEND=noninteractive"
 def install_release(host: Host) -> None:
     """As its own manual does."""
     packages.copy(host, packages.released_wheelhouse())
-    mariadb = blocks("cluster.md", "packages", releases.LATEST)[0]
+    mariadb = blocks("cluster.md", "packages", LAST_WITHOUT_PACKAGE)[0]
     host.download("install", "python3-venv", *mariadb.splitlines()[0].split()[3:])
-    host.ssh(f"{UNATTENDED}\n{blocks('server.md', 'server', releases.LATEST)[0]}\n{mariadb}")
+    host.ssh(f"{UNATTENDED}\n{blocks('server.md', 'server', LAST_WITHOUT_PACKAGE)[0]}\n{mariadb}")
 
 
 @contextmanager
@@ -59,13 +59,13 @@ def upgrade_distribution(run: Run, host: Host) -> None:
     until(lambda: listing(host).get("highly_available"), f"{host.name} has not caught up")
 
 
-def test_no_request_fails_from_the_last_release_on_debian_12_to_the_package_on_debian_13(run: Run) -> None:
+def test_no_request_fails_from_wheels_on_debian_12_to_the_package_on_debian_13(run: Run) -> None:
     hosts = run.boot(3, system=debian.FRESH_12)
     files = sorted(packages.built().glob("*.deb"))
     for host in hosts:
         install_release(host)
     first = hosts[0]
-    commands = re.findall(r"zapfs node join .*", first.ssh(blocks("cluster.md", "first", releases.LATEST)[0]))
+    commands = re.findall(r"zapfs node join .*", first.ssh(blocks("cluster.md", "first", LAST_WITHOUT_PACKAGE)[0]))
     for host, command in zip(hosts[1:], commands, strict=True):
         host.ssh(command)
     lines = first.ssh("cat /var/lib/zapfs/node/manager/secrets/root-credentials").split()

@@ -104,11 +104,11 @@ def test_server_is_installed_upgraded_and_purged_without_losing_data(run, boot, 
         host.ssh("apt-get install --yes ./zapfs_90.1_*.deb")
 
 
-def test_server_of_the_last_release_moves_to_the_package_in_place(run, boot, tmp_path):
+def test_server_that_was_installed_from_wheels_moves_to_the_package_in_place(run, boot, tmp_path):
     host = boot(debian.FRESH_12)
     packages.copy(host, packages.released_wheelhouse())
     host.download("install", "python3-venv")
-    for block in blocks("server.md", "server", releases.LATEST)[:2]:
+    for block in blocks("server.md", "server", releases.LAST_WITHOUT_PACKAGE)[:2]:
         host.ssh(f"set -e\n{block}")
     reader = Reader(run, host, tmp_path)
     reader.upload()

@@ -96,6 +96,7 @@ class Server:
     host: str = "127.0.0.1"  # of the clients, for a server that was started in another way
     s3_port: int = 0
     admin_port: int = 0
+    keeps_ports: bool = False  # instead of choosing free ones at each start
     process: subprocess.Popen[bytes] | None = None
 
     # --- life
@@ -103,7 +104,8 @@ class Server:
     def start(self, seconds: float = START_SECONDS_MAX) -> "Server":
         """Start and wait until /ready returns 200. A port lost to somebody else is chosen again."""
         for _ in range(PORT_ATTEMPTS):
-            self.s3_port, self.admin_port = free_port(), free_port()
+            if not self.keeps_ports:
+                self.s3_port, self.admin_port = free_port(), free_port()
             self._launch()
             if self._wait_ready(seconds):
                 return self

@@ -14,9 +14,17 @@ from app.config.settings import OLD_NAMES
 from tests.support.archive import unpack_archive
 from tests.support.server import ROOT
 
-COMMITS = {"0.1.0": "4eb2e79", "0.2.0": "87e6b5d", "0.3.0": "2162e517", "0.4.0": "da679f99", "0.5.0": "5191a150"}
+COMMITS = {
+    "0.1.0": "4eb2e79",
+    "0.2.0": "87e6b5d",
+    "0.3.0": "2162e517",
+    "0.4.0": "da679f99",
+    "0.5.0": "5191a150",
+    "0.6.0": "a6bfb0c1",
+}
 FIRST = COMMITS["0.1.0"]
 LATEST = list(COMMITS.values())[-1]
+LAST_WITHOUT_PACKAGE = COMMITS["0.5.0"]  # its guide installs wheels into /opt/zapfs
 _NEW_NAMES = {name: old for old, name in OLD_NAMES.items()}
 
 

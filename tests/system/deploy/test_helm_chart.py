@@ -17,6 +17,7 @@ import pytest
 import yaml
 
 from app.config.settings import ACCEPTED_NAMES, OLD_NAMES, SETTINGS, Settings, resolve_settings
+from tests.chaos.upgrade.releases import COMMITS
 from tests.support import helm
 from tests.support.server import ROOT, clean_environment
 
@@ -626,9 +627,7 @@ def test_a_secret_of_digits_keeps_its_digits() -> None:
 
 
 @pytest.mark.parametrize("mode", ["cluster", "server"])
-@pytest.mark.parametrize(
-    "release", ["87e6b5d", "2162e517", "da679f99", "5191a150"], ids=["0.2.0", "0.3.0", "0.4.0", "0.5.0"]
-)
+@pytest.mark.parametrize("release", [pytest.param(COMMITS[name], id=name) for name in COMMITS if name != "0.1.0"])
 def test_the_chart_renders_with_the_reused_defaults_of_an_earlier_release(tmp_path, release, mode):
     chart = shutil.copytree(helm.CHART, tmp_path / "zapfs")
     defaults = subprocess.check_output(["git", "show", f"{release}:./values.yaml"], cwd=helm.CHART)
