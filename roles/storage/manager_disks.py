@@ -50,8 +50,9 @@ from app.runtime import disk_space
 from app.runtime.tasks import Throttle
 from app.runtime.telemetry.metrics import Readings
 from app.runtime.telemetry.tolerated import warn_on_error
+from app.services.background.former_disk_move import FormerDiskEmptier
 from app.services.background.quarantine import is_garbage
-from app.services.background.rewriting import ChunkRewriter, FormerDiskEmptier
+from app.services.background.rewriting import ChunkRewriter
 from app.services.census.suspects import Suspect, queue_suspects
 from app.services.cluster import census_exchange
 from app.services.cluster.admin import ClusterStatus, safety_gauges

@@ -1,7 +1,7 @@
 """The chunk store of a server that had a single disk before it had several.
 
 New chunks are placed on the disks. Older ones are read from where they are until they have been moved
-(app/services/background/rewriting.py).
+(app/services/background/former_disk_move.py).
 """
 
 from collections.abc import Iterator, Sequence

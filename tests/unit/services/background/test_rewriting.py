@@ -19,8 +19,9 @@ from app.core.s3.headers import WriteOptions
 from app.core.s3.multipart import RequestedPart
 from app.ports.storage import BlobName
 from app.runtime.tasks import Throttle
+from app.services.background.former_disk_move import FormerDiskEmptier
 from app.services.background.lifecycle import StorageClassTransitions
-from app.services.background.rewriting import ChunkRewriter, FormerDiskEmptier, PacedRewriter, RewriteUnfinished
+from app.services.background.rewriting import ChunkRewriter, PacedRewriter, RewriteUnfinished
 from app.services.context import ObjectRef, UploadBody
 from app.services.s3.multipart import UploadTarget
 from tests.support.in_process_server import QUARANTINE_S, BytesBody
@@ -102,7 +103,7 @@ def test_parts_and_inline_contents_move_too(rig: Rig) -> None:
 
 
 def test_former_disk_is_emptied_of_the_parts_of_open_uploads(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("app.services.background.rewriting._PAGE_VERSIONS", 2)
+    monkeypatch.setattr("app.services.background.former_disk_move._PAGE_VERSIONS", 2)
     zapfs, name, uploads = rig.zapfs, ObjectRef("bucket", b"k"), []
     for seed in range(3):
         upload = zapfs.multipart.create(zapfs.call(), name, WriteOptions(Attributes()), "", "")
