@@ -5,19 +5,20 @@ Memory holds one chunk at a time. A chunk is durable and verified in its new pla
 
 import math
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from typing import Final
 
 from app.core import limits
 from app.core.checksums import hasher
 from app.core.errors import Conflict, Corrupt, Missing
-from app.core.model import BlobId, Bucket, ChunkEntry, RefId, Upload, Version
+from app.core.model import BlobId, Bucket, ChunkEntry, ChunkId, RefId, Upload, Version
 from app.core.partitions import beside, is_digest_of, partition_digest
 from app.core.placement.cluster_map import blob_id_for, chunk_id_for, profile_number_of
 from app.ports.metadata import ChunkMove, MetadataStore
-from app.ports.storage import BlobName, ChunkStore
+from app.ports.storage import BlobName, ChunkReader, ChunkStore
 from app.runtime.tasks import ThreadPool, Throttle
 from app.services.context import ClockAndIds
-from app.services.placement.former_disk import placed_store
+from app.services.placement.former_disk import is_on_former_disk, is_placed, placed_store
 from app.services.storage.reader import ChunkOpener
 from app.services.storage.storage_classes import ProfileSelector
 from app.services.storage.writer import CHUNK_ID_ALGORITHM
@@ -61,8 +62,12 @@ class ChunkRewriter:
 
         Raises as `move`."""
         profile = self._profiles.options_for(bucket, storage_class).profile
+
+        def is_misplaced(blob_id: BlobId) -> bool:
+            return profile_number_of(blob_id) != profile or is_on_former_disk(self._chunks, blob_id)
+
         if profile:
-            self.move(version, profile, lambda blob_id: profile_number_of(blob_id) != profile, on_moved)
+            self.move(version, profile, is_misplaced, on_moved)
 
     def move(self, version: Version, profile: int, is_misplaced: _Misplaced, on_moved: _Moved = None) -> int:
         """Store the misplaced chunks of a version again, with this profile. Returns their bytes. `on_moved` gets the
@@ -80,6 +85,16 @@ class ChunkRewriter:
         """As `move`, for the parts of an open multipart upload."""
         return self._move_contents(self._parts(upload.upload_id), profile, is_misplaced, on_moved)
 
+    def replace_blob(self, chunk: ChunkEntry, ref_id: RefId, profile: int) -> None:
+        """Store a chunk again with this profile, under its present id. `ref_id`: one of its references. Raises as
+        `move`."""
+        data, _ = self._read(chunk, self._present.open)
+        begun_ms = self._sources.now_ms()
+        new = self._put(chunk.chunk_id, data, ref_id, profile)
+        del data
+        with self._verified(new, begun_ms):
+            self._replace(chunk.blob_id, new, ref_id)
+
     def _move_contents(
         self, contents: Iterable[RefId], profile: int, is_misplaced: _Misplaced, on_moved: _Moved
     ) -> int:
@@ -89,13 +104,22 @@ class ChunkRewriter:
             while more:
                 page = self._store.content_page(ref_id, number)
                 for entry in dict.fromkeys(page.chunks):
-                    if is_misplaced(entry.blob_id):
+                    if self._must_move(ref_id, entry, is_misplaced):
                         self._move(ref_id, number, entry, profile)
                         moved += entry.length
                         if on_moved is not None:
                             on_moved(entry.length)
                 number, more = number + 1, page.more
         return moved
+
+    def _must_move(self, ref_id: RefId, entry: ChunkEntry, is_misplaced: _Misplaced) -> bool:
+        """The blob in the chunk's row decides. It has the profile of the listed one, unless that is from a single
+        disk. An entry whose blob from there was replaced is moved too: the replacement may suit another version."""
+        if not is_placed(self._chunks, entry.chunk_id, entry.blob_id):
+            blob_id = self._store.chunks_live([entry.chunk_id], ref_id).get(entry.chunk_id, entry.blob_id)
+            if blob_id != entry.blob_id:
+                return True
+        return is_misplaced(entry.blob_id)
 
     def _parts(self, upload_id: RefId) -> Iterator[RefId]:
         after = 0
@@ -104,38 +128,64 @@ class ChunkRewriter:
             after = parts[-1].number
 
     def _move(self, ref_id: RefId, page: int, old: ChunkEntry, profile: int) -> None:
-        data, digest = self._read(old)
+        data, digest = self._read(old, self._present.open)
         chunk_id = chunk_id_for(profile, partition_digest(digest, ref_id))
-        blob_id = self._store.chunks_live([chunk_id], ref_id).get(chunk_id)
-        uploaded, begun_ms = blob_id is None, self._sources.now_ms()
-        if blob_id is None:
-            blob_id = blob_id_for(profile, self._sources.new_id())
-            # The reference id is new: if this process ends here, garbage collection finds no such reference, and
-            # deletes the blob as an orphan.
-            self._chunks.put(BlobName(blob_id, chunk_id, beside(self._sources.new_id(), ref_id)), memoryview(data))
-        new = ChunkEntry(chunk_id, blob_id, old.length)
+        live = self._store.chunks_live([chunk_id], ref_id).get(chunk_id)
+
+        def refer_to(new: ChunkEntry) -> None:
+            not_before_ms = self._sources.now_ms() + self._grace_ms
+            self._store.chunk_move(ChunkMove(ref_id, page, old, new, live is None, not_before_ms))
+
+        if live is not None and is_placed(self._chunks, chunk_id, live):
+            new = ChunkEntry(chunk_id, live, old.length)
+            del data
+            self._verify(new)
+            refer_to(new)
+            return
+        begun_ms = self._sources.now_ms()
+        new = self._put(chunk_id, data, ref_id, profile)
         del data
+        with self._verified(new, begun_ms):
+            if live is None:
+                refer_to(new)
+                return
+            # A single disk names a chunk by its whole digest, and 1 digest in 256 ends with the profile's number.
+            self._replace(live, new, ref_id)
+        refer_to(new)  # if this fails, the new blob must stay: the chunk's row names it
+
+    def _put(self, chunk_id: ChunkId, data: bytearray, ref_id: RefId, profile: int) -> ChunkEntry:
+        blob_id = blob_id_for(profile, self._sources.new_id())
+        # The reference id is new: if this process ends before a row names the blob, garbage collection finds no such
+        # reference, and deletes the blob as an orphan.
+        self._chunks.put(BlobName(blob_id, chunk_id, beside(self._sources.new_id(), ref_id)), memoryview(data))
+        return ChunkEntry(chunk_id, blob_id, len(data))
+
+    @contextmanager
+    def _verified(self, new: ChunkEntry, begun_ms: int) -> Iterator[None]:
+        """Verify a new blob, which the block publishes in one transaction. Deletes it if either is refused."""
         try:
             self._verify(new)
-            now_ms = self._sources.now_ms()
-            if uploaded and not 0 <= now_ms - begun_ms <= limits.ATTEMPT_SECONDS_MAX * 1000:
+            if not 0 <= self._sources.now_ms() - begun_ms <= limits.ATTEMPT_SECONDS_MAX * 1000:
                 raise Conflict("the write took so long that its blob may have been deleted as an orphan")
-            self._store.chunk_move(ChunkMove(ref_id, page, old, new, uploaded, now_ms + self._grace_ms))
+            yield
         except (Conflict, Missing):  # nothing refers to the new blob
-            if uploaded:
-                self._chunks.delete(blob_id)
+            self._chunks.delete(new.blob_id)
             raise
 
+    def _replace(self, old: BlobId, new: ChunkEntry, ref_id: RefId) -> None:
+        if self._store.chunk_replace(new.chunk_id, old, new.blob_id, ref_id) != new.blob_id:
+            raise Conflict("the chunk was released or got another blob meanwhile")
+
     def _verify(self, new: ChunkEntry) -> None:
-        try:
-            self._read(new)
+        try:  # only this blob: the chunk's row may still name the old one
+            self._read(new, lambda entry: self._chunks.open(entry.blob_id, entry.length))
         except Missing as error:
             raise Conflict("the new blob was deleted as an orphan before it was verified") from error
 
-    def _read(self, entry: ChunkEntry) -> tuple[bytearray, bytes]:
+    def _read(self, entry: ChunkEntry, open_blob: Callable[[ChunkEntry], ChunkReader]) -> tuple[bytearray, bytes]:
         """The bytes of a chunk, and their digest. Raises Corrupt when it is not that of the chunk's id."""
         data = bytearray(entry.length)
-        with self._present.open(entry) as reader:
+        with open_blob(entry) as reader:
             for start in range(0, entry.length, limits.SLICE_BYTES):
                 piece = reader.read(start, min(limits.SLICE_BYTES, entry.length - start))
                 data[start : start + len(piece)] = piece

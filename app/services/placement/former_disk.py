@@ -8,7 +8,8 @@ from collections.abc import Iterator, Sequence
 from heapq import merge
 from typing import Protocol
 
-from app.core.model import BlobId
+from app.core.model import BlobId, ChunkId
+from app.core.placement.cluster_map import fragment_index, profile_number_of
 from app.ports.storage import BlobFootprint, BlobName, ChunkReader, ChunkStore, ChunkStoreStats
 from app.services.placement.fragments import PlacementDeps
 from app.services.placement.store import ClusterChunkStore
@@ -88,6 +89,19 @@ class GrownChunkStore:
 
     def _store_of(self, blob_id: BlobId) -> ChunkStore:
         return self.former if self.former.has_many([blob_id])[0] else self.placed
+
+
+def is_on_former_disk(chunks: ChunkStore, blob_id: BlobId) -> bool:
+    """False for a store without one."""
+    return isinstance(chunks, GrownChunkStore) and chunks.former.has_many([blob_id])[0]
+
+
+def is_placed(chunks: ChunkStore, chunk_id: ChunkId, blob_id: BlobId) -> bool:
+    """Whether a blob was made for the devices, with the profile that the chunk's id names.
+
+    The ids of a single disk end with random bytes, so they can look like that by chance."""
+    has_form = not fragment_index(blob_id) and profile_number_of(blob_id) == chunk_id[-1]
+    return has_form and not is_on_former_disk(chunks, blob_id)
 
 
 def layout_of(chunks: ChunkStore) -> PlacementDeps | None:
