@@ -39,7 +39,7 @@ from app.core.space.report import SpaceReport
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.operations.node import server_places
 from app.operations.node.data_dir import DataDir
-from app.operations.storage import local_devices
+from app.operations.storage import local_devices, stores
 from app.operations.storage.database_status import metadata_copies
 from app.operations.storage.degraded_writes import DegradedWrites
 from app.operations.storage.local_devices import index_conditions
@@ -52,7 +52,7 @@ from app.runtime.telemetry.metrics import Readings
 from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.background.former_disk_move import FormerDiskEmptier
 from app.services.background.quarantine import is_garbage
-from app.services.background.rewriting import ChunkRewriter
+from app.services.background.rewriting import CompleteChunkRewriter
 from app.services.census.suspects import Suspect, queue_suspects
 from app.services.cluster import census_exchange
 from app.services.cluster.admin import ClusterStatus, safety_gauges
@@ -298,10 +298,11 @@ def _empty_former_disk(
     if not isinstance(chunks, GrownChunkStore):
         return bool
     settings, profiles = running.config.settings, ProfileSelector(placement)
-    rewriter = ChunkRewriter(store, chunks, profiles, running.offload, CLOCK_AND_IDS, settings.gc_grace_s * 1000)
+    grace_ms = settings.gc_grace_s * 1000
+    rewriter = CompleteChunkRewriter(store, chunks, profiles, running.offload, CLOCK_AND_IDS, grace_ms)
     throttle = Throttle(lambda: settings.heal_bytes_per_s or conversion.REWRITE_BYTES_PER_S, monotonic, gevent.sleep)
-    emptier = FormerDiskEmptier(store, chunks.former, rewriter, profiles, throttle)
-    running.run_every_until_idle("former disk", _EMPTY_SECONDS, emptier.step)
+    emptier = FormerDiskEmptier(store, chunks.former, stores.server_device_id(settings), rewriter, placement, throttle)
+    running.run_every_until_idle("former disk", _EMPTY_SECONDS, emptier.step).run_now()
     return lambda: not emptier.is_done
 
 

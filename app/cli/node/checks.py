@@ -70,7 +70,8 @@ def server_problems(server: Path, devices: Sequence[str]) -> Iterator[str]:
     if (directory.device / DEVICE_MARKER).exists():
         yield (
             "the server keeps object data in its data directory. Start it with `devices`, wait until `zapfs admin "
-            "status` shows that the data has moved, and restart it once (docs/reference/disks.md)"
+            "status` shows that the data has moved and garbage collection has emptied chunks/device-0/segments, and "
+            "restart it once (docs/reference/disks.md)"
         )
     elif missing := _unlisted_devices(server, devices):
         yield (

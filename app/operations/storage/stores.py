@@ -13,6 +13,7 @@ from app.adapters.metadata.mysql_address import MysqlAddress, parse_mysql_url
 from app.adapters.metadata.sqlite_memory import limit_page_caches
 from app.adapters.metadata.store import SqliteStore, SqlStore
 from app.adapters.storage.device_files import DeviceFiles
+from app.adapters.storage.recovery import read_marker
 from app.adapters.storage.store import SegmentStore
 from app.core.health.database_space import sqlite_floor
 from app.core.placement.cluster_map import ZSTD
@@ -32,6 +33,12 @@ _SPACE_CHECK_SECONDS = 0.01
 def server_device(settings: StorageOptions) -> DeviceFiles:
     """The device of `zapfs server`."""
     return replace(disk_files(settings, str(DataDir(settings.data_dir).device)), locks=None, has_groups=False)
+
+
+def server_device_id(settings: StorageOptions) -> str:
+    """The ID of that device, "" before its first recovery. Raises Corrupt, OSError."""
+    marker = read_marker(server_device(settings))
+    return "" if marker is None else marker.device_id
 
 
 def migrate_metadata(settings: StorageOptions) -> None:

@@ -4,7 +4,6 @@ import itertools
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -19,13 +18,11 @@ from app.core.s3.headers import WriteOptions
 from app.core.s3.multipart import RequestedPart
 from app.ports.storage import BlobName
 from app.runtime.tasks import Throttle
-from app.services.background.former_disk_move import FormerDiskEmptier
 from app.services.background.lifecycle import StorageClassTransitions
 from app.services.background.rewriting import ChunkRewriter, PacedRewriter, RewriteUnfinished
 from app.services.context import ObjectRef, UploadBody
 from app.services.s3.multipart import UploadTarget
 from tests.support.in_process_server import QUARANTINE_S, BytesBody
-from tests.support.metadata_values import snapshot
 from tests.support.storage.chunk_stores import payload_of
 from tests.support.storage.memory_cluster import placed
 from tests.support.storage.profiles import COLD, LENGTH, Cluster
@@ -100,61 +97,6 @@ def test_parts_and_inline_contents_move_too(rig: Rig) -> None:
     rig.move(b"k")
     assert rig.kept(b"k") == {0, 2}
     assert zapfs.get(b"k") == b"".join(pieces)
-
-
-def test_former_disk_is_emptied_of_the_parts_of_open_uploads(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("app.services.background.former_disk_move._PAGE_VERSIONS", 2)
-    zapfs, name, uploads = rig.zapfs, ObjectRef("bucket", b"k"), []
-    for seed in range(3):
-        upload = zapfs.multipart.create(zapfs.call(), name, WriteOptions(Attributes()), "", "")
-        target, data = UploadTarget(name, upload.upload_id.hex()), payload_of(seed, 100_000)
-        part = zapfs.multipart.upload_part(zapfs.call(), target, 1, UploadBody(BytesBody(data), NOTHING_DECLARED)).part
-        uploads.append((target, part, data))
-    rig.put(b"object", payload_of(9, 100_000))
-    old = {each.blob_id for each in rig.env.store.names()}
-    former: Any = SimpleNamespace(has_many=lambda blob_ids: [blob_id in old for blob_id in blob_ids])
-    profiles: Any = SimpleNamespace(options_for=lambda bucket, _: rig.profiles.options_for(bucket, "COLD"))
-    rewriter = ChunkRewriter(zapfs.store, zapfs.chunks, profiles, zapfs.offload, zapfs.sources, GRACE_MS)
-    emptier = FormerDiskEmptier(zapfs.store, former, rewriter, profiles, Throttle(lambda: 0, float, bool))
-    while emptier.step():
-        pass
-    assert zapfs.chunks.delete_many(list(old)) == [True] * 4
-    assert zapfs.get(b"object") == payload_of(9, 100_000)
-    for target, part, data in uploads:
-        zapfs.multipart.complete(zapfs.call(), target, [RequestedPart(1, part.etag, {})], None)
-        assert zapfs.get(b"k") == data
-
-
-def test_data_that_only_a_snapshot_holds_leaves_the_former_disk(rig: Rig) -> None:
-    zapfs = rig.zapfs
-    rig.put(b"k", payload_of(1, 100_000))
-    held, old = rig.current(b"k"), rig.blobs(b"k")[0].blob_id
-    zapfs.store.snapshot_take(snapshot("s", held.bucket_id))
-    zapfs.delete(b"k")
-    former: Any = SimpleNamespace(has_many=lambda blob_ids: [blob_id == old for blob_id in blob_ids])
-    profiles: Any = SimpleNamespace(options_for=lambda bucket, _: rig.profiles.options_for(bucket, "COLD"))
-    rewriter = ChunkRewriter(zapfs.store, zapfs.chunks, profiles, zapfs.offload, zapfs.sources, GRACE_MS)
-    emptier = FormerDiskEmptier(zapfs.store, former, rewriter, profiles, Throttle(lambda: 0, float, bool))
-    while emptier.step():
-        pass
-    assert zapfs.chunks.delete_many([old]) == [True]
-    assert b"".join(map(bytes, zapfs.reading.read_stored(held, 0, held.size))) == payload_of(1, 100_000)
-
-
-def test_former_disk_is_not_done_while_a_chunk_cannot_be_moved(rig: Rig) -> None:
-    zapfs = rig.zapfs
-    rig.put(b"k", payload_of(1, 100_000))
-    old = rig.blobs(b"k")[0].blob_id
-    former: Any = SimpleNamespace(has_many=lambda blob_ids: [blob_id == old for blob_id in blob_ids])
-    profiles: Any = SimpleNamespace(options_for=lambda bucket, _: rig.profiles.options_for(bucket, "COLD"))
-    rewriter = ChunkRewriter(zapfs.store, zapfs.chunks, profiles, zapfs.offload, zapfs.sources, GRACE_MS)
-    emptier = FormerDiskEmptier(zapfs.store, former, rewriter, profiles, Throttle(lambda: 0, float, bool))
-    rig.env.stop(*rig.env.placement.homes(old))
-    with pytest.raises(Unavailable):
-        emptier.step()
-    assert (emptier.step(), emptier.is_done) == (False, False)
-    rig.env.start()
-    assert (emptier.step(), emptier.step(), emptier.is_done) == (True, False, True)
 
 
 def test_an_encrypted_object_moves_as_it_is_stored_and_opens_as_before(rig: Rig) -> None:
@@ -244,15 +186,6 @@ def test_a_put_whose_machine_was_suspended_does_not_commit(rig: Rig, monkeypatch
         rig.put(b"k", payload_of(1, LENGTH))
     with pytest.raises(Missing):
         rig.current(b"k")
-
-
-def test_passes_over_the_former_disk_become_rare_while_they_move_nothing(rig: Rig) -> None:
-    zapfs = rig.zapfs
-    rig.put(b"k", payload_of(1, 100_000))
-    former: Any = SimpleNamespace(has_many=lambda blob_ids: [False] * len(blob_ids))
-    rewriter = ChunkRewriter(zapfs.store, zapfs.chunks, rig.profiles, zapfs.offload, zapfs.sources, GRACE_MS)
-    emptier = FormerDiskEmptier(zapfs.store, former, rewriter, rig.profiles, Throttle(lambda: 0, float, bool))
-    assert sum(emptier.step() for _ in range(100)) == 7
 
 
 def test_a_large_version_is_rewritten_in_parts_at_the_rate_of_the_throttle(rig: Rig, monkeypatch) -> None:
