@@ -5,6 +5,8 @@ python -m tests.model.healing [--seeds 500] [--first 0] [--steps 120]
 
 import argparse
 import sys
+from collections import Counter
+from functools import partial
 from time import monotonic
 from unittest.mock import patch
 
@@ -16,6 +18,7 @@ from app.core.cluster.state import LAYOUT_CHANGES
 from app.core.placement.cluster_map import IN, OUT, SCRUB, HealSettings, blob_id_of, fragment_id, fragment_index
 from app.services.healing.redundancy import fragment_homes
 from tests.model.healing_changes import ChangingWorld
+from tests.model.healing_rewrites import rewrite_some
 from tests.model.healing_world import World
 
 QUIET_ROUNDS_MAX = 60
@@ -50,6 +53,7 @@ def _run_changes(world, steps):
         world.fill: 2,
         world.define_profile: 0.5,
         world.compare_all: 4,
+        partial(rewrite_some, world): 5,
     }
     for _ in range(24):
         world.write()
@@ -164,14 +168,16 @@ def main():
     parser.add_argument("--first", type=int, default=0)
     parser.add_argument("--steps", type=int, default=120)
     options = parser.parse_args()
-    begun, failed, deletes = monotonic(), 0, 0
+    begun, failed, counts = monotonic(), 0, Counter()
     for seed in range(options.first, options.first + options.seeds):
         try:
-            deletes += run(seed, options.steps).floors.checked
+            world = run(seed, options.steps)
+            counts.update(world.rewrites, deletions=world.floors.checked)
         except AssertionError as error:
             failed += 1
             print(f"seed {seed}: {error}", flush=True)
-    print(f"{options.seeds} seeds, {failed} failed, {deletes} deletions checked, {monotonic() - begun:.0f} s")
+    checked = "{deletions} deletions and {done} rewrites checked, {refused} rewrites refused".format_map(counts)
+    print(f"{options.seeds} seeds, {failed} failed, {checked}, {monotonic() - begun:.0f} s")
     return int(failed > 0)
 
 

@@ -20,6 +20,7 @@ from app.core.placement.cluster_map import (
     DeviceReport,
     NodeHealth,
     NodeReport,
+    blob_id_of,
     erasure_coded_profile,
     replicated_profile,
 )
@@ -131,6 +132,11 @@ class ChangingWorld(World):
             machines, _, _ = survived_at_home(self.truth, blob.profile, homes)
             zones = min(self.promised(self.truth, blob.profile)[2], 1)
             check_at_least(self.survived(blob), (min(machines, 1), 0, zones), f"an upload of {blob.profile.text}")
+
+    def collect_orphans(self):
+        """Including the blobs of rewrites that failed."""
+        for device in (device for number, device in self.devices.items() if self.answers(number)):
+            device.held_by_id = {one: held for one, held in device.held_by_id.items() if blob_id_of(one) in self.live}
 
     def survived(self, blob):
         return failures_survived(self.truth, blob.profile, self.floors.places().get(blob.name.blob_id, ()))

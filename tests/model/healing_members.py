@@ -103,11 +103,13 @@ class Member:
 class Blob:
     """What was promised of a blob."""
 
-    def __init__(self, name, profile, chunk, fragments, epoch):
+    def __init__(self, name, profile, chunk, epoch):
         self.name = name
         self.profile = profile
         self.chunk = chunk
-        self.fragments = fragments
+        self.fragments = [chunk] * profile.width
+        if profile.erasure:
+            self.fragments = [bytes(each) for each in codec_for(profile.data, profile.parity).encode(chunk)]
         self.epoch = epoch
 
     def named(self, index):

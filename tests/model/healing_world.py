@@ -11,12 +11,13 @@ from dataclasses import replace
 from random import Random
 
 import gevent
+from blake3 import blake3
 
-from app.adapters.storage.codecs import codec_for
 from app.core.cluster import ClusterState, apply
 from app.core.cluster.commands import FoundCluster, PutProfile, RegisterNode, SetDeviceState
 from app.core.errors import Full, Unavailable
 from app.core.model import make_id
+from app.core.partitions import partition_digest
 from app.core.placement.cluster_map import (
     DRAINING,
     IN,
@@ -24,6 +25,7 @@ from app.core.placement.cluster_map import (
     WAITING,
     blob_id_for,
     blob_id_of,
+    chunk_id_for,
     erasure_coded_profile,
     fragment_id,
     fragment_index,
@@ -66,6 +68,7 @@ class World:
         self.calling = None  # the member whose turn is calling a device; None = the model itself
         self.kill_in = 0
         self.races = 0
+        self.rewrites = Counter()
         self.dead = set()  # devices that will not respond before they come in again, empty
         self.floors = Floors(self)
         self.epoch_s = self.now_s  # when the current epoch began
@@ -269,12 +272,10 @@ class World:
 
     def made(self, profile):
         """A new blob, nowhere yet."""
-        chunk = self.random.randbytes(CHUNK)
-        fragments = [chunk] * profile.width
-        if profile.erasure:
-            fragments = [bytes(f) for f in codec_for(profile.data, profile.parity).encode(chunk)]
-        name = BlobName(blob_id_for(profile.number, self.fresh_id()), self.random.randbytes(32), self.fresh_id())
-        return Blob(name, profile, chunk, fragments, self.truth.current.epoch)
+        chunk, ref_id = self.random.randbytes(CHUNK), self.fresh_id()
+        chunk_id = chunk_id_for(profile.number, partition_digest(blake3(chunk).digest(), ref_id))
+        name = BlobName(blob_id_for(profile.number, self.fresh_id()), chunk_id, ref_id)
+        return Blob(name, profile, chunk, self.truth.current.epoch)
 
     def answers(self, number):
         return self.node_of(number).up and number not in self.dead

@@ -20,6 +20,7 @@ from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStoreStats
 from app.runtime.tasks import Throttle
 from app.services.background.holds import held_data
+from app.services.background.rewrite_guard import WeakerChunk
 from app.services.background.rewriting import CompleteChunkRewriter, IncompleteChunk
 from app.services.context import CommandSubmitter
 from app.services.healing.redundancy import ClusterView
@@ -119,7 +120,7 @@ class ProfileConverter:
             has_more = all(self._handle(view.placement, job, position, row) for row in page)
         except _StepEnded:
             has_more = True
-        except (_SpaceIsShort, IncompleteChunk) as reason:
+        except (_SpaceIsShort, IncompleteChunk, WeakerChunk) as reason:
             self._report(job, position, str(reason))
             return False
         except Full:
@@ -172,7 +173,7 @@ class ProfileConverter:
         stored, cursor = row
         try:
             self._convert(placement, job.storage_class, stored, partial(self._count, position))
-        except (Full, IncompleteChunk):
+        except (Full, IncompleteChunk, WeakerChunk):
             raise
         except StoreError as error:
             self._attempts += 1

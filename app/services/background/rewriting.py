@@ -17,8 +17,9 @@ from app.core.placement.cluster_map import blob_id_for, chunk_id_for, profile_nu
 from app.ports.metadata import ChunkMove, MetadataStore
 from app.ports.storage import BlobName, ChunkReader, ChunkStore
 from app.runtime.tasks import ThreadPool, Throttle
+from app.services.background.rewrite_guard import RewriteGuard, WeakerChunk
 from app.services.context import ClockAndIds
-from app.services.placement.former_disk import is_on_former_disk, is_placed, placed_store
+from app.services.placement.former_disk import is_on_former_disk, is_placed, layout_of, placed_store
 from app.services.storage.reader import ChunkOpener
 from app.services.storage.storage_classes import ProfileSelector
 from app.services.storage.writer import CHUNK_ID_ALGORITHM
@@ -56,6 +57,7 @@ class ChunkRewriter:
         self._offload = offload
         self._sources = sources
         self._grace_ms = grace_ms
+        self._guard = None if layout_of(chunks) is None else RewriteGuard(placed_store(chunks))
 
     def rewrite(self, bucket: Bucket, version: Version, storage_class: str, on_moved: _Moved = None) -> None:
         """Store every chunk of a version with the profile of `storage_class`; durable on return. Inline bytes stay.
@@ -74,7 +76,7 @@ class ChunkRewriter:
         length of each, and may raise to interrupt the move.
 
         Raises Missing or Conflict when the version was deleted or changed meanwhile, Corrupt for a damaged chunk,
-        Full, and Unavailable.
+        Full, and Unavailable. The latter includes WeakerChunk.
         """
         if not version.attributes.is_here:
             return 0
@@ -92,7 +94,7 @@ class ChunkRewriter:
         begun_ms = self._sources.now_ms()
         new = self._put(chunk.chunk_id, data, ref_id, profile)
         del data
-        with self._verified(new, begun_ms):
+        with self._verified(new, begun_ms, self._verify):
             self._replace(chunk.blob_id, new, ref_id)
 
     def _move_contents(
@@ -128,9 +130,18 @@ class ChunkRewriter:
             after = parts[-1].number
 
     def _move(self, ref_id: RefId, page: int, old: ChunkEntry, profile: int) -> None:
+        former = self._store.chunks_live([old.chunk_id], ref_id).get(old.chunk_id, old.blob_id)
+        guard = self._guard if is_placed(self._chunks, old.chunk_id, former) else None  # one disk survives nothing
+        if guard is not None:
+            guard.check_planned(former, blob_id_for(profile, self._sources.new_id()))
         data, digest = self._read(old, self._present.open)
         chunk_id = chunk_id_for(profile, partition_digest(digest, ref_id))
         live = self._store.chunks_live([chunk_id], ref_id).get(chunk_id)
+
+        def check(new: ChunkEntry) -> None:
+            self._verify(new)
+            if guard is not None:
+                guard.check_stored(former, new.blob_id)
 
         def refer_to(new: ChunkEntry) -> None:
             not_before_ms = self._sources.now_ms() + self._grace_ms
@@ -139,13 +150,13 @@ class ChunkRewriter:
         if live is not None and is_placed(self._chunks, chunk_id, live):
             new = ChunkEntry(chunk_id, live, old.length)
             del data
-            self._verify(new)
+            check(new)
             refer_to(new)
             return
         begun_ms = self._sources.now_ms()
         new = self._put(chunk_id, data, ref_id, profile)
         del data
-        with self._verified(new, begun_ms):
+        with self._verified(new, begun_ms, check):
             if live is None:
                 refer_to(new)
                 return
@@ -161,14 +172,14 @@ class ChunkRewriter:
         return ChunkEntry(chunk_id, blob_id, len(data))
 
     @contextmanager
-    def _verified(self, new: ChunkEntry, begun_ms: int) -> Iterator[None]:
+    def _verified(self, new: ChunkEntry, begun_ms: int, verify: Callable[[ChunkEntry], None]) -> Iterator[None]:
         """Verify a new blob, which the block publishes in one transaction. Deletes it if either is refused."""
         try:
-            self._verify(new)
+            verify(new)
             if not 0 <= self._sources.now_ms() - begun_ms <= limits.ATTEMPT_SECONDS_MAX * 1000:
                 raise Conflict("the write took so long that its blob may have been deleted as an orphan")
             yield
-        except (Conflict, Missing):  # nothing refers to the new blob
+        except (Conflict, Missing, WeakerChunk):  # nothing refers to the new blob
             self._chunks.delete(new.blob_id)
             raise
 

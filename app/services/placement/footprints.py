@@ -37,18 +37,30 @@ def footprints_on_devices(deps: PlacementDeps, blob_ids: Sequence[BlobId]) -> li
     return list(pool.map(measure, blob_ids))
 
 
-def has_all_fragments(deps: PlacementDeps, blob_id: BlobId) -> bool:
-    """Whether every fragment is on a device that responds. Other devices are asked only if the homes lack one."""
+def find_fragments(
+    deps: PlacementDeps, blob_id: BlobId, *, everywhere: bool = False
+) -> tuple[dict[int, set[int]], set[int]]:
+    """The devices that have each fragment, and those that were not reached. Without `everywhere`, other devices are
+    asked only if the homes lack a fragment."""
     placement = deps.placement()
     fragments = [fragment_id(blob_id, index) for index in range(_width(placement, blob_id))]
     members, pool = set(member_devices(placement)), Pool(limits.LOCATE_DEVICES_AT_ONCE)
-    homes, found = members.intersection(placement.homes(blob_id)), set[int]()
-    for numbers in (homes, members - homes):
-        for held in pool.map(lambda number: _held_on(deps, number, fragments), numbers):
-            found.update(held or ())
-        if len(found) == len(fragments):
-            return bool(found)
-    return False
+    homes = members.intersection(placement.homes(blob_id))
+    where: dict[int, set[int]] = {}
+    silent = {number for number in members if not deps.is_node_up(number)}
+    for numbers in (sorted(homes - silent), sorted(members - homes - silent)):
+        for number, held in zip(numbers, pool.map(lambda one: _held_on(deps, one, fragments), numbers), strict=True):
+            silent.update([number] if held is None else [])
+            for index in held or ():
+                where.setdefault(index, set()).add(number)
+        if len(where) == len(fragments) and not everywhere:
+            break
+    return where, silent
+
+
+def has_all_fragments(deps: PlacementDeps, blob_id: BlobId) -> bool:
+    """Whether every fragment is on a device that responds."""
+    return 0 < len(find_fragments(deps, blob_id)[0]) == _width(deps.placement(), blob_id)
 
 
 def fragment_length(deps: PlacementDeps, blob_id: BlobId, may_ask: Callable[[int], bool]) -> int | None:

@@ -67,9 +67,13 @@ class ClusterChunkStore:
         self._writer.put(name, data)
 
     def is_complete(self, blob_id: BlobId) -> bool:
-        """Whether every fragment of a blob is stored. Waits for the writes that `put` has left in the background."""
-        self._writer.close()
+        """Whether every fragment of a blob is stored, after `finish_writes`."""
+        self.finish_writes()
         return has_all_fragments(self.deps, blob_id)
+
+    def finish_writes(self) -> None:
+        """Wait for the writes that `put` has left in the background."""
+        self._writer.close()
 
     def open(self, blob_id: BlobId, length: int = 0) -> ClusterChunkReader:
         """See ChunkStore. `length` is required. No device is asked before the first read, which raises Missing when
