@@ -38,14 +38,17 @@ from app.core.placement.cluster_map import (
     NodeHealth,
     NodeReport,
     RedundancyCounts,
+    replicated_profile,
 )
 from app.operations.node import credentials
 from app.services.auth.authentication import CredentialStore
 from app.services.cluster.admin import ClusterStatus
 from app.services.cluster.changes import ClusterChanges
 from app.services.cluster.disk_status import DiskStatus
+from app.services.cluster.moves import blocked_moves
 from app.services.cluster.rehearsal import Rehearsal
 from app.services.context import ClockAndIds
+from tests.support.storage.memory_cluster import placement_of
 
 ACCESS, SECRET = "AKROOTROOTROOTROOT", "a-secret-of-the-operator"
 TIB = 1 << 40
@@ -224,6 +227,18 @@ def test_nothing_short_unswept_moving_or_down_is_called_healed(rig):
     rig.settle()
     rig("drain", "1", "--force")
     assert "a transition is in progress" in rig.json("status")["not_healed_because"]
+
+
+def test_full_device_that_only_exchanges_fragments_blocks_the_move():
+    before = placement_of(replicated_profile(1, "STANDARD", 2), 2)
+    after = placement_of(before.profiles[1], 2, turn=1)
+    moving = replace(after, previous=before.current, pending={2: frozenset(range(after.groups))})
+    reports = {number: DeviceReport(number, "up", TIB * number, TIB * (number - 1) + 1_000, 1) for number in (1, 2)}
+    reports[2] = replace(reports[2], bytes_free=TIB * 3 // 2)
+    health = {
+        f"n{n}": NodeHealth(f"n{n}", True, 0, NodeReport(f"n{n}", "file", 0, devices=(reports[n],))) for n in reports
+    }
+    assert [one.subject for one in blocked_moves(moving, health, reports, {})] == ["n1/device-1"]
 
 
 def test_a_node_a_new_leader_has_not_heard_of_is_unknown_and_not_called_down(rig):

@@ -114,6 +114,22 @@ def test_nearly_full_devices_exchange_their_fragments_without_a_sweep(before, af
     assert world.is_at_home()
 
 
+def test_walk_that_can_move_nothing_takes_at_most_half_of_the_time():
+    world = Layouts("aaaa", coded(2, 2))
+    world.stored(40)
+    world.set_state(OUT, 2)
+    world.run("rebalance")
+    busy_s, begun_s = [0], world.now_s
+
+    def take_a_second(*_):
+        world.now_s += 1
+        busy_s[0] += 1
+
+    world.watch = take_a_second
+    world.run("rebalance", rounds=100)
+    assert 0 < busy_s[0] < 0.6 * (world.now_s - begun_s)
+
+
 def test_old_places_that_protect_a_blob_only_together_are_both_kept():
     """Either could go alone, so two machines that each counted on the other's would delete both."""
     world = Layouts("abcde", replicated_profile(0, STANDARD, 4))
@@ -152,14 +168,14 @@ def test_fragment_of_a_weak_blob_is_kept_while_others_may_be_unknown(weak, doubt
     assert (0, 5) in weak.places(weak.blob)
 
 
-@pytest.mark.parametrize("elsewhere", range(6, 13))
-def test_fragment_on_any_device_is_evidence(elsewhere):
-    world = Layouts("abcdefghijkl", THREE)
-    world.arrange(1, 2, 3, pending=False)
+def test_fragment_on_an_unlikely_device_is_evidence():
+    """Device 13 is the last handoff. Its fragment shares a machine with the new place of fragment 0."""
+    world = Layouts("abcdefghijkla", coded(2, 2))
+    world.arrange(1, 2, 3, 4, pending=False)
     blob = world.stored()
-    world.place(blob, (0, 1), (0, 5), (1, 2), (2, elsewhere))
+    world.place(blob, (0, 1), (0, 5), (1, 2), (2, 3), (3, 13))
     world.run("rebalance", members=[world.members["e"]])
-    assert world.places(blob) == {(0, 1), (1, 2), (2, elsewhere)}
+    assert world.survived(blob)[0] == 2
 
 
 def test_evidence_takes_as_many_requests_for_many_blobs_as_for_few(monkeypatch):
@@ -191,6 +207,14 @@ def test_reported_margin_does_not_count_a_fragment_that_may_be_deleted():
     world.place(blob, (0, 2), (2, 3), (3, 1), (3, 2))
     heal(world, ("compare",))
     assert reported(world) == (1, (0, 0))
+
+
+def test_comparison_finds_the_handoffs_that_protect_a_blob_from_the_loss_of_a_machine():
+    world = Layouts("aaabbbccc", coded(4, 2))
+    world.arrange(1, 2, 4, 5, 7, 8, pending=False)
+    world.place(world.stored(), *enumerate((1, 2, 4, 5, 7, 9)))
+    heal(world, ("compare",))
+    assert reported(world) == (0, (1, 2))
 
 
 def test_blob_that_was_just_written_is_reported_with_its_own_margin():

@@ -144,6 +144,15 @@ def test_host_that_seems_to_be_down_is_tried_before_an_upload_is_refused():
             assert survives_a_host(cluster, chunk)
 
 
+def test_zone_without_a_promise_does_not_keep_a_fragment_from_a_host_with_room():
+    """Handoffs prefer the emptier zone, where the only host with room has its share already."""
+    with cluster_of("aaabb", 4, CODED) as cluster:
+        fill(cluster, disks_of(cluster, "a3", "b5"))
+        for chunk in CHUNKS:
+            cluster.put(chunk)
+            assert survives_a_host(cluster, chunk)
+
+
 def test_another_class_that_is_refused_is_a_warning():
     with cluster_of("aaa", 4, erasure_coded_profile(0, "COLD", 4, 2)) as cluster:
         fill(cluster, disks_of(cluster, "a1"))
