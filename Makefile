@@ -109,7 +109,7 @@ bench: $(TEST) ## benchmark the server against 0.1.0, other object stores and ng
 	$(BIN)/python -m tests.bench
 	$(BIN)/python -m tests.bench.layouts
 
-SCALE := scale.starts scale.healing scale.deletions scale.checkpoints scale.jobs chaos.power_failure
+SCALE := scale.starts scale.healing scale.moves scale.deletions scale.checkpoints scale.jobs chaos.power_failure
 scale: $(TEST) ## count the cost of starts, recoveries and background jobs at two sizes; needs root, 50 GB and an hour
 	status=0; for part in $(SCALE); do $(BIN)/python -m tests.$$part || status=1; done; exit $$status
 

@@ -156,6 +156,7 @@ def default_suites(s3_tests: str) -> list[Suite]:
         "rollout/systemd",
         "scale/healing",
         "scale/jobs",
+        "scale/moves",
         f"upgrade/server-{latest}",
         f"upgrade/cluster-{latest}",
         "secrets/nodes",
