@@ -254,6 +254,8 @@ class EncryptingBodyReader:
             while filled < length:
                 filled = self._receive_slice(buffer, hashing, filled, staging, call)
                 staging = first_staging if staging > first_staging else first_staging + _SEALED_SLICE_BYTES
+            if filled != length:
+                raise RuntimeError(f"{filled} bytes were encrypted for a chunk of {length}")
             buffer.ensure_in_memory(0, length)
         except BaseException:
             _return_buffer(buffer, hashing)
@@ -267,7 +269,8 @@ class EncryptingBodyReader:
 
         While memory is short one frame is received at a time, directly behind its place.
         """
-        size = min(_SEALED_SLICE_BYTES if buffer.is_in_memory else FRAME_BYTES, self._left)
+        left_in_chunk = _SEALED_CHUNK_BYTES - self._next % limits.ENCRYPTED_CHUNK_FRAMES * FRAME_BYTES
+        size = min(_SEALED_SLICE_BYTES if buffer.is_in_memory else FRAME_BYTES, left_in_chunk, self._left)
         if not buffer.is_in_memory:
             staging = _round_up_to_pages(filled + stored_size(size))
         piece = buffer.view[staging : staging + size]
