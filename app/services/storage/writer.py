@@ -270,8 +270,9 @@ class EncryptingBodyReader:
         While memory is short one frame is received at a time, directly behind its place.
         """
         left_in_chunk = _SEALED_CHUNK_BYTES - self._next % limits.ENCRYPTED_CHUNK_FRAMES * FRAME_BYTES
-        size = min(_SEALED_SLICE_BYTES if buffer.is_in_memory else FRAME_BYTES, left_in_chunk, self._left)
-        if not buffer.is_in_memory:
+        is_single = not buffer.is_in_memory
+        size = min(FRAME_BYTES if is_single else _SEALED_SLICE_BYTES, left_in_chunk, self._left)
+        if is_single:
             staging = _round_up_to_pages(filled + stored_size(size))
         piece = buffer.view[staging : staging + size]
         buffer.ensure_in_memory(staging, staging + size)
@@ -287,8 +288,9 @@ class EncryptingBodyReader:
         hashing.hash_chunk(buffer.view[filled:end])
         self._left -= size
         self._next += -(-size // FRAME_BYTES)
+        if is_single or not buffer.is_in_memory:
+            hashing.wait()  # a single frame may overlap the staging slice that is filled next
         if not buffer.is_in_memory:
-            hashing.wait()
             buffer.spill(end, end, end)
         return end
 

@@ -17,7 +17,7 @@ from app.services.context import ObjectRef, UploadBody
 from app.services.s3.buckets import NewBucket
 from app.services.storage.writer import EncryptingBodyReader
 from tests.support.in_process_server import InProcessServer, noise
-from tests.support.storage.upload_races import PausingBody, demand_memory
+from tests.support.storage.upload_races import LateThreads, PausingBody, demand_memory, until_awaited
 
 MIB = limits.MIB
 BUDGET = 32 * MIB
@@ -57,3 +57,10 @@ def test_encrypted_chunk_of_the_wrong_length_is_not_stored(zapfs: InProcessServe
     with pytest.raises(RuntimeError, match="were encrypted for a chunk of"):
         assert_stored_as_sent(zapfs, noise(FRAME_BYTES), {}, ENCRYPTED)
     assert (zapfs.blob_count(), zapfs.pool.lent_bytes) == (0, 0)
+
+
+def test_single_frame_is_hashed_before_the_next_slice_is_received_over_it(zapfs: InProcessServer, monkeypatch) -> None:
+    monkeypatch.setattr(limits, "OFFLOAD_BYTES_MIN", 1)
+    zapfs.blobs.offload = LateThreads(until_awaited)
+    size = (limits.ENCRYPTED_SLICE_FRAMES + 1) * FRAME_BYTES + 30_000
+    assert_stored_as_sent(zapfs, noise(size), {FRAME_BYTES: recall(zapfs)}, ENCRYPTED)
