@@ -542,6 +542,7 @@ class PendingContent:
             turn = self._turn
             for length in receiver.chunks:
                 if storing is not None and self._writer.pool.lent_bytes >= limits.BUFFERS_AHEAD_BYTES:
+                    hashing.wait()  # the body's digests may still read the last slice
                     self._end_storing(storing)
                     storing = None
                 if turn is not None and self._turn is None:

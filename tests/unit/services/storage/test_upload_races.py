@@ -64,3 +64,13 @@ def test_single_frame_is_hashed_before_the_next_slice_is_received_over_it(zapfs:
     zapfs.blobs.offload = LateThreads(until_awaited)
     size = (limits.ENCRYPTED_SLICE_FRAMES + 1) * FRAME_BYTES + 30_000
     assert_stored_as_sent(zapfs, noise(size), {FRAME_BYTES: recall(zapfs)}, ENCRYPTED)
+
+
+def test_stored_chunk_keeps_its_buffer_while_digests_read_it(zapfs: InProcessServer) -> None:
+    def overwrite_a_free_buffer() -> None:
+        with zapfs.pool.take(limits.CHUNK_BYTES_MAX) as other:
+            other.view[:] = bytes(len(other.view))
+
+    zapfs.blobs.offload = LateThreads(until_awaited)
+    with zapfs.pool.take(limits.BUFFERS_AHEAD_BYTES - limits.CHUNK_BYTES_MAX):
+        assert_stored_as_sent(zapfs, noise(12 * MIB), {limits.CHUNK_BYTES_MAX: overwrite_a_free_buffer})
