@@ -107,9 +107,9 @@ class ParallelHasher:
         if self._chunk_job is not None:
             self._chunk_job.wait()
             self._chunk_job = None
-        jobs, self._jobs = self._jobs, []
-        for job in jobs:
+        for job in self._jobs:
             job.wait()
+        self._jobs = []  # only now, because `is_quiet` is asked meanwhile
 
     def is_quiet(self) -> bool:
         """Whether no hasher is reading a slice."""

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
+import gevent
 import pytest
 
 from app.core import limits
@@ -17,7 +18,8 @@ from app.services.context import ObjectRef, UploadBody
 from app.services.s3.buckets import NewBucket
 from app.services.storage.writer import EncryptingBodyReader
 from tests.support.in_process_server import InProcessServer, noise
-from tests.support.storage.upload_races import LateThreads, PausingBody, demand_memory, until_awaited
+from tests.support.storage.upload_races import LateThreads, PausingBody, demand_memory, let_others_run, until_awaited
+from tests.support.waiting import until
 
 MIB = limits.MIB
 BUDGET = 32 * MIB
@@ -74,3 +76,18 @@ def test_stored_chunk_keeps_its_buffer_while_digests_read_it(zapfs: InProcessSer
     zapfs.blobs.offload = LateThreads(until_awaited)
     with zapfs.pool.take(limits.BUFFERS_AHEAD_BYTES - limits.CHUNK_BYTES_MAX):
         assert_stored_as_sent(zapfs, noise(12 * MIB), {limits.CHUNK_BYTES_MAX: overwrite_a_free_buffer})
+
+
+def test_buffer_is_not_recalled_while_its_upload_waits_for_the_digests(zapfs: InProcessServer) -> None:
+    demands = []
+
+    def delay(job) -> None:
+        until_awaited(job)
+        if zapfs.pool.lent_bytes > limits.CHUNK_BYTES_MAX and not demands:  # the second chunk is being received
+            until(zapfs.blob_count)
+            demands.append(gevent.spawn(demand_memory, zapfs.pool, BUDGET - limits.CHUNK_BYTES_MAX))
+            let_others_run(20)
+
+    zapfs.blobs.offload = LateThreads(delay)
+    assert_stored_as_sent(zapfs, noise(12 * MIB), {})
+    demands[0].get()
