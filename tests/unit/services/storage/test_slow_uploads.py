@@ -98,7 +98,7 @@ def test_however_slow_its_client_an_upload_arrives_whole(zapfs: InProcessServer,
 
 
 def test_without_spill_file_only_received_bytes_stay_in_memory(zapfs: InProcessServer) -> None:
-    zapfs.pool.aside = None
+    zapfs.pool.spill_directory = None
     data = noise(8 * MIB)
     slow = [SlowBody(data, [700 * KIB]) for _ in range(5)]
     uploads = [gevent.spawn(upload, zapfs, b"%d" % number, body, False) for number, body in enumerate(slow)]
