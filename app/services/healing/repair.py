@@ -20,6 +20,7 @@ from app.services.healing.bulk import put_fragment
 from app.services.healing.redundancy import (
     CRITICAL,
     LOST,
+    REDUCED,
     ClusterView,
     DataDeps,
     DeviceErrors,
@@ -115,19 +116,22 @@ class FragmentRepairer:
         if (number, name.blob_id) in self._replacing:
             return False  # another greenlet is replacing it
         self._replacing.add((number, name.blob_id))
+        level = REDUCED if blob.distinct_fragments > profile.needed else CRITICAL
         try:
             fresh = self._copy_or_reconstruct(view, profile, blob, [index])[index]
             if self._is_intact(number, name):  # another node replaced it meanwhile
                 blob.add_location(index, number)
                 return True
             if not all(self._data.device(number).delete_many([name.blob_id])):
-                return False  # in use by a reader; the next check finds it again
+                self._note_damaged(blob.blob_id, level)  # in use by a reader; sweeps would count it as intact
+                return False
             return self._put(view, blob, place, fresh)
         except StoreError as error:
             if fresh is None:
                 reachable = sum(bool(numbers & view.up) for numbers in blob.where.values())
                 is_unreadable = isinstance(error, Corrupt) or reachable < profile.needed
-                self._note_damaged(blob.blob_id, LOST if is_unreadable else CRITICAL)
+                level = LOST if is_unreadable else CRITICAL
+            self._note_damaged(blob.blob_id, level)
             self._failed(number, error, blob.fragment(index).blob_id)
             return False
         finally:
