@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from gevent.event import AsyncResult, Event
 from gevent.lock import BoundedSemaphore
@@ -32,7 +32,7 @@ from app.adapters.storage.space_scan import SpaceScan
 from app.adapters.storage.store import SegmentStore
 from app.core import limits
 from app.core.blob_protocol import LentRecord
-from app.core.callbacks import always_zero
+from app.core.callbacks import always_zero, do_nothing
 from app.core.errors import Overloaded, StoreError, Unavailable
 from app.core.limits import FRAGMENT_BYTES_MAX
 from app.core.model import BlobId, FileSpan
@@ -61,6 +61,8 @@ from app.runtime.tasks import ThreadPool
 from app.runtime.unchanged import WhileUnchanged
 
 T = TypeVar("T")
+_Response: TypeAlias = "AsyncResult[tuple[Any, BaseException | None]]"
+"""The result or the error of a call."""
 
 
 class SegmentDevice:
@@ -286,7 +288,8 @@ class IsolatedDevice:
 
     def open(self, blob_id: BlobId, length: int = 0) -> "IsolatedReader":
         """See DeviceStore. The blob is looked up at once."""
-        return IsolatedReader(self, self._call_device(lambda device: device.open(blob_id, length)))
+        work = partial(self._require_up().open, blob_id, length)
+        return IsolatedReader(self, self.call_in_time(work, on_left=lambda late: late.rawlink(_close_late_reader)))
 
     def read_fragment(self, fragment_id: BlobId) -> memoryview:
         """See DeviceStore."""
@@ -426,18 +429,23 @@ class IsolatedDevice:
         if not self._hung:
             self._offload.close()
 
-    def call_in_time(self, work: Callable[[], T], *, writes: bool = False) -> T:
+    def call_in_time(
+        self, work: Callable[[], T], *, writes: bool = False, on_left: Callable[[_Response], object] = do_nothing
+    ) -> T:
         """Run `work` as long as the device makes progress, and count its errors.
 
-        Raises DeviceTimeout, and whatever `work` raises.
+        Raises DeviceTimeout, and whatever `work` raises. `on_left` gets the response if the caller does not, because it
+        timed out or was killed. The call may still be running then.
         """
         response = run_beside(_result_or_error, work)
         try:
             self._calls.wait(response, writes=writes)
         except BaseException:
+            on_left(response)
             response.wait(limits.DEVICE_CALL_SECONDS_MAX)  # native threads may be reading the caller's buffer
             raise
         if not response.ready():
+            on_left(response)
             self._hung.add(response)
             response.rawlink(self._hung.discard)
             self.mark_hung()
@@ -577,6 +585,12 @@ def _result_or_error(work: Callable[[], Any]) -> tuple[Any, BaseException | None
         return work(), None
     except Exception as error:  # noqa: BLE001 -- raised again in the greenlet that waits
         return None, error
+
+
+def _close_late_reader(response: _Response) -> None:
+    reader, _ = response.get()
+    if reader is not None:
+        reader.close()
 
 
 def _directory_identity(device: DeviceFiles) -> tuple[int, int]:
