@@ -162,8 +162,6 @@ class BlobReaders:
 
     def release(self, file: SegmentFile, offset: int) -> None:
         """End one reader's lease."""
-        if file.fd < 0:  # the store was closed first
-            return
         remaining = file.leases[offset] - 1
         file.users -= 1
         if remaining:
@@ -184,12 +182,6 @@ class BlobReaders:
                 file.close()
 
     def close(self) -> None:
-        """Close every descriptor, those of open readers too: requests must have ended before."""
-        for file in self._files.values():
-            file.close()
-        self._files.clear()
-
-    def close_when_idle(self) -> None:
         """Close each descriptor once its readers have ended. A response may still be sending from it."""
         self._closing = True
         for segment_id in [segment_id for segment_id, file in self._files.items() if not file.users]:

@@ -17,6 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
+import gevent
 from gevent.event import AsyncResult, Event
 from gevent.lock import BoundedSemaphore
 
@@ -229,6 +230,7 @@ class IsolatedDevice:
         self._offload = ThreadPool(device.threads)
         self._calls = DeviceCalls(self._offload, clock, self._is_slow_alone)
         self._opened: SegmentDevice | None = None
+        self._is_closed = False
         self._identity: tuple[int, int] = (0, 0)
         self._health = DeviceHealth(DEVICE_DOWN, 0, "not opened yet")
         self._retry_at = 0.0
@@ -390,7 +392,7 @@ class IsolatedDevice:
 
         Raises nothing: `health` has the result. Nothing is checked while a call on the device hangs.
         """
-        if self._hung or self.clock() < self._retry_at or not self._checking.acquire(blocking=False):
+        if self._is_closed or self._hung or self.clock() < self._retry_at or not self._checking.acquire(blocking=False):
             return
         try:
             self.call_in_time(self._check_and_open, writes=True)
@@ -414,11 +416,14 @@ class IsolatedDevice:
         self._device = replace(self._device, root=root)
 
     def close(self) -> None:
-        """Close the device cleanly. One that hangs, or was replaced since it was opened, is left untouched."""
-        opened, self._opened = self._opened, None
-        if not self._opener.close() or self._hung:
+        """Close the device cleanly, after the calls under way. One that hangs, or was replaced since it was opened, is
+        left untouched. Open readers can read no more, but their spans stay valid. Idempotent."""
+        was_closed, self._is_closed = self._is_closed, True
+        if was_closed or not self._opener.close() or self._hung:
             return
         try:
+            self.call_in_time(partial(gevent.wait, self._calls.under_way()))
+            opened, self._opened = self._opened, None
             if (
                 opened is not None
                 and self.call_in_time(lambda: self._offload.call(_directory_identity, self._device)) == self._identity
@@ -428,6 +433,11 @@ class IsolatedDevice:
             self._set_down(DEVICE_DOWN, str(error))
         if not self._hung:
             self._offload.close()
+
+    def require_not_closed(self) -> None:
+        """Raises Unavailable once `close` has been called."""
+        if self._is_closed:
+            raise Unavailable(f"device {self.device_id} is closed")
 
     def call_in_time(
         self, work: Callable[[], T], *, writes: bool = False, on_left: Callable[[_Response], object] = do_nothing
@@ -469,6 +479,7 @@ class IsolatedDevice:
 
     def _require_up(self) -> SegmentDevice:
         """The opened device. Raises Unavailable while it is down or failing."""
+        self.require_not_closed()
         if self._health.status != DEVICE_UP or self._opened is None:
             raise Unavailable(f"device {self.device_id} is {self._health.status}: {self._health.why}")
         return self._opened
@@ -547,15 +558,15 @@ class IsolatedReader:
 
     def read(self, offset: int, length: int) -> memoryview:
         """See ChunkReader."""
-        return self._device.call_in_time(lambda: self._reader.read(offset, length))
+        return self._call(lambda: self._reader.read(offset, length))
 
     def span(self, offset: int, length: int) -> Span | None:
         """See ChunkReader."""
-        return self._device.call_in_time(lambda: self._reader.span(offset, length))
+        return self._call(lambda: self._reader.span(offset, length))
 
     def unverified_span(self, offset: int, length: int) -> Span:
         """See LocalReader."""
-        return self._device.call_in_time(lambda: self._reader.unverified_span(offset, length))
+        return self._call(lambda: self._reader.unverified_span(offset, length))
 
     def checksums(self, offset: int, length: int) -> bytes:
         """See LocalReader."""
@@ -567,11 +578,15 @@ class IsolatedReader:
 
     def lendable(self) -> tuple[LentRecord, int] | None:
         """See LocalReader."""
-        return self._device.call_in_time(self._reader.lendable)
+        return self._call(self._reader.lendable)
 
     def close(self) -> None:
         """See ChunkReader."""
         self._reader.close()
+
+    def _call(self, work: Callable[[], T]) -> T:
+        self._device.require_not_closed()
+        return self._device.call_in_time(work)
 
     def __enter__(self) -> "IsolatedReader":
         return self

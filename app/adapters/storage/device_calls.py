@@ -40,7 +40,7 @@ class DeviceCalls:
         self._clock = clock
         self._is_slow_alone = is_slow_alone
         self._count = 0
-        self._running: dict[int, bool] = {}  # by number, the oldest first: whether the call writes
+        self._running: dict[int, tuple[AsyncResult[Any], bool]] = {}  # by number, the oldest first; whether it writes
         self._disk = Completions()
         self._next_reading_s = 0.0
 
@@ -48,7 +48,7 @@ class DeviceCalls:
         """Return when the response is ready, or when the device has made no progress for DEVICE_CALL_SECONDS_MAX."""
         self._count += 1
         number = self._count
-        self._running[number] = writes
+        self._running[number] = response, writes
         try:
             response.wait(limits.DEVICE_CALL_SECONDS_MAX / STEPS)
             if not response.ready():
@@ -58,6 +58,10 @@ class DeviceCalls:
                 del self._running[number]
             else:  # giving up is not progress for the calls behind this one
                 response.rawlink(lambda _: self._running.pop(number))
+
+    def under_way(self) -> "list[AsyncResult[Any]]":
+        """The responses of the calls that have not ended, also of those whose callers have given up."""
+        return [response for response, _ in self._running.values()]
 
     def _wait_while_progressing(self, response: "AsyncResult[Any]") -> None:
         """Called after the first step. Steps need a turn of the event loop each, so a pause of this process is one."""
@@ -92,5 +96,5 @@ class DeviceCalls:
         return now.jobs_finished != before.jobs_finished and self._threads.has_backlog
 
     def _has_disk_worked(self, before: _Progress, now: _Progress) -> bool:
-        is_writing = self._running[now.oldest_call]
+        _, is_writing = self._running[now.oldest_call]
         return now.disk.writes != before.disk.writes or (not is_writing and now.disk.reads != before.disk.reads)

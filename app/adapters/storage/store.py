@@ -264,7 +264,7 @@ class SegmentStore:
         return self._device.free_bytes()
 
     def close(self) -> None:
-        """Finish accepted operations, seal the open segment, release the device. Idempotent."""
+        """Finish accepted operations, seal the open segment, release the device. Spans stay valid. Idempotent."""
         if self._closed:
             return
         self._closed = True
@@ -285,7 +285,7 @@ class SegmentStore:
         self._closed = True
         with suppress(StoreError):  # the recovery seals the segment
             self._finish_work()
-        self._readers.close_when_idle()
+        self._readers.close()
         self._index.close()
         recovery.close_device(self._device, self._lock)
 

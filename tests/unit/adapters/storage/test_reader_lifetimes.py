@@ -1,5 +1,6 @@
 """The leases and descriptors of readers, when calls hang or fail, callers are killed, or the device closes."""
 
+import os
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -9,8 +10,10 @@ from gevent.event import Event
 
 from app.adapters.storage.device import IsolatedDevice
 from app.core import limits
+from app.core.errors import Unavailable
+from app.core.model import FileSpan
 from app.ports.storage import DeviceTimeout
-from tests.support.storage.chunk_stores import name_of, payload_of
+from tests.support.storage.chunk_stores import bytes_of, name_of, payload_of
 from tests.support.storage.file_host import guarded_at
 from tests.support.waiting import until
 
@@ -24,6 +27,12 @@ def device(tmp_path: Path) -> Iterator[IsolatedDevice]:
     made.put(name_of(1), memoryview(DATA))
     yield made
     made.close()
+
+
+def open_segments(device: IsolatedDevice) -> int:
+    """The number of this process's descriptors of the device's segments."""
+    targets = [os.path.realpath(each) for each in Path("/proc/self/fd").iterdir()]
+    return sum(each.startswith(str(device.root)) and ".seg" in each for each in targets)
 
 
 class Stall:
@@ -72,3 +81,35 @@ def test_open_whose_caller_was_killed_leaves_no_lease(device: IsolatedDevice, ki
     stall.end()
     assert isinstance(opening.get(), gevent.GreenletExit)
     assert device.delete_many([BLOB_ID]) == [True]
+
+
+def test_span_stays_valid_when_its_device_is_closed(device: IsolatedDevice) -> None:
+    with device.open(BLOB_ID) as reader:
+        span = reader.span(0, 100_000)
+        assert isinstance(span, FileSpan)
+        device.close()
+        assert bytes_of(span) == DATA[:100_000]
+        with pytest.raises(Unavailable, match="is closed"):
+            reader.read(0, len(DATA))
+    assert open_segments(device) == 0
+
+
+def test_device_is_closed_only_after_its_calls(device: IsolatedDevice) -> None:
+    stall = Stall(device)
+    reading = gevent.spawn(device.read_fragment, BLOB_ID)
+    stall.begun.wait()
+    closing = gevent.spawn(device.close)
+    until(lambda: closing.ready() or len(device._calls._running) > 1)
+    device._offload.call(int)
+    assert device._opened is not None
+    stall.end()
+    assert reading.get() == DATA
+    closing.get()
+    assert open_segments(device) == 0
+
+
+def test_closed_device_is_not_opened_by_a_late_check(device: IsolatedDevice) -> None:
+    device.close()
+    device.check_health()
+    with pytest.raises(Unavailable, match="is closed"):
+        device.open(BLOB_ID)
