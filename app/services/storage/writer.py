@@ -39,6 +39,7 @@ from app.ports.storage import BlobName, ChunkStore
 from app.runtime.buffers import Buffer, BufferPool, NoMemory
 from app.runtime.greenlets import run_beside
 from app.runtime.tasks import ThreadJob, ThreadPool
+from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.admission.turn import Turn
 from app.services.admission.uploads import UploadAdmission
 from app.services.context import ClockAndIds, RequestContext
@@ -417,7 +418,7 @@ class PendingContent:
         chunk_id = self._entries[0].chunk_id
         blob_id = self._look_up(chunk_id, view)
         if blob_id is not None:
-            self._writer.chunks.delete(self._uploaded.pop(chunk_id))
+            gevent.spawn(_delete_surplus, self._writer.chunks, self._uploaded.pop(chunk_id))
             self._entries = [ChunkEntry(chunk_id, blob_id, len(view))]
 
     def _look_up(self, chunk_id: ChunkId, view: memoryview) -> BlobId | None:
@@ -824,6 +825,13 @@ class ObjectWriter:
             pending.close()
             raise
         return pending
+
+
+def _delete_surplus(chunks: ChunkStore, blob_id: BlobId) -> None:
+    """Runs beside its request, because a deletion waits for every device. There are few: each makes its worker look up
+    the next UNIQUE_CHUNKS_BEFORE_SKIP chunks."""
+    with warn_on_error("the second blob of a chunk was not deleted, and is left to garbage collection", StoreError):
+        chunks.delete(blob_id)
 
 
 def _abort_quietly(pending: PendingContent) -> None:

@@ -2,11 +2,14 @@
 
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
+import gevent
 import pytest
+from gevent.event import Event
 
 from app.core import limits
-from app.core.errors import Corrupt, Full
+from app.core.errors import Corrupt, Full, Unavailable
 from app.core.model import BlobId
 from app.services.context import ObjectRef
 from app.services.s3.buckets import NewBucket
@@ -15,6 +18,7 @@ from app.services.s3.objects import ReadSelection
 from tests.support.in_process_server import MIB, BytesBody, InProcessServer, noise
 from tests.support.storage.memory_chunk_store import MemoryReader, MemoryStore
 from tests.support.uploads import upload
+from tests.support.waiting import until
 
 
 class Decaying(MemoryStore):
@@ -125,6 +129,27 @@ def test_lookups_end_after_many_new_chunks_and_resume_after_a_duplicate(zapfs: I
     zapfs.put(b"next", noise(30_000))
     assert (len(lookups), zapfs.blob_count(), zapfs.get(b"duplicate")) == (67, 72, bodies[0])
     zapfs.check()
+
+
+def test_duplicate_does_not_wait_for_the_deletion_of_its_surplus_blob(zapfs: InProcessServer, monkeypatch) -> None:
+    responds, delete = Event(), zapfs.chunks.delete
+    monkeypatch.setattr(zapfs.chunks, "delete", lambda blob_id: responds.wait() and delete(blob_id))
+    zapfs.put(b"old", noise(20_000))
+    skip_lookups(zapfs)
+    with gevent.Timeout(10):
+        zapfs.put(b"new", noise(20_000))
+    assert (zapfs.get(b"new"), zapfs.blob_count()) == (noise(20_000), 2)
+    responds.set()
+    until(lambda: zapfs.blob_count() == 1)
+    zapfs.check()
+
+
+def test_failed_deletion_of_a_surplus_blob_is_logged(zapfs: InProcessServer, monkeypatch, caplog) -> None:
+    monkeypatch.setattr(zapfs.chunks, "delete", Mock(side_effect=Unavailable("I/O error")))
+    zapfs.put(b"old", noise(20_000))
+    skip_lookups(zapfs)
+    zapfs.put(b"new", noise(20_000))
+    until(lambda: "I/O error" in caplog.text)
 
 
 @pytest.mark.parametrize("from_offset", [None, 0])
