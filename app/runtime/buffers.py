@@ -11,6 +11,7 @@ received bytes stay, and the pages not filled yet are freed. See docs/internals/
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from mmap import PAGESIZE
 from time import monotonic
 from types import TracebackType
@@ -30,6 +31,7 @@ from app.core.limits import (
     KIB,
     MIB,
 )
+from app.runtime.lifetime import Lifetime, Release
 from app.runtime.pages import Pages, map_pages
 from app.runtime.spill import SpillDirectory, SpillFile
 
@@ -42,19 +44,19 @@ class NoMemory(Unavailable):
 
 class _Recallable(NamedTuple):
     """Which bytes of a buffer are needed while its owner waits: [0, valid) has contents to keep, [start, end) is being
-    filled. `is_unused`: no native thread reads or writes the buffer at the moment."""
+    filled."""
 
     valid: int
     start: int
     end: int
-    is_unused: Callable[[], bool]
 
 
 class Buffer:
     """A buffer lent by a BufferPool. `view` is writable, page-aligned, and has the length of its size class.
 
     It returns to the pool at the end of the `with` block or by `give_back`. No slice of `view` may be used after that:
-    the next owner gets the same pages, with the old bytes still in them.
+    the next owner gets the same pages, with the old bytes still in them. A thread or another greenlet therefore uses it
+    only under a `hold`, during which the buffer neither returns to the pool nor loses a page.
 
     The whole buffer is in memory, unless its owner allowed the pool to recall it.
     """
@@ -62,6 +64,7 @@ class Buffer:
     __slots__ = (
         "_file",
         "_is_unspillable",
+        "_lifetime",
         "_pages",
         "_pool",
         "_range_in_memory",
@@ -73,6 +76,7 @@ class Buffer:
 
     def __init__(self, pool: "BufferPool", pages: Pages) -> None:
         self._pool: BufferPool | None = pool
+        self._lifetime = Lifetime(partial(self._return_to_pool, pool))
         self._pages = pages
         self._size = len(pages.view)
         self._range_in_memory = (0, self._size)  # the pages in memory, which count against the budget
@@ -91,38 +95,34 @@ class Buffer:
         self.give_back()
 
     def give_back(self) -> None:
-        """Return the buffer to its pool. Idempotent."""
+        """Return the buffer to its pool, now or after its last hold. Never waits. Idempotent."""
         pool, self._pool = self._pool, None
-        if pool is None:
-            return
-        pool.recallable.pop(self, None)
-        if self._spill_ended is None:
-            self._return_to_pool(pool)
+        if pool is not None:
+            pool.recallable.pop(self, None)
+            self._lifetime.end()
+
+    def hold(self) -> Release:
+        """Keep the pages that are in memory until the result is called."""
+        return self._lifetime.hold()
 
     @property
     def is_in_memory(self) -> bool:
         return self._range_in_memory == (0, self._size)
 
     @contextmanager
-    def recallable_during_fill(self, valid: int, start: int, end: int, is_unused: Callable[[], bool]) -> Iterator[None]:
+    def recallable_during_fill(self, valid: int, start: int, end: int) -> Iterator[None]:
         """Allow the pool to recall memory while a client, perhaps a slow one, fills [start, end).
 
-        Of the rest only [0, valid) has contents. Call `ensure_in_memory` before using the buffer again. `is_unused`: no
-        native thread reads or writes the buffer at the moment.
+        Of the rest only [0, valid) has contents. Call `ensure_in_memory` before using the buffer again.
         """
         pool = self._pool
         if pool is None:
             raise ValueError("the buffer was already released")
-        pool.recallable[self] = _Recallable(valid, start, end, is_unused)
+        pool.recallable[self] = _Recallable(valid, start, end)
         try:
             yield
         finally:
             pool.recallable.pop(self, None)
-
-    def allow_recall(self, is_unused: Callable[[], bool]) -> None:
-        """Allow the pool to free the whole buffer once `is_unused` returns True: its contents are not needed."""
-        if self._pool is not None:
-            self._pool.recallable[self] = _Recallable(0, 0, 0, is_unused)
 
     def ensure_in_memory(self, start: int, end: int) -> None:
         """Bring [start, end) into memory with its contents. Raises NoMemory, and Unavailable when the spill file cannot
@@ -153,7 +153,7 @@ class Buffer:
         while start < length:
             end = min(length, start + (BODY_PIECE_BYTES if self.is_in_memory else BODY_PIECE_BYTES_MIN))
             self.ensure_in_memory(start, end)
-            with self.recallable_during_fill(start, start, end, _always):
+            with self.recallable_during_fill(start, start, end):
                 receive(self.view[start:end])
             self.ensure_in_memory(start, end)
             if not self.is_in_memory:
@@ -162,17 +162,18 @@ class Buffer:
         self.ensure_in_memory(0, length)
 
     def is_recall_due(self, wait: _Recallable) -> bool:
-        """Whether the buffer has kept memory it does not need for BUFFER_RECALL_SECONDS, and is unused now."""
+        """Whether the buffer has kept memory it does not need for BUFFER_RECALL_SECONDS."""
         kept = self._range_in_memory[1] - self._range_in_memory[0]
         due = self._since + BUFFER_RECALL_SECONDS
-        return kept > wait.end - wait.start + PAGESIZE and monotonic() >= due and wait.is_unused()
+        return kept > wait.end - wait.start + PAGESIZE and monotonic() >= due
 
     def spill(self, valid: int, start: int, end: int) -> None:
         """Write [0, valid) to the spill file and keep only [start, end) in memory; without a spill file keep [0,
-        end)."""
+        end). Does nothing while the buffer is held."""
         pool = self._pool
-        if pool is None or self._spill_ended is not None:
+        if pool is None or self._lifetime.is_held:
             return
+        release = self.hold()  # the owner may give the buffer back meanwhile
         moved = self._spill_ended = Event()
         saved = False
         try:
@@ -183,8 +184,7 @@ class Buffer:
             self._since = monotonic()
             if saved:
                 self._free_outside(pool, 0 if self._is_unspillable else start, end)
-            if self._pool is None:  # the owner gave the buffer back meanwhile
-                self._return_to_pool(pool)
+            release()
             moved.set()
 
     def _save(self, pool: "BufferPool", valid: int) -> bool:
@@ -216,10 +216,6 @@ class Buffer:
         if self._file is not None:
             self._file.close()
         pool.take_back(self._pages, self._range_in_memory[1] - self._range_in_memory[0])
-
-
-def _always() -> bool:
-    return True
 
 
 class _Waiting:

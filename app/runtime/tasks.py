@@ -216,7 +216,7 @@ _NativeQueue = monkey.get_original("queue", "SimpleQueue")
 class ThreadJob(Generic[T]):
     """A function call in a native thread. At most one greenlet waits for it."""
 
-    __slots__ = ("_args", "_done", "_error", "_function", "_result", "_waiter")
+    __slots__ = ("_args", "_done", "_error", "_function", "_on_done", "_result", "_waiter")
 
     def __init__(self, function: Callable[..., T] | None, args: tuple[Any, ...]) -> None:
         self._function = function
@@ -225,11 +225,19 @@ class ThreadJob(Generic[T]):
         self._error: BaseException | None = None
         self._done = False
         self._waiter: Any = None
+        self._on_done: Callable[[], object] | None = None
 
     @property
     def done(self) -> bool:
         """Whether the call has ended and the hub knows it; `wait` then returns at once."""
         return self._done
+
+    def when_done(self, callback: Callable[[], object]) -> None:
+        """Have the hub call `callback` once the call has ended, before `wait` returns. A job has one callback."""
+        if self._done:
+            callback()
+        else:
+            self._on_done = callback
 
     def wait(self) -> T:
         """The function's result; raises its exception.
@@ -266,9 +274,14 @@ class ThreadJob(Generic[T]):
     def _finish(self) -> None:
         """Runs in the hub."""
         self._done = True
+        on_done, self._on_done = self._on_done, None
         waiter, self._waiter = self._waiter, None
-        if waiter is not None:
-            waiter.switch(None)
+        try:
+            if on_done is not None:
+                on_done()
+        finally:
+            if waiter is not None:
+                waiter.switch(None)
 
 
 class ThreadPool:

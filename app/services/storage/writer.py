@@ -38,6 +38,7 @@ from app.ports.metadata import MetadataStore
 from app.ports.storage import BlobName, ChunkStore
 from app.runtime.buffers import Buffer, BufferPool, NoMemory
 from app.runtime.greenlets import run_beside
+from app.runtime.lifetime import Release
 from app.runtime.tasks import ThreadJob, ThreadPool
 from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.admission.turn import Turn
@@ -54,7 +55,10 @@ CHUNK_ID_ALGORITHM = "BLAKE3"
 
 
 class ParallelHasher:
-    """The digests of one body, and the id of the chunk being received."""
+    """The digests of one body, and the id of the chunk being received.
+
+    `buffer`: the Buffer that a slice is in, which each thread holds while it reads. None for memory that is not reused.
+    """
 
     def __init__(self, offload: ThreadPool, algorithms: Iterable[str]) -> None:
         self._offload = offload
@@ -63,24 +67,22 @@ class ParallelHasher:
         self._jobs: list[ThreadJob[object]] = []
         self._chunk_job: ThreadJob[object] | None = None
 
-    def update(self, view: memoryview, in_chunk: bool) -> None:
+    def update(self, view: memoryview, buffer: Buffer | None, in_chunk: bool) -> None:
         """Hash the next slice. On return the slice *before* it is no longer read; this one may still be.
 
         `in_chunk`: the slice belongs to the chunk being received. Inline bytes and plaintext of encrypted chunks do
         not.
         """
         self.wait()
+        if in_chunk:
+            self.hash_chunk(view, buffer)
         if len(view) < limits.OFFLOAD_BYTES_MIN:
             for each in self._hashers.values():
                 each.update(view)
-            if in_chunk:
-                self._chunk_hasher().update(view)
-            return
-        submit = self._offload.submit
-        self._chunk_job = submit(self._chunk_hasher().update, view) if in_chunk else None
-        self._jobs = [submit(each.update, view) for each in self._hashers.values()]
+        else:
+            self._jobs = [self._submit(each, view, buffer) for each in self._hashers.values()]
 
-    def hash_chunk(self, view: memoryview) -> None:
+    def hash_chunk(self, view: memoryview, buffer: Buffer | None) -> None:
         """Hash stored bytes into the chunk's id only: those of an encrypted chunk differ from the body's.
 
         The slice may still be read until the next `update`, `chunk_id` or `wait` returns.
@@ -88,7 +90,13 @@ class ParallelHasher:
         if len(view) < limits.OFFLOAD_BYTES_MIN:
             self._chunk_hasher().update(view)
         else:
-            self._chunk_job = self._offload.submit(self._chunk_hasher().update, view)
+            self._chunk_job = self._submit(self._chunk_hasher(), view, buffer)
+
+    def _submit(self, running: Hasher, view: memoryview, buffer: Buffer | None) -> ThreadJob[object]:
+        job = self._offload.submit(running.update, view)
+        if buffer is not None:
+            job.when_done(buffer.hold())
+        return job
 
     def chunk_id(self) -> bytes:
         """The id of the chunk hashed since the last call. The body's own digests may still be running."""
@@ -110,11 +118,7 @@ class ParallelHasher:
             self._chunk_job = None
         for job in self._jobs:
             job.wait()
-        self._jobs = []  # only now, because `is_quiet` is asked meanwhile
-
-    def is_quiet(self) -> bool:
-        """Whether no hasher is reading a slice."""
-        return (self._chunk_job is None or self._chunk_job.done) and all(job.done for job in self._jobs)
+        self._jobs = []
 
     def finish(self) -> dict[str, bytes]:
         """The body's digests by algorithm."""
@@ -143,7 +147,7 @@ class BodyReader(Protocol):
     def receive(self, hashing: ParallelHasher, length: int, call: RequestContext) -> Buffer:
         """The next chunk of `length` stored bytes, at the start of a buffer that the caller gives back.
 
-        Received bytes are hashed into the body's digests, stored bytes into the chunk's id; hashers may still read
+        Received bytes are hashed into the body's digests, stored bytes into the chunk's id; hashers may still hold
         the buffer on return. Raises NoMemory.
         """
 
@@ -186,7 +190,7 @@ class PlainBodyReader:
         data = bytearray(self.stored_size)
         view = memoryview(data)
         self._source.receive_exactly(view)
-        hashing.update(view, in_chunk=False)
+        hashing.update(view, None, in_chunk=False)
         return bytes(data)
 
     def receive(self, hashing: ParallelHasher, length: int, call: RequestContext) -> Buffer:
@@ -199,7 +203,7 @@ class PlainBodyReader:
                 start = self._receive_slice(buffer, hashing, start, length, call)
             buffer.ensure_in_memory(0, length)
         except BaseException:
-            _return_buffer(buffer, hashing)
+            buffer.give_back()
             raise
         return buffer
 
@@ -212,11 +216,11 @@ class PlainBodyReader:
             while end < stop and (buffer.is_in_memory or end == start):
                 piece = min(limits.BODY_PIECE_BYTES if buffer.is_in_memory else limits.BODY_PIECE_BYTES_MIN, stop - end)
                 buffer.ensure_in_memory(end, end + piece)
-                with buffer.recallable_during_fill(end, end, end + piece, hashing.is_quiet):
+                with buffer.recallable_during_fill(end, end, end + piece):
                     self._source.receive_exactly(buffer.view[end : end + piece])
                 end += piece
         buffer.ensure_in_memory(start, end)
-        hashing.update(buffer.view[start:end], in_chunk=True)
+        hashing.update(buffer.view[start:end], buffer, in_chunk=True)
         if not buffer.is_in_memory:
             hashing.wait()
             buffer.spill(end, end, end)
@@ -239,7 +243,7 @@ class EncryptingBodyReader:
     def inline(self, hashing: ParallelHasher) -> bytes:
         plain = memoryview(bytearray(self._left))
         self._source.receive_exactly(plain)
-        hashing.update(plain, in_chunk=False)
+        hashing.update(plain, None, in_chunk=False)
         sealed = bytearray(self.stored_size)
         self._frames.seal(0, plain, memoryview(sealed))
         hashing.wait()
@@ -259,7 +263,7 @@ class EncryptingBodyReader:
                 raise RuntimeError(f"{filled} bytes were encrypted for a chunk of {length}")
             buffer.ensure_in_memory(0, length)
         except BaseException:
-            _return_buffer(buffer, hashing)
+            buffer.give_back()
             raise
         return buffer
 
@@ -279,14 +283,14 @@ class EncryptingBodyReader:
         buffer.ensure_in_memory(staging, staging + size)
         with (
             call.stages.timed("receive"),
-            buffer.recallable_during_fill(filled, staging, staging + size, hashing.is_quiet),
+            buffer.recallable_during_fill(filled, staging, staging + size),
         ):
             self._source.receive_exactly(piece)
         buffer.ensure_in_memory(filled, staging + size)
-        hashing.update(piece, in_chunk=False)  # on return the other staging slice is no longer read
+        hashing.update(piece, buffer, in_chunk=False)  # on return the other staging slice is no longer read
         with call.stages.timed("seal"):
             end = filled + self._frames.seal(self._next, piece, buffer.view[filled:])
-        hashing.hash_chunk(buffer.view[filled:end])
+        hashing.hash_chunk(buffer.view[filled:end], buffer)
         self._left -= size
         self._next += -(-size // FRAME_BYTES)
         if is_single or not buffer.is_in_memory:
@@ -308,14 +312,6 @@ def _chunk_lengths(size: int, chunk_bytes: int) -> Sequence[int]:
 def _round_up_to_pages(size: int) -> int:
     """Return `size` rounded up to RECORD_ALIGN_BYTES."""
     return -(-size // limits.RECORD_ALIGN_BYTES) * limits.RECORD_ALIGN_BYTES
-
-
-def _return_buffer(buffer: Buffer, hashing: ParallelHasher) -> None:
-    """Return a buffer to the pool once hashers no longer read it."""
-    try:
-        hashing.wait()
-    finally:
-        buffer.give_back()
 
 
 _NO_MEMORY_MESSAGE: Final = "Please reduce your request rate: the memory for uploads is exhausted."
@@ -351,8 +347,7 @@ class PendingContent:
         self._reuses_chunks = False
         self._is_unchecked = False
         self._view: memoryview | None = None  # bytes of the only chunk, which the commit may have to upload
-        # May still be read by hashers, by the greenlet that stores a chunk, or by the commit.
-        self._buffers: list[Buffer] = []
+        self._buffer: Buffer | None = None  # of the chunk that was received last
         self._hashing: ParallelHasher | None = None
         self._turn: Turn | None = None  # of the chunk that is being received, or of the only one
 
@@ -365,13 +360,13 @@ class PendingContent:
             self.close()
 
     def close(self) -> None:
-        """Return the buffers, and delete what was not committed."""
+        """Return the buffer, and delete what was not committed."""
         self._end_turn()
         try:
             if self._hashing is not None:
                 self._hashing.wait()
         finally:
-            self.release_buffers()
+            self._give_back_buffer()
             _abort_quietly(self)
 
     def commit(self, publish: PublishContent[T]) -> T:
@@ -521,7 +516,7 @@ class PendingContent:
             self._end_turn()
 
     def receive_one_chunk(self, hashing: ParallelHasher, receiver: BodyReader) -> None:
-        view = self._receive_chunk(hashing, receiver, self.stored_size)
+        view = self._receive_chunk(hashing, receiver, self.stored_size).view[: self.stored_size]
         self._view = view
         chunk_id = self._chunk_id(hashing.chunk_id())
         if self._age_s() > limits.ATTEMPT_SECONDS_MAX / 2:  # a slow client: leave time for the commit
@@ -543,58 +538,53 @@ class PendingContent:
             turn = self._turn
             for length in receiver.chunks:
                 if storing is not None and self._writer.pool.lent_bytes >= limits.BUFFERS_AHEAD_BYTES:
-                    hashing.wait()  # the body's digests may still read the last slice
-                    self._end_storing(storing)
-                    storing = None
+                    storing.get()
+                    hashing.wait()  # so that the buffer is back in the pool
                 if turn is not None and self._turn is None:
                     turn = turn.wait_for_next(length)
                     self._turn = turn
-                view = self._receive_chunk(hashing, receiver, length)
+                buffer = self._receive_chunk(hashing, receiver, length)
+                view = buffer.view[:length]
                 chunk_id = self._chunk_id(hashing.chunk_id())
                 if storing is not None:
-                    self._end_storing(storing)
-                storing = run_beside(self._store_chunk_in_turn, turn, chunk_id, view)
+                    storing.get()
+                storing = run_beside(self._store_chunk_in_turn, turn, chunk_id, view, buffer.hold())
                 self._turn = None
-                self._buffers[0].allow_recall(partial(_is_buffer_unused, storing, hashing))
+                self._give_back_buffer()
             if storing is not None:
                 storing.get()
         finally:
             if storing is not None:
-                _join_uninterrupted(storing)  # it reads a buffer that is returned to the pool next
+                _join_uninterrupted(storing)  # `abort` must know the blob that it stores
             with self._storing:  # not in the middle of its work
                 pinning.kill()
         if pinning.exception is not None:
             raise pinning.exception
 
-    def _end_storing(self, storing: "AsyncResult[None]") -> None:
-        storing.get()
-        self._buffers.pop(0).give_back()
-
-    def _receive_chunk(self, hashing: ParallelHasher, receiver: BodyReader, length: int) -> memoryview:
-        """Receive the next chunk. Its buffer is kept until `release_buffers`. Raises SlowDown."""
+    def _receive_chunk(self, hashing: ParallelHasher, receiver: BodyReader, length: int) -> Buffer:
+        """Receive the next chunk. Its buffer is kept until `_give_back_buffer`. Raises SlowDown."""
         try:
-            buffer = receiver.receive(hashing, length, self._call)
+            self._buffer = receiver.receive(hashing, length, self._call)
         except NoMemory as spent:
             raise S3Error("SlowDown", _NO_MEMORY_MESSAGE, reason=str(spent)) from None
-        self._buffers.append(buffer)
         self._begin_storing()
-        return buffer.view[:length]
+        return self._buffer
 
-    def release_buffers(self) -> None:
-        """Return every buffer to the pool. Nothing may read them any more."""
-        self._view = None
-        while self._buffers:
-            self._buffers.pop().give_back()
+    def _give_back_buffer(self) -> None:
+        buffer, self._buffer, self._view = self._buffer, None, None
+        if buffer is not None:
+            buffer.give_back()
 
     def _pin(self) -> None:
         """Open an intent, which protects every chunk stored from now on."""
         self._writer.store.intent_open(self.ref_id, self._call.now_ms + limits.INTENT_SECONDS * 1000)
         self._pinned = True
 
-    def _store_chunk_in_turn(self, turn: Turn | None, chunk_id: ChunkId, view: memoryview) -> None:
+    def _store_chunk_in_turn(self, turn: Turn | None, chunk_id: ChunkId, view: memoryview, release: Release) -> None:
         try:
             self._store_chunk(chunk_id, view)
         finally:
+            release()
             if turn is not None:
                 turn.end()
 
@@ -796,7 +786,7 @@ class ObjectWriter:
             for piece in pieces:
                 if isinstance(piece, FileSpan):
                     raise TypeError("file spans cannot be hashed: read the object with spans=False")
-                hashing.update(memoryview(piece), in_chunk=False)
+                hashing.update(memoryview(piece), None, in_chunk=False)
             return hashing.finish()
         finally:
             hashing.wait()
@@ -841,18 +831,13 @@ def _abort_quietly(pending: PendingContent) -> None:
         return  # garbage collection and the scrub for orphaned blobs delete what remains
 
 
-def _is_buffer_unused(storing: "AsyncResult[None]", hashing: ParallelHasher) -> bool:
-    """Whether neither the greenlet that stores a chunk nor a hasher reads its buffer."""
-    return storing.ready() and hashing.is_quiet()
-
-
 def _join_uninterrupted(storing: "AsyncResult[None]") -> None:
     """Return when `storing` has ended. An exception thrown into the waiting greenlet is raised only then."""
     thrown: BaseException | None = None
     while not storing.ready():
         try:
             storing.wait()
-        except BaseException as error:  # noqa: BLE001 - raised again below, once the buffer is unused
+        except BaseException as error:  # noqa: BLE001 - raised again below, once the chunk is stored
             thrown = error
     if thrown is not None:
         raise thrown

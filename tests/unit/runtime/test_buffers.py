@@ -210,3 +210,27 @@ def test_buffers_of_slow_clients_are_released_and_data_stays_intact(tmp_path, mo
     assert all(one.value for one in slow)
     assert (pool.lent_bytes, pool.idle_bytes <= 2 * CHUNK_BYTES_MAX) == (0, True)
     aside.close()
+
+
+def test_held_buffer_returns_to_the_pool_after_its_last_hold():
+    pool = BufferPool(MIB)
+    with pool.take(MIB) as buffer:
+        first, second = buffer.hold(), buffer.hold()
+    first()
+    first()
+    assert pool.lent_bytes == MIB
+    second()
+    assert pool.lent_bytes == 0
+    with pytest.raises(ValueError, match="already released"):
+        buffer.hold()
+
+
+def test_held_buffer_loses_no_page():
+    with BufferPool(MIB).take(MIB) as buffer:
+        buffer.view[:3] = b"abc"
+        release = buffer.hold()
+        buffer.spill(0, 0, 0)
+        assert buffer.view[:3] == b"abc"
+        release()
+        buffer.spill(0, 0, 0)
+        assert buffer.view[:3] == bytes(3)
