@@ -10,11 +10,12 @@ from pathlib import Path
 import gevent
 import pytest
 from gevent import socket as green
+from gevent.event import Event
 from gevent.server import StreamServer
 
 from app.adapters.storage.file_host_client import FileHostClient, NodeIdentity
 from app.adapters.storage.remote_device import RemoteDevice
-from app.core import blob_protocol
+from app.core import blob_protocol, limits
 from app.core.blob_protocol import PATH_PREFIX, transfer_checksum
 from app.core.errors import Corrupt, Full, Unavailable
 from app.core.limits import FRAGMENT_BYTES_MAX, INTERNAL_SKEW_MS, MIB
@@ -22,6 +23,7 @@ from app.runtime.tasks import ThreadPool
 from tests.integration import smuggling_corpus as corpus
 from tests.support.storage.chunk_stores import flip, name_of, payload_of
 from tests.support.storage.file_host import KEY, InProcessFileHost, guarded_at, hosting, now_ms
+from tests.support.waiting import until
 
 NAME = name_of(1)
 BODY = payload_of(1, 5000)
@@ -304,3 +306,23 @@ def test_bytes_damaged_between_host_and_reader_are_never_handed_out(env: InProce
         reader.read(10, 20)
     way.close()
     offload.close()
+
+
+@pytest.mark.parametrize("is_killed", [False, True], ids=["timed out", "killed"])
+def test_a_write_that_hangs_keeps_its_buffer(env: InProcessFileHost, monkeypatch, is_killed: bool) -> None:
+    device, begun, wakes = env.devices[device_id(env)], Event(), Event()
+    put = device._opened.put
+    monkeypatch.setattr(device._opened, "put", lambda *given: begun.set() or (wakes.wait() and put(*given)))
+    monkeypatch.setattr(limits, "DEVICE_CALL_SECONDS_MAX", 0.2)
+    with green.create_connection(("127.0.0.1", env.port)) as client:
+        client.sendall(request(put_target(env), BODY))
+        begun.wait()
+        if is_killed:
+            env.listener.cut()
+        until(lambda: env.reports or not env.listener._pool)
+    with env.buffers.take(len(BODY)) as other:
+        other.view[:] = bytes(len(other.view))
+    monkeypatch.setattr(limits, "DEVICE_CALL_SECONDS_MAX", 10.0)
+    wakes.set()
+    until(lambda: not device._calls.under_way() and not env.buffers.lent_bytes)
+    assert device._opened.read_fragment(NAME.blob_id) == BODY

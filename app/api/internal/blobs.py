@@ -51,7 +51,7 @@ from app.ports.storage import (
     MeasuredDevice,
     RepairQueue,
 )
-from app.runtime.buffers import BufferPool
+from app.runtime.buffers import Buffer, BufferPool
 from app.runtime.greenlets import run_beside
 from app.runtime.tasks import ThreadPool
 
@@ -232,18 +232,18 @@ class BlobHandlers:
         """201 once the fragment is durable."""
         device = self._device_for_writing(blob)
         name = BlobName(blob.fragment_id, blob.hex_bytes("chunk", (32,)), blob.hex_bytes("ref", (16,)))
-        with self._received(request, limits.FRAGMENT_BYTES_MAX) as view:
+        with self._received(request, limits.FRAGMENT_BYTES_MAX) as (buffer, view):
             begun = perf_counter()
-            device.put(name, view)
+            _write_from(buffer, partial(device.put, name, view))
         return Response(201, [_device_time(begun)])
 
     def put_many(self, request: Request, blob: BlobRequest) -> Response:
         """The outcome of each write in the body, once all of them are durable or have failed."""
         device = self._device_for_writing(blob)
-        with self._received(request, blob_batches.WRITES_BYTES_MAX) as view:
+        with self._received(request, blob_batches.WRITES_BYTES_MAX) as (buffer, view):
             writes = _parsed(blob_batches.unpack_writes, view)
             begun = perf_counter()
-            errors = device.put_many([(BlobName(*name), data) for name, data in writes])
+            errors = _write_from(buffer, partial(device.put_many, [(BlobName(*name), data) for name, data in writes]))
         response = _checksummed_response(blob_batches.pack_outcomes([error or _NO_BYTES for error in errors]))
         response.headers.append(_device_time(begun))
         return response
@@ -323,24 +323,16 @@ class BlobHandlers:
         return device
 
     @contextmanager
-    def _received(self, request: Request, bytes_max: int) -> Iterator[memoryview]:
-        """The verified body, in a buffer of the pool. Raises RequestRejected, and S3Error if it is incomplete."""
+    def _received(self, request: Request, bytes_max: int) -> Iterator[tuple[Buffer, memoryview]]:
+        """A buffer of the pool and the verified body in it. Raises RequestRejected, and S3Error if it is incomplete."""
         length = _length(request, bytes_max)
         if not length:
             raise RequestRejected(400, "the body is empty")
-        buffer = self._buffers.take(length)
-        view = buffer.view[:length]
-        try:
+        with self._buffers.take(length) as buffer:
+            view = buffer.view[:length]
             buffer.fill_in_pieces(length, partial(_receive_exactly, request))
             self._verify_checksum(request, view)
-            yield view
-        except DeviceTimeout as hung:
-            hung.over(buffer.give_back)  # the device may read the buffer until then
-            raise
-        except BaseException:
-            buffer.give_back()
-            raise
-        buffer.give_back()
+            yield buffer, view
 
     def get(self, request: Request, blob: BlobRequest) -> Response:
         """The whole blocks that cover a range, or the whole fragment, with checksums by which the caller verifies them:
@@ -456,6 +448,24 @@ class BlobHandlers:
         checksum = self._offload.call(transfer_checksum, view) if large else transfer_checksum(view)
         if checksum != request.headers.get(CHECKSUM_HEADER, ""):
             raise RequestRejected(400, "checksum mismatch: the body was damaged in transit")
+
+
+def _write_from(buffer: Buffer, write: Callable[[], T]) -> T:
+    """Hold `buffer` as long as the device may read it. The write runs in another greenlet, because a killed request
+    would not learn whether it hangs."""
+    release = buffer.hold()
+
+    def write_and_release() -> T:
+        try:
+            return write()
+        except DeviceTimeout as hung:
+            hung.over(buffer.hold())
+            raise
+        finally:
+            release()
+
+    result: T = run_beside(write_and_release).get()
+    return result
 
 
 def _parsed(unpack: Callable[[memoryview], T], body: memoryview) -> T:
