@@ -57,6 +57,7 @@ from app.ports.storage import (
 )
 from app.runtime import physical_disks
 from app.runtime.greenlets import run_beside
+from app.runtime.lifetime import Lifetime
 from app.runtime.stalls import BlockCounters, OtherDisks
 from app.runtime.tasks import ThreadPool
 from app.runtime.unchanged import WhileUnchanged
@@ -547,13 +548,14 @@ class IsolatedDevice:
 
 
 class IsolatedReader:
-    """app.ports.storage.LocalReader whose reads have a time limit."""
+    """app.ports.storage.LocalReader whose reads have a time limit. One that exceeds it delays `close`."""
 
-    __slots__ = ("_device", "_reader", "length")
+    __slots__ = ("_device", "_lifetime", "_reader", "length")
 
     def __init__(self, device: IsolatedDevice, reader: SegmentReader) -> None:
         self._device = device
         self._reader = reader
+        self._lifetime = Lifetime(reader.close)
         self.length = reader.length
 
     def read(self, offset: int, length: int) -> memoryview:
@@ -582,11 +584,14 @@ class IsolatedReader:
 
     def close(self) -> None:
         """See ChunkReader."""
-        self._reader.close()
+        self._lifetime.end()
 
     def _call(self, work: Callable[[], T]) -> T:
         self._device.require_not_closed()
-        return self._device.call_in_time(work)
+        return self._device.call_in_time(work, on_left=self._stay_open_for)
+
+    def _stay_open_for(self, response: _Response) -> None:
+        response.rawlink(self._lifetime.hold())
 
     def __enter__(self) -> "IsolatedReader":
         return self

@@ -58,7 +58,7 @@ class Stall:
         """Return when the stalled call has ended, and the device is in use again."""
         self._patches.undo()
         self._ended.set()
-        until(lambda: not self._device._calls._running)
+        until(lambda: not self._device._calls.under_way())
         self._device.check_health()
 
 
@@ -99,7 +99,7 @@ def test_device_is_closed_only_after_its_calls(device: IsolatedDevice) -> None:
     reading = gevent.spawn(device.read_fragment, BLOB_ID)
     stall.begun.wait()
     closing = gevent.spawn(device.close)
-    until(lambda: closing.ready() or len(device._calls._running) > 1)
+    until(lambda: closing.ready() or len(device._calls.under_way()) > 1)
     device._offload.call(int)
     assert device._opened is not None
     stall.end()
@@ -113,3 +113,14 @@ def test_closed_device_is_not_opened_by_a_late_check(device: IsolatedDevice) -> 
     device.check_health()
     with pytest.raises(Unavailable, match="is closed"):
         device.open(BLOB_ID)
+
+
+def test_read_that_hangs_keeps_its_lease_and_descriptor(device: IsolatedDevice, monkeypatch) -> None:
+    monkeypatch.setattr("app.adapters.storage.blob_readers.FAST_INLINE_BYTES_MAX", 0)  # also if it is cached
+    with device.open(BLOB_ID) as reader:
+        stall = Stall(device, seconds=0.05)
+        with pytest.raises(DeviceTimeout):
+            reader.read(0, len(DATA))
+    assert device._opened.delete_many([BLOB_ID]) == [False]
+    stall.end()
+    assert device.delete_many([BLOB_ID]) == [True]
