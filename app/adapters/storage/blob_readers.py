@@ -42,13 +42,14 @@ from app.runtime.page_cache import read_without_waiting
 from app.runtime.read_memory import READ_MEMORY
 from app.runtime.reused_memory import ReusedMemory, new_buffer
 from app.runtime.tasks import ThreadPool
-from app.runtime.telemetry.tolerated import warn
+from app.runtime.telemetry.tolerated import warn, warn_on_error
 
 T = TypeVar("T")
 
 _INLINE_BYTES_MAX = 2 * BLOCK_BYTES  # what an unaligned read of one block touches
 _SWEEP_S = 10.0  # between two searches for descriptors of deleted segments
 _LEASE_RETRY_S = 0.002
+_NOT_RELEASED = "a segment failed at the end of a read"
 _CACHED_S = 10.0  # a verification of a header, or of blocks that stay in the page cache, is valid for this long
 
 
@@ -107,8 +108,12 @@ class BlobReaders:
                 raise Missing("no such blob")
             file = self._file(place.segment_id) if place.offset < segment_format.OFFSET_MAX else None
             if file is not None and self.take_lease(file, place.offset):
-                if self._index.get(blob_id) == place:
-                    return self._make_reader(blob_id, file, place)
+                try:
+                    if self._index.get(blob_id) == place:
+                        return self._make_reader(blob_id, file, place)
+                except BaseException:
+                    self.release(file, place.offset)
+                    raise
                 self.release(file, place.offset)
             else:
                 gevent.sleep(_LEASE_RETRY_S)  # the segment was just replaced, or the blob is being deleted
@@ -161,17 +166,23 @@ class BlobReaders:
         return None if blocks is None else (file, place, blocks)
 
     def release(self, file: SegmentFile, offset: int) -> None:
-        """End one reader's lease."""
+        """End one reader's lease. An error is only logged, so that the caller goes on to release its other readers."""
         remaining = file.leases[offset] - 1
         file.users -= 1
         if remaining:
             file.leases[offset] = remaining
             return
         del file.leases[offset]
-        system_calls.unlock_byte(file.fd, offset)
-        if not file.users and (self._closing or not os.fstat(file.fd).st_nlink):
+        try:
+            system_calls.unlock_byte(file.fd, offset)
+            is_kept = file.users or (not self._closing and os.fstat(file.fd).st_nlink)
+        except OSError as error:
+            warn(_NOT_RELEASED, error, path=self.path)
+            is_kept = file.users
+        if not is_kept:
             self._files.pop(file.head.segment_id, None)  # the last descriptor of a deleted file keeps its space
-            file.close()
+            with warn_on_error(_NOT_RELEASED, OSError, path=self.path):
+                file.close()
 
     def drop_unlinked(self) -> None:
         """Close the descriptors of deleted segments, except those being read."""
@@ -193,15 +204,15 @@ class BlobReaders:
         if file is not None:
             self._files.move_to_end(segment_id)
             return file
+        if self.clock() - self._swept_s > _SWEEP_S:  # another process may have merged segments into this one
+            self.drop_unlinked()
         try:
-            opened = self.offload.call(partial(SegmentFile, self._device, segment_id, probes_cache=True))
+            opened = self._open_segment(segment_id)
         except FileNotFoundError:
             return None
         if self._closing:
             opened.close()
             raise Unavailable("the chunk store is closing")
-        if self.clock() - self._swept_s > _SWEEP_S:  # another process may have merged segments into this one
-            self.drop_unlinked()
         if (file := self._files.setdefault(segment_id, opened)) is not opened:  # another greenlet was faster
             opened.close()
         if len(self._files) > SEGMENT_FDS_MAX:
@@ -209,6 +220,17 @@ class BlobReaders:
             if idle is not None:
                 self._files.pop(idle).close()
         return file
+
+    def _open_segment(self, segment_id: int) -> SegmentFile:
+        """Raises as SegmentFile. A caller that is killed meanwhile does not get the result, so it is closed here."""
+        opened: list[SegmentFile] = []
+        try:
+            self.offload.call(lambda: opened.append(SegmentFile(self._device, segment_id, probes_cache=True)))
+        except BaseException:
+            for file in opened:
+                file.close()
+            raise
+        return opened[0]
 
     def take_lease(self, file: SegmentFile, offset: int) -> bool:
         """Lock a byte until `release`. False while another process has locked it exclusively."""
@@ -220,13 +242,9 @@ class BlobReaders:
         return True
 
     def _make_reader(self, blob_id: BlobId, file: SegmentFile, place: RecordLocation) -> "SegmentReader":
-        try:
-            blocks = self._known_blocks(blob_id, place) or self._learn_blocks(
-                blob_id, file, place, bytes(self.fetch(file.fd, place.offset, _head_bytes(place), PAGE)[:PAGE])
-            )
-        except BaseException:
-            self.release(file, place.offset)
-            raise
+        blocks = self._known_blocks(blob_id, place) or self._learn_blocks(
+            blob_id, file, place, bytes(self.fetch(file.fd, place.offset, _head_bytes(place), PAGE)[:PAGE])
+        )
         return SegmentReader(self, file, place, blocks)
 
     def expire_head(self, blob_id: BlobId) -> None:

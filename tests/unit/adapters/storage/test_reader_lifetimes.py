@@ -1,8 +1,10 @@
 """The leases and descriptors of readers, when calls hang or fail, callers are killed, or the device closes."""
 
+import errno
 import os
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock, patch
 
 import gevent
 import pytest
@@ -124,3 +126,28 @@ def test_read_that_hangs_keeps_its_lease_and_descriptor(device: IsolatedDevice, 
     assert device._opened.delete_many([BLOB_ID]) == [False]
     stall.end()
     assert device.delete_many([BLOB_ID]) == [True]
+
+
+def test_failed_second_lookup_leaves_no_lease(device: IsolatedDevice) -> None:
+    index = device._opened._store._index
+    lookups = Mock(side_effect=[index.get(BLOB_ID), Unavailable("the index cannot be read")])
+    with patch.object(index, "get", lookups), pytest.raises(Unavailable, match="the index"):
+        device.open(BLOB_ID)
+    assert device.delete_many([BLOB_ID]) == [True]
+
+
+def test_reader_of_a_failed_file_system_is_closed(device: IsolatedDevice, caplog) -> None:
+    before = open_segments(device)
+    reader = device.open(BLOB_ID)
+    with patch("os.fstat", Mock(side_effect=OSError(errno.EIO, "Input/output error"))):
+        reader.close()
+    assert open_segments(device) == before
+    assert "Input/output error" in caplog.text
+
+
+def test_segment_that_was_opened_for_a_killed_caller_is_closed(device: IsolatedDevice) -> None:
+    before = open_segments(device)
+    opening = gevent.spawn(device._opened.open, BLOB_ID)  # without the device's greenlet, as on a single disk
+    gevent.get_hub().loop.run_callback(opening.throw)
+    assert isinstance(opening.get(), gevent.GreenletExit)
+    assert open_segments(device) == before
