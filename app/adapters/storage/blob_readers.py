@@ -16,7 +16,7 @@ import gevent
 
 from app.adapters.storage import large_reads, segment_format, segments, system_calls
 from app.adapters.storage.cached_reads import VERIFIED_AT_ONCE, read_if_cached
-from app.adapters.storage.cold_index import IndexLookups
+from app.adapters.storage.cold_index import IndexLookups, InThread
 from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index import Index
 from app.adapters.storage.segment_format import PAGE, RecordLocation
@@ -87,10 +87,10 @@ class _KnownBlocks:
 class BlobReaders:
     """Opens blobs for reading. Its methods are called from greenlets only, not from native threads."""
 
-    def __init__(self, device: DeviceFiles, index: Index, offload: ThreadPool) -> None:
+    def __init__(self, device: DeviceFiles, index: Index, offload: ThreadPool, read_index: InThread) -> None:
         self._device = device
         self._index = index
-        self._lookups = IndexLookups(index, offload, device.clock)
+        self._lookups = IndexLookups(index, read_index, device.clock)
         self.offload = offload
         self.path = str(device.root)
         self.clock = device.clock

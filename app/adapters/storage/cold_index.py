@@ -3,25 +3,29 @@
 import resource
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from math import inf
 from typing import Final
 
 from app.adapters.storage.index import Index
 from app.adapters.storage.segment_format import RecordLocation
 from app.core.model import BlobId
-from app.runtime.tasks import ThreadPool
 
 _SLOW_S: Final = 0.002  # longer than a read from an SSD, shorter than a seek
 _SLOW_LOOKUPS: Final = 3  # within _COLD_S
 _COLD_S: Final = 30.0
 
+InThread = Callable[[Callable[[], RecordLocation | None]], RecordLocation | None]
+
 
 class IndexLookups:
-    """Looks up blobs in the event loop while that is fast, and in native threads while lookups wait for a disk."""
+    """Looks up blobs in the event loop while that is fast, and in native threads while lookups wait for a disk.
 
-    def __init__(self, index: Index, offload: ThreadPool, clock: Callable[[], float]) -> None:
+    `in_thread` makes such a call, and keeps the index open meanwhile."""
+
+    def __init__(self, index: Index, in_thread: InThread, clock: Callable[[], float]) -> None:
         self._index = index
-        self._offload = offload
+        self._in_thread = in_thread
         self._clock = clock
         self._slow_s = deque([-inf] * _SLOW_LOOKUPS, maxlen=_SLOW_LOOKUPS)
         self._faults = _major_faults()
@@ -30,7 +34,7 @@ class IndexLookups:
         """See Index."""
         now_s = self._clock()
         if now_s - self._slow_s[0] < _COLD_S:
-            return self._offload.call(self._timed, blob_id, now_s)
+            return self._in_thread(partial(self._timed, blob_id, now_s))
         return self._timed(blob_id, now_s)
 
     def get_cached(self, blob_id: BlobId) -> RecordLocation | None:

@@ -74,7 +74,7 @@ class SegmentStore:
         self.budget = DiskBudget(device.directory, device.clock)
         self._writer = SegmentWriter(device, self._index)
         self._checkpoints = IndexCheckpoints(self._index, offload)
-        self._readers = BlobReaders(device, self._index, offload)
+        self._readers = BlobReaders(device, self._index, offload, self._read)
         self._maintenance = SegmentMaintenance(device, self._index, self.budget.rest)
         self._tasks: BatchQueue[Callable[[], Any], Any] = BatchQueue(
             lambda batch: offload.call(_call_all, batch), lambda _: 1, BatchLimits(1, 1)

@@ -341,13 +341,13 @@ def test_device_reports_the_progress_of_a_background_rebuild(tmp_path, monkeypat
 
 
 def test_lookups_leave_the_event_loop_while_they_wait_for_the_disk(monkeypatch):
-    now, offload = [0.0], Mock()
+    now, in_thread = [0.0], Mock()
     monkeypatch.setattr(cold_index, "_major_faults", lambda: len(now))
     lookups = cold_index.IndexLookups(
-        Mock(get=lambda _: now.append(now[-1] + 0.01) or "place"), offload, lambda: now[-1]
+        Mock(get=lambda _: now.append(now[-1] + 0.01) or "place"), in_thread, lambda: now[-1]
     )
     assert [lookups.get_cached(b"id") for _ in range(4)] == ["place"] * 3 + [None]
-    assert lookups.get(b"id") is offload.call.return_value
+    assert lookups.get(b"id") is in_thread.return_value
     now.append(60.0)
     assert lookups.get(b"id") == "place"
 

@@ -3,6 +3,7 @@
 import errno
 import os
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from unittest.mock import Mock, patch
 
@@ -12,7 +13,7 @@ from gevent.event import Event
 
 from app.adapters.storage.device import IsolatedDevice
 from app.core import limits
-from app.core.errors import Unavailable
+from app.core.errors import Unavailable, result_or_error
 from app.core.model import FileSpan
 from app.ports.storage import DeviceTimeout
 from tests.support.storage.chunk_stores import bytes_of, name_of, payload_of
@@ -56,10 +57,13 @@ class Stall:
             self._ended.wait()
         return self._call(*arguments)
 
-    def end(self) -> None:
-        """Return when the stalled call has ended, and the device is in use again."""
+    def resume(self) -> None:
         self._patches.undo()
         self._ended.set()
+
+    def end(self) -> None:
+        """Return when the stalled call has ended, and the device is in use again."""
+        self.resume()
         until(lambda: not self._device._calls.under_way())
         self._device.check_health()
 
@@ -151,3 +155,18 @@ def test_segment_that_was_opened_for_a_killed_caller_is_closed(device: IsolatedD
     gevent.get_hub().loop.run_callback(opening.throw)
     assert isinstance(opening.get(), gevent.GreenletExit)
     assert open_segments(device) == before
+
+
+def test_index_is_not_closed_during_a_lookup_in_a_thread(device: IsolatedDevice) -> None:
+    store = device._opened._store
+    store._readers._lookups._slow_s.extend([store._device.clock()] * 3)
+    stall = Stall(device)
+    opening = gevent.spawn(result_or_error, partial(store.open, BLOB_ID))
+    stall.begun.wait()
+    abandoning = gevent.spawn(store.abandon)
+    until(lambda: abandoning.ready() or store._reads_ended.linkcount())
+    assert store._index.get(BLOB_ID) is not None
+    stall.resume()
+    gevent.joinall([opening, abandoning], raise_error=True)
+    if not isinstance(opening.value, Unavailable):
+        opening.value.close()
