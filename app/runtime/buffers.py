@@ -34,6 +34,7 @@ from app.core.limits import (
 from app.runtime.lifetime import Lifetime, Release
 from app.runtime.pages import Pages, map_pages
 from app.runtime.spill import SpillDirectory, SpillFile
+from app.runtime.telemetry.tolerated import warn
 
 SIZE_CLASSES: Final = (64 * KIB, 256 * KIB, 1 * MIB, CHUNK_BYTES_MAX, 2 * CHUNK_BYTES_MAX)
 
@@ -195,7 +196,8 @@ class Buffer:
                 self._file = pool.spill_directory.open()
             if self._file.size < valid:
                 self._file.append(self.view[self._file.size : valid])
-        except StoreError:
+        except StoreError as error:
+            warn("the bytes of a slow upload cannot be spilled to a file, and stay in memory", error)
             return False
         return True
 

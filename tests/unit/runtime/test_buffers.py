@@ -2,6 +2,7 @@
 
 import ctypes
 import mmap
+from contextlib import closing
 
 import gevent
 import pytest
@@ -234,3 +235,13 @@ def test_held_buffer_loses_no_page():
         release()
         buffer.spill(0, 0, 0)
         assert buffer.view[:3] == bytes(3)
+
+
+def test_failed_spill_is_logged_and_keeps_the_bytes(tmp_path, caplog):
+    directory = SpillDirectory(tmp_path / "absent")
+    with closing(directory), BufferPool(MIB, spill_directory=directory).take(MIB) as buffer:
+        buffer.view[:3] = b"abc"
+        buffer.spill(3, 3, 3)
+        buffer.ensure_in_memory(0, 3)
+        assert buffer.view[:3] == b"abc"
+    assert "No such file or directory" in caplog.text
