@@ -44,7 +44,7 @@ _THREADS = 2
 
 
 def fsck(settings: Settings, *, resume: bool = False) -> int:
-    """Returns 0 if the database is intact and every object and fragment can be read, else 1."""
+    """Returns 0 if the database is intact, every object and fragment can be read, and no checksum is wrong, else 1."""
     try:
         survey = server_places.survey_places(settings)
         settings = server_places.with_database(settings)
@@ -172,7 +172,12 @@ def _print_report(report: CheckReport) -> int:
             "unavailable disks back online. The running server repairs the other fragments unless repair is paused. "
             "Then run fsck again; if damage remains, run `zapfs admin cluster scrub --now`"
         )
-    return 1 if report.unreadable or report.bad_fragments else 0
+    if report.wrong_checksums or report.wrong_etags:
+        print_line(
+            f"objects or parts with intact data but a wrong checksum: {report.wrong_checksums}, with a wrong ETag: "
+            f"{report.wrong_etags}. Rewrite them; see docs/reference/recovery.md#an-etag-or-checksum-is-wrong"
+        )
+    return 1 if report.unreadable or report.bad_fragments or report.wrong_checksums else 0
 
 
 # --- zapfs migrate: before the first gateway starts, and before gateways of a newer release do

@@ -4,11 +4,57 @@ Chunks have block checksums on their devices. Inline bytes and chunk lists are s
 are verified against the version or part, which is a separate row.
 """
 
+import re
 from binascii import b2a_base64
+from contextlib import suppress
+from typing import Final, NamedTuple
 
-from app.core.checksums import DIGEST_BYTES, composite, digest, multipart_etag
+from app.core import limits
+from app.core.checksums import CLIENT_ALGORITHMS, DIGEST_BYTES, composite, decode, digest, multipart_etag
+from app.core.encryption import FRAME_BYTES
 from app.core.errors import Corrupt
-from app.core.model import Checksum, ContentPage
+from app.core.model import Checksum, ContentPage, Part, Version
+from app.core.partitions import created_ms_of
+
+_MD5_ETAG: Final = re.compile(r"[0-9a-f]{32}")
+_WRITE_BEGINS_MS_MAX: Final = 60_000  # between the date of a request and the id of its content
+
+
+class StoredDigest(NamedTuple):
+    """A digest of all bytes of a content, as its version or part records it."""
+
+    algorithm: str
+    value: bytes
+    is_etag: bool = False
+
+
+def has_several_chunks(size: int, *, is_encrypted: bool) -> bool:
+    """Whether an upload of `size` bytes has. Only for those could releases up to 0.6.0 store wrong digests."""
+    return size > (limits.ENCRYPTED_CHUNK_FRAMES * FRAME_BYTES if is_encrypted else limits.CHUNK_BYTES_MAX)
+
+
+def comparable_digests(owner: Version | Part) -> list[StoredDigest]:
+    """The digests that the bytes of an unencrypted part, or of a version without parts, must have. Digests of several
+    parts, which a rename keeps, are not among them."""
+    checksums = [owner.checksum] if owner.checksum is not None and owner.checksum.kind == "FULL_OBJECT" else []
+    if isinstance(owner, Part) and owner.crc64nvme:
+        checksums.append(Checksum("CRC64NVME", owner.crc64nvme))
+    found = [StoredDigest("MD5", bytes.fromhex(owner.etag), is_etag=True)] if _is_own_md5(owner) else []
+    for algorithm, value, _ in dict.fromkeys(checksums):
+        if algorithm in CLIENT_ALGORITHMS:
+            with suppress(ValueError):  # it ends in the number of parts
+                found.append(StoredDigest(algorithm, decode(algorithm, value)))
+    return found
+
+
+def _is_own_md5(owner: Version | Part) -> bool:
+    """Whether a wrong ETag would be a fault of this store. Nothing records where an ETag was computed, and one of
+    another store may only look like an MD5. A migrated version is dated before its content. Its copies keep the ETag
+    with a new date, so small contents, whose ETag was always computed correctly, are left out too."""
+    is_replica = isinstance(owner, Version) and owner.attributes.replication.replica
+    is_migrated = owner.modified_ms < created_ms_of(owner.ref_id) - _WRITE_BEGINS_MS_MAX
+    is_large = has_several_chunks(owner.size, is_encrypted=False)
+    return is_large and not (is_replica or is_migrated) and bool(_MD5_ETAG.fullmatch(owner.etag))
 
 
 def verify_inline(data: bytes, size: int, checksum: Checksum | None, etag: str) -> None:

@@ -3,6 +3,7 @@ no data; chunks with damaged or missing fragments are queued for repair.
 
 Every chunk must be readable, its id must be the hash of its bytes, and each of its fragments must be intact.
 Every version, also one that only snapshots hold, must have its size; inline bytes must match their checksum or ETag.
+Stored digests are compared with the verified bytes.
 Encrypted objects are checked without their keys: length and hash of the encrypted bytes.
 See docs/internals/storage.md.
 """
@@ -15,20 +16,22 @@ from app.core.backup_holds import HELD_MS
 from app.core.cluster import ClusterState
 from app.core.content_checks import verify_inline
 from app.core.encryption import stored_size
-from app.core.errors import Corrupt, Missing, Unavailable
+from app.core.errors import Corrupt, Missing, StoreError, Unavailable
 from app.core.model import BlobId, BucketId, ChunkId, ContentPage, Part, ReferencedBlob, Version
 from app.core.partitions import created_ms_of
 from app.core.s3.versions import version_ref_of, version_text
 from app.core.snapshot_model import DataHolder, HolderCursor
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore
-from app.services.background.bulk_check import BlobSet, BulkCheck, CheckJournal
+from app.services.background.bulk_check import BlobSet, BulkCheck, CheckJournal, ChunkVerdict, Pieces
+from app.services.background.digest_check import DigestCheck, WrongDigests
 from app.services.background.fragment_check import FragmentCheck
 from app.services.census.chunk_probe import read_chunk
 from app.services.census.object_probe import missing_key
 from app.services.census.suspects import Suspect, VersionAddress, tier_object_id
 from app.services.context import ClockAndIds
 from app.services.lookups import all_buckets
+from app.services.storage.reader import ObjectReader
 from app.services.tiering.check import TierCheck
 
 _USAGE_TRIES = 3  # for a bucket that is written to meanwhile
@@ -49,7 +52,7 @@ class CheckReport:
     """The result. `unreadable`: objects that cannot be read completely. `orphaned`: blobs that nothing refers to,
     which only take space until garbage collection deletes them. `bad_fragments`: copies or fragments of readable chunks
     that are damaged, missing or unreachable. `suspects`: for the census, which then reports `suspected` of the
-    unreadable objects itself."""
+    unreadable objects itself. `wrong_checksums`, `wrong_etags`: readable objects or parts that have one."""
 
     objects: int = 0
     object_bytes: int = 0
@@ -62,6 +65,8 @@ class CheckReport:
     bad_fragments: int = 0
     suspects: list[Suspect] = field(default_factory=list)
     suspected: int = 0
+    wrong_checksums: int = 0
+    wrong_etags: int = 0
 
 
 def stored_bytes(size: int, encrypted: bool) -> int:
@@ -98,16 +103,22 @@ class ConsistencyCheck:
     def run(self, journal: CheckJournal | None = None) -> CheckReport:
         """Verify every live chunk once, then every version against them, then look for orphans.
 
-        The chunks are read in disk order first. The database then names those that this has not found."""
-        BulkCheck(self._store, self._blobs, self._check_chunk, journal).run(self._chunks)
+        The chunks are read in disk order, except those of large contents. The database then names those that this has
+        not found."""
+        bulk = BulkCheck(self._store, self._chunks, self._blobs, self._check_chunk, journal)
+        reader = ObjectReader(self._store, self._chunks, self._sources)
+        digests = DigestCheck(self._store, reader, self._holders, self._report_digests, self._read_again)
+        digests.before_chunks(bulk)
+        bulk.run()
         after: ChunkId = b""
         while page := self._store.chunks_walk(after, limits.SWEEP_ROWS):
             for row in page:
                 self._report.chunks += 1
                 self._report.chunk_bytes += row.length
                 if row.blob_id not in self._blobs:
-                    self._check_chunk(row)
+                    bulk.check_alone(row)
             after = page[-1].chunk_id
+        digests.after_chunks(bulk)
         self._progress(f"{self._report.chunks} chunks read")
         self._check_versions()
         self._check_snapshots()
@@ -132,11 +143,11 @@ class ConsistencyCheck:
             self._report.suspects.append(suspect)
         return is_kept
 
-    def _check_chunk(self, row: ReferencedBlob) -> bool:
-        """Check a chunk by itself; returns whether it has no problem."""
-        self._blobs.add(row.blob_id)
+    def _check_chunk(self, row: ReferencedBlob) -> ChunkVerdict:
+        """Check a chunk by itself."""
+        pieces: list[memoryview] = []
         try:
-            read_chunk(self._chunks, row)
+            read_chunk(self._chunks, row, pieces.append)
             problem = ""
         except Missing:
             problem = "missing"
@@ -151,14 +162,34 @@ class ConsistencyCheck:
             self._add_finding(
                 kind, f"chunk {row.chunk_id.hex()} (blob {row.blob_id.hex()})", why or "its blob does not exist"
             )
-        elif self._fragments.problems(row):
-            if len(self._degraded) < limits.FINDINGS_MAX:
-                self._degraded.append(row)
-            else:
-                self._report_fragments(row)
+            return ChunkVerdict(None, is_intact=False)
+        if not self._fragments.problems(row):
+            return ChunkVerdict(pieces, is_intact=True)
+        if len(self._degraded) < limits.FINDINGS_MAX:
+            self._degraded.append(row)
         else:
-            return True
-        return False
+            self._report_fragments(row)
+        return ChunkVerdict(pieces, is_intact=False)
+
+    def _read_again(self, row: ReferencedBlob) -> Pieces | None:
+        if row.chunk_id in self._bad:
+            return None
+        pieces: list[memoryview] = []
+        try:
+            read_chunk(self._chunks, row, pieces.append)
+        except StoreError as error:
+            self._progress(f"the digests of an object were not checked: chunk {row.chunk_id.hex()}: {error}")
+            return None
+        return pieces
+
+    def _report_digests(self, wrong: WrongDigests) -> None:
+        self._report.wrong_checksums += any(not each.is_etag for each in wrong.digests)
+        self._report.wrong_etags += any(each.is_etag for each in wrong.digests)
+        names = " and the ".join("ETag" if each.is_etag else f"{each.algorithm} checksum" for each in wrong.digests)
+        data = f"the data of part {wrong.part}" if wrong.part else "its data"
+        self._add_finding(
+            "inconsistent", self._name_of(wrong.holder), f"{data} is intact, but differs from the {names}"
+        )
 
     def _report_fragments(self, row: ReferencedBlob) -> None:
         problems = self._fragments.problems(row)

@@ -16,9 +16,10 @@ from app.core.checksums import hasher
 from app.core.errors import Corrupt, StoreError
 from app.core.model import BlobId, ChunkId, ReferencedBlob
 from app.core.partitions import is_digest_of
-from app.core.placement.cluster_map import ZSTD, Profile, blob_id_of, fragment_id
+from app.core.placement.cluster_map import ZSTD, Profile, blob_id_of, fragment_id, fragment_index
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore, DiskPosition, OrderedDevice, StoredFragment, in_portions
+from app.services.background.expected_checksums import ExpectedChecksums
 from app.services.healing import bulk
 from app.services.healing.redundancy import FragmentLocations, fragment_homes, query_device
 from app.services.lookups import live_chunk
@@ -68,32 +69,72 @@ class _Chunk(NamedTuple):
     length: int
 
 
+Pieces = Sequence[memoryview]
+"""The verified bytes of a chunk."""
+
+
+class ChunkVerdict(NamedTuple):
+    """The result for one chunk. `pieces`: None if it is unreadable. `is_intact`: not even a fragment is damaged."""
+
+    pieces: Pieces | None
+    is_intact: bool
+
+
 class BulkCheck:
-    """Adds the blobs that it finds to `checked`. `check_alone` returns whether a chunk has no problem."""
+    """Adds the blobs that it finds to `checked`, and compares their bytes with `expected`."""
 
     def __init__(
         self,
         store: MetadataStore,
+        chunks: ChunkStore,
         checked: BlobSet,
-        check_alone: Callable[[ReferencedBlob], bool],
+        check_alone: Callable[[ReferencedBlob], ChunkVerdict],
         journal: CheckJournal | None,
     ) -> None:
+        self.expected = ExpectedChecksums()
         self._store = store
+        self._chunk_store = chunks
         self._checked = checked
         self._check_alone = check_alone
         self._journal = journal
         self._earlier = BlobSet(() if journal is None else journal.earlier())
+        self._confirmed = BlobSet()
 
-    def run(self, chunks: ChunkStore) -> None:
+    def run(self) -> None:
         """Raises StoreError for the database, but not for devices."""
-        if isinstance(chunks, GrownChunkStore):
-            self.run(chunks.former)
-            self.run(chunks.placed)
-        elif isinstance(chunks, ClusterChunkStore):
-            for _ in bulk.pipeline(self._batches(chunks.deps), partial(self._judge, chunks.deps)):
-                pass
-        elif isinstance(chunks, CompressedDisk) and isinstance(chunks.disk, OrderedDevice):
-            self._check_disk(chunks.disk)
+        for chunks in self._stores():
+            if isinstance(chunks, ClusterChunkStore):
+                for _ in bulk.pipeline(self._batches(chunks.deps), partial(self._judge, chunks.deps)):
+                    pass
+            elif isinstance(chunks, CompressedDisk) and isinstance(chunks.disk, OrderedDevice):
+                self._check_disk(chunks.disk)
+
+    def _stores(self) -> list[ChunkStore]:
+        chunks = self._chunk_store
+        return [chunks.former, chunks.placed] if isinstance(chunks, GrownChunkStore) else [chunks]
+
+    def has_checked(self, blob_id: BlobId) -> bool:
+        """Whether `run` would skip a blob, because this check has read it."""
+        return blob_id in self._checked
+
+    def check_now(self, row: ReferencedBlob) -> Pieces | None:
+        """Check a chunk out of disk order, and return its bytes; None if it is unreadable."""
+        found = next(filter(None, (_read_intact(chunks, row) for chunks in self._stores())), None)
+        return self._record(row, self._compare(row, found)) or found
+
+    def check_alone(self, row: ReferencedBlob) -> None:
+        """Check a chunk that `run` has not found."""
+        self._record(row, is_intact=False)
+
+    def confirm(self, claim_id: bytes) -> None:
+        """Remember that some chunks have some digests, also for a resumed check. The id is as long as a blob's."""
+        self._confirmed.add(claim_id)
+        if self._journal is not None:
+            self._journal.add(claim_id)
+
+    def is_confirmed(self, claim_id: bytes) -> bool:
+        """See `confirm`."""
+        return claim_id in self._confirmed or claim_id in self._earlier
 
     def _check_disk(self, disk: OrderedDevice) -> None:
         """A compressed chunk is checked alone, while it is in the page cache."""
@@ -103,11 +144,8 @@ class BulkCheck:
                 if row.blob_id in self._earlier:
                     self._checked.add(row.blob_id)
             for portion in in_portions((row for row in rows if row.blob_id not in self._earlier), lambda r: r.length):
-                found: Sequence[memoryview | None] = [None] * len(portion)
-                with suppress(StoreError):  # each chunk is then checked alone, which reports the cause
-                    found = disk.read_bulk([row.blob_id for row in portion])
-                for row, data in zip(portion, found, strict=True):
-                    self._record(row, data is not None and len(data) == row.length and _has_content(row, [data]))
+                for row, pieces in zip(portion, _read_from_disk(disk, portion), strict=True):
+                    self._record(row, self._compare(row, pieces))
 
     def _batches(self, deps: PlacementDeps) -> Iterator[tuple[list[_Chunk], Mapping[BlobId, memoryview]]]:
         placement = deps.placement()
@@ -148,14 +186,55 @@ class BulkCheck:
 
     def _judge(self, deps: PlacementDeps, batch: tuple[list[_Chunk], Mapping[BlobId, memoryview]]) -> None:
         chunks, found = batch
-        verdicts = deps.offload.call(lambda: [_is_intact(deps, chunk, found) for chunk in chunks])
+        verdicts = deps.offload.call(lambda: [self._compare(one.row, _intact(deps, one, found)) for one in chunks])
         for chunk, is_intact in zip(chunks, verdicts, strict=True):
             self._record(chunk.row, is_intact)
 
-    def _record(self, row: ReferencedBlob, is_intact: bool) -> None:
+    def _compare(self, row: ReferencedBlob, pieces: Pieces | None) -> bool:
+        """Returns whether there are bytes to compare. May run in a native thread."""
+        if pieces is not None:
+            self.expected.compare(row.chunk_id, pieces)
+        return pieces is not None
+
+    def _record(self, row: ReferencedBlob, is_intact: bool) -> Pieces | None:
+        """Returns the bytes of a chunk that had to be checked alone."""
         self._checked.add(row.blob_id)
-        if (is_intact or self._check_alone(row)) and self._journal is not None:
+        pieces = None
+        if not is_intact:
+            pieces, is_intact = self._check_alone(row)
+            self._compare(row, pieces)
+        if is_intact and row.chunk_id not in self.expected.differing and self._journal is not None:
             self._journal.add(row.blob_id)
+        return pieces
+
+
+def _read_intact(chunks: ChunkStore, row: ReferencedBlob) -> Pieces | None:
+    """The bytes of a chunk, if this store has all of its fragments intact. Each is read once."""
+    if isinstance(chunks, CompressedDisk) and isinstance(chunks.disk, OrderedDevice):
+        return _read_from_disk(chunks.disk, [row])[0]
+    if not isinstance(chunks, ClusterChunkStore):
+        return None
+    deps, placement = chunks.deps, chunks.deps.placement()
+    profile, homes = placement.profile(row.blob_id), placement.homes(row.blob_id)
+    if profile is None or not homes or fragment_index(row.blob_id):
+        return None
+    length = uncompressed_fragment_bytes(profile, deps.codec_of(profile), row.length)
+    if profile.compression == ZSTD:
+        # After a failure the chunk is checked alone, which reports the cause.
+        with suppress(StoreError), deps.device(homes[0]).open(fragment_id(row.blob_id, 0)) as first:
+            length = first.length
+    chunk = _Chunk(row, profile, length)
+    return _intact(deps, chunk, _read(deps, [chunk])[1])
+
+
+def _read_from_disk(disk: OrderedDevice, rows: Sequence[ReferencedBlob]) -> list[Pieces | None]:
+    found: Sequence[memoryview | None] = [None] * len(rows)
+    with suppress(StoreError):  # each chunk is then checked alone, which reports the cause
+        found = disk.read_bulk([row.blob_id for row in rows])
+    return [
+        _verified(row, [data]) if data is not None and len(data) == row.length else None
+        for row, data in zip(rows, found, strict=True)
+    ]
 
 
 def _pages(device: Callable[[], OrderedDevice]) -> Iterator[list[StoredFragment]]:
@@ -179,25 +258,27 @@ def _read(deps: PlacementDeps, chunks: list[_Chunk]) -> tuple[list[_Chunk], Mapp
     return chunks, bulk.read_fragments(deps.device, {number: wanted[number] for number in members})
 
 
-def _is_intact(deps: PlacementDeps, chunk: _Chunk, found: Mapping[BlobId, memoryview]) -> bool:
+def _intact(deps: PlacementDeps, chunk: _Chunk, found: Mapping[BlobId, memoryview]) -> Pieces | None:
+    """The bytes of a chunk, if all of its fragments were found."""
     row, profile, length = chunk
     fragments = [data for index in range(profile.width) if (data := found.get(fragment_id(row.blob_id, index)))]
     if len(fragments) < profile.width:
-        return False
+        return None
     uncompressed = uncompressed_fragment_bytes(profile, deps.codec_of(profile), row.length)
     if profile.compression != ZSTD or length >= uncompressed:
-        return length == uncompressed and _has_content(row, fragments[: profile.needed])
+        return _verified(row, fragments[: profile.needed]) if length == uncompressed else None
     try:
         content = deps.compressor.decompress(b"".join(fragments[: profile.needed]), row.length)
     except Corrupt:
-        return False
-    return _has_content(row, [memoryview(content)])
+        return None
+    return _verified(row, [memoryview(content)])
 
 
-def _has_content(row: ReferencedBlob, pieces: Iterable[memoryview]) -> bool:
-    """Whether the pieces begin with the chunk; erasure coding pads it."""
-    hashing, left = hasher("BLAKE3"), row.length
-    for piece in pieces:
-        hashing.update(piece[:left])
-        left = max(0, left - len(piece))
-    return not left and is_digest_of(row.chunk_id, hashing.digest())
+def _verified(row: ReferencedBlob, padded: Iterable[memoryview]) -> Pieces | None:
+    """The chunk, if the pieces begin with it; erasure coding pads it."""
+    hashing, left, pieces = hasher("BLAKE3"), row.length, []
+    for piece in padded:
+        pieces.append(piece[:left])
+        hashing.update(pieces[-1])
+        left -= len(pieces[-1])
+    return pieces if not left and is_digest_of(row.chunk_id, hashing.digest()) else None

@@ -6,6 +6,7 @@ from functools import partial
 from typing import Final, NamedTuple, cast
 
 from app.core import limits
+from app.core.callbacks import do_nothing
 from app.core.checksums import hasher
 from app.core.errors import Corrupt, Missing, StoreError, Unavailable
 from app.core.model import BlobId, ChunkId, ReferencedBlob
@@ -30,14 +31,17 @@ class Shortfall(NamedTuple):
     is_certain: bool
 
 
-def read_chunk(chunks: ChunkStore, row: ReferencedBlob) -> None:
-    """Read a whole chunk and compare it with its id. Raises Missing, Corrupt, Unavailable."""
+def read_chunk(chunks: ChunkStore, row: ReferencedBlob, on_slice: Callable[[memoryview], object] = do_nothing) -> None:
+    """Read a whole chunk and compare it with its id. `on_slice` gets its bytes before that. Raises Missing, Corrupt,
+    Unavailable."""
     hashing = hasher("BLAKE3")
     with chunks.open(row.blob_id, row.length) as reader:
         if reader.length != row.length:
             raise Corrupt(f"{reader.length} bytes instead of {row.length}")
         for start in range(0, row.length, limits.SLICE_BYTES):
-            hashing.update(reader.read(start, min(limits.SLICE_BYTES, row.length - start)))
+            data = reader.read(start, min(limits.SLICE_BYTES, row.length - start))
+            hashing.update(data)
+            on_slice(data)
     if not is_digest_of(row.chunk_id, hashing.digest()):
         raise Corrupt("checksum mismatch")
 

@@ -7,14 +7,17 @@ import pytest
 from blake3 import blake3
 
 from app.adapters.metadata.store import SqliteStore
-from app.core.model import ChunkEntry
+from app.core.checksums import digest
+from app.core.model import Checksum, ChunkEntry
 from app.core.placement.cluster_map import ZSTD, chunk_id_for, erasure_coded_profile, fragment_id, replicated_profile
 from app.operations.clock import CLOCK_AND_IDS
 from app.operations.storage.check_journal import JournalFile
 from app.ports.storage import BlobName
 from app.services.fsck import ConsistencyCheck
 from migrations.run import migrate_sqlite
+from tests.support.in_process_server import noise
 from tests.support.metadata_values import bucket, chunked
+from tests.support.storage.memory_chunk_store import MemoryReader
 from tests.support.storage.memory_cluster import placed
 
 PROFILES = [
@@ -37,10 +40,19 @@ class Checked:
             device.store.open = lambda *given, real=device.store.open: self.read.append(given[0]) or real(*given)
 
     def put(self, number, data, stored=None):
+        self.store.commit(chunked(b"%d" % number, self.put_chunk(number, data, stored)))
+
+    def put_with_checksum(self, first, pieces, hashed):
+        """An object of these chunks, with the checksum of `hashed`."""
+        commit = chunked(b"%d" % first, *(self.put_chunk(first + at, data) for at, data in enumerate(pieces)))
+        checksum = Checksum.of("SHA1", digest("SHA1", hashed))
+        self.store.commit(commit._replace(version=commit.version._replace(checksum=checksum)))
+
+    def put_chunk(self, number, data, stored=None):
         name, chunk_id = self.cluster.name(number), chunk_id_for(1, blake3(data).digest())
         self.cluster.store.put(BlobName(name.blob_id, chunk_id, name.ref_id), memoryview(stored or data))
         self.cluster.store.close()
-        self.store.commit(chunked(b"%d" % number, ChunkEntry(chunk_id, name.blob_id, len(data))))
+        return ChunkEntry(chunk_id, name.blob_id, len(data))
 
     def fragment(self, number, index):
         index %= self.cluster.profile.width
@@ -68,6 +80,33 @@ def test_every_fragment_is_read_exactly_once(checked):
     report = checked.run()
     assert (report.chunks, report.findings) == (CHUNKS, [])
     assert len(checked.read) == len(set(checked.read)) == CHUNKS * checked.cluster.profile.width
+
+
+def test_checksums_are_compared_without_a_further_read(checked, monkeypatch):
+    pieces = [b"compressible" * 5_000, noise(50_001), noise(7)]
+    checked.put_with_checksum(100, pieces, b"".join(pieces))
+    checked.put_with_checksum(110, [noise(30_001)], noise(30_001))
+    reads, read = [], MemoryReader.read
+    monkeypatch.setattr(MemoryReader, "read", lambda reader, *span: reads.append(reader) or read(reader, *span))
+    assert checked.run().findings == []
+    assert len(reads) == (CHUNKS + 4) * checked.cluster.profile.width
+
+
+@pytest.mark.parametrize("is_degraded", [False, True])
+@pytest.mark.parametrize("count", [1, 3])
+def test_wrong_checksum_is_found(checked, count, is_degraded):
+    checked.put_with_checksum(100, [b"%d" % number * 30_001 for number in range(count)], b"other bytes")
+    if is_degraded:
+        checked.lose(100, 0)
+    report = checked.run()
+    assert (report.wrong_checksums, report.bad_fragments, report.unreadable) == (1, is_degraded, 0)
+
+
+def test_resumed_check_does_not_read_a_large_object_again(checked, tmp_path):
+    checked.put_with_checksum(100, [b"first", b"second"], b"firstsecond")
+    with closing(JournalFile(tmp_path, float, bool, resume=False)) as journal:
+        checked.run(journal)
+    assert checked.run(JournalFile(tmp_path, float, bool, resume=True)).findings == checked.read == []
 
 
 def test_damaged_spare_wrong_content_and_vanished_chunk_are_found(checked):
