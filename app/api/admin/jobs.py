@@ -135,9 +135,10 @@ class JobSummaryShape(Shape):
 
 
 class JobReportShape(JobSummaryShape):
-    """A job with its report. `problems`: the first 100 keys that were skipped or failed. `changes`: the first 100
-    changes of a dry run. `harm`: a key fails if its harm is not allowed. `verifying`: a restore has made its changes,
-    and reads the objects that needed none. `keys`, `prefixes`: the first 100 of each that were selected."""
+    """A job with its report. `problems`: the first 100 keys that were skipped, failed or have a warning. `changes`:
+    the first 100 changes of a dry run. `harm`: a key fails if its harm is not allowed. `verifying`: a restore has made
+    its changes, and reads the objects that needed none. `keys`, `prefixes`: the first 100 of each that were
+    selected."""
 
     problems: list[KeyOutcomeShape]
     changes: list[KeyOutcomeShape]

@@ -38,6 +38,7 @@ from app.services.storage.reader import ObjectReader
 SAMPLE_OBJECTS: Final = 200
 _SAMPLE_BYTES: Final = 1024 * MIB
 _OBJECT_BYTES: Final = 256 * MIB  # only the beginning of a larger object is read
+_WRONG_CHECKSUM: Final = "an object has intact data, but a wrong checksum; run `zapfs fsck` to list such objects"
 _SPACE_CHECK_STEPS: Final = 32  # blocks or packs
 
 
@@ -180,10 +181,14 @@ class Drill:
 
         try:
             with suppress(_EnoughRead):
-                verify_object(reader, self._sealing.with_keys_of(state), version, count)
+                verify_object(reader, self._sealing.with_keys_of(state), version, self._warn_of_checksum, count)
         except ArchivedAtRemote:
             return False
         return True
+
+    def _warn_of_checksum(self, _: object) -> None:
+        if _WRONG_CHECKSUM not in self._job.result.get("warnings", ()):
+            self._job.warn(_WRONG_CHECKSUM)
 
 
 def sample_versions(store: MetadataStore, bucket_ids: list[bytes]) -> Iterator[Version]:

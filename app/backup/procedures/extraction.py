@@ -15,17 +15,19 @@ from app.backup.rules.progress import Progress
 from app.backup.services.objects import data_key_of
 from app.backup.stores.blocks import BlockStore
 from app.backup.stores.output_directory import NotWritten, OutputDirectory, names_of
-from app.core.checksums import DIGEST_BYTES, hasher
+from app.core.checksums import DIGEST_BYTES, digest, hasher
 from app.core.encryption import DataKey
 from app.core.errors import Corrupt, Missing, S3Error
 from app.core.limits import MIB
 from app.core.model import Checksum, ChunkEntry, Version
+from app.core.partitions import is_digest_of
 from app.core.s3.encryption import SSE_C
 from app.operations.clock import CLOCK_AND_IDS
 from app.ports.storage import ChunkStore
-from app.services.storage.content_check import ContentCheck
+from app.services.storage.content_check import WRONG_CHECKSUM, ContentCheck, may_have_wrong_checksum
 from app.services.storage.encryption import ObjectEncryption
 from app.services.storage.reader import ObjectReader, StoredContent
+from app.services.storage.writer import CHUNK_ID_ALGORITHM
 
 WRITTEN: Final = "written"
 UNCHANGED: Final = "unchanged"
@@ -41,6 +43,10 @@ class _Output:
     data_key: DataKey | None = None
     is_unchanged: bool = False
     problem: str = ""
+    warning: str = ""
+
+    def note_wrong_checksum(self) -> None:
+        self.warning = WRONG_CHECKSUM
 
     @property
     def is_folder(self) -> bool:
@@ -81,7 +87,10 @@ class Extraction:
         self._progress = progress
 
     def run(
-        self, objects: Iterable[tuple[Version, bytes]], on_failure: Callable[[Version, str], object]
+        self,
+        objects: Iterable[tuple[Version, bytes]],
+        on_failure: Callable[[Version, str], object],
+        on_warning: Callable[[Version, str], object],
     ) -> Counter[str]:
         """Write each version to its path, and count the outcomes. The failure of one does not stop the others. Raises
         StoreError and sqlite3.Error if the destination, the listing or the directory fails."""
@@ -95,6 +104,8 @@ class Extraction:
                 output.problem = str(error)
                 counts[FAILED] += 1
                 on_failure(output.version, output.problem)
+            if output.warning and not output.problem:
+                on_warning(output.version, output.warning)
             self._progress.advance(0)
         return counts
 
@@ -134,7 +145,21 @@ class Extraction:
         """Whether a file is known to have the object's data, by the checksums of its parts."""
         if os.fstat(file.fileno()).st_size != output.version.size:
             return False
-        return all(_has_checksum(file, content) for content in self._reader.stored_contents(output.version))
+        return all(
+            _has_checksum(file, content) or self._has_chunks(file, output.version, content)
+            for content in self._reader.stored_contents(output.version)
+        )
+
+    def _has_chunks(self, file: BinaryIO, version: Version, content: StoredContent) -> bool:
+        """Whether a file has the chunks of a content whose checksum may be wrong."""
+        if version.attributes.encryption is not None or not may_have_wrong_checksum(version, content):
+            return False
+        file.seek(content.start)
+        return all(
+            isinstance(entry, ChunkEntry)
+            and is_digest_of(entry.chunk_id, digest(CHUNK_ID_ALGORITHM, file.read(entry.length)))
+            for entry in self._reader.stored_entries(version, content)
+        )
 
     # --- writing
 
@@ -150,7 +175,7 @@ class Extraction:
             for content, own in groupby(fetched, lambda entry: entry[0].content):
                 if content is None:
                     continue
-                check = ContentCheck(version, content, output.data_key, write)
+                check = ContentCheck(version, content, output.data_key, write, output.note_wrong_checksum)
                 length = 0
                 for piece, block in own:  # errors of the iteration concern the whole run
                     data = self._data_of(piece, block)

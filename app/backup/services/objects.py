@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from contextlib import closing, suppress
+from functools import partial
 from typing import NamedTuple, Self
 
 from app.backup.rules.manifests import KEY_BYTES
@@ -19,7 +20,7 @@ from app.runtime.tasks import ThreadPool
 from app.services.context import ClockAndIds
 from app.services.storage.content_check import ContentCheck
 from app.services.storage.encryption import ObjectEncryption
-from app.services.storage.reader import ChunkOpener, ObjectReader
+from app.services.storage.reader import ChunkOpener, ObjectReader, StoredContent
 
 
 class LiveStores(NamedTuple):
@@ -80,15 +81,32 @@ def data_key_of(sealing: ObjectEncryption, version: Version) -> DataKey | None:
 
 
 def verify_object(
-    reader: ObjectReader, sealing: ObjectEncryption, version: Version, on_read: Callable[[int], object] = do_nothing
+    reader: ObjectReader,
+    sealing: ObjectEncryption,
+    version: Version,
+    on_wrong_checksum: Callable[[StoredContent], object],
+    on_read: Callable[[int], object] = do_nothing,
 ) -> None:
-    """Read a version wherever it is stored, and apply ContentCheck. `on_read` gets the length of each piece. Raises
-    StoreError and S3Error."""
+    """Read a version wherever it is stored, and apply ContentCheck. `on_wrong_checksum` must verify the content's
+    chunks against their ids, unless `reader` does. `on_read` gets the length of each piece. Raises StoreError and
+    S3Error."""
     key = data_key_of(sealing, version)
     for content in reader.stored_contents(version):
-        check = ContentCheck(version, content, key)
+        check = ContentCheck(version, content, key, on_wrong_checksum=partial(on_wrong_checksum, content))
         with closing(reader.read_content(version, content)) as pieces:
             for piece in pieces:
                 assert not isinstance(piece, FileSpan)
                 check.update(piece)
                 on_read(len(piece))
+
+
+def verify_live_object(reader: ObjectReader, sealing: ObjectEncryption, version: Version, here: LiveStores) -> None:
+    """As `verify_object`, for a version of the running installation. Intact chunks with a wrong checksum pass."""
+
+    def verify_chunks(content: StoredContent) -> None:
+        opener = ChunkOpener(here.store, here.chunks)
+        for entry in reader.stored_entries(version, content):
+            if isinstance(entry, ChunkEntry):
+                read_chunk(opener, entry, here.offload)
+
+    verify_object(reader, sealing, version, verify_chunks)

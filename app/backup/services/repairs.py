@@ -14,7 +14,7 @@ from app.backup.rules.manifests import KEY_BYTES
 from app.backup.rules.ports import StoredBackups
 from app.backup.services.access import BackupAccess
 from app.backup.services.chunks import read_chunk
-from app.backup.services.objects import data_key_of, verify_object
+from app.backup.services.objects import data_key_of, verify_live_object
 from app.core.checksums import hasher
 from app.core.content_checks import verify_inline
 from app.core.errors import Corrupt, DataUnavailable, Missing, S3Error, Unavailable
@@ -132,7 +132,7 @@ class _Repair:
                 for outcome in self._repair_content(backups, version, content)
             }
             if _REPAIRED in outcomes and not self._request.dry_run:
-                verify_object(services.reader, services.new_objects.sealing, version)
+                verify_live_object(services.reader, services.new_objects.sealing, version, self._here)
         if not self._request.dry_run and UNCHECKED not in outcomes:
             self._clear_loss(LostVersion(address, 0, ""))
         return KeyOutcome(next((each for each in (_REPAIRED, UNCHECKED) if each in outcomes), UNCHANGED))

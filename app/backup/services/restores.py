@@ -12,7 +12,7 @@ from typing import Final, NamedTuple, NoReturn
 
 from app.backup.rules.ports import StoredBackup, StoredBackups
 from app.backup.services.access import BackupAccess
-from app.backup.services.objects import backup_reader, verify_object
+from app.backup.services.objects import backup_reader, verify_live_object
 from app.backup.services.selection import SelectedObjects, advice_on_other_backups, find_version
 from app.backup.services.targets import bucket_harm, new_target, public_harm, require_usable_target
 from app.core import harm, limits
@@ -48,6 +48,7 @@ from app.services.jobs.records import UNCHANGED, AlreadyDone, JobDefinition, Job
 from app.services.jobs.restores import is_restored, restore_check, restored_attributes
 from app.services.jobs.sources import Item, ItemPage, SelectedRange, require_same_bucket
 from app.services.s3.buckets import Buckets
+from app.services.storage.content_check import WRONG_CHECKSUM
 from app.services.storage.reader import ObjectReader
 
 _ACTION: Final = "RestoreFromBackup"
@@ -306,18 +307,20 @@ class BackupRestoration:
     ) -> KeyOutcome:
         allowed, services = require_allowed_harm(self._job, harms), self._services
         services.new_objects.sealing.require_key(version)
+        warnings: list[str] = []
         if self._request.dry_run:
             services.new_objects.quotas.check(call, wanted.bucket, version.size, 1)
         else:
+            wanted = wanted._replace(on_wrong_checksum=partial(warnings.append, f"Warning: {WRONG_CHECKSUM}"))
             with suppress(AlreadyDone):
                 services.duplicator.copying_from(source.reader).duplicate(call, version, wanted)
-        return KeyOutcome(_RESTORED, allowed)
+        return KeyOutcome(_RESTORED, allowed, next(iter(warnings), ""))
 
     def _is_readable(self, version: Version) -> bool:
         services = self._services
         try:
             with services.duplicator.transfers, suppress(ArchivedAtRemote):
-                verify_object(services.reader, services.new_objects.sealing, version)
+                verify_live_object(services.reader, services.new_objects.sealing, version, self._access.here)
         except (Missing, Corrupt, DataUnavailable, RemoteUnavailable):
             return False
         return True

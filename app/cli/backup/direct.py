@@ -87,7 +87,8 @@ def restore(given: argparse.Namespace, settings: Settings) -> int:
         with closing(OutputDirectory(root, os.urandom)) as directory:
             objects = _with_paths(backup, saved, selected, given.to_file)
             extraction = Extraction(backup, backups.blocks, sealing, directory, progress)
-            counts = extraction.run(objects, partial(_report_failure, saved, selected))
+            report = partial(_report, saved, selected)
+            counts = extraction.run(objects, partial(report, "not written"), partial(report, "warning"))
     manifest = backup.manifest
     print_line(
         f"backup {manifest.name} of {format_time(manifest.created_ms)}: {counts[WRITTEN]} objects "
@@ -171,6 +172,6 @@ def _is_folder(version: Version) -> bool:
     return version.key.endswith(b"/") and not version.size
 
 
-def _report_failure(saved: Bucket, selected: SelectedObjects, version: Version, reason: str) -> None:
+def _report(saved: Bucket, selected: SelectedObjects, label: str, version: Version, reason: str) -> None:
     suffix = f" ({version_text(version)})" if selected.names_versions else ""
-    print_error(f"not written: {object_name(saved.name, version.key)}{suffix}: {reason}")
+    print_error(f"{label}: {object_name(saved.name, version.key)}{suffix}: {reason}")

@@ -5,7 +5,7 @@ copied. Only the bytes of a tier are fetched. A version with parts is assembled 
 transaction grows with its size.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
@@ -40,7 +40,7 @@ class Duplicate(NamedTuple):
     `check`: the precondition on the key. `ignores_quota`: the write is allowed above a quota. `is_verified`: the
     caller has read the source's local data. `placed`: the version keeps the source's id, place and time, and replaces
     no other. `site_mark`: it is a version of the primary site instead (see Commit), to which no quota applies, and
-    `check` gets each version that it replaces."""
+    `check` gets each version that it replaces. `on_wrong_checksum`: see ContentCheck."""
 
     bucket: Bucket
     key: bytes
@@ -52,6 +52,7 @@ class Duplicate(NamedTuple):
     is_verified: bool = False
     placed: bool = False
     site_mark: bytes = b""
+    on_wrong_checksum: Callable[[], object] | None = None
 
 
 class Duplicator:
@@ -166,7 +167,7 @@ class Duplicator:
         is_small = source.attributes.is_here and content.stored_size <= options.inline_bytes  # it needs no buffer
         with (
             nullcontext() if is_small else self.transfers,
-            self._fetcher.fetch(call, source, content, options) as pending,
+            self._fetcher.fetch(call, source, content, options, wanted.on_wrong_checksum) as pending,
         ):
             yield pending
 

@@ -26,7 +26,7 @@ DELETED: Final = "deleted"
 
 
 class KeyOutcome(NamedTuple):
-    """The result for one key. `name`: a past participle. `reason`: why it was skipped or failed."""
+    """The result for one key. `name`: a past participle. `reason`: why it was skipped or failed, or a warning."""
 
     name: str
     harms: tuple[Harm, ...] = ()

@@ -1,19 +1,36 @@
 """Verifies the stored bytes of an object against its checksum."""
 
 from collections.abc import Callable
+from typing import Final
 
 from app.core.callbacks import do_nothing
 from app.core.checksums import DIGEST_BYTES, hasher
+from app.core.content_checks import has_several_chunks
 from app.core.encryption import DataKey
 from app.core.errors import Corrupt
 from app.core.model import Checksum, Version
 from app.services.storage.decryption import FrameDecryptor
 from app.services.storage.reader import StoredContent
 
+WRONG_CHECKSUM: Final = (
+    "its chunks are intact, but its stored checksum does not match them; see "
+    "docs/reference/recovery.md#an-etag-or-checksum-is-wrong"
+)
+
+
+def may_have_wrong_checksum(version: Version, content: StoredContent) -> bool:
+    """Whether intact data may explain a mismatch. The ids of local chunks are independent evidence of that. Nothing but
+    the checksum verifies the data of a tier."""
+    attributes = version.attributes
+    return attributes.is_here and has_several_chunks(content.size, is_encrypted=attributes.encryption is not None)
+
 
 class ContentCheck:
     """Decrypts the stored bytes of a content, in pieces of any size, and compares them with its checksum. It can check
-    nothing with SSE-C. `on_plaintext` gets each piece before the checksum is known."""
+    nothing with SSE-C. `on_plaintext` gets each piece before the checksum is known.
+
+    `on_wrong_checksum`: for a caller that verifies chunks against their ids. It is called in place of an error if the
+    content `may_have_wrong_checksum`."""
 
     def __init__(
         self,
@@ -21,7 +38,9 @@ class ContentCheck:
         content: StoredContent,
         key: DataKey | None,
         on_plaintext: Callable[[memoryview], object] = do_nothing,
+        on_wrong_checksum: Callable[[], object] | None = None,
     ) -> None:
+        self._on_wrong_checksum = on_wrong_checksum if may_have_wrong_checksum(version, content) else None
         self._on_plaintext = on_plaintext
         size, checksum = content.size, content.checksum
         self._decryptor = FrameDecryptor(key, content.ref_id, size, 0, size) if key and size else None
@@ -40,4 +59,6 @@ class ContentCheck:
         if self._expected is not None and not self._left:
             checksum, hashing = self._expected
             if Checksum.of(checksum.algorithm, hashing.digest()) != checksum:
-                raise Corrupt("the data does not match its checksum")
+                if self._on_wrong_checksum is None:
+                    raise Corrupt("the data does not match its checksum")
+                self._on_wrong_checksum()

@@ -10,7 +10,7 @@ from app.core.errors import Corrupt, S3Error
 from app.core.model import BodyPiece, Checksum, Version
 from app.services.context import SYSTEM, RequestContext, RequestFacts
 from app.services.s3.copy import SpanBody
-from app.services.storage.content_check import ContentCheck
+from app.services.storage.content_check import ContentCheck, may_have_wrong_checksum
 from app.services.storage.encryption import ObjectEncryption
 from app.services.storage.reader import ByteStream, ObjectReader, StoredContent
 from app.services.storage.storage_classes import ContentOptions
@@ -29,9 +29,16 @@ class TierFetcher:
 
     @contextmanager
     def fetch(
-        self, call: RequestContext, version: Version, content: StoredContent, options: ContentOptions
+        self,
+        call: RequestContext,
+        version: Version,
+        content: StoredContent,
+        options: ContentOptions,
+        on_wrong_checksum: Callable[[], object] | None = None,
     ) -> Iterator[PendingContent]:
-        """One content of a version, durable and ready to be committed. Raises Corrupt if it fails verification."""
+        """One content of a version, durable and ready to be committed. Raises Corrupt if it fails verification.
+
+        `on_wrong_checksum`: see ContentCheck."""
         encrypted = version.attributes.encryption is not None
         write = self._writer.write_frames if encrypted else self._writer.write
         read = partial(self._reader.read_content, version, content)
@@ -40,7 +47,9 @@ class TierFetcher:
         algorithms = () if known is None else (known.algorithm,)
         with closing(SpanBody(pieces, content.stored_size)) as body, write(call, body, algorithms, options) as pending:
             if known is not None and known != Checksum.of(known.algorithm, pending.digests[known.algorithm]):
-                raise Corrupt("checksum mismatch in the data that the remote returned")
+                if on_wrong_checksum is None or not may_have_wrong_checksum(version, content):
+                    raise Corrupt("checksum mismatch in the data that the remote returned")
+                on_wrong_checksum()
             yield pending
 
     def _verified_frames(

@@ -18,6 +18,7 @@ from app.core.s3.versions import version_text
 from tests.support.backup.backed_up_server import BackedUpServer
 from tests.support.backup.backups import flip_bit
 from tests.support.job_server import SSE_C, SSE_KMS, SSE_S3
+from tests.support.storage.wrong_digests import wrong_digests
 
 LARGE = os.urandom(5 * MIB + 7)
 
@@ -133,6 +134,38 @@ def test_unreadable_objects_are_reported_and_the_others_written(server, extract,
     for text in ("customer: it is encrypted", "damaged: its data is missing", "tiered: its data is only in the tier"):
         assert text in output
     assert files_in(out) == {"whole": b"data" * 10_000}
+
+
+@pytest.mark.parametrize("headers", [{}, SSE_S3], ids=["plain", "encrypted"])
+def test_intact_chunks_with_a_wrong_checksum_are_written_with_a_warning(server, command, out, headers):
+    with wrong_digests("MD5", "CRC64NVME"):
+        server.put("wrong", LARGE * 2, headers)
+    server.back_up()
+    output = command("restore", "--bucket", "bucket", "--key", "wrong", "--to-file", out / "file")
+    assert "warning: bucket/wrong: its chunks are intact, but its stored checksum does not match" in output
+    assert files_in(out) == {"file": LARGE * 2}
+
+
+def test_file_of_an_object_with_a_wrong_checksum_is_recognized_by_its_chunks(server, extract, out):
+    with wrong_digests("CRC64NVME"):
+        server.put("wrong", [LARGE * 2, LARGE * 2])
+    server.back_up()
+    extract()
+    assert "1 already there" in extract()
+    flip_bit(out / "wrong", 3 * len(LARGE))
+    assert "a different file" in extract(code=1)
+
+
+def test_wrong_checksum_excuses_neither_a_damaged_chunk_nor_a_small_object(server, extract, out):
+    with wrong_digests("CRC64NVME"):
+        server.put("damaged", LARGE * 2)
+        server.put("small", b"data" * 10_000)
+    server.back_up()
+    flip_bit(max(server.destination.rglob("*.pack"), key=lambda path: path.stat().st_size), 9 * MIB)
+    output = extract(code=1)
+    assert "damaged: its data is missing or damaged" in output
+    assert "small: it is damaged: the data does not match its checksum" in output
+    assert files_in(out) == {}
 
 
 def test_one_key_reads_little_and_a_bucket_downloads_the_database(server, extract, out, monkeypatch):
