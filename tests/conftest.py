@@ -18,13 +18,18 @@ from hypothesis import HealthCheck, settings
 from packaging.utils import canonicalize_name
 
 from app.runtime.telemetry import tolerated
+from tests import existing_attributes
+
+existing_attributes.install(
+    "tests.system.http.http1_cases", "tests.support.minio.takeover", "tests.support.descriptors"
+)
+
 from tests.support import durations, environment, failures, namespaces, precompiling
 from tests.support.cluster.guard import no_cluster
 from tests.support.scheduling import BySharing, write_units
 from tests.support.work_units import Part, part_of, units_of
 
 pytest_plugins = ["tests.support.descriptors"]
-pytest.register_assert_rewrite("tests.system.http.http1_cases", "tests.support.minio.takeover")
 
 # Every run tries the same examples, and a busy machine fails none of them. `--hypothesis-profile=default` tries others.
 settings.register_profile(
