@@ -5,10 +5,12 @@ import pytest
 from gevent.event import Event
 
 from app.core.callbacks import do_nothing
+from app.core.limits import CHUNK_BYTES_MAX
 from app.core.site_changes import QUEUE_PREFIX
 from app.sites import copier
 from tests.support.in_process_server import noise
 from tests.support.metadata_values import drain
+from tests.support.storage.wrong_digests import wrong_digests
 
 
 def append(server, data: bytes) -> None:
@@ -102,3 +104,16 @@ def test_a_deleted_older_version_does_not_become_current_before_its_change_arriv
     primary.ok("DELETE", f"/bucket/k?versionId={written[2]}")
     pair.round()
     assert pair.follower.ok("GET", "/bucket/k").body == b"1"
+
+
+def test_object_with_a_wrong_checksum_fails_until_it_is_rewritten(pair):
+    data = noise(CHUNK_BYTES_MAX + 1)
+    with wrong_digests("CRC64NVME"):
+        pair.primary.ok("PUT", "/bucket/large", data)
+    for _ in range(4):
+        pair.later(30)
+        pair.round()
+    assert "checksum mismatch" in pair.follower.status().failure
+    pair.primary.ok("PUT", "/bucket/large", data)
+    pair.drain()
+    pair.assert_same()
