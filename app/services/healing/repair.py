@@ -289,7 +289,7 @@ def _load_damage(document: bytes) -> dict[BlobId, str]:
         return {
             blob_id_of(bytes.fromhex(blob_id)): level
             for blob_id, level in found
-            if len(blob_id) == 32 and level in (CRITICAL, LOST)
+            if len(blob_id) == 32 and level in (REDUCED, CRITICAL, LOST)
         }
     except (ValueError, AttributeError):
         return {}

@@ -24,7 +24,7 @@ from app.core.placement.cluster_map import (
     group_range,
     profile_number_of,
 )
-from app.core.placement.margins import NO_MARGIN, Margin, margin_of, smallest
+from app.core.placement.margins import NO_MARGIN, Margin, assumed_margin, margin_of, smallest
 from app.ports.storage import BlobName
 from app.runtime.tasks import run_concurrently
 from app.services.healing.batches import RestorePlan, in_batches, plan_restore
@@ -243,7 +243,12 @@ class RedundancyReport:
                 unswept[key[0]] = unswept.get(key[0], 0) + 1
         uncounted = GroupCounts()
         known = {blob_id: (REDUCED, margin) for blob_id, margin in young.items()}
-        known |= {blob_id: (level, NO_MARGIN) for blob_id, level in damaged.items()}
+        assumed = {n: assumed_margin(view.placement, one, reduced=True) for n, one in view.placement.profiles.items()}
+        for blob_id, level in damaged.items():
+            known[blob_id] = (
+                level,
+                assumed.get(profile_number_of(blob_id), NO_MARGIN) if level == REDUCED else NO_MARGIN,
+            )
         for (profile, level, margin), count in Counter((profile_number_of(one), *known[one]) for one in known).items():
             uncounted.add(profile, level, count)
             uncounted.add_margin(profile, margin)

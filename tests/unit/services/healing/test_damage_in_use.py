@@ -33,6 +33,8 @@ def test_damage_is_reported_until_the_fragment_is_replaced(profile, counts, outc
             assert not_full(world) == counts
             world.tick(limits.HEAL_RETRY_SECONDS + 1)
             world.hear()
+        world.node_of(number).start()
+        assert not_full(world) == counts
     heal(world, ("repair_queue", "compare", "repair"))
     assert holds(world, blob, place)
     assert not_full(world) == (0, 0)
