@@ -28,7 +28,7 @@ SETS_MAX = 3  # of disks or hosts that fail at one point
 
 
 class Installation:
-    """`units`: the disks of a server, or the file hosts of a cluster."""
+    """What can fail is in `units`: the disks of a server, or the file hosts of a cluster."""
 
     def ask(self, method, path, content=None):
         return self.admin.request(method, f"/v1/cluster{path}", content)

@@ -39,7 +39,7 @@ PROFILES = ((1, 1), (1, 2), (2, 1), (2, 2), (3, 2), (4, 2), (5, 4))  # data and 
 
 
 class ChangingWorld(World):
-    """`offline`: disks that do not respond, but have their data. `room`: the most fragments that a disk can hold."""
+    """The disks in `offline` do not respond, but have their data. `room`: the most fragments that a disk can hold."""
 
     groups = 16
 

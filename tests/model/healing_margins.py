@@ -12,7 +12,7 @@ KINDS = ("machines", "disks", "zones")
 
 
 def _survived(holdings, needed):
-    """`holdings`: the fragment indexes in each failure domain."""
+    """Of failure domains with these `holdings`, which are sets of fragment indexes."""
     for failures in range(1, len(holdings) + 1):
         for remaining in combinations(holdings, len(holdings) - failures):
             if len(frozenset().union(*remaining)) < needed:

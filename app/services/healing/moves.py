@@ -32,7 +32,7 @@ from app.services.healing.redundancy import (
 _PLANS_MAX: Final = 16_384  # remembered, 1 KiB each; the blobs of a group are in few different states
 
 
-class Move(NamedTuple):
+class FragmentMove(NamedTuple):
     """A misplaced fragment on the device `source`. `is_held`: its home has it already."""
 
     name: BlobName
@@ -60,8 +60,8 @@ class _Survey:
         places = ((index, homes[index % len(homes)]) for index in range(self.key[0]))
         return [(index, home) for index, home in places if home not in where.get(index, ())]
 
-    def move(self, index: int, source: int) -> Move:
-        return Move(self.blob.fragment(index), source, self.rule.home(index), self.is_at_home(index))
+    def move(self, index: int, source: int) -> FragmentMove:
+        return FragmentMove(self.blob.fragment(index), source, self.rule.home(index), self.is_at_home(index))
 
     def allows_deletion(self, *, is_exhaustive: bool) -> bool:
         rule, blob = self.rule, self.blob
@@ -106,7 +106,7 @@ class SafeMoves:
             and self._cluster.is_placement_confirmed()
         )
 
-    def plan(self, view: ClusterView, number: int, names: Iterable[BlobName]) -> list[list[Move]]:
+    def plan(self, view: ClusterView, number: int, names: Iterable[BlobName]) -> list[list[FragmentMove]]:
         """The moves of each blob that has a misplaced fragment among `names`, which are on the device `number`. They
         can include fragments on other devices. A fragment that could not be deleted after its move is left out."""
         surveys = _surveys(view, ((name, number) for name in names))
@@ -127,7 +127,7 @@ class SafeMoves:
             del moves[one]
         return [*plans, *filter(None, moves.values())]
 
-    def _moves_of(self, view: ClusterView, survey: _Survey) -> list[Move]:
+    def _moves_of(self, view: ClusterView, survey: _Survey) -> list[FragmentMove]:
         rule, where = survey.rule, survey.blob.where
         sources = {index: min(away) for index, each in where.items() if (away := each - {rule.home(index)})}
         own = {index: number for index, number in survey.sources if survey.blob.is_on_device(index, number)}
@@ -143,7 +143,7 @@ class SafeMoves:
             chosen |= self._plans[inputs]
         return [survey.move(index, own.get(index, sources[index])) for index in sorted(chosen)]
 
-    def delete(self, verified: Sequence[Move]) -> list[Move]:
+    def delete(self, verified: Sequence[FragmentMove]) -> list[FragmentMove]:
         """Delete at their old places fragments that were just verified at their homes; returns those that are gone.
 
         The devices are asked only now. Of several nodes that delete fragments of one blob, the last to ask therefore
@@ -156,7 +156,7 @@ class SafeMoves:
         surveys = _surveys(view, ((move.name, move.source) for move in moves))
         self._locate(view, surveys, finds_sources=False)
         deletable = {one.blob.blob_id: one for one in self._deletable(view, surveys)}
-        by_source: dict[int, list[Move]] = defaultdict(list)
+        by_source: dict[int, list[FragmentMove]] = defaultdict(list)
         for move in moves:
             survey = deletable.get(blob_id_of(move.name.blob_id))
             if survey is not None and survey.is_at_home(fragment_index(move.name.blob_id)):
@@ -166,7 +166,7 @@ class SafeMoves:
         deleted = bulk.run_all(partial(self._delete_on, *each) for each in by_source.items())
         return [move for of_device in deleted for move in of_device]
 
-    def _delete_on(self, number: int, moves: Sequence[Move]) -> list[Move]:
+    def _delete_on(self, number: int, moves: Sequence[FragmentMove]) -> list[FragmentMove]:
         try:
             outcomes = self._device(number).delete_bulk([move.name.blob_id for move in moves])
         except StoreError as error:

@@ -22,7 +22,7 @@ from app.services.healing import bulk
 from app.services.healing.batches import FragmentBatches, in_batches
 from app.services.healing.bulk import put_fragment
 from app.services.healing.digests import count_misplaced, digests_of
-from app.services.healing.moves import Move, SafeMoves
+from app.services.healing.moves import FragmentMove, SafeMoves
 from app.services.healing.redundancy import (
     ClusterDeps,
     ClusterView,
@@ -48,7 +48,7 @@ class _Misplaced:
 class _Batch(NamedTuple):
     """The moves of each blob, the length of its fragments, and the bytes of those that their homes lack."""
 
-    plans: Sequence[Sequence[Move]]
+    plans: Sequence[Sequence[FragmentMove]]
     lengths: Mapping[BlobId, int]
     data: Mapping[BlobId, memoryview]
 
@@ -206,7 +206,7 @@ class Rebalancer:
         """Fragments that remain are counted by the walk over their groups."""
         self._delete(_copy_in_order(batch.plans, partial(self._write_home, batch)))
 
-    def _write_home(self, batch: _Batch, moves: Sequence[Move]) -> list[Move]:
+    def _write_home(self, batch: _Batch, moves: Sequence[FragmentMove]) -> list[FragmentMove]:
         """As `_copy_home`, for fragments that were read already."""
         _, lengths, data = batch
         is_settled = self._moves.is_settled(self._cluster.view())
@@ -223,7 +223,7 @@ class Rebalancer:
         intact = bulk.verify_fragments(self._data.device, copies)
         return [move for move in moves if move.name.blob_id in intact]
 
-    def _delete(self, verified: Sequence[Move]) -> list[Move]:
+    def _delete(self, verified: Sequence[FragmentMove]) -> list[FragmentMove]:
         deleted = self._moves.delete(verified)
         self.counters.done += len(deleted)
         self.counters.waiting = max(0, self.counters.waiting - len(deleted))
@@ -258,9 +258,9 @@ class Rebalancer:
             deleted += self._delete(_copy_in_order(portion, partial(self._copy_each_home, view, small)))
         self._left += len(homes.keys() - {move.name for move in deleted if move.source == number})
 
-    def _copy_small_home(self, moves: Sequence[Move]) -> list[Move]:
+    def _copy_small_home(self, moves: Sequence[FragmentMove]) -> list[FragmentMove]:
         """As `_copy_home`, in batches."""
-        ways: dict[tuple[int, int], list[Move]] = defaultdict(list)
+        ways: dict[tuple[int, int], list[FragmentMove]] = defaultdict(list)
         for move in moves:
             ways[move.source, move.home].append(move)
         intact = set[BlobId]()
@@ -270,17 +270,19 @@ class Rebalancer:
                 intact.update(self._batches.verify([move.name.blob_id for move in batch if move.is_held], home))
         return [move for move in moves if move.name.blob_id in intact]
 
-    def _copy_each_home(self, view: ClusterView, done: Container[Move], moves: Sequence[Move]) -> list[Move]:
-        verified: list[Move] = []
+    def _copy_each_home(
+        self, view: ClusterView, done: Container[FragmentMove], moves: Sequence[FragmentMove]
+    ) -> list[FragmentMove]:
+        verified: list[FragmentMove] = []
 
-        def copy(move: Move) -> None:
+        def copy(move: FragmentMove) -> None:
             if move in done or self._copy_home(view, move):
                 verified.append(move)
 
         run_concurrently(partial(copy, move) for move in moves)
         return verified
 
-    def _copy_home(self, view: ClusterView, move: Move) -> bool:
+    def _copy_home(self, view: ClusterView, move: FragmentMove) -> bool:
         """Copy one fragment home unless it is there; returns whether it was then read there intact."""
         name = move.name
         try:
@@ -301,7 +303,7 @@ class Rebalancer:
             return True
         return False
 
-    def _replace_damaged_copy(self, view: ClusterView, move: Move) -> None:
+    def _replace_damaged_copy(self, view: ClusterView, move: FragmentMove) -> None:
         """Handle a damaged copy: one at home is replaced by the misplaced one; a misplaced one is left to the group's
         leader, which rebuilds the fragment. The next walk verifies it again before it deletes the misplaced one."""
         name, damaged = move.name, self._moves.damaged
@@ -322,11 +324,13 @@ class Rebalancer:
         self.counters.errors += 1
 
 
-def _copy_in_order(plans: Iterable[Sequence[Move]], copy: Callable[[Sequence[Move]], list[Move]]) -> list[Move]:
+def _copy_in_order(
+    plans: Iterable[Sequence[FragmentMove]], copy: Callable[[Sequence[FragmentMove]], list[FragmentMove]]
+) -> list[FragmentMove]:
     """Copy the fragments of each blob in the order of their homes, and stop at its first failure; returns those that
     are verified. Two nearly full devices could otherwise fill each other with halves of different exchanges."""
     waiting = [sorted(moves, key=lambda move: (not move.is_held, move.home)) for moves in plans]
-    verified: list[Move] = []
+    verified: list[FragmentMove] = []
     while waiting:
         copied = copy([moves[0] for moves in waiting])
         verified += copied
