@@ -130,6 +130,34 @@ def test_walk_that_can_move_nothing_takes_at_most_half_of_the_time():
     assert 0 < busy_s[0] < 0.6 * (world.now_s - begun_s)
 
 
+def test_moved_copy_stays_at_its_old_place_too_while_the_other_is_missing_and_is_not_read_again():
+    world, calls = Layouts("abc", TWO), Counter()
+    world.arrange(1, 2, pending=False)
+    blob = world.stored()
+    world.arrange(3, 2)
+    world.room = {3: 0}
+    world.run("rebalance")  # the epoch settles
+    world.place(blob, (0, 1))
+    world.room = {}
+    world.run("rebalance")
+    assert world.places(blob) == {(0, 1), (0, 3)}
+    world.watch = lambda what, device, fragment: calls.update([what])
+    world.run("rebalance")
+    assert calls["held"] > calls["verify"] + calls["verify_bulk"] == 0
+
+
+def test_fragment_of_a_lost_blob_does_not_wait_for_a_damaged_one():
+    world = Layouts("abcd", coded(2, 1))
+    world.arrange(1, 2, 3, pending=False)
+    blob = world.stored()
+    world.place(blob, (0, 4), (1, 1), (2, 3))
+    world.live.clear()
+    for index, number in (1, 1), (2, 3):
+        world.devices[number].rot(blob.named(index).blob_id)
+    world.run("rebalance")
+    assert world.places(blob) == {(0, 1), (1, 1), (2, 3)}
+
+
 def test_old_places_that_protect_a_blob_only_together_are_both_kept():
     """Either could go alone, so two machines that each counted on the other's would delete both."""
     world = Layouts("abcde", replicated_profile(0, STANDARD, 4))

@@ -9,6 +9,7 @@ import gevent
 import pytest
 
 from app.core.cluster.commands import PutProfile
+from app.core.cluster.state import ZONES
 from app.core.errors import Full, StoreError, Unavailable
 from app.core.health import codes
 from app.core.placement.cluster_map import (
@@ -23,7 +24,7 @@ from app.services.cluster.availability import quorum_conditions
 from tests.support.cluster.zones import ZonedState
 from tests.support.storage.memory_cluster import FULL, MemoryCluster, placed
 from tests.support.storage.placement_fixtures import short_waits
-from tests.support.waiting import until
+from tests.support.waiting import SECONDS_MAX, until
 
 __all__ = ["short_waits"]
 
@@ -33,9 +34,9 @@ CHUNKS = range(1, 13)
 
 
 @contextmanager
-def cluster_of(zones: str, disks: int, profile=COPIES, **ground) -> Iterator[MemoryCluster]:
+def cluster_of(zones: str, disks: int, profile=COPIES, formats=ZONES, **ground) -> Iterator[MemoryCluster]:
     """A host for each letter, named after its zone and its number."""
-    state = ZonedState().add(zones, disks)
+    state = ZonedState(formats).add(zones, disks)
     state.apply(PutProfile, profile)
     with placed(state.standard, len(zones) * disks, **ground) as cluster:
         cluster.placement = state.placement
@@ -112,10 +113,28 @@ def test_other_uploads_beside_full_or_failed_hosts_are_accepted(zones, profile, 
         assert codes.WRITES_UNAVAILABLE.code not in conditions(cluster)
 
 
-def test_full_disk_does_not_refuse_an_upload_that_a_failed_host_weakens_anyway():
-    with cluster_of("aaa", 8, CODED) as cluster:
-        fill(cluster, disks_of(cluster, "a2")[:6])
+@pytest.mark.parametrize("is_known", [False, True])
+def test_full_disks_do_not_refuse_an_upload_that_a_failed_host_weakens_anyway(is_known):
+    with cluster_of("aaa", 8, CODED, is_node_up=lambda number: number <= 16 or not is_known) as cluster:
+        fill(cluster, disks_of(cluster, "a2")[:7])
         cluster.stop(*disks_of(cluster, "a3"))
+        for chunk in CHUNKS:
+            assert cluster.put(chunk) == cluster.read(chunk, 1000)
+
+
+def test_full_disk_whose_host_has_another_one_does_not_make_an_upload_wait_for_a_late_host():
+    with cluster_of("aaa", 4, CODED) as cluster:
+        fill(cluster, [next(number for number in cluster.homes(1) if number in disks_of(cluster, "a2"))])
+        for number in disks_of(cluster, "a3"):
+            cluster.devices[number].gate.clear()
+        with gevent.Timeout(SECONDS_MAX):
+            cluster.store.put(cluster.name(1), memoryview(b"x"))
+        assert len(cluster.holding(1)) >= CODED.quorum
+
+
+def test_zone_that_only_some_groups_survive_is_no_reason_to_refuse():
+    with cluster_of("aaaab", 1, formats=ZONES - 1) as cluster:
+        fill(cluster, disks_of(cluster, "b5"))
         for chunk in CHUNKS:
             assert cluster.put(chunk) == cluster.read(chunk, 1000)
 
