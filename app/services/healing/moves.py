@@ -69,9 +69,7 @@ class _Survey:
 
 
 class SafeMoves:
-    """No method raises StoreError: a device that does not respond is evidence of nothing.
-
-    `damaged`: the device of each misplaced fragment that can be neither read nor rebuilt. These protect no blob."""
+    """No method raises StoreError: a device that does not respond is evidence of nothing."""
 
     def __init__(
         self,
@@ -87,7 +85,6 @@ class SafeMoves:
         self._epoch = -1
         self._epoch_ms = 0
         self._plans: dict[object, set[int]] = {}
-        self.damaged: dict[BlobId, int] = {}
 
     def follow_epoch(self, view: ClusterView) -> bool:
         """Return whether the epoch is new to this process."""
@@ -196,19 +193,13 @@ class SafeMoves:
     def _deletable(self, view: ClusterView, located: Sequence[_Survey]) -> list[_Survey]:
         """The blobs for which the rule allows the deletion. All devices are asked about those that are weaker than at
         their homes: a fragment that protects one now may be anywhere."""
-        weak = [one for one in self._without_damage(located) if not one.allows_deletion(is_exhaustive=False)]
+        weak = [one for one in located if not one.allows_deletion(is_exhaustive=False)]
         searched = [one for one in weak if self._may_be_exhaustive(view, one)]
         silent = self._ask(view, searched, lambda one: [(index, n) for n in view.up for index in range(one.key[0])])
         silent |= self._ask(view, searched, _Survey.empty_homes)  # a fragment may have moved home meanwhile
-        allowed = (one for one in self._without_damage(searched) if one.allows_deletion(is_exhaustive=not silent))
+        allowed = (one for one in searched if one.allows_deletion(is_exhaustive=not silent))
         refused = set(weak).difference(allowed)
         return [one for one in located if one not in refused]
-
-    def _without_damage(self, surveys: Sequence[_Survey]) -> Sequence[_Survey]:
-        for one in surveys if self.damaged else ():
-            for index in one.blob.where:
-                one.blob.remove_location(index, self.damaged.get(one.blob.fragment(index).blob_id, 0))
-        return surveys
 
     def _may_be_exhaustive(self, view: ClusterView, survey: _Survey) -> bool:
         """Whether every device can be asked, and the blob's writer has finished."""

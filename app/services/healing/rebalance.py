@@ -77,11 +77,12 @@ class Rebalancer:
         self._everywhere_ms = 0
         self._left = 0
         self._capable: dict[int, bool] = {}
-        self._stuck: dict[BlobId, int] = {}  # SafeMoves.damaged of the last complete walk
+        self._damaged: dict[BlobId, int] = {}  # fragment -> device, found by the running walk
+        self._stuck: dict[BlobId, int] = {}  # the same, of the last complete walk
         self.counters = HealingCounters()
 
     def blocking_drains(self) -> dict[BlobId, int]:
-        """The fragments that can be neither moved nor rebuilt, each with the draining device that keeps it."""
+        """The fragments that damage keeps from leaving a draining device, each with that device."""
         devices = self._cluster.placement().devices
         draining = {number for number, device in devices.items() if device.state == DRAINING} & self._cluster.own()
         return {fragment: number for fragment, number in self._stuck.items() if number in draining}
@@ -112,11 +113,11 @@ class Rebalancer:
         if everywhere:
             self._everywhere_ms = at_ms + limits.HEAL_STRAY_SCAN_SECONDS * 1000
         self._due_ms, self._busy_ms, self._spent = math.inf, 0, self._throttle.spent
-        self._left, self._capable, self._moves.damaged = 0, {}, {}
+        self._left, self._capable, self._damaged = 0, {}, {}
         return self._walk(everywhere=everywhere)
 
     def _end_walk(self, at_ms: int) -> None:
-        self._steps, self._stuck = None, self._moves.damaged
+        self._steps, self._stuck = None, self._damaged
         self.counters.waiting = self._left
         rest_ms = limits.HEAL_SWEEP_SECONDS * 1000
         if self._left:  # home devices are down or full, other fragments must move first, or the epoch is too new
@@ -250,6 +251,9 @@ class Rebalancer:
         """Move the misplaced fragments of a page: the small ones in batches, and several of the others at once."""
         homes = {name: home for name in page if (home := view.home(name.blob_id)) not in (None, number)}
         plans = self._moves.plan(view, number, [name for name, home in homes.items() if home in view.up])
+        if view.serving <= view.up and self._moves.is_settled(view):
+            for name in homes.keys() - {move.name for moves in plans for move in moves}:
+                self._note_stuck(view, name, number)  # it waits for another fragment
         small = set(_copy_in_order(plans, self._copy_small_home))
         deleted = self._delete([move for moves in plans if small.issuperset(moves) for move in moves])
         plans = [moves for moves in plans if not small.issuperset(moves)]
@@ -306,7 +310,7 @@ class Rebalancer:
     def _replace_damaged_copy(self, view: ClusterView, move: FragmentMove) -> None:
         """Handle a damaged copy: one at home is replaced by the misplaced one; a misplaced one is left to the group's
         leader, which rebuilds the fragment. The next walk verifies it again before it deletes the misplaced one."""
-        name, damaged = move.name, self._moves.damaged
+        name = move.name
         try:
             here, there = self._data.device(move.source), self._data.device(move.home)
             data = here.read_fragment(name.blob_id)
@@ -314,10 +318,14 @@ class Rebalancer:
                 put_fragment(there, name, data)
         except StoreError as error:
             self._failed(move.source, error, name.blob_id)
-            key = view.group_key_of(name.blob_id)
-            is_given_up = key is not None and not view.is_pending(key)  # the leader has rebuilt all that it can
-            if isinstance(error, Corrupt) and is_given_up and len(damaged) < limits.HEAL_DAMAGED_KEPT_MAX:
-                damaged[name.blob_id] = move.source
+            if isinstance(error, Corrupt):
+                self._note_stuck(view, name, move.source)
+
+    def _note_stuck(self, view: ClusterView, name: BlobName, number: int) -> None:
+        key = view.group_key_of(name.blob_id)
+        is_given_up = key is not None and not view.is_pending(key)  # the leader has rebuilt all that it can
+        if is_given_up and len(self._damaged) < limits.HEAL_DAMAGED_KEPT_MAX:
+            self._damaged[name.blob_id] = number
 
     def _failed(self, number: int, error: StoreError, fragment: BlobId | None = None) -> None:
         self._errors.note(number, error, fragment)

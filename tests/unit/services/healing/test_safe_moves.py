@@ -9,7 +9,15 @@ from app.core import limits
 from app.core.cluster.commands import PutProfile, RaiseFormats
 from app.core.cluster.state import FORMATS
 from app.core.errors import Unavailable
-from app.core.placement.cluster_map import IN, OUT, STANDARD, Layout, erasure_coded_profile, replicated_profile
+from app.core.placement.cluster_map import (
+    DRAINING,
+    IN,
+    OUT,
+    STANDARD,
+    Layout,
+    erasure_coded_profile,
+    replicated_profile,
+)
 from app.core.placement.margins import smallest
 from tests.model.healing import problems
 from tests.model.healing_changes import ChangingWorld
@@ -146,8 +154,10 @@ def test_moved_copy_stays_at_its_old_place_too_while_the_other_is_missing_and_is
     assert calls["held"] > calls["verify"] + calls["verify_bulk"] == 0
 
 
-def test_fragment_of_a_lost_blob_does_not_wait_for_a_damaged_one():
+def test_drain_reports_a_fragment_that_waits_for_an_irreparable_one():
     world = Layouts("abcd", coded(2, 1))
+    world.set_state(DRAINING, 4)
+    world.state = replace(world.state, placement=replace(world.truth, previous=None, pending={}))
     world.arrange(1, 2, 3, pending=False)
     blob = world.stored()
     world.place(blob, (0, 4), (1, 1), (2, 3))
@@ -155,7 +165,7 @@ def test_fragment_of_a_lost_blob_does_not_wait_for_a_damaged_one():
     for index, number in (1, 1), (2, 3):
         world.devices[number].rot(blob.named(index).blob_id)
     world.run("rebalance")
-    assert world.places(blob) == {(0, 1), (1, 1), (2, 3)}
+    assert [one.code for one in world.members["d"].healing.conditions("d")] == ["move_blocked"]
 
 
 def test_old_places_that_protect_a_blob_only_together_are_both_kept():

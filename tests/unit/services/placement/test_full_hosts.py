@@ -3,18 +3,19 @@
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from random import Random
 
 import gevent
 import pytest
 
 from app.core.cluster.commands import PutProfile
-from app.core.cluster.state import ZONES
 from app.core.errors import Full, StoreError, Unavailable
 from app.core.health import codes
 from app.core.placement.cluster_map import (
     STANDARD,
     DeviceReport,
+    Layout,
     NodeHealth,
     NodeReport,
     erasure_coded_profile,
@@ -34,9 +35,9 @@ CHUNKS = range(1, 13)
 
 
 @contextmanager
-def cluster_of(zones: str, disks: int, profile=COPIES, formats=ZONES, **ground) -> Iterator[MemoryCluster]:
+def cluster_of(zones: str, disks: int, profile=COPIES, **ground) -> Iterator[MemoryCluster]:
     """A host for each letter, named after its zone and its number."""
-    state = ZonedState(formats).add(zones, disks)
+    state = ZonedState().add(zones, disks)
     state.apply(PutProfile, profile)
     with placed(state.standard, len(zones) * disks, **ground) as cluster:
         cluster.placement = state.placement
@@ -133,7 +134,9 @@ def test_full_disk_whose_host_has_another_one_does_not_make_an_upload_wait_for_a
 
 
 def test_zone_that_only_some_groups_survive_is_no_reason_to_refuse():
-    with cluster_of("aaaab", 1, formats=ZONES - 1) as cluster:
+    with cluster_of("aaaab", 1) as cluster:
+        weak = {3: ((1, 2, 3), *cluster.placement.current.maps[3][1:])}
+        cluster.placement = replace(cluster.placement, current=Layout(1, weak))
         fill(cluster, disks_of(cluster, "b5"))
         for chunk in CHUNKS:
             assert cluster.put(chunk) == cluster.read(chunk, 1000)
