@@ -42,6 +42,7 @@ class Start:
     - `chosen`: its database; None for a new server. It has a problem only if reads detect all of its damage.
     - `standbys`: the directories that have the same database, or lack its last, unacknowledged commit.
     - `rejected`: the other copies, each with its problem.
+    - `doubt`: why absent disks may have a newer database, or "".
     """
 
     survey: Survey
@@ -50,6 +51,7 @@ class Start:
     chosen: Inspection | None
     standbys: tuple[Path, ...] = ()
     rejected: Mapping[Path, Inspection] = field(default_factory=dict)
+    doubt: str = ""
 
 
 def choose_database(settings: NodeOptions, without: Path | None = None) -> Start:
@@ -65,9 +67,10 @@ def choose_database(settings: NodeOptions, without: Path | None = None) -> Start
     locks: dict[Path, int] = {}
     try:
         found = _lock_copies(survey, locks)
+        doubt = ""
         if without is None:
             require_unused_disks(survey)
-            _require_quorum(survey)
+            doubt = _require_quorum(survey)
         if survey.record is None and _is_new(survey):
             return Start(survey, survey.primary, locks.pop(survey.primary), None)
         found |= map_concurrently(
@@ -77,7 +80,7 @@ def choose_database(settings: NodeOptions, without: Path | None = None) -> Start
         directory = _best(survey, found, sqlite_floor(settings.disk_reserve_bytes))
         standbys = tuple(path for path, each in found.items() if path != directory and not each.problem)
         rejected = {path: each for path, each in found.items() if path != directory and each.problem}
-        return Start(survey, directory, locks.pop(directory), found[directory], standbys, rejected)
+        return Start(survey, directory, locks.pop(directory), found[directory], standbys, rejected, doubt)
     except OSError as error:
         raise CannotStart(f"data directory {survey.primary}: {error}") from error
     finally:
@@ -121,20 +124,24 @@ def require_unused_disks(survey: Survey) -> None:
                     raise DataDirInUse(f"another process is using {path.parent}; stop it first")
 
 
-def _require_quorum(survey: Survey) -> None:
+def _require_quorum(survey: Survey) -> str:
     """Raises CannotStart if the absent disks may have a newer record: the server may have run on them while the present
     ones were absent. A quorum is a majority of the places, or all but as many as there are standbys.
 
-    An absent disk that the server has marked out does not count: its failure is over, and another disk may fail."""
+    An absent disk that the server has marked out does not count: its failure is over, and another disk may fail. It
+    may have returned and served since, so the result is then `Start.doubt`."""
     record = survey.record
     if record is None or survey.original is not None or not survey.copies:
-        return
+        return ""
     places, absent = set(record.places), record.places.keys() - survey.present.keys()
-    if _is_quorum(record, places, absent) or _is_quorum(
-        record, places - (absent & _marked_out(survey, record)), absent
-    ):
-        return
+    if _is_quorum(record, places, absent):
+        return ""
     paths = ", ".join(sorted(str(record.path_of(place)).removesuffix(f"/{FOLDER}") for place in absent))
+    if _is_quorum(record, places - _marked_out(survey, record).intersection(absent), absent):
+        return (
+            f"the server started without {paths}. If it has ever run on only those disks, they have newer changes; "
+            "otherwise run `zapfs admin gc resume`"
+        )
     has_device = any(record.places[place].is_device for place in survey.present.keys() & record.places.keys())
     source = survey.copies[0]
     raise CannotStart(

@@ -129,6 +129,8 @@ def begin_run(start: Start, say: Say, notes: Sequence[tuple[str, bytes]] = ()) -
         is_current = map_concurrently(lambda path: _try_catch_up(database, head, path, say), start.standbys)
         standbys = list(compress(start.standbys, is_current))
         server_places.register(_recorded(start), start.directory, standbys, new_id)
+    if start.doubt:
+        say(f"warning: garbage collection and lifecycle rules are paused, because {start.doubt}")
     if notice := _kept_log_notice(start.directory):
         say(f"warning: {notice}")
         evict_database(database)
@@ -227,7 +229,7 @@ def _record_run(db: sqlite3.Connection, start: Start, corruption: str, notes: Se
         db.execute("BEGIN IMMEDIATE")
         write_lineage(db, lineage)
         db.executemany("INSERT OR REPLACE INTO note (name, document) VALUES (?, ?)", notes)
-        if reason := damage_notice(start) or _doubt(start) or corruption:
+        if reason := damage_notice(start) or _doubt(start) or start.doubt or corruption:
             pause_collection(db, reason)
         if start.survey.original is not None:  # a copy must not act on the tiers, replicas and backups of the original
             note = ISOLATION_NOTE, os.fsencode(start.survey.original)

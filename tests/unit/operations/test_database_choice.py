@@ -213,8 +213,8 @@ def test_a_disk_that_was_marked_out_does_not_count_as_absent(tmp_path, monkeypat
     three.stop()
     three.lose(failed, "data")
     with nullcontext() if is_marked_out else pytest.raises(CannotStart, match="too many disks are absent"):
-        three.start()
-        assert three.names() == ["one"]
+        assert "they have newer changes" in three.start()
+        assert (three.names(), is_paused(three)) == (["one"], True)
 
 
 def test_a_former_primary_does_not_start_without_the_disks_that_took_over(four):
