@@ -52,7 +52,7 @@ from app.runtime.telemetry.metrics import Readings
 from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.background.former_disk_move import FormerDiskEmptier
 from app.services.background.quarantine import is_garbage
-from app.services.background.rewriting import CompleteChunkRewriter
+from app.services.background.rewriting import ChunkRewriter
 from app.services.census.suspects import Suspect, queue_suspects
 from app.services.cluster import census_exchange
 from app.services.cluster.admin import ClusterStatus, safety_gauges
@@ -299,7 +299,7 @@ def _empty_former_disk(
         return bool
     settings, profiles = running.config.settings, ProfileSelector(placement)
     grace_ms = settings.gc_grace_s * 1000
-    rewriter = CompleteChunkRewriter(store, chunks, profiles, running.offload, CLOCK_AND_IDS, grace_ms)
+    rewriter = ChunkRewriter(store, chunks, profiles, running.offload, CLOCK_AND_IDS, grace_ms)
     throttle = Throttle(lambda: settings.heal_bytes_per_s or conversion.REWRITE_BYTES_PER_S, monotonic, gevent.sleep)
     emptier = FormerDiskEmptier(store, chunks.former, stores.server_device_id(settings), rewriter, placement, throttle)
     running.run_every_until_idle("former disk", _EMPTY_SECONDS, emptier.step).run_now()

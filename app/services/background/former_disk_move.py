@@ -32,7 +32,7 @@ from app.core.snapshot_model import HolderCursor
 from app.ports.metadata import MetadataStore
 from app.runtime.tasks import Throttle
 from app.services.background.pauses import read_pause
-from app.services.background.rewriting import CompleteChunkRewriter, IncompleteChunk
+from app.services.background.rewriting import ChunkRewriter
 from app.services.lookups import all_buckets, live_chunk, read_note
 from app.services.placement.former_disk import FormerChunks
 from app.services.storage.storage_classes import ProfileSelector
@@ -91,7 +91,7 @@ class FormerDiskEmptier:
         store: MetadataStore,
         former: FormerChunks,
         device_id: str,
-        rewriter: CompleteChunkRewriter,
+        rewriter: ChunkRewriter,
         placement: Callable[[], Placement],
         throttle: Throttle,
     ) -> None:
@@ -110,12 +110,12 @@ class FormerDiskEmptier:
 
     def step(self) -> bool:
         """Handle a page of blobs, uploads or versions; True if more can be done at once. Raises StoreError. The next
-        call continues after the version that failed, or with it if the devices could not take all its fragments."""
+        call continues after the version that failed, or with it if the devices were full."""
         if self._saved is None:
             self._load()
         try:
             has_more = self._check() if self._position.after is None else self._continue_pass()
-        except (IncompleteChunk, Full) as error:
+        except Full as error:
             self._save()
             raise Unavailable(f"the move from the data directory waits: {error}") from error
         except StoreError:
@@ -192,7 +192,7 @@ class FormerDiskEmptier:
         while self._page:
             try:
                 self._move(self._page[0][0])
-            except (IncompleteChunk, Full):
+            except Full:
                 raise
             except Missing:  # deleted meanwhile; otherwise the check finds its chunks
                 pass

@@ -10,7 +10,7 @@ from app.core.placement.cluster_map import Placement, profile_number_of
 from app.core.s3.headers import WriteOptions
 from app.runtime.tasks import Throttle
 from app.services.background.former_disk_move import FormerDiskEmptier
-from app.services.background.rewriting import CompleteChunkRewriter
+from app.services.background.rewriting import ChunkRewriter
 from app.services.context import ObjectRef, UploadBody
 from app.services.placement.former_disk import GrownChunkStore
 from app.services.storage.storage_classes import ProfileSelector
@@ -66,9 +66,7 @@ class GrowingServer:
         chunks = GrownChunkStore(self.env.store, self.disk)
         self.zapfs = zapfs = InProcessServer(self._root, chunks, first_id=1 << 40)  # type: ignore[arg-type]
         zapfs.now_ms, zapfs.drafts.profiles = now_ms + 1, self.profiles
-        self.rewriter = CompleteChunkRewriter(
-            zapfs.store, chunks, self.profiles, zapfs.offload, zapfs.sources, GRACE_MS
-        )
+        self.rewriter = ChunkRewriter(zapfs.store, chunks, self.profiles, zapfs.offload, zapfs.sources, GRACE_MS)
 
     def emptier(self, device_id: str = "first") -> FormerDiskEmptier:
         """As after a restart."""

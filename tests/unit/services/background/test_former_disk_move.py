@@ -160,16 +160,10 @@ def test_replacement_is_discarded_if_the_chunk_is_released_meanwhile(server, mon
     assert list(server.env.store.names()) == []
 
 
-def test_move_waits_at_its_position_until_the_devices_take_all_fragments(server, monkeypatch):
+def test_move_waits_at_its_position_while_the_devices_are_full(server, monkeypatch):
     server.put(b"k", ORDINARY, "COLD")
     server.add_devices()
     emptier, walks = server.emptier(), spy(monkeypatch, server.zapfs.store, "holders_walk")
-    monkeypatch.setattr(server.env.store, "is_complete", lambda _: False)
-    for _ in range(3):
-        with pytest.raises(Unavailable, match="would lack fragments"):
-            run(emptier)
-    assert server.disk.has_many([server.blob_in_row(b"k")]) == [True]
-    monkeypatch.undo()
     for device in server.env.devices.values():
         device.refuses_puts = Full("full")
     with pytest.raises(Unavailable, match="full"):
@@ -178,6 +172,14 @@ def test_move_waits_at_its_position_until_the_devices_take_all_fragments(server,
         device.refuses_puts = None
     assert run(emptier)
     assert (server.profile_on_devices(b"k"), passes(walks)) == (COLD.number, 1)
+
+
+def test_move_does_not_wait_for_a_disk_without_which_chunks_lack_a_fragment(server):
+    server.put(b"k", ORDINARY, "COLD")
+    server.add_devices()
+    server.env.stop(1, 2, 3)
+    assert run(server.emptier())
+    assert server.disk.has_many([server.blob_in_row(b"k")]) == [False]
 
 
 def test_parts_of_open_uploads_are_moved_with_their_class(server):
