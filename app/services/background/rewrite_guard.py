@@ -34,7 +34,7 @@ class RewriteGuard:
     def check_planned(self, old: BlobId, new: BlobId) -> None:
         """Before a blob like `new` is written, so that a long outage causes no reads and writes in vain."""
         placement, is_up = self._deps.placement(), self._deps.is_node_up
-        progress = WriteProgress(placement, new, is_up, self._deps.devices_up)
+        progress = WriteProgress(placement, new, is_up, is_up, self._deps.devices_up)
         where = {index: [number] for index, number in progress.begin() if is_up(number)}
         self._check(placement, old, progress.profile, margin_of(placement, progress.profile, where))
 

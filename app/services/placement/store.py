@@ -226,7 +226,8 @@ class FragmentWriter:
         """See ClusterChunkStore.put. The caller may reuse the buffer of `data` on return."""
         if not 0 < len(data) <= limits.CHUNK_BYTES_MAX:
             raise ValueError(f"a blob has 1 to {limits.CHUNK_BYTES_MAX} bytes, not {len(data)}")
-        progress = WriteProgress(self._deps.placement(), name.blob_id, self._is_promising, self._deps.devices_up)
+        deps = self._deps
+        progress = WriteProgress(deps.placement(), name.blob_id, self._is_promising, deps.is_node_up, deps.devices_up)
         profile = progress.profile
         memory = min(encoding_memory_bytes(profile, len(data)), self._deps.fragment_bytes)
         self._budget.take(memory)

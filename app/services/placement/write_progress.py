@@ -24,13 +24,15 @@ class WriteProgress:
     """The state of one put: which writes were started, which fragments are durable, and where to write next. Pure.
 
     `is_promising` is False for a device that is likely down or slow; it is tried only when no other is left.
-    `devices_up`: see fragments.write_quorum. Raises as `profile_and_homes`."""
+    `is_up` is False for one that is likely down. `devices_up`: see fragments.write_quorum.
+    Raises as `profile_and_homes`."""
 
     def __init__(
         self,
         placement: Placement,
         blob_id: BlobId,
         is_promising: Callable[[int], bool],
+        is_up: Callable[[int], bool],
         devices_up: Callable[[], int] | None,
     ) -> None:
         self.profile, self._homes = profile_and_homes(placement, blob_id)
@@ -39,6 +41,8 @@ class WriteProgress:
         self._devices_up = devices_up
         self._spares: list[int] | None = None
         self._is_promising = is_promising
+        self._is_up = is_up
+        self._spreading: list[int] = []  # the kinds of failure domains for which `spread_further` has begun writes
         self._left_out: list[FragmentWrite] = []
         self.begun: list[FragmentWrite] = []
         self.pending: set[FragmentWrite] = set()
@@ -92,7 +96,9 @@ class WriteProgress:
     def spread_further(self) -> list[FragmentWrite]:
         """The next writes of a put that full devices have left on too few hosts or zones, once all others have ended:
         to the homes that were left out, and then to one more handoff at a time."""
-        kinds = [] if self.pending else self._weakened_by_full_devices()
+        if self.pending:
+            return []
+        kinds = self._spreading = self._weakened_by_full_devices()
         if not kinds:
             return []
         if left_out := self._left_out:
@@ -118,17 +124,24 @@ class WriteProgress:
         were full. See upload_room.py."""
         if not self._full:
             return []
-        usable = [step for step in self.begun if step.device not in self.failures or step.device in self._full]
+        usable = [step for step in (*self.begun, *self._left_out) if self._would_store(step)]
         with_room = dict(reversed(usable))  # the first choice for each fragment
-        with_room |= {step.fragment: step.device for step in (*usable, *self._left_out) if self._is_at_home(step)}
+        with_room |= {step.fragment: step.device for step in usable if self._is_at_home(step)}
+        undecided = self._spreading if self.pending else []
         return [
             kind
             for kind in (HOST, ZONE)
             if self._is_displaced(kind)
             and not survives_one(self._shares(kind, self.durable.values()).values(), self.profile)
-            and survives_one(self._shares(kind, with_room.values()).values(), self.profile)
+            and (kind in undecided or survives_one(self._shares(kind, with_room.values()).values(), self.profile))
             and is_guarded(self._placement, self.profile, kind)
         ]
+
+    def _would_store(self, step: FragmentWrite) -> bool:
+        """If the device had room. A slow one is expected to, until it fails."""
+        if step.device in self._full or step in self.stored:
+            return True
+        return step.device not in self.failures and self._is_up(step.device)
 
     def _is_displaced(self, kind: int) -> bool:
         """Whether a fragment is not stored in the host or zone of a full device that refused it."""

@@ -53,6 +53,11 @@ def fill(cluster, numbers):
         cluster.devices[number].refuses_puts = FULL
 
 
+def avoid_as_slow(cluster, numbers):
+    for number in numbers:
+        cluster.store._writer._slow_devices.mark_slow(number)
+
+
 def survives_a_host(cluster, chunk):
     host = {number: device.node_id for number, device in cluster.placement.devices.items()}
     held = cluster.holding(chunk)
@@ -114,9 +119,10 @@ def test_other_uploads_beside_full_or_failed_hosts_are_accepted(zones, profile, 
         assert codes.WRITES_UNAVAILABLE.code not in conditions(cluster)
 
 
-@pytest.mark.parametrize("is_known", [False, True])
-def test_full_disks_do_not_refuse_an_upload_that_a_failed_host_weakens_anyway(is_known):
-    with cluster_of("aaa", 8, CODED, is_node_up=lambda number: number <= 16 or not is_known) as cluster:
+@pytest.mark.parametrize("is_avoided", [False, True])
+def test_full_disks_do_not_refuse_an_upload_that_a_failed_host_weakens_anyway(is_avoided):
+    with cluster_of("aaa", 8, CODED) as cluster:
+        avoid_as_slow(cluster, disks_of(cluster, "a3") * is_avoided)
         fill(cluster, disks_of(cluster, "a2")[:7])
         cluster.stop(*disks_of(cluster, "a3"))
         for chunk in CHUNKS:
@@ -131,6 +137,30 @@ def test_full_disk_whose_host_has_another_one_does_not_make_an_upload_wait_for_a
         with gevent.Timeout(SECONDS_MAX):
             cluster.store.put(cluster.name(1), memoryview(b"x"))
         assert len(cluster.holding(1)) >= CODED.quorum
+
+
+def test_upload_beside_full_disks_does_not_wait_for_a_host_that_is_known_to_be_down():
+    with cluster_of("aaa", 4, CODED, is_node_up=lambda number: number > 4) as cluster:
+        fill(cluster, [5, 6])
+        for number in disks_of(cluster, "a1"):
+            cluster.devices[number].gate.clear()
+        with gevent.Timeout(SECONDS_MAX):
+            for chunk in CHUNKS:
+                cluster.store.put(cluster.name(chunk), memoryview(b"x"))
+        assert all(len(cluster.holding(chunk)) >= CODED.quorum for chunk in CHUNKS)
+
+
+def test_upload_is_not_acknowledged_while_its_last_attempts_are_pending():
+    """The devices that fail are only known to be slow, and the last of them fails late."""
+    with cluster_of("aaa", 4, erasure_coded_profile(0, STANDARD, 2, 2)) as cluster:
+        fill(cluster, [5, 6])
+        cluster.stop(1, 2, 3, 4, 8)
+        put = cluster.devices[8].put
+        cluster.devices[8].put = lambda *arguments: (gevent.sleep(0.01), put(*arguments))
+        for chunk in range(1, 60):
+            avoid_as_slow(cluster, (1, 2, 3, 4, 8))
+            error = _outcome(lambda chunk=chunk: cluster.put(chunk))
+            assert isinstance(error, Full) or survives_a_host(cluster, chunk)
 
 
 def test_zone_that_only_some_groups_survive_is_no_reason_to_refuse():
