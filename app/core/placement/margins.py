@@ -68,9 +68,7 @@ def margin_of(placement: Placement, profile: Profile, where: Where, homes: Seque
     return Margin(*(failures_survived(Counter(one[kind] for one in places).values(), spare) for kind in _KINDS))
 
 
-def counted_devices(
-    where: Where, homes: Sequence[int], domains: Callable[[int], Sequence[object]] = lambda number: (number,)
-) -> list[int]:
+def counted_devices(where: Where, homes: Sequence[int], domains: Callable[[int], Sequence[str]]) -> list[int]:
     """The device on which each fragment counts: its home, or else the one that shares the fewest failure domains."""
     counted: list[int] = []
     misplaced = []

@@ -8,7 +8,7 @@ The rule: after a deletion, a blob survives as many failures of hosts, disks and
 at its homes, whichever is less. See docs/internals/cluster.md.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Container, Iterable
 from functools import partial
 from itertools import compress
 from typing import NamedTuple
@@ -18,6 +18,7 @@ from app.core.placement.margins import (
     DISK,
     HOST,
     ZONE,
+    Margin,
     Where,
     counted_devices,
     domains_of,
@@ -48,6 +49,11 @@ class MoveRule(NamedTuple):
             required = required.at_most(largest_margin_of(self.placement, self.profile, where))
         return after.covers(required)
 
+    def can_move(self, where: Where, indexes: Iterable[int], *, is_exhaustive: bool) -> bool:
+        """Whether the deletion would be allowed once these fragments are copied to their homes."""
+        copied = {index: {*where[index], self.home(index)} for index in indexes}
+        return self.allows_deletion({**where, **copied}, is_exhaustive=is_exhaustive)
+
     def moved_with(self, index: int, where: Where, movable: Collection[int], *, is_exhaustive: bool) -> set[int]:
         """The fragments that the holder of the misplaced fragment `index` moves; none if it has to wait.
 
@@ -55,17 +61,36 @@ class MoveRule(NamedTuple):
         the first of all. Two devices that exchange fragments therefore never wait for each other, and nothing is copied
         long before it can be deleted. `movable`: the other misplaced fragments whose homes can take them.
         """
-
-        def can_move(indexes: Iterable[int]) -> bool:
-            copied = {one: {*where[one], self.home(one)} for one in indexes}
-            return self.allows_deletion({**where, **copied}, is_exhaustive=is_exhaustive)
-
+        can_move = partial(self.can_move, where, is_exhaustive=is_exhaustive)
         misplaced = {index, *movable}
         alone = {one for one in misplaced if can_move([one])}
         together = {index} | (misplaced - alone)
         if index == min(alone or misplaced) and can_move(together):
             return together
         return alone & {index}
+
+    def copied_by_repair(
+        self, where: Where, misplaced: Collection[int], with_room: Container[int], *, is_exhaustive: bool
+    ) -> tuple[list[int], list[int]]:
+        """Those of the `misplaced` fragments that are worth copying to their homes: the ones that can move alone or
+        protect the blob better, and the ones that can then move together. The latter are in the order of their homes.
+
+        Any other copy could not be deleted at its old place, and may take the space that the blob is waiting for.
+        """
+        now = largest_margin_of(self.placement, self.profile, where).at_most(margin_at_home(*self))
+        alone = [
+            index
+            for index in misplaced
+            if self.can_move(where, [index], is_exhaustive=is_exhaustive)
+            or not now.covers(self._margin_with(where, index))
+        ]
+        movable = sorted((index for index in misplaced if self.home(index) in with_room), key=self.home)
+        together = [index for index in movable if index not in alone]
+        return alone, together if together and self.can_move(where, movable, is_exhaustive=is_exhaustive) else []
+
+    def _margin_with(self, where: Where, index: int) -> Margin:
+        copied = {**where, index: {*where[index], self.home(index)}}
+        return largest_margin_of(self.placement, self.profile, copied).at_most(margin_at_home(*self))
 
     def handoffs_for(self, index: int, where: Where, candidates: Iterable[int]) -> list[int]:
         """The devices for a fragment whose home is full, those that share the fewest failure domains first. If it is on

@@ -5,7 +5,7 @@ from dataclasses import asdict, fields
 from typing import NamedTuple
 
 from app.core.placement.cluster_map import Device, Placement, Profile, RedundancyCounts
-from app.core.placement.margins import DISK, HOST, NO_MARGIN, Margin, assumed_margin, smallest
+from app.core.placement.margins import NO_MARGIN, Margin, assumed_margin, smallest
 from app.services.cluster.redundancy_history import CRITICAL, LOST, REDUCED, UNKNOWN, level_of
 
 
@@ -44,11 +44,11 @@ def sum_ledgers(placement: Placement, profile: Profile, ledgers: Sequence[Redund
 
 
 def _reported_margin(placement: Placement, profile: Profile, ledger: RedundancyCounts) -> Margin | None:
-    if ledger.lost or ledger.critical:
+    if ledger.lost:
         return NO_MARGIN
     if ledger.hosts_survived is not None and ledger.disks_survived is not None:
         return Margin(ledger.hosts_survived, ledger.disks_survived, ledger.zones_survived or 0)
-    return assumed_margin(placement, profile, reduced=True) if ledger.reduced else None
+    return assumed_margin(placement, profile, reduced=not ledger.critical) if ledger.reduced + ledger.critical else None
 
 
 def redundancy_of(counts: RedundancyCounts, layout: Margin, facts: DeviceFacts, *, settled: bool) -> Redundancy:
@@ -61,8 +61,7 @@ def redundancy_of(counts: RedundancyCounts, layout: Margin, facts: DeviceFacts, 
     # Whatever survives the loss of a zone also survives the loss of one of its hosts or disks.
     hosts = max(layout.zones, layout.hosts - len({one.node_id for one in down}))
     margin = Margin(hosts, max(layout.zones, layout.disks - len(down)), layout.zones)
-    kind = HOST if facts.by_hosts else DISK
-    level = level_of(asdict(counts), len(down), margin[kind], settled=settled)
+    level = level_of(asdict(counts), len(down), margin.hosts if facts.by_hosts else margin.disks, settled=settled)
     if counts.hosts_survived is not None and counts.disks_survived is not None:
         margin = Margin(
             min(margin.hosts, counts.hosts_survived),
@@ -71,8 +70,6 @@ def redundancy_of(counts: RedundancyCounts, layout: Margin, facts: DeviceFacts, 
         )
     if counts.unreadable:
         level = LOST
-    elif level == REDUCED and layout[kind] and not margin[kind]:  # the fragments are on too few hosts or disks
-        level = CRITICAL
     is_known = margin == NO_MARGIN or (facts.reported and not counts.unswept)
     return Redundancy(level, _waiting(level, counts, facts), margin if is_known else None)
 

@@ -7,7 +7,7 @@ or damaged, or whose device fails or has no batch routes (0.2.0), is left to the
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from itertools import accumulate
+from itertools import accumulate, compress
 from typing import TypeVar
 
 import gevent
@@ -85,12 +85,15 @@ class FragmentBatches:
                 made = self._data.offload.call(_make, profile, codec, list(sources.values()), wanted)
             except StoreError:
                 break
-            for index, number in plan.targets:
-                fragments = [(blob.fragment(index), data) for blob, data in zip(ready, made[index], strict=True)]
-                for blob, is_stored in zip(ready, self._write(number, fragments), strict=True):
-                    if is_stored:
-                        blob.add_location(index, number)
-                        written += 1
+            left = list(range(len(ready)))
+            for index, number in plan.targets:  # in order, and none after a failure: see RestorePlaces
+                stored = (
+                    self._write(number, [(ready[at].fragment(index), made[index][at]) for at in left]) if left else []
+                )
+                left = list(compress(left, stored))
+                for at in left:
+                    ready[at].add_location(index, number)
+                written += len(left)
             blobs = [blob for blob in blobs if blob.blob_id not in sources]
         return written
 

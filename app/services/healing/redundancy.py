@@ -4,7 +4,7 @@ Each node heals by its own view of the cluster. The views of two nodes may diffe
 when several nodes do it at once. See docs/internals/cluster.md.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from functools import cached_property
 from itertools import takewhile
@@ -29,7 +29,6 @@ from app.core.placement.cluster_map import (
     profile_number_of,
 )
 from app.core.placement.group_assignment import handoffs, handoffs_of_group
-from app.core.placement.margins import counted_devices
 from app.core.snapshot_model import DataHolder, HolderCursor
 from app.ports.storage import DEVICE_DOWN, BlobName, DeviceStore, DiskError, ErasureCodec
 from app.runtime.tasks import ThreadPool
@@ -158,6 +157,17 @@ class ClusterView:
         """The placement group of a blob; None when the blob's profile is unknown here."""
         profile = self.placement.profiles.get(profile_number_of(blob_id))
         return None if profile is None else (profile.width, group_of(blob_id, self.placement.groups))
+
+    def level(self, profile: Profile, blob: "FragmentLocations", *, all_responded: bool) -> str:
+        """The `redundancy_level`; CRITICAL too if the blob depends on one host, but would not at its homes."""
+        homes, devices = self.placement.homes(blob.blob_id), self.placement.devices
+        level = redundancy_level(profile, homes, blob, all_responded=all_responded)
+        if level != REDUCED or survives_any(
+            profile, ({devices[n].node_id for n in each} for each in blob.where.values())
+        ):
+            return level
+        reachable = ([devices[home].node_id] for _, home in fragment_homes(profile, homes) if home in self.up)
+        return CRITICAL if survives_any(profile, reachable) else REDUCED
 
     def handoff_candidates(self, blob_id: BlobId, but: Iterable[int] = ()) -> list[int]:
         """Devices that are up and may hold fragments of the blob away from home, the likeliest first; without `but`."""
@@ -312,10 +322,16 @@ def redundancy_level(profile: Profile, homes: Sequence[int], blob: FragmentLocat
     """
     if is_full(profile, homes, blob):
         return FULL
-    devices = counted_devices(blob.where, homes)
-    if len(devices) - max(map(devices.count, devices), default=0) >= profile.needed:
+    if survives_any(profile, blob.where.values()):
         return REDUCED
-    return LOST if len(devices) < profile.needed and all_responded else CRITICAL
+    return LOST if blob.distinct_fragments < profile.needed and all_responded else CRITICAL
+
+
+def survives_any(profile: Profile, fragments: Iterable[Collection[object]]) -> bool:
+    """Whether a blob stays readable without any one device or host. `fragments`: those that have each."""
+    held = [each for each in fragments if each]
+    only = [one for each in held if len(each) == 1 for one in each]
+    return len(held) - max(map(only.count, only), default=0) >= profile.needed
 
 
 def is_write_in_progress(blob_id: BlobId, now_ms: int) -> bool:
@@ -577,7 +593,7 @@ class BucketRedundancyChecker:
         profile = view.placement.profiles.get(profile_number_of(blob.blob_id))
         if profile is None:
             return LOST  # without its profile the blob cannot be read
-        return redundancy_level(profile, view.placement.homes(blob.blob_id), blob, all_responded=answered)
+        return view.level(profile, blob, all_responded=answered)
 
 
 def _cursor_text(cursor: HolderCursor) -> str:

@@ -6,7 +6,8 @@ the same bytes under the same id. See docs/internals/cluster.md.
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Final
+from itertools import takewhile
+from typing import Final, NamedTuple
 
 from app.core import limits
 from app.core.errors import Conflict, Corrupt, Full, Missing, StoreError, Unavailable
@@ -33,6 +34,17 @@ from app.services.healing.redundancy import (
 from app.services.placement.fragments import FragmentHolder, collect_fragments, reconstruct
 
 _HANDOFFS_MAX: Final = 4  # tried for one fragment
+
+
+class RestorePlaces(NamedTuple):
+    """Where to write fragments of a blob. Those that can move only `together` are not written after a failure."""
+
+    alone: list[FragmentPlace]
+    together: list[FragmentPlace]
+
+    @property
+    def in_order(self) -> list[FragmentPlace]:
+        return self.alone + self.together
 
 
 class FragmentRepairer:
@@ -72,12 +84,12 @@ class FragmentRepairer:
         self._damaged.pop(blob_id, None)
 
     def restore_missing(
-        self, view: ClusterView, profile: Profile, blob: FragmentLocations, places: Sequence[FragmentPlace]
+        self, view: ClusterView, profile: Profile, blob: FragmentLocations, places: RestorePlaces
     ) -> list[FragmentPlace]:
         """Write the fragments that are missing at these places; returns the places where they are verified now.
         Raises no StoreError: failures are counted, and the next sweep tries again."""
         try:
-            made = self._copy_or_reconstruct(view, profile, blob, [index for index, _ in places])
+            made = self._copy_or_reconstruct(view, profile, blob, [index for index, _ in places.in_order])
         except StoreError as error:
             self._counters.errors += 1
             if isinstance(error, Corrupt):
@@ -86,7 +98,13 @@ class FragmentRepairer:
                 if is_lost and is_abandoned_write(blob.blob_id, self._now_ms()):  # sweeps do not count one so young
                     self._note_damaged(blob.blob_id, LOST)
             return []
-        return [place for place in places if place[0] in made and self._put(view, blob, place, made[place[0]])]
+
+        def put(place: FragmentPlace) -> bool:
+            return place[0] in made and self._put(view, blob, place, made[place[0]])
+
+        done = list(filter(put, places.alone))
+        has_failed = any(place not in done and place[1] in view.with_room for place in places.alone)
+        return done if has_failed else done + list(takewhile(put, places.together))
 
     def restore_small(self, plan: RestorePlan, blobs: Sequence[FragmentLocations]) -> None:
         """See FragmentBatches.restore. What is still missing afterwards needs `restore_missing`."""
@@ -146,7 +164,7 @@ class FragmentRepairer:
             return self.replace_damaged(view, profile, blob, place)
         except Missing:
             blob.remove_location(index, number)
-            return bool(self.restore_missing(view, profile, blob, [place]))
+            return bool(self.restore_missing(view, profile, blob, RestorePlaces([place], [])))
         except StoreError as error:
             self._failed(number, error, blob.fragment(index).blob_id)
             return False

@@ -25,6 +25,7 @@ from app.core.placement.cluster_map import (
     profile_number_of,
 )
 from app.core.placement.margins import NO_MARGIN, Margin, assumed_margin, margin_of, smallest
+from app.core.placement.move_rule import MoveRule
 from app.ports.storage import BlobName
 from app.runtime.tasks import run_concurrently
 from app.services.healing.batches import RestorePlan, in_batches, plan_restore
@@ -60,7 +61,7 @@ from app.services.healing.redundancy import (
     redundancy_level,
     walk_blobs,
 )
-from app.services.healing.repair import FragmentRepairer
+from app.services.healing.repair import FragmentRepairer, RestorePlaces
 
 _DIGEST_TRIES: Final = 4
 _PREFETCH_MS: Final = 5_000  # digests that were fetched together are used for this long
@@ -284,7 +285,7 @@ ProfileAndBlob = tuple[Profile, FragmentLocations]
 @dataclass(slots=True)
 class WalkResult:
     """The result of a walk so far. `has_work`: a later walk may repair more. `is_complete`: nothing found so far
-    keeps the group from being complete. `has_young`: an incomplete blob was too young to count. `has_loss`: an
+    keeps the group from being complete. `has_young`: a blob is to be counted again soon. `has_loss`: an
     unreadable blob may be needed."""
 
     counts: GroupCounts = field(default_factory=GroupCounts)
@@ -518,7 +519,7 @@ class GroupSweeper:
         self._mark_garbage(short, found)
         if not walk.repairs:
             for profile, blobs in _alike(walk, short):
-                level = redundancy_level(profile, walk.homes, blobs[0], all_responded=answered)
+                level = walk.view.level(profile, blobs[0], all_responded=answered)
                 self._count(walk, (profile, blobs[0]), level, found, len(blobs))
             return
         restored, short = self._restore_small(walk, batch, short, answered)
@@ -565,7 +566,7 @@ class GroupSweeper:
         """Restore small fragments in batches; returns the blobs that are full now, and the others."""
         jobs = []
         for profile, alike in _alike(walk, short):
-            places = _places_to_restore(walk, batch, profile, alike[0])
+            places = _places_to_restore(walk, batch, profile, alike[0]).in_order
             if places and (plan := plan_restore(walk.view, profile, alike[0], places)):
                 jobs += [partial(self._restore_batch, walk, plan, blobs, answered) for blobs in in_batches(alike)]
         run_concurrently(jobs)
@@ -578,13 +579,13 @@ class GroupSweeper:
         self, walk: GroupWalk, plan: RestorePlan, blobs: Sequence[FragmentLocations], answered: bool
     ) -> None:
         """The blobs are alike."""
-        profile, homes = plan.profile, walk.homes
-        before = redundancy_level(profile, homes, blobs[0], all_responded=answered)
+        profile = plan.profile
+        before = walk.view.level(profile, blobs[0], all_responded=answered)
         self._repairer.restore_small(plan, blobs)
         walk.state.counts.add(profile.number, before, -len(blobs))
         for blob in blobs:
             self._remember(walk, blob, [place for place in plan.targets if blob.is_on_device(*place)])
-            walk.state.counts.add(profile.number, redundancy_level(profile, homes, blob, all_responded=answered))
+            walk.state.counts.add(profile.number, walk.view.level(profile, blob, all_responded=answered))
 
     def _verify_small(self, walk: GroupWalk, full: Sequence[ProfileAndBlob]) -> list[ProfileAndBlob]:
         """Verify small fragments that the epoch moved in batches; returns the blobs with moved fragments to check."""
@@ -641,13 +642,13 @@ class GroupSweeper:
     ) -> None:
         """Repair an incomplete blob as far as possible, and count it by its level afterwards."""
         profile, blob = pair
-        before = redundancy_level(profile, walk.homes, blob, all_responded=answered)
-        places = _places_to_restore(walk, batch, profile, blob) if walk.repairs else []
-        if places:
+        before = walk.view.level(profile, blob, all_responded=answered)
+        places = _places_to_restore(walk, batch, profile, blob) if walk.repairs else RestorePlaces([], [])
+        if places.in_order:
             done = self._repairer.restore_missing(walk.view, profile, blob, places)
             self._remember(walk, blob, done)
-            walk.state.is_verified &= len(done) == len(places)  # a fragment may be stored, but not read back
-        after = redundancy_level(profile, walk.homes, blob, all_responded=answered and not blob.moved)
+            walk.state.is_verified &= len(done) == len(places.in_order)  # a fragment may be stored, but not read back
+        after = walk.view.level(profile, blob, all_responded=answered and not blob.moved)
         if after != before:
             walk.state.counts.add(profile.number, before, -1)
             walk.state.counts.add(profile.number, after)
@@ -662,6 +663,7 @@ class GroupSweeper:
             found.counts.add(profile.number, level, count)
             if level != FULL:
                 found.counts.add_margin(profile.number, walk.margin_of(profile, blob))
+                found.has_young |= any(len(each) > 1 for each in blob.where.values())  # it may be moving right now
             if level == CRITICAL and blob.distinct_fragments < profile.needed and not blob.moved:
                 if walk.awaits_hosts(profile, blob):
                     found.has_young = True  # so that it is counted again
@@ -755,23 +757,28 @@ def _places_held(profile: Profile, homes: Sequence[int], blob: FragmentLocations
     return [place for place in fragment_homes(profile, homes) if blob.is_on_device(*place)]
 
 
-def _places_to_restore(
-    walk: GroupWalk, batch: BlobBatch, profile: Profile, blob: FragmentLocations
-) -> list[FragmentPlace]:
+def _places_to_restore(walk: GroupWalk, batch: BlobBatch, profile: Profile, blob: FragmentLocations) -> RestorePlaces:
     """The missing fragments that can be restored now: their home device is up, and a device has them, or enough others
     exist to rebuild them.
 
     Fragments on former home devices and handoff devices are moved by their own nodes; a transition gives them time to
     do so."""
-    can_make = blob.distinct_fragments >= profile.needed
-    places = []
+    view, rule = walk.view, MoveRule(walk.view.placement, profile, walk.homes)
+    rebuilt, misplaced = [], []
     for index, number in fragment_homes(profile, walk.homes):
-        if blob.is_on_device(index, number) or number not in walk.view.up or number in batch.silent:
+        if blob.is_on_device(index, number) or number not in view.up or number in batch.silent:
             continue
-        holders = blob.where.get(index, set()) & walk.view.up
-        if (holders and not walk.is_waiting_for_moves()) or (not holders and can_make):
-            places.append((index, number))
-    return places
+        if blob.where.get(index, set()) & view.up:
+            misplaced += [] if walk.is_waiting_for_moves() else [index]
+        elif blob.distinct_fragments >= profile.needed:
+            rebuilt.append(index)
+    alone, together = list[int](), list[int]()
+    if misplaced:
+        where = blob.where | {index: {rule.home(index)} for index in rebuilt if rule.home(index) in view.with_room}
+        alone, together = rule.copied_by_repair(
+            where, misplaced, view.with_room, is_exhaustive=not walk.has_devices_down()
+        )
+    return RestorePlaces(*([(index, rule.home(index)) for index in each] for each in (rebuilt + alone, together)))
 
 
 @dataclass(slots=True)

@@ -64,7 +64,7 @@ def test_risk_to_uploads_does_not_hide_the_machines_that_stored_data_needs(clust
     devices = tuple(replace(device, bytes_free=0) for device in full.report.devices)
     cluster.nodes["file-b"] = replace(full, report=replace(full.report, devices=devices))
     assert cluster.status.listing()["summary"] == "a, c must not fail: too few devices would remain for uploads"
-    weak = dict.fromkeys(full.report.ledger, RedundancyCounts(reduced=1, hosts_survived=0, disks_survived=2))
+    weak = dict.fromkeys(full.report.ledger, RedundancyCounts(critical=1, hosts_survived=0, disks_survived=2))
     cluster.nodes["file-b"] = replace(full, report=replace(full.report, devices=devices, ledger=weak))
     assert cluster.status.listing()["must_not_fail"] == ["a", "b", "c"]
     critical = next(one for one in cluster.cluster_status.conditions() if one.code == codes.REDUNDANCY_CRITICAL.code)

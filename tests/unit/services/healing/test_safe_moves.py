@@ -122,6 +122,29 @@ def test_nearly_full_devices_exchange_their_fragments_without_a_sweep(before, af
     assert world.is_at_home()
 
 
+def test_repair_does_not_fill_devices_with_halves_of_exchanges():
+    world = Layouts("abc", coded(2, 1))
+    world.arrange(1, 2, 3, pending=False)
+    world.stored(40)
+    world.arrange(2, 3, 1)
+    world.room = {1: 50, 2: 50, 3: 40}
+    world.run("compare", "repair", "rebalance", rounds=12)
+    assert [len(device.held_by_id) for device in world.devices.values()] == [40, 40, 40]
+    world.room[3] += 4
+    world.run("compare", "repair", "rebalance", rounds=20)
+    assert world.is_at_home()
+
+
+def test_repair_alone_copies_exchanges_whole_or_in_the_order_of_their_homes():
+    world = Layouts("ab", TWO)
+    world.arrange(1, 2, pending=False)
+    world.stored(40)
+    world.arrange(2, 1)
+    world.room = {1: 45, 2: 60}
+    world.run("compare", "repair", rounds=12)
+    assert [len(device.held_by_id) for device in world.devices.values()] == [45, 45]
+
+
 def test_walk_that_can_move_nothing_takes_at_most_half_of_the_time():
     world = Layouts("aaaa", coded(2, 2))
     world.stored(40)
@@ -244,7 +267,11 @@ def test_reported_margin_does_not_count_a_fragment_that_may_be_deleted():
     world.arrange(2, 4, 3, 2)
     world.place(blob, (0, 2), (2, 3), (3, 1), (3, 2))
     heal(world, ("compare",))
-    assert reported(world) == (1, (0, 0))
+    assert reported(world) == (0, (0, 0))
+    world.place(blob, (0, 2), (2, 3), (3, 2))
+    world.tick(SETTLED_S)
+    heal(world, ("compare",))
+    assert reported(world) == (1, (0, 0)), "the group is counted again, by the disks and not by the fragments"
 
 
 def test_comparison_finds_the_handoffs_that_protect_a_blob_from_the_loss_of_a_machine():
@@ -282,7 +309,7 @@ def test_blob_on_too_few_machines_is_reported_and_spread(profile, at_home, left,
     world.place(blob, *enumerate(left))
     world.room = dict.fromkeys(range(5, 13), 0)
     world.run("compare", "repair", "rebalance")
-    assert (reported(world)[1][0], world.survived(blob)[0]) == (0, 0)
+    assert (reported(world)[0], reported(world)[1][0], world.survived(blob)[0]) == (1, 0, 0)
     world.room = dict.fromkeys(at_home[1:], 0)  # the homes stay full
     world.run("compare", "repair", "rebalance")
     assert reported(world)[1][0] == world.survived(blob)[0] == machines
