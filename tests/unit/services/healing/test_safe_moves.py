@@ -19,6 +19,7 @@ from app.core.placement.cluster_map import (
     replicated_profile,
 )
 from app.core.placement.margins import smallest
+from app.core.placement.move_rule import MoveRule
 from tests.model.healing import problems
 from tests.model.healing_changes import ChangingWorld
 from tests.support.storage.healing import SETTLED_S, heal, homes
@@ -320,3 +321,10 @@ def test_blob_on_too_few_machines_is_reported_and_spread(profile, at_home, left,
     world.tick(limits.HEAL_SWEEP_SECONDS)
     world.run("compare", "repair", "rebalance")
     assert world.is_at_home()
+
+
+def test_repair_copies_a_fragment_that_protects_better_although_the_old_one_must_stay():
+    rule = MoveRule(Layouts("aaaabbbbcccc", THREE).truth, THREE, (1, 5, 9))
+    where = {0: {1}, 1: {2}, 2: {3}}
+    assert not rule.can_move(where, [1], is_exhaustive=False)
+    assert rule.copied_by_repair(where, [1], {5}, is_exhaustive=False) == ([1], [])
