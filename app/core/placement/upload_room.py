@@ -6,11 +6,11 @@ docs/internals/cluster.md.
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Set
 from itertools import takewhile
 from typing import Final
 
-from app.core.placement.cluster_map import IN, Placement, Profile
+from app.core.placement.cluster_map import IN, Device, Placement, Profile
 from app.core.placement.margins import HOST, ZONE, domains_of, failures_survived
 from app.core.placement.zones import zone_losses_survived
 
@@ -19,7 +19,7 @@ _HOSTS_MIN: Final = 3  # with fewer, the loss of one stops the cluster anyway
 
 def is_guarded(placement: Placement, profile: Profile, kind: int) -> bool:
     """Whether a lack of space must not make a new chunk depend on one HOST, or on one ZONE."""
-    hosts = {device.node_id for device in placement.devices.values() if device.state == IN or device.silent}
+    hosts = {device.node_id for device in _in_service(placement)}
     return len(hosts) >= _HOSTS_MIN and (kind == HOST or zone_losses_survived(placement, profile) > 0)
 
 
@@ -30,12 +30,33 @@ def survives_one(shares: Collection[int], profile: Profile) -> bool:
 
 def lacks_room(placement: Placement, profile: Profile, up: Collection[int], with_room: Collection[int]) -> bool:
     """Whether uploads are refused because only these of the devices that are `up` have free space."""
-    return len(with_room) < len(up) and any(
-        survives_one(_even_shares(placement, profile, up, kind).values(), profile)
-        and not survives_one(_even_shares(placement, profile, with_room, kind).values(), profile)
-        and is_guarded(placement, profile, kind)
+    full = set(up).difference(with_room)
+    return bool(full) and any(
+        is_guarded(placement, profile, kind)
+        and (
+            _needs_full_devices(placement, profile, up, full, kind)
+            or lacks_room_without_failures(placement, profile, full, kind)
+        )
         for kind in (HOST, ZONE)
     )
+
+
+def lacks_room_without_failures(placement: Placement, profile: Profile, full: Set[int], kind: int) -> bool:
+    """Whether a chunk would depend on one HOST or ZONE without the `full` devices, even if all others were up. A chunk
+    that a failed host weakens anyway would then stay weak after its return."""
+    return _needs_full_devices(placement, profile, [one.number for one in _in_service(placement)], full, kind)
+
+
+def _needs_full_devices(
+    placement: Placement, profile: Profile, numbers: Collection[int], full: Set[int], kind: int
+) -> bool:
+    """Whether a chunk on these devices survives the loss of one failure domain, but not if it avoids the `full`."""
+    on_all, on_rest = (_even_shares(placement, profile, each, kind).values() for each in (numbers, set(numbers) - full))
+    return survives_one(on_all, profile) and not survives_one(on_rest, profile)
+
+
+def _in_service(placement: Placement) -> list[Device]:
+    return [device for device in placement.devices.values() if device.state == IN or device.silent]
 
 
 def can_store(placement: Placement, profile: Profile, up: Collection[int], with_room: Collection[int]) -> bool:

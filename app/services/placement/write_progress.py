@@ -9,7 +9,7 @@ from app.core.model import BlobId
 from app.core.placement.cluster_map import Placement
 from app.core.placement.group_assignment import handoffs
 from app.core.placement.margins import HOST, ZONE, domains_of
-from app.core.placement.upload_room import is_guarded, survives_one
+from app.core.placement.upload_room import is_guarded, lacks_room_without_failures, survives_one
 from app.services.placement.fragments import home_of, profile_and_homes, write_quorum
 
 
@@ -121,7 +121,7 @@ class WriteProgress:
 
     def _weakened_by_full_devices(self) -> list[int]:
         """The kinds of failure domains, HOST and ZONE, of which the chunk depends on one, but would not if no device
-        were full. See upload_room.py."""
+        were full, now or once the failed ones return. See upload_room.py."""
         if not self._full:
             return []
         usable = [step for step in (*self.begun, *self._left_out) if self._would_store(step)]
@@ -133,7 +133,11 @@ class WriteProgress:
             for kind in (HOST, ZONE)
             if self._is_displaced(kind)
             and not survives_one(self._shares(kind, self.durable.values()).values(), self.profile)
-            and (kind in undecided or survives_one(self._shares(kind, with_room.values()).values(), self.profile))
+            and (
+                kind in undecided
+                or survives_one(self._shares(kind, with_room.values()).values(), self.profile)
+                or lacks_room_without_failures(self._placement, self.profile, self._full, kind)
+            )
             and is_guarded(self._placement, self.profile, kind)
         ]
 

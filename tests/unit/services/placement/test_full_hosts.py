@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from random import Random
 
 import gevent
@@ -123,10 +124,20 @@ def test_other_uploads_beside_full_or_failed_hosts_are_accepted(zones, profile, 
 def test_full_disks_do_not_refuse_an_upload_that_a_failed_host_weakens_anyway(is_avoided):
     with cluster_of("aaa", 8, CODED) as cluster:
         avoid_as_slow(cluster, disks_of(cluster, "a3") * is_avoided)
-        fill(cluster, disks_of(cluster, "a2")[:7])
+        fill(cluster, disks_of(cluster, "a2")[:6])
         cluster.stop(*disks_of(cluster, "a3"))
         for chunk in CHUNKS:
             assert cluster.put(chunk) == cluster.read(chunk, 1000)
+
+
+@pytest.mark.parametrize("is_known", [False, True])
+def test_failure_of_a_host_does_not_lift_the_refusal(is_known):
+    """The chunks would stay weak after its return."""
+    with cluster_of("aaa", 8, CODED, is_node_up=lambda number: number <= 16 or not is_known) as cluster:
+        fill(cluster, disks_of(cluster, "a2")[:7])
+        cluster.stop(*disks_of(cluster, "a3"))
+        assert all(isinstance(_outcome(partial(cluster.put, chunk)), Full) for chunk in CHUNKS)
+        assert "disks of a2 are full" in conditions(cluster)[codes.WRITES_UNAVAILABLE.code].message
 
 
 def test_full_disk_whose_host_has_another_one_does_not_make_an_upload_wait_for_a_late_host():
