@@ -445,7 +445,7 @@ class SilentNodeMonitor:
         is_up = any(node.up and node.node_id == node_id for node in self._heartbeats.health())
         symptom = "has had no working disk" if is_up else "has sent no heartbeat"
         cause = f"{node_id} {symptom} for {self._heartbeats.silent_s(node_id):.0f} s"
-        if stays_in_layout(before, node_id, overdue):
+        if stays_in_layout(before, node_id, overdue, self._heartbeats.health()):
             is_logged = node_id in self._kept
             self._kept.add(node_id)
             return [] if is_logged else [f"{cause}: its devices stay in, because no other host can take their copies"]

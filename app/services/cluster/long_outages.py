@@ -5,20 +5,29 @@ new objects therefore have two copies, even after it returns. Only a conversion,
 correct that. If the host stays in the layout, they are written to two of their three homes, and repair adds the third.
 """
 
-from collections.abc import Iterator, Set
+from collections.abc import Iterable, Iterator, Sequence, Set
 from dataclasses import replace
 from typing import NamedTuple
 
 from app.core.cluster import ClusterState
 from app.core.health import codes
 from app.core.health.conditions import Condition
-from app.core.placement.cluster_map import IN, OUT, STANDARD, Placement, Profile
+from app.core.placement.cluster_map import (
+    IN,
+    OUT,
+    STANDARD,
+    NodeHealth,
+    NodeReport,
+    Placement,
+    Profile,
+    RedundancyCounts,
+)
 from app.core.placement.group_assignment import default_profile
 from app.services.cluster.last_copies import Health
 from app.services.cluster.moves import conversion_command
 
 
-def stays_in_layout(placement: Placement, node_id: str, overdue: Set[str]) -> bool:
+def stays_in_layout(placement: Placement, node_id: str, overdue: Set[str], health: Iterable[NodeHealth]) -> bool:
     """Whether marking a host out would lower the default profile, and gain nothing. `overdue`: all hosts that have
     been unreachable for too long."""
     standard = placement.profile_for(STANDARD)
@@ -30,7 +39,14 @@ def stays_in_layout(placement: Placement, node_id: str, overdue: Set[str]) -> bo
         return False
     if placement.previous is not None:  # a transition cannot end while a host is down
         return False
-    return not any(map(_needs_rebuild, placement.profiles_in_use()))
+    reports = [node.report for node in health if node.up and node.report and node.report.devices]
+    return not any(_needs_rebuild(one) and not _is_empty(one, reports) for one in placement.profiles_in_use())
+
+
+def _is_empty(profile: Profile, reports: Sequence[NodeReport]) -> bool:
+    """Whether the file hosts have compared all groups, and found no chunk."""
+    ledgers = [report.ledger.get(str(profile.number)) for report in reports]
+    return bool(ledgers) and all(one and replace(one, verified_ms=0) == RedundancyCounts() for one in ledgers)
 
 
 def _marked_out(placement: Placement, node_id: str) -> Placement:

@@ -109,6 +109,17 @@ def test_host_is_marked_out_if_an_operators_profile_gains_from_a_rebuild(profile
     assert hosts.marked_out() == marked_out
 
 
+@pytest.mark.parametrize(("counts", "marked_out"), [({}, set()), ({"unswept": 1}, {"a3"}), ({"critical": 1}, {"a3"})])
+def test_profile_without_chunks_is_no_reason_to_mark_a_host_out(counts, marked_out):
+    hosts = Hosts("aaa")
+    hosts.apply(PutProfile, replicated_profile(0, "STANDARD_IA", 2))
+    ledger = {str(hosts.placement.classes["STANDARD_IA"]): RedundancyCounts(verified_ms=1, **counts)}
+    for number, host in enumerate(("a1", "a2"), 1):
+        hosts.reports[host] = NodeReport(host, "file", 0, devices=(DeviceReport(number, "up", 1, 1, 1),), ledger=ledger)
+    hosts.outage("a3")
+    assert hosts.marked_out() == marked_out
+
+
 def test_host_is_marked_out_if_it_blocks_a_transition():
     hosts = Hosts("aaa", 2)
     hosts.apply(SetDeviceState, (1,), OUT)
