@@ -112,7 +112,10 @@ class MachineStatus:
         redundancy = self._cluster.redundancy()
         unconverted = set(view.roster.former_profiles) - set(view.state.placement.retired)
         if len(storing) < VOTING_NODES:
-            yield _Risk(storing, "data is spread once three machines have devices")
+            machines = (one for one in view.roster.machines if one not in storing)
+            out = ", ".join(one.name for one in machines if any(device.silent for device in view.devices_of(one)))
+            cause = f"the devices of {out} are marked out"
+            yield _Risk(storing, cause if out else "data is spread once three machines have devices")
             return
         if not view.keeps_write_quorum((up, usable)):
             needed = [one for one in running if any(device.number in usable for device in view.devices_of(one))]

@@ -5,9 +5,10 @@ from dataclasses import replace
 import pytest
 
 from app.cli.admin.node_commands import format_machines
+from app.core.cluster.commands import SetDeviceState
 from app.core.health import codes
 from app.core.health.verdict import judge
-from app.core.placement.cluster_map import RedundancyCounts
+from app.core.placement.cluster_map import OUT, RedundancyCounts
 from app.core.placement.database_report import EXCLUDED
 from app.core.sick_members import Symptom
 from tests.support.cluster.simulated_machines import SimulatedCluster
@@ -69,3 +70,8 @@ def test_risk_to_uploads_does_not_hide_the_machines_that_stored_data_needs(clust
     assert cluster.status.listing()["must_not_fail"] == ["a", "b", "c"]
     critical = next(one for one in cluster.cluster_status.conditions() if one.code == codes.REDUNDANCY_CRITICAL.code)
     assert critical.remedy.startswith("add disks or delete objects")
+
+
+def test_machine_that_is_marked_out_is_named_as_the_cause(cluster):
+    cluster.submit(SetDeviceState("out", (3,), OUT, silent=True))
+    assert "a, b must not fail: the devices of c are marked out" in cluster.status.listing()["summary"]
