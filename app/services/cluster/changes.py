@@ -36,6 +36,7 @@ from app.core.placement.cluster_map import (
     Profile,
 )
 from app.core.placement.group_assignment import (
+    disk_losses_survived,
     host_losses_survived,
     with_default_profile,
     with_missing_maps,
@@ -47,6 +48,7 @@ from app.ports.storage import DEVICE_DOWN
 from app.services.cluster.admin import n_hosts, reports_by_device
 from app.services.cluster.last_copies import require_other_copies
 from app.services.cluster.moves import (
+    conversion_command,
     device_name,
     overflow_text,
     require_space,
@@ -276,10 +278,8 @@ class ClusterChanges:
     def _with_effects(self, before: Placement, numbers: dict[str, list[int]]) -> DeviceChanges:
         after = settled(self._placement())
         fill = Capacity(before, self._heartbeats.health()).overflow(after)
-        return {
-            **numbers,
-            "effects": change_effects(before, after) + ([overflow_text(after, fill, {})] if fill else []),
-        }
+        overflow = [overflow_text(after, fill, {})] if fill else []
+        return {**numbers, "effects": [*change_effects(before, after), *_weakened_profiles(before, after), *overflow]}
 
     def _require_space(self, change: Command, converted: str = "") -> None:
         require_space(self._commands.cluster.state(), self._heartbeats.health(), change, {}, converted)
@@ -358,6 +358,19 @@ def change_effects(before: Placement, after: Placement) -> list[str]:
                 f"new objects of {storage_class} survive the loss of {n_hosts(losses)} instead of {losses_before}"
             )
     return [*lines, *_zone_effects(before, after)]
+
+
+def _weakened_profiles(before: Placement, after: Placement) -> Iterator[str]:
+    """The profiles whose objects survive fewer disk failures than before, and than they would after a conversion."""
+    after = with_missing_maps(with_default_profile(after))
+    for profile in before.profiles_in_use():
+        current = after.profile_for(profile.storage_class) or profile
+        disks, disks_before = disk_losses_survived(after, profile), disk_losses_survived(before, profile)
+        if disks < min(disks_before, disk_losses_survived(after, current)):
+            yield (
+                f"objects stored as {profile.text} survive {disks} instead of {disks_before} disk failures until you "
+                f"run `{conversion_command(current)}`"
+            )
 
 
 def _zone_effects(before: Placement, after: Placement) -> Iterator[str]:

@@ -7,11 +7,13 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from app.adapters.cluster.local import StateFileWriter
-from app.core.cluster.commands import GroupsMoved, PutProfile
+from app.core.cluster.commands import GroupsMoved, PutProfile, RaiseFormats
+from app.core.cluster.state import FORMATS
 from app.core.errors import CommandRefused, Conflict, Unavailable
 from app.core.metadata_copies import CURRENT, MetadataCopies, Standby
 from app.core.placement.cluster_map import (
@@ -160,6 +162,16 @@ def test_a_new_disk_changes_the_default_but_not_an_operator_s_choice(machine_wit
     machine.settle()
     machine.changes.add(["/disks/newer"])
     assert machine.redundancy() == "3 copies"
+
+
+def test_cancelled_addition_says_that_its_objects_survive_fewer_failures(machine_with):
+    machine = machine_with(4)
+    machine.commands.submit(lambda command_id: RaiseFormats(command_id, FORMATS))
+    machine.settle()
+    machine.changes.add(["/disks/new"])
+    effects = ClusterChanges(machine.commands, SimpleNamespace(health=dict), wide=False).cancel()["effects"]
+    assert effects[-1].startswith("objects stored as 3+2 survive 1 instead of 2 disk failures until you run")
+    assert "profile STANDARD 2+2" in effects[-1]
 
 
 def test_a_profile_wider_than_the_disks_is_refused(machine_with):
