@@ -359,9 +359,9 @@ class DeviceReport:
 class RedundancyCounts:
     """Blobs of one profile by redundancy, in the groups that this node leads.
 
-    full: every fragment is at its home. reduced: readable, with fragments to spare. critical: exactly as many
-    fragments as needed. lost: fewer. `unswept`: groups not compared since their last change. `verified_ms`: the
-    oldest complete verification of a group's checksums, 0 when one was never verified.
+    full: every fragment is at its home. reduced: readable, with fragments to spare. critical: the loss of one
+    device or host would lose it. lost: unreadable. `unswept`: groups not compared since their last change.
+    `verified_ms`: the oldest complete verification of a group's checksums, 0 when one was never verified.
 
     `unreadable`: those of the critical blobs that have too few fragments on the devices that are up. `hosts_survived`,
     `disks_survived`: the fewest failures that a blob which is not full survives. None without such a blob, and from

@@ -79,7 +79,7 @@ def agreeing_blobs(view: ClusterView, key: GroupKey, held: HeldDigests) -> list[
         seen: set[FragmentDigest] = set()
         where: dict[int, set[int]] = {}
         places = _reachable_places(view, key, profile)
-        for number in held.keys() if len(places) == profile.needed else held.keys() & homes:
+        for number in held.keys() if len(places) == profile.needed or view.is_pending(key) else held.keys() & homes:
             for (profile_number, index), digest in held[number].items():
                 if profile_number == profile.number:
                     seen.add(digest)

@@ -234,12 +234,12 @@ class BulkRebuild:
         suspect = set[BlobId]().union(*unread.values()) - bulk.verify_fragments(self._data.device, unread)
         self.suspects.extend(map(blob_id_of, suspect))
         for key, profile, blob, _, _, targets in jobs:
-            before = view.level(profile, blob, all_responded=False)
+            before = view.level(profile, view.homes(key), blob, all_responded=False)
             for index, number in targets:
                 if (one := fragment_id(blob.blob_id, index)) in stored.get(number, ()) and one not in suspect:
                     blob.add_location(index, number)
                     self._counters.done += 1
-            after = view.level(profile, blob, all_responded=False)
+            after = view.level(profile, view.homes(key), blob, all_responded=False)
             self._ledger.note_progress(key, profile.number, before, after)
         if len(jobs) > 1 and not any(stored.values()):
             self._wait()

@@ -158,9 +158,9 @@ class ClusterView:
         profile = self.placement.profiles.get(profile_number_of(blob_id))
         return None if profile is None else (profile.width, group_of(blob_id, self.placement.groups))
 
-    def level(self, profile: Profile, blob: "FragmentLocations", *, all_responded: bool) -> str:
+    def level(self, profile: Profile, homes: Sequence[int], blob: "FragmentLocations", *, all_responded: bool) -> str:
         """The `redundancy_level`; CRITICAL too if the blob depends on one host, but would not at its homes."""
-        homes, devices = self.placement.homes(blob.blob_id), self.placement.devices
+        devices = self.placement.devices
         level = redundancy_level(profile, homes, blob, all_responded=all_responded)
         if level != REDUCED or survives_any(
             profile, ({devices[n].node_id for n in each} for each in blob.where.values())
@@ -593,7 +593,7 @@ class BucketRedundancyChecker:
         profile = view.placement.profiles.get(profile_number_of(blob.blob_id))
         if profile is None:
             return LOST  # without its profile the blob cannot be read
-        return view.level(profile, blob, all_responded=answered)
+        return view.level(profile, view.placement.homes(blob.blob_id), blob, all_responded=answered)
 
 
 def _cursor_text(cursor: HolderCursor) -> str:

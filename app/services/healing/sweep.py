@@ -58,10 +58,10 @@ from app.services.healing.redundancy import (
     is_full,
     is_write_in_progress,
     query_device,
-    redundancy_level,
     walk_blobs,
 )
 from app.services.healing.repair import FragmentRepairer, RestorePlaces
+from app.services.placement.fragments import home_of
 
 _DIGEST_TRIES: Final = 4
 _PREFETCH_MS: Final = 5_000  # digests that were fetched together are used for this long
@@ -340,6 +340,13 @@ class GroupWalk:
         """Whether the group is moving from former home devices."""
         return bool(self.former_homes)
 
+    def has_left_behind(self, blob: FragmentLocations) -> bool:
+        """Whether a fragment is on its former home, and not on its present one."""
+        return self.is_moving() and any(
+            home_of(self.former_homes, index) in numbers and home_of(self.homes, index) not in numbers
+            for index, numbers in blob.where.items()
+        )
+
     def has_devices_down(self) -> bool:
         """Whether a device of the cluster is down. A blob that has fragments only there would be overlooked."""
         return not self.view.serving <= self.view.up
@@ -440,9 +447,10 @@ class GroupSweeper:
         compared several times, unless it is known to need repair."""
         view, key, state = walk.view, walk.key, walk.state
         prefetched = None if walk.repairs else state.prefetched
+        numbers = walk.devices_to_ask() if walk.repairs and walk.is_moving() else devices_to_compare(view, key)
         for _ in range(0 if walk.verifies_moves() else _DIGEST_TRIES):
             if prefetched is None:
-                held = digests_by_group(self._data.device, view, {key: devices_to_compare(view, key)}).get(key)
+                held = digests_by_group(self._data.device, view, {key: numbers}).get(key)
             else:
                 held, prefetched = prefetched.held, None
             if held is None:
@@ -459,7 +467,7 @@ class GroupSweeper:
     def _count_agreeing(self, walk: GroupWalk, blobs: AgreeingBlobs, found: WalkResult) -> None:
         """Count them as a listing would. They are readable, so their names do not matter."""
         example = FragmentLocations(_UNNAMED, blobs.where)
-        level = redundancy_level(blobs.profile, walk.homes, example, all_responded=False)
+        level = walk.view.level(blobs.profile, walk.homes, example, all_responded=False)
         self._count(walk, (blobs.profile, example), level, found, blobs.total)
 
     def check_blob(self, view: ClusterView, blob_id: BlobId, now_ms: int) -> bool:
@@ -519,7 +527,7 @@ class GroupSweeper:
         self._mark_garbage(short, found)
         if not walk.repairs:
             for profile, blobs in _alike(walk, short):
-                level = walk.view.level(profile, blobs[0], all_responded=answered)
+                level = walk.view.level(profile, walk.homes, blobs[0], all_responded=answered)
                 self._count(walk, (profile, blobs[0]), level, found, len(blobs))
             return
         restored, short = self._restore_small(walk, batch, short, answered)
@@ -549,8 +557,11 @@ class GroupSweeper:
             self._pause(_WRITE_SECONDS)
             for number in walk.devices_to_ask():
                 query_device(self._data.device, number, every_fragment(scarce, walk.key[0]))
+        has_failed = not walk.view.up.issuperset(walk.former_homes)  # otherwise the write is probably just slow
         for profile, blob in young:
             found.counts.add_margin(profile.number, walk.margin_of(profile, blob))
+            if has_failed and walk.view.level(profile, walk.homes, blob, all_responded=False) == CRITICAL:
+                found.counts.add(profile.number, CRITICAL)
 
     def _mark_garbage(self, short: Sequence[ProfileAndBlob], found: WalkResult) -> None:
         """A deletion leaves fragments on a device that is down or being rebuilt. These are no loss. After the first
@@ -580,12 +591,12 @@ class GroupSweeper:
     ) -> None:
         """The blobs are alike."""
         profile = plan.profile
-        before = walk.view.level(profile, blobs[0], all_responded=answered)
+        before = walk.view.level(profile, walk.homes, blobs[0], all_responded=answered)
         self._repairer.restore_small(plan, blobs)
         walk.state.counts.add(profile.number, before, -len(blobs))
         for blob in blobs:
             self._remember(walk, blob, [place for place in plan.targets if blob.is_on_device(*place)])
-            walk.state.counts.add(profile.number, walk.view.level(profile, blob, all_responded=answered))
+            walk.state.counts.add(profile.number, walk.view.level(profile, walk.homes, blob, all_responded=answered))
 
     def _verify_small(self, walk: GroupWalk, full: Sequence[ProfileAndBlob]) -> list[ProfileAndBlob]:
         """Verify small fragments that the epoch moved in batches; returns the blobs with moved fragments to check."""
@@ -605,12 +616,12 @@ class GroupSweeper:
 
     def _is_too_young(self, walk: GroupWalk, blob: FragmentLocations, found: WalkResult) -> bool:
         """Whether a blob may still be being written; it is then neither counted nor repaired. It keeps the group from
-        being complete while its writer may have used the previous epoch."""
+        being complete while its writer may have used the previous epoch, or evidently did: the clocks may differ."""
         if not is_write_in_progress(blob.blob_id, walk.date_ms):
             return False
         found.has_work = found.has_young = True
         unaware_s = limits.HEAL_EPOCH_SETTLE_SECONDS + limits.HEAL_WRITE_IN_PROGRESS_SECONDS
-        if walk.at_ms < walk.state.since_ms + unaware_s * 1000:
+        if walk.at_ms < walk.state.since_ms + unaware_s * 1000 or walk.has_left_behind(blob):
             found.is_complete = False
         return True
 
@@ -642,13 +653,13 @@ class GroupSweeper:
     ) -> None:
         """Repair an incomplete blob as far as possible, and count it by its level afterwards."""
         profile, blob = pair
-        before = walk.view.level(profile, blob, all_responded=answered)
+        before = walk.view.level(profile, walk.homes, blob, all_responded=answered)
         places = _places_to_restore(walk, batch, profile, blob) if walk.repairs else RestorePlaces([], [])
         if places.in_order:
             done = self._repairer.restore_missing(walk.view, profile, blob, places)
             self._remember(walk, blob, done)
             walk.state.is_verified &= len(done) == len(places.in_order)  # a fragment may be stored, but not read back
-        after = walk.view.level(profile, blob, all_responded=answered and not blob.moved)
+        after = walk.view.level(profile, walk.homes, blob, all_responded=answered and not blob.moved)
         if after != before:
             walk.state.counts.add(profile.number, before, -1)
             walk.state.counts.add(profile.number, after)

@@ -328,3 +328,39 @@ def test_repair_copies_a_fragment_that_protects_better_although_the_old_one_must
     where = {0: {1}, 1: {2}, 2: {3}}
     assert not rule.can_move(where, [1], is_exhaustive=False)
     assert rule.copied_by_repair(where, [1], {5}, is_exhaustive=False) == ([1], [])
+
+
+def test_group_is_not_complete_while_a_blob_is_only_on_a_handoff():
+    """No home has it, so their digests agree."""
+    world = Layouts("aaaaa", TWO)
+    world.arrange(1, 2, pending=False)
+    blob = world.stored()
+    world.place(blob, (1, 5))
+    world.arrange(3, 2)
+    world.run("compare", rounds=1)
+    ledger = world.members["a"].healing._sweeps.ledger
+    ledger.set_verified(ledger.groups, is_verified=True)
+    world.run("repair")
+    assert world.truth.pending
+
+
+def test_leader_whose_clock_is_behind_does_not_take_an_unmoved_blob_for_a_new_one():
+    world = Layouts("aaaa", TWO)
+    world.arrange(1, 2, pending=False)
+    world.stored()
+    world.arrange(3, 2)
+    world.members["a"].off_ms = -600_000
+    world.run("compare", "repair", rounds=8)
+    assert world.truth.pending
+
+
+@pytest.mark.parametrize(("offline", "critical"), [({1}, 1), (set(), 0)])
+def test_young_blob_is_critical_if_it_has_lost_a_disk_but_not_if_its_write_is_slow(offline, critical):
+    world = Layouts("aaa", TWO)
+    world.arrange(1, 2, pending=False)
+    world.write()
+    world.place(*world.live.values(), (1, 2))
+    world.offline.update(offline)
+    world.arrange(3, 2)
+    heal(world, ("compare",))
+    assert reported(world) == (critical, (0, 0))
