@@ -162,12 +162,12 @@ def test_upload_beside_full_disks_does_not_wait_for_a_host_that_is_known_to_be_d
 
 
 def test_upload_is_not_acknowledged_while_its_last_attempts_are_pending():
-    """The devices that fail are only known to be slow, and the last of them fails late."""
+    """The devices that fail are only known to be slow, and one of them fails after all other writes have ended."""
     with cluster_of("aaa", 4, erasure_coded_profile(0, STANDARD, 2, 2)) as cluster:
         fill(cluster, [5, 6])
         cluster.stop(1, 2, 3, 4, 8)
         put = cluster.devices[8].put
-        cluster.devices[8].put = lambda *arguments: (gevent.sleep(0.01), put(*arguments))
+        cluster.devices[8].put = lambda *arguments: (gevent.idle(), put(*arguments))
         for chunk in range(1, 60):
             avoid_as_slow(cluster, (1, 2, 3, 4, 8))
             error = _outcome(lambda chunk=chunk: cluster.put(chunk))
