@@ -121,15 +121,14 @@ def test_a_wrong_digest_stores_nothing(zapfs: InProcessServer, size: int) -> Non
 def test_a_deduplicated_chunk_that_is_collected_meanwhile_is_uploaded_after_all(zapfs: InProcessServer) -> None:
     data = noise(MIB)
     zapfs.put(b"old", data)
+    bucket, old = zapfs.objects.find(zapfs.call(), ObjectRef("bucket", b"old"), "s3:GetObject")
     with zapfs.blobs.write(zapfs.call(), BytesBody(data), {"MD5"}) as intake:
         zapfs.delete(b"old")
         zapfs.gc.run()
         zapfs.later(400)
         zapfs.gc.run()
         assert zapfs.blob_count() == 0
-        zapfs.put(b"x", b"")
-        bucket, head = zapfs.objects.find(zapfs.call(), ObjectRef("bucket", b"x"), "s3:GetObject")
-        version = head._replace(key=b"new", ref_id=intake.ref_id, size=MIB, etag=intake.digests["MD5"].hex())
+        version = old._replace(key=b"new", ref_id=intake.ref_id)
         zapfs.objects.commit(zapfs.call(), bucket, intake, version, Publication(PUT))
     assert zapfs.get(b"new") == data
     zapfs.check()
