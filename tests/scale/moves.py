@@ -10,17 +10,20 @@ import argparse
 import sys
 import tempfile
 from collections import defaultdict
+from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from statistics import median
 from unittest.mock import patch
 
 from app.core import limits
-from app.core.placement.cluster_map import DRAINING, Layout
+from app.core.placement.cluster_map import DRAINING, Layout, fragment_index
+from app.core.placement.group_assignment import next_epoch
 from app.services.healing import moves
 from tests.scale import goals
-from tests.scale.healing import Server, Shape
+from tests.scale.healing import Result, Server, Shape
 
 RATIO_MIN = 0.8
 
@@ -32,26 +35,61 @@ def delete_unchecked(self, verified):
     return [move for number, each in by_source.items() for move in self._delete_on(number, each)]
 
 
-def rate_of_swap(server: Server, one: int, other: int, *, is_checked: bool) -> float:
-    """Two disks take each other's places."""
-    before, width, swapped = server.placement, server.profile.width, {one: other, other: one}
+def begin_replacement(server: Server) -> None:
+    server.replace_disk(3, DRAINING)
+
+
+def begin_two_changes(server: Server) -> None:
+    """A disk is added, and another one is drained before anything has moved."""
+    first, new = server.placement.devices[1], server.shape.disks + 1
+    on_one_host = {number: replace(one, node_id=first.node_id) for number, one in server.placement.devices.items()}
+    server.placement = replace(server.placement, devices=on_one_host)
+    for device in (replace(first, number=new, device_id=f"{new:032x}"), replace(first, state=DRAINING)):
+        devices = {**server.placement.devices, device.number: device}
+        server.placement = next_epoch(replace(server.placement, devices=devices))
+    server.restart()
+
+
+def begin_exchange(server: Server) -> None:
+    """Two disks take each other's places in all groups."""
+    before, width, swapped = server.placement, server.profile.width, {1: 2, 2: 1}
     groups = tuple(tuple(swapped.get(number, number) for number in homes) for homes in before.current.maps[width])
     server.placement = replace(
-        before, current=Layout(before.current.epoch + 1, {width: groups}), previous=before.current
+        before,
+        current=Layout(before.current.epoch + 1, {width: groups}),
+        previous=before.current,
+        pending={width: frozenset(range(before.groups))},
     )
     server.restart()
-    fragments = sum(server.devices[number].stats().blobs for number in swapped)
 
-    def move() -> None:
-        while server.healing.work()[1].done < fragments:
-            assert server.healing.rebalance_turn()
 
-    with ExitStack() as stack:
+KINDS = {"to an empty disk": begin_replacement, "two changes": begin_two_changes, "exchange": begin_exchange}
+
+
+def count_misplaced(server: Server) -> int:
+    return sum(
+        server.placement.homes(name.blob_id)[fragment_index(name.blob_id)] != number
+        for number, device in server.devices.items()
+        for name in device.list_fragments(b"", None, b"", server.shape.blobs)
+    )
+
+
+def measure(shape: Shape, begin: Callable[[Server], None], *, waits: bool, is_checked: bool) -> Result:
+    """Uses a new store, because an earlier move sorts the fragments in a way that favors the next one."""
+    with tempfile.TemporaryDirectory() as root, ExitStack() as stack:
+        server = Server(Path(root), shape, stack, waits=waits)
+        begin(server)
+        fragments = count_misplaced(server)
+
+        def move() -> None:
+            while server.healing.work()[1].done < fragments:
+                assert server.healing.rebalance_turn()
+
         stack.enter_context(patch.object(limits, "HEAL_EPOCH_SETTLE_SECONDS", 0))
         if not is_checked:
             stack.enter_context(patch.object(moves.SafeMoves, "delete", delete_unchecked))
             stack.enter_context(patch.object(moves, "_moving_indexes", lambda *_: defaultdict(set)))
-        return server.measure(move, fragments).rate
+        return server.measure(move, fragments)
 
 
 def main() -> int:
@@ -62,16 +100,11 @@ def main() -> int:
     rounds, shape, missed = options.pop("rounds"), Shape(**options), []
     print(f"{shape}\nrate with the check, relative to the rate without it; goal >= {RATIO_MIN}")
     for limit in ("hard disks", "processor"):
-        with tempfile.TemporaryDirectory() as root, ExitStack() as stack:
-            server = Server(Path(root), shape, stack, waits=limit == "hard disks")
-            server.drain(3, server.replace_disk(3, DRAINING))
-            for name, disks in {"to an empty disk": (3, shape.disks + 1), "exchange": (1, 2)}.items():
-                ratios = [
-                    rate_of_swap(server, *disks, is_checked=True) / rate_of_swap(server, *disks, is_checked=False)
-                    for _ in range(rounds)
-                ]
-                print(f"{limit:12}{name:18}{median(ratios):5.2f}  ({min(ratios):.2f} to {max(ratios):.2f})", flush=True)
-                missed += [f"{limit}, {name}"] * (median(ratios) < RATIO_MIN)
+        for name, begin in KINDS.items():
+            run = partial(measure, shape, begin, waits=limit == "hard disks")
+            ratios = [run(is_checked=True).rate / run(is_checked=False).rate for _ in range(rounds)]
+            print(f"{limit:12}{name:18}{median(ratios):5.2f}  ({min(ratios):.2f} to {max(ratios):.2f})", flush=True)
+            missed += [f"{limit}, {name}"] * (median(ratios) < RATIO_MIN)
     return goals.report(missed)
 
 
