@@ -369,13 +369,14 @@ class _Attempt:
         harms = sorted(harm._replace(examples=(key,)) for key, each in results for harm in each.harms)
         problems = sorted(each for each in reports if each.outcome in (SKIPPED, FAILED))
         warnings = sorted(each for each in reports if each.reason and each.outcome not in (SKIPPED, FAILED))
+        listed = sorted((*status.problems, *problems, *warnings), key=lambda one: one.outcome not in (SKIPPED, FAILED))
         changes = sorted(each for each in reports if each.outcome not in NO_CHANGE) if status.dry_run else []
         counts.keys += len(reports)
         counts.problems += len(problems)
         self._status = replace(
             status,
             counts=dict(Counter(status.counts) + Counter(each.outcome for each in reports)),
-            problems=(*status.problems, *problems, *warnings)[:REPORTED_KEYS_MAX],
+            problems=tuple(listed[:REPORTED_KEYS_MAX]),  # warnings last, so that they hide no failure
             changes=(*status.changes, *changes)[:REPORTED_KEYS_MAX],
             harm=summarize((*status.harm, *harms)),
         )

@@ -42,18 +42,24 @@ class TierFetcher:
         encrypted = version.attributes.encryption is not None
         write = self._writer.write_frames if encrypted else self._writer.write
         read = partial(self._reader.read_content, version, content)
-        pieces = self._verified_frames(call, version, content, read) if encrypted else read()
+        warn = on_wrong_checksum if may_have_wrong_checksum(version, content) else None
+        pieces = self._verified_frames(call, version, content, read, warn) if encrypted else read()
         known = None if encrypted or content.checksum is None or content.checksum.kind != _WHOLE else content.checksum
         algorithms = () if known is None else (known.algorithm,)
         with closing(SpanBody(pieces, content.stored_size)) as body, write(call, body, algorithms, options) as pending:
             if known is not None and known != Checksum.of(known.algorithm, pending.digests[known.algorithm]):
-                if on_wrong_checksum is None or not may_have_wrong_checksum(version, content):
+                if warn is None:
                     raise Corrupt("checksum mismatch in the data that the remote returned")
-                on_wrong_checksum()
+                warn()
             yield pending
 
     def _verified_frames(
-        self, call: RequestContext, version: Version, content: StoredContent, read: Callable[[], ByteStream]
+        self,
+        call: RequestContext,
+        version: Version,
+        content: StoredContent,
+        read: Callable[[], ByteStream],
+        on_wrong_checksum: Callable[[], object] | None,
     ) -> ByteStream:
         """The stored bytes of an encrypted content. Raises Corrupt, also while iterating, unless they can be decrypted.
         Without the key, as with SSE-C, those of a tier must be the same in two reads."""
@@ -66,7 +72,8 @@ class TierFetcher:
         if (data_key is None or not content.size) and not version.attributes.is_here:
             expected, stream = _md5(read()), read()
             return ByteStream(_with_md5(stream, expected), stream.close)
-        check, stream = ContentCheck(version, content._replace(checksum=None), data_key), read()
+        compared = content if on_wrong_checksum else content._replace(checksum=None)
+        check, stream = ContentCheck(version, compared, data_key, on_wrong_checksum=on_wrong_checksum), read()
         return ByteStream(_decryptable(stream, check), stream.close)
 
 

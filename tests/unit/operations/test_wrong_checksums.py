@@ -8,6 +8,7 @@ from app.core.errors import Corrupt
 from app.core.limits import MIB
 from app.core.model import ChunkEntry
 from app.ports.storage import BlobName
+from app.services.jobs import runner
 from tests.support.backup.backed_up_server import BackedUpServer
 from tests.support.backup.backups import flip_bit
 from tests.support.in_process_server import noise
@@ -15,6 +16,7 @@ from tests.support.storage.wrong_digests import wrong_digests
 
 LARGE = noise(8 * MIB + 1)
 COLD = {"x-amz-storage-class": "COLD"}
+ENCRYPTED = {"x-amz-server-side-encryption": "AES256"}
 
 
 @pytest.fixture
@@ -31,8 +33,9 @@ def back_up_wrong(server, data, headers=None):
 
 
 @pytest.mark.parametrize("data", [LARGE, [LARGE]], ids=["whole", "part"])
-def test_object_is_restored_into_a_server_with_a_warning(server, data):
-    back_up_wrong(server, data)
+@pytest.mark.parametrize("headers", [None, ENCRYPTED], ids=["plain", "encrypted"])
+def test_object_is_restored_into_a_server_with_a_warning(server, data, headers):
+    back_up_wrong(server, data, headers)
     server.delete("wrong")
     status = server.restore()
     assert (status.state, status.counts) == ("succeeded", {"restored": 1})
@@ -40,6 +43,25 @@ def test_object_is_restored_into_a_server_with_a_warning(server, data):
         ("wrong", True)
     ]
     assert server.get("wrong") == LARGE
+
+
+@pytest.mark.parametrize("data", [LARGE, [LARGE]], ids=["whole", "part"])
+def test_encrypted_object_with_the_right_checksum_has_no_warning(server, data):
+    server.put("right", data, ENCRYPTED)
+    server.back_up()
+    status = server.restore(target_bucket="other")
+    assert (status.counts, status.problems) == ({"restored": 1}, ())
+
+
+def test_warnings_do_not_displace_a_failure_from_the_report(server, monkeypatch):
+    monkeypatch.setattr(runner, "PAGE_KEYS", 1)
+    monkeypatch.setattr(runner, "REPORTED_KEYS_MAX", 1)
+    with wrong_digests("MD5", "CRC64NVME"):
+        server.put("large", LARGE)
+    back_up_wrong(server, noise(40_000))
+    status = server.restore(target_bucket="other")
+    assert status.counts == {"restored": 1, "failed": 1}
+    assert [(each.key, each.outcome) for each in status.problems] == [("wrong", "failed")]
 
 
 def test_damaged_chunk_is_not_restored(server):
