@@ -28,7 +28,7 @@ from tests.scale.healing import Result, Server, Shape
 RATIO_MIN = 0.8
 
 
-def delete_unchecked(self, verified):
+def delete_unchecked(self, verified, failed):
     by_source = defaultdict(list)
     for move in verified:
         by_source[move.source].append(move)

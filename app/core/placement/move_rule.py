@@ -51,8 +51,7 @@ class MoveRule(NamedTuple):
 
     def can_move(self, where: Where, indexes: Iterable[int], *, is_exhaustive: bool) -> bool:
         """Whether the deletion would be allowed once these fragments are copied to their homes."""
-        copied = {index: {*where[index], self.home(index)} for index in indexes}
-        return self.allows_deletion({**where, **copied}, is_exhaustive=is_exhaustive)
+        return self.allows_deletion(self._copied_home(where, indexes), is_exhaustive=is_exhaustive)
 
     def moved_with(self, index: int, where: Where, movable: Collection[int], *, is_exhaustive: bool) -> set[int]:
         """The fragments that the holder of the misplaced fragment `index` moves; none if it has to wait.
@@ -82,14 +81,20 @@ class MoveRule(NamedTuple):
             index
             for index in misplaced
             if self.can_move(where, [index], is_exhaustive=is_exhaustive)
-            or not now.covers(self._margin_with(where, index))
+            or not now.covers(self._margin_with(where, [index]))
         ]
         movable = sorted((index for index in misplaced if self.home(index) in with_room), key=self.home)
         together = [index for index in movable if index not in alone]
-        return alone, together if together and self.can_move(where, movable, is_exhaustive=is_exhaustive) else []
+        if together and self.can_move(where, movable, is_exhaustive=is_exhaustive):
+            return alone, together
+        needs_several = not alone and not now.covers(self._margin_with(where, misplaced))
+        return list(misplaced) if needs_several else alone, []
 
-    def _margin_with(self, where: Where, index: int) -> Margin:
-        copied = {**where, index: {*where[index], self.home(index)}}
+    def _copied_home(self, where: Where, indexes: Iterable[int]) -> Where:
+        return {**where, **{index: {*where[index], self.home(index)} for index in indexes}}
+
+    def _margin_with(self, where: Where, indexes: Iterable[int]) -> Margin:
+        copied = self._copied_home(where, indexes)
         return largest_margin_of(self.placement, self.profile, copied).at_most(margin_at_home(*self))
 
     def handoffs_for(self, index: int, where: Where, candidates: Iterable[int]) -> list[int]:

@@ -138,13 +138,17 @@ class SafeMoves:
                 self._plans = self._plans if len(self._plans) < _PLANS_MAX else {}
                 self._plans[inputs] = rule.moved_with(index, where, movable, is_exhaustive=is_exhaustive)
             chosen |= self._plans[inputs]
+        if chosen:  # the deletion relies on the copies of unfinished moves, so those are verified too
+            chosen.update(filter(survey.is_at_home, sources))
         return [survey.move(index, own.get(index, sources[index])) for index in sorted(chosen)]
 
-    def delete(self, verified: Sequence[FragmentMove]) -> list[FragmentMove]:
+    def delete(self, verified: Sequence[FragmentMove], failed: Iterable[FragmentMove]) -> list[FragmentMove]:
         """Delete at their old places fragments that were just verified at their homes; returns those that are gone.
 
         The devices are asked only now. Of several nodes that delete fragments of one blob, the last to ask therefore
         finds all those fragments at their homes, and relies on no old place that another node deletes.
+
+        `failed`: the other moves of these blobs. If one has left a copy, that may be damaged, so its blob waits.
         """
         view = self._cluster.view()
         moves = [move for move in verified if view.home(move.name.blob_id) == move.home != move.source]
@@ -153,10 +157,15 @@ class SafeMoves:
         surveys = _surveys(view, ((move.name, move.source) for move in moves))
         self._locate(view, surveys, finds_sources=False)
         deletable = {one.blob.blob_id: one for one in self._deletable(view, surveys)}
+
+        def has_arrived(move: FragmentMove) -> bool:
+            survey = deletable.get(blob_id_of(move.name.blob_id))
+            return survey is not None and survey.is_at_home(fragment_index(move.name.blob_id))
+
+        doubtful = {blob_id_of(move.name.blob_id) for move in failed if has_arrived(move)}
         by_source: dict[int, list[FragmentMove]] = defaultdict(list)
         for move in moves:
-            survey = deletable.get(blob_id_of(move.name.blob_id))
-            if survey is not None and survey.is_at_home(fragment_index(move.name.blob_id)):
+            if has_arrived(move) and blob_id_of(move.name.blob_id) not in doubtful:
                 by_source[move.source].append(move)
         if not self.is_settled(self._cluster.view()):
             return []

@@ -33,6 +33,7 @@ from app.services.healing.redundancy import (
 )
 
 _LARGE_BLOBS_MAX: Final = 4 * limits.HEAL_AT_ONCE  # copied one by one before their old fragments are deleted together
+_REST_FACTOR_MAX: Final = 32  # then walks that wait for a failed device take 3 % of the time
 
 
 @dataclass(slots=True)
@@ -74,6 +75,7 @@ class Rebalancer:
         self._due_ms: float = 0
         self._busy_ms = 0  # of the running walk
         self._spent = 0  # the bytes that were handled before it
+        self._rest_factor = 1
         self._everywhere_ms = 0
         self._left = 0
         self._capable: dict[int, bool] = {}
@@ -96,16 +98,16 @@ class Rebalancer:
                 return False
             self._steps = self._begin_walk(at_ms)
         if next(self._steps, _END) is _END:
-            self._end_walk(at_ms)
+            self._end_walk(view, at_ms)
         self._busy_ms += self._clocks.monotonic_ms() - at_ms
         return True
 
     def _note_changes(self, view: ClusterView, at_ms: int) -> None:
         if self._moves.follow_epoch(view):
             self._steps = None  # the running walk chose its groups by the previous epoch
-            self._everywhere_ms = self._due_ms = at_ms
+            self._everywhere_ms, self._due_ms, self._rest_factor = at_ms, at_ms, 1
         elif view.up - self._up:
-            self._due_ms = at_ms
+            self._due_ms, self._rest_factor = at_ms, 1
         self._up = view.up
 
     def _begin_walk(self, at_ms: int) -> Iterator[None]:
@@ -116,13 +118,16 @@ class Rebalancer:
         self._left, self._capable, self._damaged = 0, {}, {}
         return self._walk(everywhere=everywhere)
 
-    def _end_walk(self, at_ms: int) -> None:
+    def _end_walk(self, view: ClusterView, at_ms: int) -> None:
         self._steps, self._stuck = None, self._damaged
         self.counters.waiting = self._left
-        rest_ms = limits.HEAL_SWEEP_SECONDS * 1000
+        rest_ms, is_in_vain = limits.HEAL_SWEEP_SECONDS * 1000, self._throttle.spent == self._spent
         if self._left:  # home devices are down or full, other fragments must move first, or the epoch is too new
-            in_vain_ms = self._busy_ms if self._throttle.spent == self._spent else 0  # at most half of the time
-            rest_ms, self._everywhere_ms = max(limits.HEAL_RETRY_SECONDS * 1000, in_vain_ms), at_ms
+            rest_ms, self._everywhere_ms = limits.HEAL_RETRY_SECONDS * 1000, at_ms
+            if is_in_vain:  # at most half of the time
+                rest_ms = max(rest_ms, self._busy_ms) * self._rest_factor
+        awaits_device = self._left and is_in_vain and not view.serving <= view.up
+        self._rest_factor = min(2 * self._rest_factor, _REST_FACTOR_MAX) if awaits_device else 1
         self._due_ms = min(self._due_ms, at_ms + rest_ms)
 
     def _walk(self, *, everywhere: bool) -> Iterator[None]:
@@ -205,7 +210,7 @@ class Rebalancer:
 
     def _finish_batch(self, batch: _Batch) -> None:
         """Fragments that remain are counted by the walk over their groups."""
-        self._delete(_copy_in_order(batch.plans, partial(self._write_home, batch)))
+        self._delete(batch.plans, _copy_in_order(batch.plans, partial(self._write_home, batch)))
 
     def _write_home(self, batch: _Batch, moves: Sequence[FragmentMove]) -> list[FragmentMove]:
         """As `_copy_home`, for fragments that were read already."""
@@ -224,8 +229,8 @@ class Rebalancer:
         intact = bulk.verify_fragments(self._data.device, copies)
         return [move for move in moves if move.name.blob_id in intact]
 
-    def _delete(self, verified: Sequence[FragmentMove]) -> list[FragmentMove]:
-        deleted = self._moves.delete(verified)
+    def _delete(self, plans: Iterable[Sequence[FragmentMove]], verified: Sequence[FragmentMove]) -> list[FragmentMove]:
+        deleted = self._moves.delete(verified, {move for moves in plans for move in moves}.difference(verified))
         self.counters.done += len(deleted)
         self.counters.waiting = max(0, self.counters.waiting - len(deleted))
         return deleted
@@ -255,11 +260,11 @@ class Rebalancer:
             for name in homes.keys() - {move.name for moves in plans for move in moves}:
                 self._note_stuck(view, name, number)  # it waits for another fragment
         small = set(_copy_in_order(plans, self._copy_small_home))
-        deleted = self._delete([move for moves in plans if small.issuperset(moves) for move in moves])
+        deleted = self._delete(plans, [move for moves in plans if small.issuperset(moves) for move in moves])
         plans = [moves for moves in plans if not small.issuperset(moves)]
         for start in range(0, len(plans), _LARGE_BLOBS_MAX):
             portion = plans[start : start + _LARGE_BLOBS_MAX]
-            deleted += self._delete(_copy_in_order(portion, partial(self._copy_each_home, view, small)))
+            deleted += self._delete(portion, _copy_in_order(portion, partial(self._copy_each_home, view, small)))
         self._left += len(homes.keys() - {move.name for move in deleted if move.source == number})
 
     def _copy_small_home(self, moves: Sequence[FragmentMove]) -> list[FragmentMove]:

@@ -102,6 +102,8 @@ class FragmentRepairer:
         def put(place: FragmentPlace) -> bool:
             return place[0] in made and self._put(view, blob, place, made[place[0]])
 
+        if any(index not in made and not blob.where.get(index) for index, _ in places.in_order):
+            return list(filter(put, places.in_order))  # the others would wait for ever for a lost fragment
         done = list(filter(put, places.alone))
         has_failed = any(place not in done and place[1] in view.with_room for place in places.alone)
         return done if has_failed else done + list(takewhile(put, places.together))

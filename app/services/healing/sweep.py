@@ -674,7 +674,8 @@ class GroupSweeper:
             found.counts.add(profile.number, level, count)
             if level != FULL:
                 found.counts.add_margin(profile.number, walk.margin_of(profile, blob))
-                found.has_young |= any(len(each) > 1 for each in blob.where.values())  # it may be moving right now
+                if not walk.has_devices_down():  # otherwise its old places stay
+                    found.has_young |= any(len(each) > 1 for each in blob.where.values())  # it may be moving right now
             if level == CRITICAL and blob.distinct_fragments < profile.needed and not blob.moved:
                 if walk.awaits_hosts(profile, blob):
                     found.has_young = True  # so that it is counted again

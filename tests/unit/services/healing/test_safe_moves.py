@@ -364,3 +364,65 @@ def test_young_blob_is_critical_if_it_has_lost_a_disk_but_not_if_its_write_is_sl
     world.arrange(3, 2)
     heal(world, ("compare",))
     assert reported(world) == (critical, (0, 0))
+
+
+@pytest.mark.parametrize("damaged", [(0, 1), (0, 2), (1, 2)])
+def test_irreparable_blob_does_not_keep_an_exchange_from_ending(damaged):
+    world = Layouts("abc", coded(2, 1))
+    world.arrange(1, 2, 3, pending=False)
+    blob = world.stored()
+    world.live.clear()
+    world.tick(limits.HEAL_ABANDONED_WRITE_SECONDS)
+    for index in damaged:
+        world.devices[index + 1].rot(blob.named(index).blob_id)
+    world.arrange(2, 3, 1)
+    world.run("compare", "repair", "rebalance", rounds=15)
+    assert not world.truth.pending
+
+
+def test_move_that_waits_for_a_failed_disk_is_rarely_listed_and_resumes_at_its_return(monkeypatch):
+    monkeypatch.setattr(Layouts, "groups", 1)
+    world, turns = Layouts("aaaaa", coded(2, 2)), ("compare", "repair", "rebalance")
+    world.arrange(1, 2, 3, 4, pending=False)
+    world.stored(5)
+    world.arrange(5, 2, 3, 4)
+    world.offline.add(2)
+    world.run(*turns, rounds=40)
+    for turn in "compare", "rebalance":
+        busy_rounds = set()
+        world.watch = lambda *_, rounds=busy_rounds: rounds.add(world.now_s // limits.HEAL_RETRY_SECONDS)
+        world.run(turn, rounds=40)
+        assert 0 < len(busy_rounds) <= 3, turn
+    world.offline.clear()
+    world.run("rebalance", rounds=1)
+    assert world.is_at_home()
+
+
+def test_blob_that_gains_only_from_two_copies_is_spread_while_another_disk_is_down():
+    world = Layouts("aaaabbbbcccc", coded(4, 2))
+    world.arrange(1, 2, 5, 6, 9, 10, pending=False)
+    blob = world.stored()
+    world.place(blob, *enumerate((1, 2, 3, 6, 4, 10)))
+    world.room = {5: 0, 9: 0}
+    world.offline.add(12)
+    world.run("compare", "repair", "rebalance")
+    assert world.survived(blob)[0] == 1
+
+
+def test_copy_that_fails_its_verification_does_not_justify_the_deletion_of_another_fragment():
+    world = Layouts("abc", coded(2, 1))
+    world.arrange(1, 2, 3, pending=False)
+    blob = world.stored()
+    world.arrange(2, 1, 3)
+    watch, copy, faulty = world.watch, blob.named(0).blob_id, world.devices[2]
+
+    def damage_the_copy(*_):
+        if copy in faulty.held_by_id and faulty.is_sound(copy):
+            faulty.rot(copy)
+
+    world.watch = damage_the_copy
+    world.run("rebalance")
+    assert {(0, 1), (1, 2)} <= world.places(blob)
+    world.watch = watch
+    world.run("rebalance")
+    assert world.is_at_home()
