@@ -13,6 +13,7 @@ from app.core.placement.group_assignment import disk_losses_survived, host_losse
 from app.core.placement.margins import Margin, largest_margin_of, margin_of
 from app.core.placement.zones import zone_losses_survived
 from app.services.placement.footprints import find_fragments
+from app.services.placement.fragments import home_of
 from app.services.placement.store import ClusterChunkStore
 from app.services.placement.write_progress import WriteProgress
 
@@ -56,7 +57,10 @@ class RewriteGuard:
         where, silent = find_fragments(self._deps, old, everywhere=True)
         for index, holders in enumerate(placement.holders(former.width, group_of(old, placement.groups))):
             where.setdefault(index, set()).update(holders & silent)  # they will have it when they return
-        if not margin.covers(aim.at_most(largest_margin_of(placement, former, where))):
+        homes = placement.homes(old)
+        # A fragment that is not at its home may have been handed off to any device that did not respond.
+        may_be_stronger = silent and any(home_of(homes, index) not in numbers for index, numbers in where.items())
+        if may_be_stronger or not margin.covers(aim.at_most(largest_margin_of(placement, former, where))):
             raise WeakerChunk(f"objects would survive fewer failures than now; {_awaited(placement, silent)}")
 
     def _aim(self, placement: Placement, profile: Profile) -> Margin:

@@ -129,6 +129,19 @@ def test_copy_on_a_machine_that_is_down_counts_for_the_old_chunk(rig):
         rig.transition("PACKED")
 
 
+def test_copy_that_is_not_at_its_home_may_be_on_a_device_that_is_down(rig):
+    rig.apply(PutProfile, replicated_profile(0, "PACKED", 3, "zstd"))
+    (home,) = (number for number in THIRD if rig.env.devices[number].store.stats().blobs)
+    others, device = [number for number in THIRD if number != home], rig.env.devices[home]
+    (name,) = device.store.names()
+    rig.env.devices[others[0]].put(name, device.read_fragment(name.blob_id))
+    device.delete_many([name.blob_id])
+    device.refuses_puts = Unavailable("takes nothing")
+    rig.env.stop(*others)
+    with pytest.raises(WeakerChunk):
+        rig.transition("PACKED")
+
+
 def test_transition_does_not_use_a_default_profile_that_an_outage_has_lowered(rig):
     rig.lose_third(is_marked_out=True)
     with pytest.raises(WeakerChunk, match="would get 2 copies permanently"):
