@@ -22,17 +22,19 @@ class Doubts:
 
     `awaited`: devices that must first catch up with their deletions. `suspects`: the first blobs that look lost.
     `is_unconfirmed`: some of those are not counted. `is_confirmed`: one of them looked lost in the previous walk too.
+    `is_partial`: a device that is up did not respond, so blobs that only it holds were not seen.
     """
 
     awaited: set[int] = field(default_factory=set)
     suspects: set[BlobId] = field(default_factory=set)
     is_unconfirmed: bool = False
     is_confirmed: bool = False
+    is_partial: bool = False
 
     @property
     def is_open(self) -> bool:
-        """Whether the counts of the walk may omit lost blobs."""
-        return bool(self.awaited) or self.is_unconfirmed
+        """Whether the counts of the walk may omit lost or weak blobs."""
+        return bool(self.awaited) or self.is_unconfirmed or self.is_partial
 
     def is_leftover(self, blob: FragmentLocations, behind: Set[int]) -> bool:
         """Whether only devices that have missed deletions hold the blob. The walk is then repeated after them."""

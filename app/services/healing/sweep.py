@@ -39,6 +39,7 @@ from app.services.healing.digests import (
 from app.services.healing.doubts import CONFIRMATION_MS, Doubts
 from app.services.healing.incomplete import IncompleteBlobs
 from app.services.healing.redundancy import (
+    CLOCK_SKEW_MS_MAX,
     CRITICAL,
     FULL,
     LOST,
@@ -415,8 +416,9 @@ class GroupSweeper:
         for blobs in agreeing or ():
             self._count_agreeing(walk, blobs, found)
         for batch in walk_blobs(self._data.device, walk.devices_to_ask(), span) if agreeing is None else ():
-            found.is_complete = found.is_complete and not batch.silent
-            found.has_work = found.has_work or bool(batch.silent)
+            if batch.silent:
+                found.is_complete = False
+                found.has_work = found.has_young = found.doubts.is_partial = True
             self._judge_batch(walk, batch, found)
             yield
         if not walk.repairs and walk.is_moving():
@@ -621,7 +623,7 @@ class GroupSweeper:
             return False
         found.has_work = found.has_young = True
         unaware_s = limits.HEAL_EPOCH_SETTLE_SECONDS + limits.HEAL_WRITE_IN_PROGRESS_SECONDS
-        if walk.at_ms < walk.state.since_ms + unaware_s * 1000 or walk.has_left_behind(blob):
+        if walk.at_ms < walk.state.since_ms + unaware_s * 1000 + CLOCK_SKEW_MS_MAX or walk.has_left_behind(blob):
             found.is_complete = False
         return True
 

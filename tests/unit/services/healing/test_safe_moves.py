@@ -344,14 +344,39 @@ def test_group_is_not_complete_while_a_blob_is_only_on_a_handoff():
     assert world.truth.pending
 
 
-def test_leader_whose_clock_is_behind_does_not_take_an_unmoved_blob_for_a_new_one():
+@pytest.mark.parametrize(
+    ("behind_s", "places"), [(600, [(1, 2)]), (7200, [(0, 1), (1, 2)])], ids=["lost copy", "unmoved copy"]
+)
+def test_leader_whose_clock_is_behind_does_not_take_an_incomplete_blob_for_a_new_one(behind_s, places):
     world = Layouts("aaaa", TWO)
     world.arrange(1, 2, pending=False)
-    world.stored()
+    world.place(world.stored(), *places)
     world.arrange(3, 2)
-    world.members["a"].off_ms = -600_000
+    world.members["a"].off_ms = -behind_s * 1000
+    world.run("compare", rounds=1)
+    world.tick(behind_s - 600)
     world.run("compare", "repair", rounds=8)
     assert world.truth.pending
+
+
+def test_group_is_unswept_until_a_device_that_did_not_respond_is_listed():
+    world = Layouts("abc", TWO)
+    world.arrange(1, 2, pending=False)
+    world.place(world.stored(), (1, 2))
+
+    def refuse(what, device, fragment):
+        if device.number == 2:
+            raise Unavailable("silent")
+
+    def unswept():
+        return sum(one.unswept for one in world.members["a"].healing.ledger().values())
+
+    watch, world.watch = world.watch, refuse
+    world.run("compare")
+    assert unswept() == world.groups
+    world.watch = watch
+    world.run("compare")
+    assert (unswept(), reported(world)) == (0, (1, (0, 0)))
 
 
 @pytest.mark.parametrize(("offline", "critical"), [({1}, 1), (set(), 0)])
