@@ -51,11 +51,11 @@ def assert_refuses_every_api(cluster: ClusterUnderTest, keys: Credentials) -> No
     ]
     for response in responses:
         assert (response.status, response.code) == (503, "ServiceUnavailable"), response
-        assert b"Use another gateway" in response.body
+        assert b"use another gateway" in response.body
     ready_at = cluster.member("gateway-2").ready_at
     assert "control_state_outdated" in unsigned(ready_at, "GET", lambda _: "/ready").headers["x-zapfs-conditions"]
     done = run_admin(cluster, cluster.member("gateway-2").settings["ops_bind"], "bucket", "list")
-    assert (done.returncode, "Use another gateway" in done.stderr) == (3, True), done.stderr
+    assert (done.returncode, "use another gateway" in done.stderr) == (3, True), done.stderr
 
 
 @pytest.mark.cluster
