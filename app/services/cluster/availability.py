@@ -141,7 +141,7 @@ def _full_hosts_text(placement: Placement, profile: Profile, drives: Mapping[int
         return ""
     cause = f"disks of {', '.join(hosts)} are full"
     if len(with_room) < profile.quorum:
-        return f"{codes.WRITES_UNAVAILABLE.summary}: {cause}"
+        return f"{codes.WRITES_UNAVAILABLE.summary} of {profile.storage_class}: {cause}"
     return (
         f"uploads of {profile.storage_class} are refused: {cause}, so new objects would not survive the loss of one "
         "host or zone"

@@ -224,6 +224,13 @@ def test_another_class_that_is_refused_is_a_warning():
         assert "uploads of COLD are refused: disks of a1 are full" in condition.message
 
 
+def test_class_that_lacks_its_write_quorum_is_named():
+    with cluster_of("aaa", 2, erasure_coded_profile(0, "COLD", 4, 2)) as cluster:
+        fill(cluster, disks_of(cluster, "a1"))
+        (condition,) = conditions(cluster).values()
+        assert condition.message.endswith("new objects of COLD: disks of a1 are full")
+
+
 @pytest.mark.parametrize("seed", range(3))
 def test_status_predicts_the_outcome_of_uploads_for_any_full_disks(seed):
     random, outcomes = Random(seed), Counter()
