@@ -149,7 +149,7 @@ def open_cluster_chunks(
     repair_queue = RemoteRepairQueue(lambda: state().placement, hosts)
     budget = settings.worker_budget
     store = cluster_stores.open_chunk_store(hosts, lambda: state().placement, repair_queue, offload, budget)
-    with closing(store) as chunks:
+    with closing(hosts), closing(store) as chunks:
         try:
             yield chunks
         finally:

@@ -5,6 +5,7 @@ import re
 import socket
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import gevent
@@ -252,12 +253,12 @@ def test_full_device_reports_full_and_other_accepts_writes(tmp_path: Path) -> No
 
 def test_calls_to_dead_host_fail_fast_after_first_failure(env: InProcessFileHost) -> None:
     env.close()
-    peer = env.peer()
-    with pytest.raises(Unavailable, match="no connection"):
-        peer.call("GET", "/x")
-    assert peer.is_down
-    with pytest.raises(Unavailable, match="is down"):
-        peer.call("GET", "/x")
+    with closing(env.peer()) as peer:
+        with pytest.raises(Unavailable, match="no connection"):
+            peer.call("GET", "/x")
+        assert peer.is_down
+        with pytest.raises(Unavailable, match="is down"):
+            peer.call("GET", "/x")
 
 
 def test_a_request_that_a_kept_connection_died_under_is_sent_again(env: InProcessFileHost) -> None:

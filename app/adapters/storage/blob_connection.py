@@ -36,6 +36,10 @@ class ConnectionLost(Exception):
         self.silent = silent
 
 
+class NoConnection(ConnectionLost):
+    """The host refused the connection, or cannot be reached."""
+
+
 @dataclass(frozen=True, slots=True)
 class ResponseHead:
     """A response without its body. `headers`: by lower-case name. `length`: bytes of the body that follows.
@@ -90,7 +94,7 @@ class BlobConnection:
         except TimeoutError:
             raise ConnectionLost(f"no connection within {limits.BLOB_CONNECT_SECONDS_MAX:g} s", silent=True) from None
         except (OSError, ValueError) as error:
-            raise ConnectionLost(f"no connection: {error}") from error
+            raise NoConnection(f"no connection: {error}") from error
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     def start_tls(self, context: ssl.SSLContext) -> None:

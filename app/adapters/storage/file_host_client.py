@@ -23,6 +23,7 @@ from app.adapters.storage.blob_connection import (
     BlobConnection,
     ConnectionLost,
     LocalBlobConnection,
+    NoConnection,
     Pieces,
     ResponseHead,
     responds,
@@ -285,7 +286,13 @@ class FileHostClient:
         """Remember that the host failed; the error to raise."""
         self._failed = str(lost)
         self._down_until_s = self._identity.clock() + limits.BLOB_HOST_RETRY_SECONDS
+        if lost.silent or isinstance(lost, NoConnection):
+            self._watch.watch_for_return(self._forget_failure)
         return Unavailable(f"file host {self._address}: {lost}")
+
+    def _forget_failure(self) -> None:
+        """Otherwise all but one of the next concurrent calls would be refused, however long ago the host returned."""
+        self._failed = ""
 
     def _head(self, method: str, target: str, body: Pieces, body_checksum: str) -> bytes:
         sender = self._identity

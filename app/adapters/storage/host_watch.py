@@ -27,6 +27,8 @@ class HostWatch:
         self.signs = 0  # the owner adds one whenever bytes arrive
         self._probe = probe
         self._probing: gevent.Greenlet[..., None] | None = None
+        self._awaiting: gevent.Greenlet[..., None] | None = None
+        self._is_closed = False
 
     def limit(self, seconds: float) -> "SilenceLimit":
         """For `with`: raises TimeoutError in the block once the host has been silent for `seconds`."""
@@ -37,10 +39,27 @@ class HostWatch:
         if not self._probing:
             self._probing = gevent.spawn(self._run_probe)
 
+    def watch_for_return(self, on_return: Callable[[], object]) -> None:
+        """Probe a host that has failed until it responds. Never waits.
+
+        If it responds at once, probes do not show its fault, so `on_return` is not called."""
+        if not self._awaiting and not self._is_closed:
+            self._awaiting = gevent.spawn(self._await_return, on_return)
+
     def close(self) -> None:
-        """End a running probe."""
+        """End the running probes."""
+        self._is_closed = True
+        if self._awaiting is not None:
+            self._awaiting.kill(block=False)
         if self._probing is not None:
             self._probing.kill()
+
+    def _await_return(self, on_return: Callable[[], object]) -> None:
+        if self._probe():
+            return
+        while not self._probe():
+            gevent.sleep(limits.BLOB_HOST_RETRY_SECONDS)
+        on_return()
 
     def _run_probe(self) -> None:
         if self._probe():

@@ -9,6 +9,7 @@ import socket
 import subprocess
 import sys
 import time
+from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -104,7 +105,8 @@ class BlobHost:
         while time.monotonic() < deadline:
             try:
                 for device_id in self.device_ids:
-                    self.peer().call("GET", f"/blob/v1/{device_id}/stats")
+                    with closing(self.peer()) as peer:
+                        peer.call("GET", f"/blob/v1/{device_id}/stats")
             except StoreError:
                 time.sleep(0.05)
             else:
