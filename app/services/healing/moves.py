@@ -120,8 +120,8 @@ class SafeMoves:
         self._locate(view, entangled)
         moves = {one: self._moves_of(view, one) for one in entangled}
         copied = [one for one, each in moves.items() if each and all(move.is_held for move in each)]
-        for one in set(copied).difference(self._deletable(view, copied)):
-            del moves[one]
+        deletable = set(self._deletable(view, copied))  # this may find further copies
+        moves |= {one: self._moves_of(view, one) if one in deletable else [] for one in copied}
         return [*plans, *filter(None, moves.values())]
 
     def _moves_of(self, view: ClusterView, survey: _Survey) -> list[FragmentMove]:

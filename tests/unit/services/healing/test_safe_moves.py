@@ -434,11 +434,16 @@ def test_blob_that_gains_only_from_two_copies_is_spread_while_another_disk_is_do
     assert world.survived(blob)[0] == 1
 
 
-def test_copy_that_fails_its_verification_does_not_justify_the_deletion_of_another_fragment():
+@pytest.mark.parametrize("is_settled", [False, True])
+def test_copy_that_fails_its_verification_does_not_justify_the_deletion_of_another_fragment(is_settled):
     world = Layouts("abc", coded(2, 1))
     world.arrange(1, 2, 3, pending=False)
     blob = world.stored()
     world.arrange(2, 1, 3)
+    if is_settled:  # the other machine then finds the copy only while it plans
+        world.room = {1: 0, 2: 0}
+        world.run("rebalance")
+        world.room = {}
     watch, copy, faulty = world.watch, blob.named(0).blob_id, world.devices[2]
 
     def damage_the_copy(*_):
