@@ -319,6 +319,9 @@ class ClusterStatus:
         now_ms = self._now_ms()
         return {one for one, since_ms in self._unheard.items() if now_ms - since_ms > _UNHEARD_MS_MAX} - health.keys()
 
+    def _with_silent_hosts(self, health: Mapping[str, NodeHealth]) -> dict[str, NodeHealth]:
+        return {**{name: NodeHealth(name, False, 0) for name in self._silent_hosts(health)}, **health}
+
     def _device_facts(self, placement: Placement, health: Mapping[str, NodeHealth]) -> DeviceFacts:
         down = _down_devices(placement, health, self._silent_hosts(health))
         inside = [device for device in placement.devices.values() if device.state == IN]
@@ -371,7 +374,7 @@ class ClusterStatus:
             yield from probed.without_leader([*redundancy, *quorum])
         else:
             yield from redundancy
-            yield from quorum_conditions(placement, health, is_cluster=self._copies is None)
+            yield from quorum_conditions(placement, self._with_silent_hosts(health), is_cluster=self._copies is None)
         if self._copies is None:  # a server has one host, and lowers its write quorum
             yield from self.layout_conditions()
         if result_of(self._cluster.state(), health) is None:
@@ -405,8 +408,7 @@ class ClusterStatus:
         yield from self._zones_warned[1]
         yield from weak_object_conditions(self._cluster.state(), health)
         yield from component_zone_conditions(placement, self._spreads())
-        silent = {name: NodeHealth(name, False, 0) for name in self._silent_hosts(health)}
-        of_nodes = node_conditions(placement, {**silent, **health}, managers, now_ms)
+        of_nodes = node_conditions(placement, self._with_silent_hosts(health), managers, now_ms)
         yield from probed.of_nodes(of_nodes) if probed else of_nodes
         if found := result_of(self._cluster.state(), health):
             yield from found.conditions()

@@ -152,8 +152,10 @@ def _is_awaited(placement: Placement, health: Mapping[str, NodeHealth], number: 
     """Whether a device has had no opportunity to report: after a start, an election or its addition."""
     device = placement.devices[number]
     node = health.get(device.node_id)
-    if node is None or node.report is None:
+    if node is None or (node.up and node.report is None):
         return not device.silent
+    if node.report is None:
+        return False
     is_listed = any(each.number == number for each in node.report.devices)
     return node.up and not is_listed and node.report.epoch < placement.current.epoch
 

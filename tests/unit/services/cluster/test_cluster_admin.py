@@ -596,6 +596,19 @@ def test_a_host_that_a_new_leader_never_hears_of_counts_as_down(rig):
     assert levels == ["unknown", "unknown", "reduced"]
 
 
+def test_hosts_that_a_new_leader_never_hears_of_are_not_expected_to_take_uploads(rig):
+    rig.register(1, 2, 3)
+    rig("add", "--waiting")
+    rig.settle()
+    rig.heard.nodes.clear()
+    found = []
+    for passed_ms in (0, 9_000, 9_000):
+        rig.clock[0] += passed_ms
+        rig.status.observe()
+        found += [one.code for one in rig.status.conditions() if one.code.startswith("writes_")]
+    assert found == ["writes_unconfirmed", "writes_unconfirmed", "writes_unavailable"]
+
+
 @pytest.mark.parametrize(("formats", "epochs"), [(DEVICE_REPLACEMENT - 1, 2), (DEVICE_REPLACEMENT, 1)])
 def test_failed_device_is_replaced_in_one_epoch_once_all_nodes_know_that_command(rig, formats, epochs):
     rig.writer.submit(RaiseFormats("formats", formats))
