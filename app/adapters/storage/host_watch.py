@@ -55,8 +55,9 @@ class HostWatch:
             self._probing.kill()
 
     def _await_return(self, on_return: Callable[[], object]) -> None:
-        if self._probe():
-            return
+        with gevent.Timeout(limits.BLOB_HOST_RETRY_SECONDS, False):
+            if self._probe():
+                return
         while not self._probe():
             gevent.sleep(limits.BLOB_HOST_RETRY_SECONDS)
         on_return()

@@ -9,7 +9,7 @@ import socket
 import subprocess
 import sys
 import time
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -47,6 +47,7 @@ class BlobHost:
     port: int = field(default_factory=free_port)
     device_ids: tuple[str, ...] = ()
     process: "subprocess.Popen[bytes] | None" = None
+    peers: ExitStack = field(default_factory=ExitStack)
 
     @property
     def settings(self) -> Settings:
@@ -89,7 +90,8 @@ class BlobHost:
 
     def peer(self) -> FileHostClient:
         me = node_identity(self.settings, print, lambda: "")
-        return FileHostClient(f"127.0.0.1:{self.port}", NodeIdentity(me.key, "n2", me.now_ms, time.monotonic))
+        peer = FileHostClient(f"127.0.0.1:{self.port}", NodeIdentity(me.key, "n2", me.now_ms, time.monotonic))
+        return self.peers.enter_context(closing(peer))
 
     def kill(self) -> None:
         """SIGKILL to every process at once. Returns when all have exited: the workers hold the listening socket."""

@@ -33,7 +33,8 @@ def offload() -> Iterator[ThreadPool]:
 @pytest.fixture
 def host(tmp_path: Path) -> Iterator[BlobHost]:
     host = BlobHost(tmp_path / "data", (tmp_path / "a", tmp_path / "b"))
-    yield host.start()
+    with host.peers:
+        yield host.start()
     host.kill()
 
 
