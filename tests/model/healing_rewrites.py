@@ -11,7 +11,7 @@ from app.core.placement.cluster_map import IN, profile_number_of
 from app.services.background.rewriting import ChunkRewriter, CompleteChunkRewriter
 from app.services.context import ClockAndIds
 from app.services.storage.storage_classes import NO_PROFILES
-from tests.model.healing_margins import check_at_least, weaker
+from tests.model.healing_margins import check_at_least, failures_survived, weaker
 from tests.model.healing_members import Blob, Inline
 
 
@@ -53,10 +53,26 @@ class _Object:
         new = Blob(name, profile, old.chunk, world.truth.current.epoch)
         required = weaker(world.survived(old), world.promised(self._with_all_machines(), profile))
         check_at_least(world.survived(new), required, f"a blob of {old.profile.text} that became {profile.text}")
+        required = weaker(self._survived_after_returns(old), world.promised(self._with_all_machines(), profile))
+        check_at_least(
+            self._survived_after_returns(new), required, f"after all returns, a blob that became {profile.text}"
+        )
         world.live[name.blob_id] = new
         world.gone[old.name.blob_id] = world.live.pop(old.name.blob_id)
         world.erase(old)
         world.rewrites["done"] += 1
+
+    def _survived_after_returns(self, blob):
+        """With the fragments on devices that are marked out for an outage."""
+        world = self._world
+        places = [
+            (index, number)
+            for number, device in world.devices.items()
+            if world.counts(device) or world.truth.devices[number].silent
+            for index in range(blob.profile.width)
+            if blob.named(index).blob_id in device.held_by_id
+        ]
+        return failures_survived(world.truth, blob.profile, places)
 
     def _with_all_machines(self):
         state = self._world.state

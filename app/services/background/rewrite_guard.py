@@ -60,6 +60,8 @@ class RewriteGuard:
         homes = placement.homes(old)
         # A fragment that is not at its home may have been handed off to any device that did not respond.
         may_be_stronger = silent and any(home_of(homes, index) not in numbers for index, numbers in where.items())
+        # Devices that are marked out keep their fragments, and no layout records which.
+        may_be_stronger = may_be_stronger or any(device.silent for device in placement.devices.values())
         if may_be_stronger or not margin.covers(aim.at_most(largest_margin_of(placement, former, where))):
             raise WeakerChunk(f"objects would survive fewer failures than now; {_awaited(placement, silent)}")
 

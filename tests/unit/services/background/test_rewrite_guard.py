@@ -122,9 +122,10 @@ def test_new_chunk_that_turns_out_weaker_is_deleted(rig):
     assert (rig.kept(b"key"), rig.fragments()) == (rig.first, 3)
 
 
-def test_copy_on_a_machine_that_is_down_counts_for_the_old_chunk(rig):
+@pytest.mark.parametrize("is_marked_out", [False, True])
+def test_copy_on_a_machine_that_is_down_counts_for_the_old_chunk(rig, is_marked_out):
     rig.apply(PutProfile, replicated_profile(0, "PACKED", 3, "zstd"))
-    rig.lose_third(is_marked_out=False)
+    rig.lose_third(is_marked_out=is_marked_out)
     with pytest.raises(WeakerChunk):
         rig.transition("PACKED")
 
