@@ -58,11 +58,12 @@ def digests_by_group(
 
 
 def devices_to_compare(view: ClusterView, key: GroupKey) -> list[int]:
-    """The reachable homes of a group. Also all other devices if the homes have no fragment to spare."""
+    """The reachable homes of a group. Also all other devices if the homes have no fragment to spare, or no space."""
     homes = [number for number in view.all_homes(key) if number in view.up]
     spares = (len(_reachable_places(view, key, profile)) - profile.needed for profile in profiles_of(view, key))
     is_reduced = not view.up.issuperset(view.homes(key)) and not view.is_pending(key)
-    return [*homes, *sorted(view.up.difference(homes))] if is_reduced and 0 in spares else homes
+    asks_all = view.is_handed_off(key) or (is_reduced and 0 in spares)
+    return [*homes, *sorted(view.up.difference(homes))] if asks_all else homes
 
 
 def profiles_of(view: ClusterView, key: GroupKey) -> list[Profile]:
@@ -74,12 +75,12 @@ def agreeing_blobs(view: ClusterView, key: GroupKey, held: HeldDigests) -> list[
     """The blobs of a group by profile, if its reachable homes have the same ones and can serve them; None if the group
     must be listed."""
     found = []
-    homes = set(view.all_homes(key))
+    homes, is_anywhere = set(view.all_homes(key)), view.is_pending(key) or view.is_handed_off(key)
     for profile in profiles_of(view, key):
         seen: set[FragmentDigest] = set()
         where: dict[int, set[int]] = {}
         places = _reachable_places(view, key, profile)
-        for number in held.keys() if len(places) == profile.needed or view.is_pending(key) else held.keys() & homes:
+        for number in held.keys() if len(places) == profile.needed or is_anywhere else held.keys() & homes:
             for (profile_number, index), digest in held[number].items():
                 if profile_number == profile.number:
                     seen.add(digest)

@@ -126,6 +126,10 @@ class ClusterView:
         """Home devices in the current epoch, then in those that the group has not finished leaving."""
         return list(dict.fromkeys((*self.homes(key), *self.placement.interim_homes(*key), *self.former_homes(key))))
 
+    def is_handed_off(self, key: GroupKey) -> bool:
+        """Whether no home of a group can take a fragment. Only other devices may then know some of its blobs."""
+        return self.with_room.isdisjoint(self.homes(key))
+
     def leader(self, key: GroupKey) -> int | None:
         """The device whose node heals the group: the first home device that is up, then the first handoff device, so
         that a group whose home devices were all lost can still complete its epoch. None when no device is up."""

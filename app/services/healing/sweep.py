@@ -328,14 +328,21 @@ class GroupWalk:
         return self.view.former_homes(self.key)
 
     def devices_to_ask(self) -> list[int]:
-        """Devices whose lists are compared: home devices, and former ones while the group moves. A repairing walk of a
-        moving group asks all devices, since the last fragments of a blob may be on handoff devices.
+        """Devices whose lists are compared: home devices, and former ones while the group moves. All devices are asked
+        if no home has space, and by a repairing walk of a moving group: a blob may be only on handoff devices.
 
         Home devices come last, so that a fragment that moves home meanwhile is found on one of the two.
         """
         near = [n for n in self.view.all_homes(self.key) if n in self.view.up]
-        far = sorted(self.view.up.difference(near)) if self.repairs and self.is_moving() else []
-        return far + near[::-1]
+        asks_all = (self.repairs and self.is_moving()) or self.view.is_handed_off(self.key)
+        return (sorted(self.view.up.difference(near)) if asks_all else []) + near[::-1]
+
+    def is_stray(self, profile: Profile, blob: FragmentLocations) -> bool:
+        """Whether only handoffs have a blob, and too little of it to be read. A deletion leaves such fragments on the
+        less likely handoffs. The census finds the objects that are really lost."""
+        if self.is_moving() or blob.distinct_fragments >= profile.needed:
+            return False
+        return all(numbers.isdisjoint(self.homes) for numbers in blob.where.values())
 
     def is_moving(self) -> bool:
         """Whether the group is moving from former home devices."""
@@ -513,7 +520,7 @@ class GroupSweeper:
         full, short, young = list[ProfileAndBlob](), list[ProfileAndBlob](), list[ProfileAndBlob]()
         for blob in batch.blobs:
             profile = walk.view.placement.profiles.get(profile_number_of(blob.blob_id))
-            if profile is None or profile.width != walk.key[0]:
+            if profile is None or profile.width != walk.key[0] or walk.is_stray(profile, blob):
                 continue
             if blob.blob_id in self._discarded:
                 self._delete_remains(walk, blob, found)

@@ -323,6 +323,30 @@ def test_blob_on_too_few_machines_is_reported_and_spread(profile, at_home, left,
     assert world.is_at_home()
 
 
+def test_blob_that_only_handoffs_have_is_reported_and_repaired_while_its_homes_are_full():
+    world = Layouts("aaaabbbbcccc", THREE)
+    world.arrange(1, 5, 9, pending=False)
+    blob = world.stored()
+    world.place(blob, (2, 12))
+    world.room = dict.fromkeys((1, 5, 9), 0)
+    world.run("compare")
+    assert reported(world) == (1, (0, 0))
+    world.run("compare", "repair", "rebalance")
+    assert reported(world)[1][0] == world.survived(blob)[0] == 2
+
+
+def test_fragment_that_a_deletion_has_left_on_a_handoff_is_no_loss():
+    world = Layouts("aaaabbbbcccc", coded(2, 1))
+    world.arrange(1, 5, 9, pending=False)
+    world.place(world.stored(), (2, 12))
+    world.live.clear()
+    world.room = dict.fromkeys((1, 5, 9), 0)
+    world.tick(limits.HEAL_ABANDONED_WRITE_SECONDS)
+    world.run("compare", "repair")
+    ledgers = [counts for member in world.members.values() for counts in member.healing.ledger().values()]
+    assert not any(one.lost or one.critical or one.unswept for one in ledgers)
+
+
 def test_repair_copies_a_fragment_that_protects_better_although_the_old_one_must_stay():
     rule = MoveRule(Layouts("aaaabbbbcccc", THREE).truth, THREE, (1, 5, 9))
     where = {0: {1}, 1: {2}, 2: {3}}
