@@ -87,11 +87,12 @@ def group_signature(view: ClusterView, key: GroupKey) -> GroupSignature:
 @dataclass(slots=True)
 class GroupCounts:
     """The number of blobs of a group, by (profile number, redundancy level). `unreadable` and `margins`: by profile
-    number, as in RedundancyCounts."""
+    number, as in RedundancyCounts. `holders`: the devices on which those margins rely, including handoffs."""
 
     blobs: dict[tuple[int, str], int] = field(default_factory=dict)
     unreadable: Counter[int] = field(default_factory=Counter)
     margins: dict[int, Margin | None] = field(default_factory=dict)
+    holders: set[int] = field(default_factory=set)
 
     def add_margin(self, profile: int, margin: Margin) -> None:
         self.margins[profile] = smallest((margin, self.margins.get(profile)))
@@ -170,7 +171,7 @@ class RedundancyReport:
         state = self.groups[key]
         if state.signature is not signature and state.signature == signature:
             state.signature = signature  # every group is tested each second, and to compare the values takes long
-        return state.signature is signature
+        return state.signature is signature and state.counts.holders <= view.up
 
     def _follow(self, view: ClusterView) -> None:
         """Forget the signatures if what they depend on has changed."""
@@ -683,6 +684,7 @@ class GroupSweeper:
             found.counts.add(profile.number, level, count)
             if level != FULL:
                 found.counts.add_margin(profile.number, walk.margin_of(profile, blob))
+                found.counts.holders.update(*blob.where.values())
                 if not walk.has_devices_down():  # otherwise its old places stay
                     found.has_young |= any(len(each) > 1 for each in blob.where.values())  # it may be moving right now
             if level == CRITICAL and blob.distinct_fragments < profile.needed and not blob.moved:

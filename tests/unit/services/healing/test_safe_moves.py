@@ -283,6 +283,19 @@ def test_comparison_finds_the_handoffs_that_protect_a_blob_from_the_loss_of_a_ma
     assert reported(world) == (0, (1, 2))
 
 
+def test_group_is_compared_again_when_a_handoff_that_protects_it_fails():
+    world = Layouts("aabbccdd", THREE)
+    world.arrange(1, 3, 5, pending=False)
+    world.place(world.stored(), *enumerate((1, 2, 7)))
+    heal(world, ("compare",))
+    assert reported(world) == (0, (1, 2))
+    world.members["d"].up = False
+    world.hear()
+    assert any(counts.unswept for counts in world.members["a"].healing.ledger().values())
+    heal(world, ("compare",))
+    assert reported(world) == (1, (0, 1))
+
+
 def test_blob_that_was_just_written_is_reported_with_its_own_margin():
     world = Layouts("aabbcc", THREE)
     world.arrange(1, 3, 5, pending=False)
