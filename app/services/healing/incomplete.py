@@ -1,7 +1,8 @@
 """Blobs that writers reported as incomplete and that are not repaired yet, usually because a device is unreachable.
 
 Sweeps do not count blobs that may still be being written, and come back to a group only after a while. So these are
-counted here until sweeps do, and tried again as soon as a device returns.
+counted here until sweeps do, and tried again as soon as a device returns. While repair is paused, no sweep comes back,
+so the blobs that are reported then are counted here until it resumes.
 """
 
 from collections import defaultdict, deque
@@ -21,18 +22,25 @@ class IncompleteBlobs:
 
     def __init__(self) -> None:
         self._kept: dict[BlobId, tuple[FragmentPlace, ...]] = {}
+        self._postponed: set[BlobId] = set()
         self._due: deque[BlobId] = deque()
         self._up: frozenset[int] = frozenset()
 
     def forget(self, blob_id: BlobId) -> None:
         """The blob is complete or gone."""
         self._kept.pop(blob_id, None)
+        self._postponed.discard(blob_id)
 
-    def keep(self, blob: FragmentLocations) -> None:
-        """The blob is incomplete."""
+    def keep(self, blob: FragmentLocations, *, is_postponed: bool = False) -> None:
+        """The blob is incomplete. `is_postponed`: or damaged, and no repair was tried."""
+        if is_postponed:
+            self._postponed.add(blob.blob_id)
+            self._up = frozenset()  # so it is due at the next `take_due`
+        else:
+            self._postponed.discard(blob.blob_id)
         self._kept[blob.blob_id] = tuple((index, number) for index, each in blob.where.items() for number in each)
         while len(self._kept) > limits.HEAL_DAMAGED_KEPT_MAX:
-            del self._kept[next(iter(self._kept))]
+            self.forget(next(iter(self._kept)))
 
     def take_due(self, up: frozenset[int], limit: int) -> list[BlobId]:
         """At most `limit` blobs to try again. All of them are due when a device is up that was not before."""
@@ -42,7 +50,7 @@ class IncompleteBlobs:
         return [self._due.popleft() for _ in range(min(limit, len(self._due)))]
 
     def margins(self, view: ClusterView, now_ms: int) -> dict[BlobId, Margin]:
-        """Of those that sweeps have not counted yet, by their age."""
+        """Of those that sweeps may not have counted yet."""
         placement = view.placement
 
         @cache
@@ -55,5 +63,6 @@ class IncompleteBlobs:
         return {
             blob_id: margin(profile_number_of(blob_id), placement.homes(blob_id), places)
             for blob_id, places in self._kept.items()
-            if is_write_in_progress(blob_id, now_ms - _COUNTED_MS) and placement.profile(blob_id)
+            if blob_id in self._postponed or is_write_in_progress(blob_id, now_ms - _COUNTED_MS)
+            if placement.profile(blob_id)
         }

@@ -87,11 +87,13 @@ class HealingScheduler:
         """Repair blobs that were reported as incomplete or damaged; returns their number. To be called every second."""
         if discarded := self._cluster.repair_queue.take_discarded():
             self._forget(discarded)
+        view, reported = self._cluster.view(), self._cluster.repair_queue.take(limits.REPAIR_QUEUE_TAKEN_MAX)
         if self._is_paused(REPAIR):
+            now_ms = self._clocks.sources.now_ms()
+            run_concurrently(partial(self._sweeper.postpone_blob, view, blob_id, now_ms) for blob_id in reported)
             self._repairer.save_damage()  # the scrub may have found some
             return 0
-        reported = self._cluster.repair_queue.take(limits.REPAIR_QUEUE_TAKEN_MAX)
-        again = self._incomplete.take_due(self._cluster.view().up, limits.REPAIR_QUEUE_TAKEN_MAX)
+        again = self._incomplete.take_due(view.up, limits.REPAIR_QUEUE_TAKEN_MAX)
         blobs = list(dict.fromkeys([*reported, *again, *self._damaged()]))
         run_concurrently(partial(self._check, blob_id) for blob_id in blobs)
         self._repairer.save_damage()

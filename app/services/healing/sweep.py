@@ -491,9 +491,7 @@ class GroupSweeper:
         if key is None or blob_id in self._discarded:
             return True
         walk = GroupWalk(view, key, (now_ms, 0), GroupState(0, 0), repairs=True, immediate=True)
-        batch = find_blob(self._data.device, walk.devices_to_ask(), blob_id)
-        if not batch.blobs:  # deleted, or all of its fragments are on other devices
-            batch = find_blob(self._data.device, view.handoff_candidates(blob_id, walk.devices_to_ask()), blob_id)
+        batch = self._find(walk, blob_id)
         is_home_away = any(number not in view.up and not view.is_out(number) for number in walk.homes)
         for blob in batch.blobs:
             profile = view.placement.profiles[profile_number_of(blob_id)]
@@ -515,6 +513,24 @@ class GroupSweeper:
                 self._repairer.forget_damage(fragment_id(blob_id, 0))
             self._incomplete.forget(blob_id)
         return not batch.silent
+
+    def postpone_blob(self, view: ClusterView, blob_id: BlobId, now_ms: int) -> None:
+        """Only count a reported blob, because repair is paused."""
+        key = view.group_key_of(blob_id)
+        if key is None or blob_id in self._discarded:
+            return
+        walk = GroupWalk(view, key, (now_ms, 0), GroupState(0, 0), repairs=False)
+        batch = self._find(walk, blob_id)
+        for blob in batch.blobs:
+            self._ask_other_devices(walk, batch, [blob])
+            self._incomplete.keep(blob, is_postponed=True)
+
+    def _find(self, walk: GroupWalk, blob_id: BlobId) -> BlobBatch:
+        batch = find_blob(self._data.device, walk.devices_to_ask(), blob_id)
+        if batch.blobs:
+            return batch
+        # It was deleted, or all of its fragments are on other devices.
+        return find_blob(self._data.device, walk.view.handoff_candidates(blob_id, walk.devices_to_ask()), blob_id)
 
     def _judge_batch(self, walk: GroupWalk, batch: BlobBatch, found: WalkResult) -> None:
         """Count the blobs of a page, and repair incomplete ones, several at once, when the walk repairs."""

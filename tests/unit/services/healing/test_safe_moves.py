@@ -6,14 +6,16 @@ from dataclasses import replace
 import pytest
 
 from app.core import limits
-from app.core.cluster.commands import PutProfile, RaiseFormats
+from app.core.cluster.commands import PutHealSettings, PutProfile, RaiseFormats
 from app.core.cluster.state import FORMATS
 from app.core.errors import Unavailable
 from app.core.placement.cluster_map import (
     DRAINING,
     IN,
     OUT,
+    REPAIR,
     STANDARD,
+    HealSettings,
     Layout,
     erasure_coded_profile,
     replicated_profile,
@@ -306,6 +308,24 @@ def test_blob_that_was_just_written_is_reported_with_its_own_margin():
     world.members["a"].suspects.blobs.append(blob.name.blob_id)
     heal(world, ("repair_queue",))
     assert reported(world) == (0, (0, 1))
+
+
+def test_blob_that_is_written_while_repair_is_paused_is_reported_and_then_repaired():
+    world = Layouts("aabbcc", THREE)
+    world.arrange(1, 3, 5, pending=False)
+    world.stored()
+    heal(world, ("compare",))
+    world.command(PutHealSettings("", REPAIR, HealSettings(paused=True)))
+    world.room = {5: 0, 6: 0}
+    world.write()
+    world.room = {}
+    world.run("repair_queue", "compare", "repair", rounds=6)
+    assert reported(world) == (0, (1, 1))
+    assert not world.is_at_home()
+    world.command(PutHealSettings("", REPAIR, HealSettings()))
+    world.run("repair_queue", rounds=1)
+    assert not any(counts.reduced for counts in world.members["a"].healing.ledger().values())
+    assert all(world.survived(blob)[0] == 2 for blob in world.live.values())
 
 
 @pytest.mark.parametrize(
