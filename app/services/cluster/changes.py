@@ -183,8 +183,8 @@ class ClusterChanges:
                 raise CommandRefused("DeleteConflict", text)
         still_out = [d for d in devices if d.state == OUT and d.silent]
         if not chosen.lost:
-            _check_empty([device for device in devices if device.state == DRAINING and device not in lost], health)
-            require_other_copies(placement, health, [*lost, *still_out])
+            drained = [device for device in devices if device.state == DRAINING and device not in lost]
+            require_other_copies(placement, health, [*lost, *still_out, *_not_known_empty(drained, health)])
         out = self._set_device_state([*lost, *still_out], OUT) if lost or still_out else []
         used = self._placement().mapped_devices()
         free = [device.number for device in devices if device.number not in used]
@@ -331,17 +331,20 @@ def _is_reported_working(device: Device, health: Mapping[str, NodeHealth]) -> bo
     return any(one.number == device.number and one.status != DEVICE_DOWN for one in reports)
 
 
-def _check_empty(drained: list[Device], health: Mapping[str, NodeHealth]) -> None:
-    """Raise CommandRefused for a drained device that still has fragments, as far as its node is up and reports them.
+def _not_known_empty(drained: list[Device], health: Mapping[str, NodeHealth]) -> list[Device]:
+    """The drained devices without a report. Raises CommandRefused for one that had fragments at its last report.
 
     Gateways with the previous epoch may have written to it, and fragments that are damaged or whose home device is full
     cannot be moved: these may be the last ones of their blobs."""
-    reports = {each.number: each for one in health.values() if one.up and one.report for each in one.report.devices}
+    reports = (each for one in health.values() if one.report for each in one.report.devices)
+    fragments = {each.number: each.fragments for each in reports if each.fragments or each.status != DEVICE_DOWN}
     for device in drained:
-        fragments = reports[device.number].fragments if device.number in reports else 0
-        if fragments:
-            text = f"device {device.number} still has {fragments} fragments: wait until they are moved"
+        if count := fragments.get(device.number):
+            host = health.get(device.node_id)
+            step = "wait" if host and host.up else f"start {device.node_id} and wait"
+            text = f"device {device.number} still has {count} fragments: {step} until they are moved"
             raise CommandRefused("DeleteConflict", f"{text}, or declare it lost")
+    return [device for device in drained if device.number not in fragments]
 
 
 def change_effects(before: Placement, after: Placement) -> list[str]:

@@ -268,9 +268,25 @@ def test_a_node_is_drained_and_then_removed_with_its_devices(rig):
     rig.settle()
     rig.beat(4, strays=3)
     assert "device 7 still has 3 fragments: wait until they are moved, or" in rig.refused("remove", "file-4")
+    rig.heard.silence("file-4")
+    assert "device 7 still has 3 fragments: start file-4 and wait" in rig.refused("remove", "file-4")
     rig.beat(4)
+    rig.heard.silence("file-4")
     assert rig("remove", "file-4") == "removed: 7, 8\n"
     assert [one["node_id"] for one in rig.json("devices")["devices"]] == [f"file-{n}" for n in (1, 1, 2, 2, 3, 3)]
+
+
+def test_drained_node_without_a_report_is_not_removed_while_chunks_are_unreadable(rig):
+    rig.register(1, 2, 3, 4)
+    rig("add", "--waiting")
+    rig.settle()
+    rig("drain", "file-4", "--force")
+    rig.settle()
+    del rig.heard.nodes["file-4"]
+    rig.beat(1, RedundancyCounts(critical=1, unreadable=1))
+    assert "may exist only on devices that are down" in rig.refused("remove", "file-4")
+    rig.beat(1)
+    assert rig("remove", "file-4") == "removed: 7, 8\n"
 
 
 def test_a_lost_node_s_devices_go_out_at_once_and_are_forgotten_when_the_transition_has_ended(rig):
