@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from app.core.errors import Conflict, DataUnavailable, Full, StoreError
 from app.core.model import BlobId
-from app.core.placement.cluster_map import Placement
+from app.core.placement.cluster_map import IN, Placement
 from app.core.placement.group_assignment import handoffs
 from app.core.placement.margins import HOST, ZONE, domains_of
 from app.core.placement.upload_room import is_guarded, lacks_room_without_failures, survives_one
@@ -226,7 +226,8 @@ class WriteProgress:
 
     def _next_handoff(self, index: int) -> FragmentWrite | None:
         if self._spares is None:
-            spares = handoffs(self._placement, self._blob_id)
+            devices = self._placement.devices  # a draining one may be switched off as soon as it is empty
+            spares = (number for number in handoffs(self._placement, self._blob_id) if devices[number].state == IN)
             self._spares = sorted(spares, key=lambda number: not self._is_promising(number))
         home = next((step for step in self._left_out if step.fragment == index), None)
         if self._spares and (home is None or self._is_promising(self._spares[0])):

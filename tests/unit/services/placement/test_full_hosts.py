@@ -10,10 +10,11 @@ from random import Random
 import gevent
 import pytest
 
-from app.core.cluster.commands import PutProfile
+from app.core.cluster.commands import PutProfile, SetDeviceState
 from app.core.errors import Full, StoreError, Unavailable
 from app.core.health import codes
 from app.core.placement.cluster_map import (
+    DRAINING,
     STANDARD,
     DeviceReport,
     Layout,
@@ -138,6 +139,18 @@ def test_failure_of_a_host_does_not_lift_the_refusal(is_known):
         cluster.stop(*disks_of(cluster, "a3"))
         assert all(isinstance(_outcome(partial(cluster.put, chunk)), Full) for chunk in CHUNKS)
         assert "disks of a2 are full" in conditions(cluster)[codes.WRITES_UNAVAILABLE.code].message
+
+
+def test_drained_host_does_not_take_what_a_full_one_refuses():
+    state = ZonedState().add("aaaa", 4)
+    state.apply(PutProfile, CODED)
+    state.apply(SetDeviceState, state.numbers_of("a4"), DRAINING)
+    state.settle()
+    with placed(state.standard, 16) as cluster:
+        cluster.placement = state.placement
+        fill(cluster, disks_of(cluster, "a3"))
+        assert all(isinstance(_outcome(partial(cluster.put, chunk)), Full) for chunk in CHUNKS)
+        assert codes.WRITES_UNAVAILABLE.code in conditions(cluster)
 
 
 def test_full_disk_whose_host_has_another_one_does_not_make_an_upload_wait_for_a_late_host():
