@@ -5,6 +5,7 @@ Maps depend on these functions, so their results for existing commands must neve
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from functools import lru_cache
 from typing import NamedTuple
 
 from app.core.placement.cluster_map import IN, Device, GroupMap, Node, Placement, Profile
@@ -127,6 +128,12 @@ def _tolerance_of_map(placement: Placement, groups: GroupMap, width: int, spare:
     zones = {number: zone_of(placement, number) for number in placement.devices}
     if len(set(zones.values())) < 2 or not all(groups):
         return 0
+    return _tolerance_of_groups(tuple(zones.items()), groups, width, spare)
+
+
+@lru_cache(maxsize=16)  # every upload beside a full device asks, and a map has up to 1,024 groups
+def _tolerance_of_groups(device_zones: tuple[tuple[int, str], ...], groups: GroupMap, width: int, spare: int) -> int:
+    zones = dict(device_zones)
     spreads = {tuple(sorted(zones[homes[index % len(homes)]] for index in range(width))) for homes in groups}
     return min((failures_survived(Counter(spread).values(), spare) for spread in spreads), default=0)
 
