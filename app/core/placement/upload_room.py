@@ -32,19 +32,16 @@ def lacks_room(placement: Placement, profile: Profile, up: Collection[int], with
     """Whether uploads are refused because only these of the devices that are `up` have free space."""
     full = set(up).difference(with_room)
     return bool(full) and any(
-        is_guarded(placement, profile, kind)
-        and (
-            _needs_full_devices(placement, profile, up, full, kind)
-            or lacks_room_without_failures(placement, profile, full, kind)
-        )
+        is_guarded(placement, profile, kind) and lacks_room_for(placement, profile, up, full, kind)
         for kind in (HOST, ZONE)
     )
 
 
-def lacks_room_without_failures(placement: Placement, profile: Profile, full: Set[int], kind: int) -> bool:
-    """Whether a chunk would depend on one HOST or ZONE without the `full` devices, even if all others were up. A chunk
-    that a failed host weakens anyway would then stay weak after its return."""
-    return _needs_full_devices(placement, profile, [one.number for one in _in_service(placement)], full, kind)
+def lacks_room_for(placement: Placement, profile: Profile, up: Collection[int], full: Set[int], kind: int) -> bool:
+    """Whether a chunk would depend on one HOST or ZONE without the `full` devices: now, or even if all others were up.
+    A chunk that a failed host weakens anyway would then stay weak after its return."""
+    in_service = [device.number for device in _in_service(placement)]
+    return any(_needs_full_devices(placement, profile, numbers, full, kind) for numbers in (up, in_service))
 
 
 def _needs_full_devices(

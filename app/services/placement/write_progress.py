@@ -6,10 +6,11 @@ from typing import NamedTuple
 
 from app.core.errors import Conflict, DataUnavailable, Full, StoreError
 from app.core.model import BlobId
-from app.core.placement.cluster_map import IN, Placement
+from app.core.placement.cluster_map import IN, Device, Placement
 from app.core.placement.group_assignment import handoffs
 from app.core.placement.margins import HOST, ZONE, domains_of
-from app.core.placement.upload_room import is_guarded, lacks_room_without_failures, survives_one
+from app.core.placement.upload_room import is_guarded, lacks_room_for, survives_one
+from app.core.placement.zones import devices_in
 from app.services.placement.fragments import home_of, profile_and_homes, write_quorum
 
 
@@ -124,28 +125,44 @@ class WriteProgress:
         were full, now or once the failed ones return. See upload_room.py."""
         if not self._full:
             return []
-        usable = [step for step in (*self.begun, *self._left_out) if self._would_store(step)]
-        with_room = dict(reversed(usable))  # the first choice for each fragment
-        with_room |= {step.fragment: step.device for step in usable if self._is_at_home(step)}
-        undecided = self._spreading if self.pending else []
         return [
             kind
             for kind in (HOST, ZONE)
-            if self._is_displaced(kind)
-            and not survives_one(self._shares(kind, self.durable.values()).values(), self.profile)
-            and (
-                kind in undecided
-                or survives_one(self._shares(kind, with_room.values()).values(), self.profile)
-                or lacks_room_without_failures(self._placement, self.profile, self._full, kind)
-            )
+            if not survives_one(self._shares(kind, self.durable.values()).values(), self.profile)
             and is_guarded(self._placement, self.profile, kind)
+            and (
+                (self._is_displaced(kind) and self._would_survive(kind))
+                or lacks_room_for(self._placement, self.profile, self._working_devices(), self._full, kind)
+            )
         ]
+
+    def _would_survive(self, kind: int) -> bool:
+        """Whether the chunk would survive the loss of one host or zone if the full devices had taken their fragments,
+        or may once the writes of `spread_further` have ended."""
+        if self.pending and kind in self._spreading:
+            return True
+        usable = [step for step in (*self.begun, *self._left_out) if self._would_store(step)]
+        with_room = dict(reversed(usable))  # the first choice for each fragment
+        with_room |= {step.fragment: step.device for step in usable if self._is_at_home(step)}
+        return survives_one(self._shares(kind, with_room.values()).values(), self.profile)
 
     def _would_store(self, step: FragmentWrite) -> bool:
         """If the device had room. A slow one is expected to, until it fails."""
         if step.device in self._full or step in self.stored:
             return True
         return step.device not in self.failures and self._is_up(step.device)
+
+    def _working_devices(self) -> set[int]:
+        """Those that are in, full or not. Until a failure is known everywhere, only this put may have noticed it. So
+        a device that was not tried has failed too if all the tried ones of its host have."""
+        responded = self._full.union(step.device for step in self.stored)
+        failed_hosts = self._shares(HOST, self.failures).keys() - self._shares(HOST, responded).keys()
+
+        def works(device: Device) -> bool:
+            number = device.number
+            return number not in self.failures and device.node_id not in failed_hosts and self._is_up(number)
+
+        return {one.number for one in devices_in(self._placement) if one.number in responded or works(one)}
 
     def _is_displaced(self, kind: int) -> bool:
         """Whether a fragment is not stored in the host or zone of a full device that refused it."""

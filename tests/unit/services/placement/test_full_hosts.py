@@ -141,6 +141,23 @@ def test_failure_of_a_host_does_not_lift_the_refusal(is_known):
         assert "disks of a2 are full" in conditions(cluster)[codes.WRITES_UNAVAILABLE.code].message
 
 
+@pytest.mark.parametrize(
+    ("zones", "disks", "profile", "full"),
+    [
+        ("aaaa", 4, CODED, (5, 6, 7, 8)),
+        ("aaa", 4, replicated_profile(0, STANDARD, 2), (5, 6, 7, 8)),
+        ("aaa", 3, erasure_coded_profile(0, STANDARD, 2, 2), (5, 8, 9)),
+    ],
+    ids=["coded", "copies", "no handoff is left"],
+)
+def test_upload_is_refused_if_only_it_has_noticed_the_failure_of_a_host(zones, disks, profile, full):
+    with cluster_of(zones, disks, profile) as cluster:
+        fill(cluster, full)
+        cluster.stop(*disks_of(cluster, "a1"))
+        assert codes.WRITES_UNAVAILABLE.code in conditions(cluster)
+        assert all(isinstance(_outcome(partial(cluster.put, chunk)), Full) for chunk in range(1, 60))
+
+
 def test_drained_host_does_not_take_what_a_full_one_refuses():
     state = ZonedState().add("aaaa", 4)
     state.apply(PutProfile, CODED)
