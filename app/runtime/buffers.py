@@ -5,7 +5,8 @@ of one thread.
 
 Slow clients do not keep memory from others. While requests wait for memory, the received bytes of a buffer that is
 filled slowly are moved to a spill file, and only the pages being filled stay in memory. Without a spill file the
-received bytes stay, and the pages not filled yet are freed. See docs/internals/storage.md.
+received bytes stay, and the pages not filled yet are freed. A recalled buffer waits for its memory again, so together
+they must leave room for one whole chunk. Otherwise they would wait for each other. See docs/internals/storage.md.
 """
 
 from collections import OrderedDict, deque
@@ -138,12 +139,12 @@ class Buffer:
             kept_low = kept_high = high
         low, high = min(low, kept_low), max(high, kept_high)
         if self._is_unspillable:
-            high = self._size  # all at once: buffers that grow piece by piece would wait for each other for ever
+            low, high = 0, self._size  # all at once: buffers that grow piece by piece would wait for each other
         if self._pool is None:
             raise ValueError("the buffer was already released")
         self._pool.reserve(high - low - (self._range_in_memory[1] - self._range_in_memory[0]))
         self._pool.trim_if_over_budget()
-        self._range_in_memory = (low, high)
+        self._set_range(self._pool, low, high)
         if self._file is not None and low < min(self._file.size, kept_low):
             self._file.read(low, self.view[low : min(self._file.size, kept_low)])
 
@@ -202,21 +203,31 @@ class Buffer:
         return True
 
     def _free_outside(self, pool: "BufferPool", start: int, end: int) -> None:
-        """Free every page outside [start, end)."""
+        """Free every page outside [start, end), unless too much is kept by recalled buffers already."""
         kept_low, kept_high = self._range_in_memory
         low = max(start - start % PAGESIZE, kept_low)
         high = min(end - end % -PAGESIZE, kept_high)
         if start >= end or low >= high:
             low = high = 0
+        if self.is_in_memory and not pool.may_recall(high - low):
+            return
         self._pages.free(0, low)
         self._pages.free(high, self._size)
-        self._range_in_memory = (low, high)
+        self._set_range(pool, low, high)
         pool.release(kept_high - kept_low - (high - low))
+
+    def _set_range(self, pool: "BufferPool", low: int, high: int) -> None:
+        self._range_in_memory = (low, high)
+        if self.is_in_memory:
+            pool.recalled.pop(self, None)
+        else:
+            pool.recalled[self] = high - low
 
     def _return_to_pool(self, pool: "BufferPool") -> None:
         self.view = memoryview(b"")
         if self._file is not None:
             self._file.close()
+        pool.recalled.pop(self, None)
         pool.take_back(self._pages, self._range_in_memory[1] - self._range_in_memory[0])
 
 
@@ -235,7 +246,8 @@ class BufferPool:
     """Lends buffers of at most `budget_bytes` together, in the order they are requested.
 
     Returned buffers stay mapped for reuse, within the budget: up to `idle_bytes_max` bytes, or as many as are lent.
-    `recallable`: buffers whose memory may be recalled, oldest first.
+    `recallable`: buffers whose memory may be recalled, oldest first. `recalled`: the bytes that each of those keeps
+    which are not wholly in memory.
     """
 
     def __init__(
@@ -248,6 +260,7 @@ class BufferPool:
     ) -> None:
         self.spill_directory = spill_directory
         self.recallable: dict[Buffer, _Recallable] = {}
+        self.recalled: dict[Buffer, int] = {}
         self._budget = budget_bytes
         self._idle_bytes_max = idle_bytes_max
         self._wait_seconds_max = wait_seconds_max
@@ -271,6 +284,10 @@ class BufferPool:
     def has_waiters(self) -> bool:
         """Whether a greenlet is waiting for memory."""
         return bool(self._queue)
+
+    def may_recall(self, kept: int) -> bool:
+        """Whether a chunk still fits beside the recalled buffers if one more keeps `kept` bytes."""
+        return not kept or sum(self.recalled.values()) + kept + CHUNK_BYTES_MAX <= self._budget
 
     def take(self, size: int) -> Buffer:
         """A buffer of at least `size` bytes, 0 <= size <= 2 * CHUNK_BYTES_MAX.

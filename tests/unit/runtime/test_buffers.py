@@ -213,6 +213,37 @@ def test_buffers_of_slow_clients_are_released_and_data_stays_intact(tmp_path, mo
     aside.close()
 
 
+def test_buffers_that_are_recalled_without_a_spill_file_do_not_wait_for_each_other(monkeypatch):
+    monkeypatch.setattr("app.runtime.buffers.BUFFER_RECALL_SECONDS", 0)
+    pool = BufferPool(4 * CHUNK_BYTES_MAX)
+
+    def fill(number):
+        def receive(view):
+            view[:] = bytes([number]) * len(view)
+            gevent.sleep(0)
+
+        with pool.take(CHUNK_BYTES_MAX) as buffer:
+            buffer.fill_in_pieces(CHUNK_BYTES_MAX, receive)
+            return buffer.view == bytes([number]) * CHUNK_BYTES_MAX
+
+    clients = gevent.joinall([gevent.spawn(fill, number) for number in range(1, 25)], raise_error=True)
+    assert all(one.value for one in clients)
+    assert (pool.lent_bytes, pool.recalled) == (0, {})
+
+
+def test_buffer_whose_spill_file_becomes_full_takes_back_all_its_memory_at_once(tmp_path):
+    directory = SpillDirectory(tmp_path, MIB)
+    with (
+        closing(directory),
+        BufferPool(2 * CHUNK_BYTES_MAX, spill_directory=directory).take(CHUNK_BYTES_MAX) as buffer,
+    ):
+        buffer.view[:3] = b"abc"
+        buffer.spill(MIB, MIB, 2 * MIB)
+        buffer.spill(2 * MIB, 2 * MIB, 2 * MIB)
+        buffer.ensure_in_memory(2 * MIB, 3 * MIB)
+        assert (buffer.is_in_memory, buffer.view[:3]) == (True, b"abc")
+
+
 def test_held_buffer_returns_to_the_pool_after_its_last_hold():
     pool = BufferPool(MIB)
     with pool.take(MIB) as buffer:
