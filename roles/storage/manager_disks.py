@@ -155,11 +155,11 @@ def start(
     running.run_every("redundancy", limits.HEARTBEAT_SECONDS, status.observe)
     _record_degraded_writes(running, degraded, lambda: degraded.observe(placement(), disks.is_up, status.is_healed))
     conversion.start(running, commands, store, storage.chunks, partial(_view, own, placement))
-    rehearsal = Rehearsal(commands, own, wide=False)
-    rehearse = partial(rehearsal.disks, disks, copies=copies, compression=compression)
+    rehearsal = Rehearsal(commands, own, wide=False, compression=compression)
+    rehearse = partial(rehearsal.disks, disks, copies=copies)
     endpoints = [
         *disk_endpoints(sources.added_to(shown.summary), ChangedDisks(changes, rehearse, disks.candidates)),
-        *cluster_endpoints(status, ClusterChanges(commands, own, wide=False), rehearsal),
+        *cluster_endpoints(status, ClusterChanges(commands, own, wide=False, compression=compression), rehearsal),
         *buckets.bucket_profile_endpoints(BucketProfiles(store, placement)),
         *buckets.redundancy_endpoints(BucketRedundancyChecker(store, disks.device, partial(_view, own, placement))),
     ]

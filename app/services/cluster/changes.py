@@ -26,7 +26,6 @@ from app.core.placement.cluster_map import (
     IN,
     NO_COMPRESSION,
     OUT,
-    STANDARD,
     WAITING,
     Conversion,
     Device,
@@ -42,7 +41,7 @@ from app.core.placement.group_assignment import (
     with_missing_maps,
 )
 from app.core.placement.local_disks import profile_after_change
-from app.core.placement.zones import weak_profiles, zone_losses_survived, zone_losses_with_quorum
+from app.core.placement.zones import devices_in, weak_profiles, zone_losses_survived, zone_losses_with_quorum
 from app.ports.cluster import HeartbeatClient
 from app.ports.storage import DEVICE_DOWN
 from app.services.cluster.admin import n_hosts, reports_by_device
@@ -78,8 +77,17 @@ DeviceChanges = dict[str, list[int] | list[str]]
 class ClusterChanges:
     """Changes of devices, profiles and healing. They are durable on return, and raise CommandRefused or Unavailable."""
 
-    def __init__(self, commands: CommandSubmitter, heartbeats: HeartbeatClient, *, wide: bool = True) -> None:
-        """Set up the changes. `wide` allows a profile with more fragments than devices, because more may be added."""
+    def __init__(
+        self,
+        commands: CommandSubmitter,
+        heartbeats: HeartbeatClient,
+        *,
+        wide: bool = True,
+        compression: str = NO_COMPRESSION,
+    ) -> None:
+        """Set up the changes. `wide` allows a profile with more fragments than devices, because more may be added. It
+        is False on a server, whose default profile follows the number of its disks, and has this `compression`."""
+        self._compression = compression
         self._commands = commands
         self._heartbeats = heartbeats
         self._wide = wide
@@ -93,7 +101,7 @@ class ClusterChanges:
         devices = self._devices(chosen, WAITING, DRAINING, OUT, may_be_none=bool(moved))
         for node_id, numbers in moved.items():
             self._commands.submit(partial(MoveDevices, numbers=tuple(numbers), node_id=node_id))
-        return self._with_effects(before, {"added": sorted({*adopted, *self._set_device_state(devices, IN)})})
+        return self._finish(before, {"added": sorted({*adopted, *self._set_device_state(devices, IN)})})
 
     def _moved_devices(self, chosen: DeviceSelection) -> dict[str, list[int]]:
         """The chosen devices that are attached to another host than their own, by that host."""
@@ -117,7 +125,7 @@ class ClusterChanges:
         devices = self._devices(chosen, IN, DRAINING)
         if any(device.state != DRAINING for device in devices) and not chosen.force:
             self._require_space(SetDeviceState("", tuple(one.number for one in devices), DRAINING))
-        return self._with_effects(before, {"draining": self._set_device_state(devices, DRAINING)})
+        return self._finish(before, {"draining": self._set_device_state(devices, DRAINING)})
 
     def spread_over_zones(self, *, force: bool = False) -> DeviceChanges:
         """Move data so that as many zones may fail as the devices allow. `force`: even if it does not fit."""
@@ -137,7 +145,7 @@ class ClusterChanges:
                 "spread": [],
                 "effects": ["the layout already tolerates as many zone failures as the devices allow"],
             }
-        return self._with_effects(before, {}) | {"spread": spread}
+        return self._finish(before, {}) | {"spread": spread}
 
     def cancel(self) -> DeviceChanges:
         """Cancel all unfinished drains and additions: draining devices return to service, and new ones are drained.
@@ -148,11 +156,7 @@ class ClusterChanges:
         if not added and not draining:
             return self._stop_conversions()
         self._commands.submit(lambda command_id: ReplaceDevices(command_id, tuple(added), tuple(draining), ()))
-        if not self._wide and (standard := before.profile_for(STANDARD)):
-            disks = sum(one.state == IN for one in self._placement().devices.values())
-            if profile := profile_after_change(before, disks, standard.compression):
-                self._commands.submit(partial(PutProfile, profile=profile))
-        return self._with_effects(before, {"added": added, "draining": draining})
+        return self._finish(before, {"added": added, "draining": draining})
 
     def _stop_conversions(self) -> DeviceChanges:
         running = [one for one in self._placement().conversions if not one.finished]
@@ -190,7 +194,7 @@ class ClusterChanges:
         free = [device.number for device in devices if device.number not in used]
         if free:
             self._commands.submit(lambda command_id: RemoveDevices(command_id, tuple(free)))
-        return self._with_effects(placement, {"removed": free, "out": [number for number in out if number not in free]})
+        return self._finish(placement, {"removed": free, "out": [number for number in out if number not in free]})
 
     def replace(self, chosen: DeviceSelection, by: tuple[int, ...]) -> DeviceChanges:
         """Put the devices `by` in, and empty the chosen ones in the same transition. Those that are down are given up;
@@ -209,13 +213,13 @@ class ClusterChanges:
             self._require_space(ReplaceDevices("", added, draining, out))
         if coming and self._commands.cluster.state().all_nodes_read(DEVICE_REPLACEMENT):
             self._commands.submit(lambda command_id: ReplaceDevices(command_id, added, draining, out))
-            return self._with_effects(before, {"added": list(added), "draining": list(draining), "out": list(out)})
+            return self._finish(before, {"added": list(added), "draining": list(draining), "out": list(out)})
         numbers = {
             "added": self._set_device_state(coming, IN),
             "draining": self._set_device_state(working, DRAINING),
             "out": self._set_device_state(broken, OUT),
         }
-        return self._with_effects(before, numbers)
+        return self._finish(before, numbers)
 
     def put_profile(self, storage_class: str, options: Mapping[str, Any]) -> Conversion | None:
         """Define the profile of a storage class for new objects. `options`: `copies`, or `data` and `parity`; optional
@@ -275,7 +279,11 @@ class ClusterChanges:
     def _placement(self) -> Placement:
         return self._commands.cluster.state().placement
 
-    def _with_effects(self, before: Placement, numbers: dict[str, list[int]]) -> DeviceChanges:
+    def _finish(self, before: Placement, numbers: dict[str, list[int]]) -> DeviceChanges:
+        """End a change of devices. In a cluster, the command itself has adapted the default profile."""
+        disks = len(devices_in(self._placement()))
+        if not self._wide and (profile := profile_after_change(before, disks, self._compression)):
+            self._commands.submit(partial(PutProfile, profile=profile))
         after = settled(self._placement())
         fill = Capacity(before, self._heartbeats.health()).overflow(after)
         overflow = [overflow_text(after, fill, {})] if fill else []

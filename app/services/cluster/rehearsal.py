@@ -54,8 +54,16 @@ class Rehearsal:
     Raises CommandRefused and StoreError as the change does.
     """
 
-    def __init__(self, commands: CommandSubmitter, heartbeats: HeartbeatClient, *, wide: bool = True) -> None:
-        """Set up dry runs. For `wide`, see ClusterChanges."""
+    def __init__(
+        self,
+        commands: CommandSubmitter,
+        heartbeats: HeartbeatClient,
+        *,
+        wide: bool = True,
+        compression: str = NO_COMPRESSION,
+    ) -> None:
+        """Set up dry runs. For `wide` and `compression`, see ClusterChanges."""
+        self._compression = compression
         self._commands = commands
         self._heartbeats = heartbeats
         self._wide = wide
@@ -63,14 +71,13 @@ class Rehearsal:
     def devices(self, change: Callable[[ClusterChanges], Mapping[str, Any]]) -> JsonObject:
         """A change of a cluster's devices."""
         copy = _Copy(self._commands.cluster)
-        result = change(ClusterChanges(self._commands.with_cluster(copy), self._heartbeats, wide=self._wide))
+        result = change(self._changes_of(copy))
         return {**result, **self._compare(copy, {})}
 
     def profile(self, storage_class: str, options: Mapping[str, Any]) -> JsonObject:
         """A change of a profile; see ClusterChanges.put_profile."""
         copy = _Copy(self._commands.cluster)
-        changes = ClusterChanges(self._commands.with_cluster(copy), self._heartbeats, wide=self._wide)
-        converts = changes.put_profile(storage_class, options) is not None
+        converts = self._changes_of(copy).put_profile(storage_class, options) is not None
         result = self._compare(copy, {}, storage_class, storage_class if converts else "")
         after = copy.state().placement
         if self._wide and (shortfall := quorum_shortfall(after, after.profiles[after.classes[storage_class]])):
@@ -82,14 +89,17 @@ class Rehearsal:
         disks: DiskDirectories,
         change: Callable[[DiskChanges], object],
         copies: ReadCopies | None = None,
-        compression: str = NO_COMPRESSION,
     ) -> JsonObject:
-        """A change of a single machine's disks. `copies`, `compression`: as in DiskChanges."""
+        """A change of a single machine's disks. `copies`: as in DiskChanges."""
         copy = _Copy(self._commands.cluster)
         commands, health = self._commands.with_cluster(copy), self._heartbeats.health
         unchanged = _UnchangedDisks(disks)
-        change(DiskChanges(commands, unchanged, copies=copies, compression=compression, health=health))
+        change(DiskChanges(commands, unchanged, copies=copies, compression=self._compression, health=health))
         return self._compare(copy, unchanged.known())
+
+    def _changes_of(self, copy: "_Copy") -> ClusterChanges:
+        commands = self._commands.with_cluster(copy)
+        return ClusterChanges(commands, self._heartbeats, wide=self._wide, compression=self._compression)
 
     def _compare(
         self, copy: "_Copy", paths: DiskPaths, storage_class: str = STANDARD, converted: str = ""

@@ -29,7 +29,7 @@ from app.core.placement.local_disks import profile_for_disks
 from app.operations.node import credentials
 from app.operations.storage.known_devices import REMOVED, relocated
 from app.ports.storage import DEVICE_DOWN, DEVICE_UP, DeviceHealth, PreparedDisk
-from app.services.cluster.changes import ClusterChanges
+from app.services.cluster.changes import ClusterChanges, DeviceSelection
 from app.services.cluster.disks import DiskChanges, DiskWatch
 from app.services.cluster.rehearsal import Rehearsal
 from app.services.context import ClockAndIds
@@ -172,6 +172,18 @@ def test_cancelled_addition_says_that_its_objects_survive_fewer_failures(machine
     effects = ClusterChanges(machine.commands, SimpleNamespace(health=dict), wide=False).cancel()["effects"]
     assert effects[-1].startswith("objects stored as 3+2 survive 1 instead of 2 disk failures until you run")
     assert "profile STANDARD 2+2" in effects[-1]
+
+
+def test_default_profile_follows_the_disks_through_the_commands_of_a_cluster_too(machine_with):
+    machine = machine_with(4)
+    machine.commands.submit(lambda command_id: RaiseFormats(command_id, FORMATS))
+    machine.settle()
+    changes = ClusterChanges(machine.commands, SimpleNamespace(health=dict), wide=False)
+    machine.changes.add(["/disks/e", "/disks/f"])
+    drained = changes.drain(DeviceSelection((1,)))
+    assert "new objects of STANDARD are stored as 3+2 instead of 4+2" in drained["effects"]
+    changes.cancel()
+    assert machine.redundancy() == "2+2"
 
 
 def test_a_profile_wider_than_the_disks_is_refused(machine_with):
