@@ -5,7 +5,7 @@ new objects therefore have two copies, even after it returns. Only a conversion,
 correct that. If the host stays in the layout, they are written to two of their three homes, and repair adds the third.
 """
 
-from collections.abc import Iterable, Iterator, Sequence, Set
+from collections.abc import Collection, Iterator, Set
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -17,7 +17,6 @@ from app.core.placement.cluster_map import (
     OUT,
     STANDARD,
     NodeHealth,
-    NodeReport,
     Placement,
     Profile,
     RedundancyCounts,
@@ -27,7 +26,7 @@ from app.services.cluster.last_copies import Health
 from app.services.cluster.moves import conversion_command
 
 
-def stays_in_layout(placement: Placement, node_id: str, overdue: Set[str], health: Iterable[NodeHealth]) -> bool:
+def stays_in_layout(placement: Placement, node_id: str, overdue: Set[str], health: Collection[NodeHealth]) -> bool:
     """Whether marking a host out would lower the default profile, and gain nothing. `overdue`: all hosts that have
     been unreachable for too long."""
     standard = placement.profile_for(STANDARD)
@@ -39,12 +38,12 @@ def stays_in_layout(placement: Placement, node_id: str, overdue: Set[str], healt
         return False
     if placement.previous is not None:  # a transition cannot end while a host is down
         return False
-    reports = [node.report for node in health if node.up and node.report and node.report.devices]
-    return not any(_needs_rebuild(one) and not _is_empty(one, reports) for one in placement.profiles_in_use())
+    return not any(_needs_rebuild(one) and not is_empty(one, health) for one in placement.profiles_in_use())
 
 
-def _is_empty(profile: Profile, reports: Sequence[NodeReport]) -> bool:
+def is_empty(profile: Profile, health: Collection[NodeHealth]) -> bool:
     """Whether the file hosts have compared all groups, and found no chunk."""
+    reports = [node.report for node in health if node.up and node.report and node.report.devices]
     ledgers = [report.ledger.get(str(profile.number)) for report in reports]
     return bool(ledgers) and all(one and replace(one, verified_ms=0) == RedundancyCounts() for one in ledgers)
 

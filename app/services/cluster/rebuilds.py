@@ -11,9 +11,10 @@ from app.core.cluster import ClusterState, apply
 from app.core.cluster.commands import SetDeviceState
 from app.core.limits import CHUNK_BYTES_MAX, DISK_NEARLY_FULL_PERCENT
 from app.core.placement.capacity import Capacity, Fill
-from app.core.placement.cluster_map import OUT, Placement, Profile
+from app.core.placement.cluster_map import OUT, STANDARD, Placement, Profile
 from app.core.placement.margins import margin_of
 from app.services.cluster.last_copies import Health
+from app.services.cluster.long_outages import is_empty
 from app.services.cluster.moves import DiskPaths, device_name
 
 
@@ -23,7 +24,9 @@ def why_not_rebuilt(state: ClusterState, health: Health, overdue: Set[int], down
     if outcome.error:
         return outcome.message
     before, after = state.placement, changed.placement
-    gains = [_gain(before, after, profile, down) for profile in before.profiles_in_use()]
+    standard = before.profile_for(STANDARD)
+    used = (one for one in before.profiles_in_use() if one == standard or not is_empty(one, health.values()))
+    gains = [_gain(before, after, profile, down) for profile in used]
     if min(gains, default=0) < 0 or not any(gains):
         return "objects would survive no more failures than they do now"
     capacity = Capacity(before, health)

@@ -23,7 +23,9 @@ from app.core.placement.cluster_map import (
     DeviceReport,
     NodeHealth,
     NodeReport,
+    RedundancyCounts,
     erasure_coded_profile,
+    replicated_profile,
 )
 from app.core.placement.local_disks import profile_for_disks
 from app.operations.node import credentials
@@ -337,7 +339,7 @@ def test_disk_down_for_long_is_marked_out_and_readmitted_automatically(machine_w
     assert machine.states()["/disks/a"] == IN
 
 
-def overdue(machine, *letters, percent=0):
+def overdue(machine, *letters, percent=0, ledger=()):
     """What is logged once these disks have been down for long. `percent`: the fill of the others."""
     machine.settle()
     machine.bay.broken.update(machine.bay.at[f"/disks/{letter}"] for letter in letters)
@@ -345,7 +347,8 @@ def overdue(machine, *letters, percent=0):
 
     def health():
         reports = tuple(DeviceReport(n, DEVICE_UP, SIZE, SIZE * (100 - fill[0]) // 100, 1) for n in working)
-        return {"server": NodeHealth("server", True, 0, NodeReport("server", "file", 0, devices=reports))}
+        report = NodeReport("server", "file", 0, devices=reports, ledger=dict(ledger))
+        return {"server": NodeHealth("server", True, 0, report)}
 
     clock, fill = itertools.count(0, 900), [percent]
     watch = DiskWatch(machine.commands, machine.bay, clock.__next__, 900, health)
@@ -375,6 +378,15 @@ def test_disk_is_marked_out_once_the_rebuild_leaves_room_for_uploads(machine_wit
     assert (watch.step(), machine.states()["/disks/a"]) == ([], IN)
     fill[0] = 55
     assert (len(watch.step()), machine.states()["/disks/a"]) == (1, OUT)
+
+
+@pytest.mark.parametrize("chunks", [0, 1])
+def test_disk_is_marked_out_for_another_class_only_if_that_has_chunks(machine_with, chunks):
+    machine = machine_with(4)
+    machine.commands.submit(lambda command_id: PutProfile(command_id, replicated_profile(0, "SCRATCH", 2)))
+    number = machine.writer.state().placement.classes["SCRATCH"]
+    overdue(machine, "a", ledger={str(number): RedundancyCounts(reduced=chunks)})
+    assert machine.states()["/disks/a"] == (OUT if chunks else IN)
 
 
 def test_disk_is_marked_out_once_another_one_was_added(machine_with):
