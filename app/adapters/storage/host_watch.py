@@ -55,12 +55,17 @@ class HostWatch:
             self._probing.kill()
 
     def _await_return(self, on_return: Callable[[], object]) -> None:
-        with gevent.Timeout(limits.BLOB_HOST_RETRY_SECONDS, False):
-            if self._probe():
-                return
-        while not self._probe():
+        if self._responds_at_once():
+            return
+        while not self._responds_at_once():
             gevent.sleep(limits.BLOB_HOST_RETRY_SECONDS)
         on_return()
+
+    def _responds_at_once(self) -> bool:
+        """A host that is as slow as before has not returned."""
+        with gevent.Timeout(limits.BLOB_HOST_RETRY_SECONDS, False):
+            return self._probe()
+        return False
 
     def _run_probe(self) -> None:
         if self._probe():
