@@ -5,14 +5,22 @@ counted here until sweeps do, and tried again as soon as a device returns. While
 so the blobs that are reported then are counted here until it resumes.
 """
 
-from collections import defaultdict, deque
+from collections import deque
 from functools import cache
 
 from app.core import limits
 from app.core.model import BlobId
 from app.core.placement.cluster_map import profile_number_of
 from app.core.placement.margins import Margin, margin_of
-from app.services.healing.redundancy import ClusterView, FragmentLocations, FragmentPlace, is_write_in_progress
+from app.ports.storage import BlobName
+from app.services.healing.redundancy import (
+    CRITICAL,
+    REDUCED,
+    ClusterView,
+    FragmentLocations,
+    FragmentPlace,
+    is_write_in_progress,
+)
 
 _COUNTED_MS = limits.HEAL_RETRY_SECONDS * 1000
 
@@ -49,19 +57,21 @@ class IncompleteBlobs:
         self._up = up
         return [self._due.popleft() for _ in range(min(limit, len(self._due)))]
 
-    def margins(self, view: ClusterView, now_ms: int) -> dict[BlobId, Margin]:
-        """Of those that sweeps may not have counted yet."""
+    def uncounted(self, view: ClusterView, now_ms: int) -> dict[BlobId, tuple[str, Margin]]:
+        """The level and the margin of those that sweeps may not have counted yet."""
         placement = view.placement
 
         @cache
-        def margin(profile: int, homes: tuple[int, ...], places: tuple[FragmentPlace, ...]) -> Margin:
-            where: dict[int, list[int]] = defaultdict(list)
-            for index, number in places:
-                where[index] += view.up & {number}
-            return margin_of(placement, placement.profiles[profile], where, homes)
+        def judge(number: int, homes: tuple[int, ...], places: tuple[FragmentPlace, ...]) -> tuple[str, Margin]:
+            profile, blob = placement.profiles[number], FragmentLocations(BlobName(b"", b"", b""))
+            for index, device in places:
+                if device in view.up:
+                    blob.add_location(index, device)
+            is_critical = view.level(profile, homes, blob, all_responded=False) == CRITICAL
+            return CRITICAL if is_critical else REDUCED, margin_of(placement, profile, blob.where, homes)
 
         return {
-            blob_id: margin(profile_number_of(blob_id), placement.homes(blob_id), places)
+            blob_id: judge(profile_number_of(blob_id), placement.homes(blob_id), places)
             for blob_id, places in self._kept.items()
             if blob_id in self._postponed or is_write_in_progress(blob_id, now_ms - _COUNTED_MS)
             if placement.profile(blob_id)

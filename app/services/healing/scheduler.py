@@ -161,7 +161,7 @@ class HealingScheduler:
         Scrubber.verified_ms."""
         view = self._cluster.view()
         self._sweeps.update_led_groups(view, self._clocks.monotonic_ms())
-        young = self._incomplete.margins(view, self._clocks.sources.now_ms())
+        young = self._incomplete.uncounted(view, self._clocks.sources.now_ms())
         return self._sweeps.ledger.reports(view, self._repairer.damaged, young, self._scrubber.verified_ms())
 
     def reopened(self) -> Mapping[int, int]:

@@ -235,17 +235,21 @@ class RedundancyReport:
         return sum(state.counts.not_full for state in self.groups.values() if state.counts.blobs)
 
     def reports(
-        self, view: ClusterView, damaged: Mapping[BlobId, str], young: Mapping[BlobId, Margin], verified_ms: int
+        self,
+        view: ClusterView,
+        damaged: Mapping[BlobId, str],
+        young: Mapping[BlobId, tuple[str, Margin]],
+        verified_ms: int,
     ) -> dict[str, RedundancyCounts]:
         """Counts by profile number, as text, for heartbeats. `damaged`: levels of blobs that sweeps count as full
-        although a fragment is damaged; every node that found one counts it. `young`: incomplete blobs that sweeps do
-        not count yet."""
+        although a fragment is damaged; every node that found one counts it. `young`: levels and margins of incomplete
+        blobs that sweeps do not count yet."""
         unswept: dict[int, int] = {}
         for key in self.groups:
             if not self.is_current(view, key) or self.groups[key].doubts.is_open:
                 unswept[key[0]] = unswept.get(key[0], 0) + 1
         uncounted = GroupCounts()
-        known = {blob_id: (REDUCED, margin) for blob_id, margin in young.items()}
+        known = dict(young)
         assumed = {n: assumed_margin(view.placement, one, reduced=True) for n, one in view.placement.profiles.items()}
         for blob_id, level in damaged.items():
             known[blob_id] = (

@@ -298,7 +298,7 @@ def test_group_is_compared_again_when_a_handoff_that_protects_it_fails():
     assert reported(world) == (1, (0, 1))
 
 
-def test_blob_that_was_just_written_is_reported_with_its_own_margin():
+def test_blob_that_was_just_written_is_reported_with_its_own_level_and_margin():
     world = Layouts("aabbcc", THREE)
     world.arrange(1, 3, 5, pending=False)
     world.write()
@@ -307,7 +307,7 @@ def test_blob_that_was_just_written_is_reported_with_its_own_margin():
     world.room = {3: 0, 4: 0, 5: 0, 6: 0}
     world.members["a"].suspects.blobs.append(blob.name.blob_id)
     heal(world, ("repair_queue",))
-    assert reported(world) == (0, (0, 1))
+    assert reported(world) == (1, (0, 1))
 
 
 def test_blob_that_is_written_while_repair_is_paused_is_reported_and_then_repaired():
