@@ -25,7 +25,7 @@ from enum import IntEnum
 from itertools import islice
 from typing import Final
 
-from app.core.errors import Conflict, Full, Missing, StoreError, Unavailable
+from app.core.errors import Conflict, Full, Missing, Unavailable
 from app.core.model import BlobId, Bucket, BucketId, ChunkEntry, ChunkId, RefId, Upload, Version
 from app.core.placement.cluster_map import STANDARD, Placement
 from app.core.snapshot_model import HolderCursor
@@ -118,7 +118,7 @@ class FormerDiskEmptier:
         except Full as error:
             self._save()
             raise Unavailable(f"the move from the data directory waits: {error}") from error
-        except StoreError:
+        except Exception:
             self._position.note(_Outcome.FAILED)
             self._save()
             raise
@@ -198,7 +198,7 @@ class FormerDiskEmptier:
                 pass
             except Conflict:  # replaced or appended to meanwhile
                 self._position.note(_Outcome.MOVED)
-            except StoreError:
+            except Exception:  # not only StoreError: a damaged row may fail to decode
                 self._advance()
                 raise
             self._advance()

@@ -1,6 +1,7 @@
 """The move from a single disk to devices leaves nothing behind, and ends."""
 
 import sqlite3
+import struct
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from dataclasses import replace
@@ -285,6 +286,19 @@ def test_damaged_object_delays_no_other_and_passes_become_rare_until_it_is_delet
     server.zapfs.delete(b"0")
     server.zapfs.gc.run()
     assert run(emptier)
+
+
+def test_damaged_chunk_list_fails_the_pass_but_delays_no_other_object(server, tmp_path):
+    fill(server, 2)
+    with closing(sqlite3.connect(tmp_path / "zapfs.db")) as database, database:
+        ref_id = server.current(b"0").ref_id
+        database.execute("UPDATE content SET entries = substr(entries, 1, 51) WHERE ref_id = ?", (ref_id,))
+    server.add_devices()
+    emptier = server.emptier()
+    for _ in range(3):  # after a pass that found nothing, the chunk would be moved without its version's class
+        with pytest.raises(struct.error):
+            any(run(emptier) for _ in range(5))
+    assert server.profile_on_devices(b"1") == STANDARD.number
 
 
 def test_restart_continues_the_pass_at_its_position(server, monkeypatch):
