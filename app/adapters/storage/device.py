@@ -12,6 +12,7 @@ Manual: docs/internals/storage.md.
 import os
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -417,23 +418,28 @@ class IsolatedDevice:
         self._device = replace(self._device, root=root)
 
     def close(self) -> None:
-        """Close the device cleanly, after the calls under way. One that hangs, or was replaced since it was opened, is
-        left untouched. Open readers can read no more, but their spans stay valid. Idempotent."""
+        """Close the device cleanly, after the calls under way; in the background if one hangs. A device that was
+        replaced since it was opened is left untouched. Open readers can read no more, but their spans stay valid.
+        Idempotent."""
         was_closed, self._is_closed = self._is_closed, True
-        if was_closed or not self._opener.close() or self._hung:
+        if was_closed or not self._opener.close():
             return
+        work = partial(self._close_after, self._calls.under_way())  # no call can begin any more
+        if self._hung:
+            gevent.spawn(work)
+            return
+        with suppress(DeviceTimeout):  # the work continues, and `health` has the cause
+            self.call_in_time(work)
+
+    def _close_after(self, calls: Sequence[_Response]) -> None:
+        gevent.wait(calls)
+        opened, self._opened = self._opened, None
         try:
-            self.call_in_time(partial(gevent.wait, self._calls.under_way()))
-            opened, self._opened = self._opened, None
-            if (
-                opened is not None
-                and self.call_in_time(lambda: self._offload.call(_directory_identity, self._device)) == self._identity
-            ):
-                self.call_in_time(opened.close)
+            if opened is not None and self._offload.call(_directory_identity, self._device) == self._identity:
+                opened.close()
         except (OSError, StoreError) as error:
             self._set_down(DEVICE_DOWN, str(error))
-        if not self._hung:
-            self._offload.close()
+        self._offload.close()
 
     def require_not_closed(self) -> None:
         """Raises Unavailable once `close` has been called."""

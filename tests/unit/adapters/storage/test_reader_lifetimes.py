@@ -114,6 +114,25 @@ def test_device_is_closed_only_after_its_calls(device: IsolatedDevice) -> None:
     assert open_segments(device) == 0
 
 
+@pytest.mark.parametrize("has_timed_out", [True, False], ids=["before the close", "during the close"])
+def test_device_is_closed_after_a_call_that_hangs(device: IsolatedDevice, has_timed_out: bool) -> None:
+    store, stall = device._opened._store, Stall(device, seconds=0.05)
+    reading = gevent.spawn(result_or_error, partial(device.read_fragment, BLOB_ID))
+    stall.begun.wait()
+    if has_timed_out:
+        reading.join()
+    (call,) = device._calls.under_way()
+    device.close()
+    assert isinstance(reading.get(), DeviceTimeout)
+    device._offload.call(int)
+    assert device._opened is not None
+    stall.resume()
+    assert call.get() == (DATA, None)
+    until(lambda: device._offload._closed)
+    assert store._closed
+    assert open_segments(device) == 0
+
+
 def test_closed_device_is_not_opened_by_a_late_check(device: IsolatedDevice) -> None:
     device.close()
     device.check_health()
