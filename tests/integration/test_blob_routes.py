@@ -7,6 +7,7 @@ import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import gevent
 import pytest
@@ -16,7 +17,7 @@ from gevent.server import StreamServer
 
 from app.adapters.storage.file_host_client import FileHostClient, NodeIdentity
 from app.adapters.storage.remote_device import RemoteDevice
-from app.core import blob_protocol, limits
+from app.core import blob_batches, blob_protocol, limits
 from app.core.blob_protocol import PATH_PREFIX, transfer_checksum
 from app.core.errors import Corrupt, Full, Unavailable
 from app.core.limits import FRAGMENT_BYTES_MAX, INTERNAL_SKEW_MS, MIB
@@ -309,14 +310,31 @@ def test_bytes_damaged_between_host_and_reader_are_never_handed_out(env: InProce
     offload.close()
 
 
+def write_request(env: InProcessFileHost, operation: str) -> bytes:
+    if operation == "put":
+        return request(put_target(env), BODY)
+    writes = blob_batches.pack_writes([((NAME.blob_id, NAME.chunk_id, NAME.ref_id), memoryview(BODY))])
+    return request(f"{PATH_PREFIX}/{device_id(env)}/put", b"".join(writes), "POST")
+
+
+@pytest.mark.parametrize("operation", ["put", "put_many"])
+def test_a_write_that_fails_returns_its_buffer(env: InProcessFileHost, monkeypatch, operation: str) -> None:
+    monkeypatch.setattr(env.devices[device_id(env)]._opened, operation, Mock(side_effect=Full("no space")))
+    assert b"no space" in heard(env, write_request(env, operation))
+    assert env.buffers.lent_bytes == 0
+
+
+@pytest.mark.parametrize("operation", ["put", "put_many"])
 @pytest.mark.parametrize("is_killed", [False, True], ids=["timed out", "killed"])
-def test_a_write_that_hangs_keeps_its_buffer(env: InProcessFileHost, monkeypatch, is_killed: bool) -> None:
+def test_a_write_that_hangs_keeps_its_buffer(
+    env: InProcessFileHost, monkeypatch, is_killed: bool, operation: str
+) -> None:
     device, begun, wakes = env.devices[device_id(env)], Event(), Event()
-    put = device._opened.put
-    monkeypatch.setattr(device._opened, "put", lambda *given: begun.set() or (wakes.wait() and put(*given)))
+    put = getattr(device._opened, operation)
+    monkeypatch.setattr(device._opened, operation, lambda *given: begun.set() or (wakes.wait() and put(*given)))
     monkeypatch.setattr(limits, "DEVICE_CALL_SECONDS_MAX", 0.2)
     with green.create_connection(("127.0.0.1", env.port)) as client:
-        client.sendall(request(put_target(env), BODY))
+        client.sendall(write_request(env, operation))
         begun.wait()
         if is_killed:
             env.listener.cut()

@@ -5,6 +5,7 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from unittest.mock import Mock
 
 import gevent
 import pytest
@@ -108,6 +109,15 @@ def test_request_killed_during_cleanup_keeps_buffer_until_readers_finish(zapfs: 
     putting.join()
     assert zapfs.pool.lent_bytes == 0
     assert zapfs.store.gc_counts().intents == 0
+
+
+def test_upload_whose_chunks_cannot_be_stored_returns_its_buffers(
+    zapfs: InProcessServer, disk: Disk, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(disk, "put", Mock(side_effect=Unavailable("the device fails")))
+    with pytest.raises(Unavailable, match="the device fails"):
+        zapfs.put(b"key", bytes(limits.CHUNK_BYTES_MAX + 1))
+    assert zapfs.pool.lent_bytes == 0
 
 
 def test_clock_jump_costs_running_upload_only_a_retry(zapfs: InProcessServer) -> None:
