@@ -11,6 +11,7 @@ import gevent
 import pytest
 from gevent.event import Event
 
+from app.adapters.storage import system_calls
 from app.adapters.storage.device import IsolatedDevice
 from app.core import limits
 from app.core.errors import Unavailable, result_or_error
@@ -151,6 +152,20 @@ def test_read_that_hangs_keeps_its_lease_and_descriptor(device: IsolatedDevice, 
     assert device.delete_many([BLOB_ID]) == [True]
 
 
+def test_read_whose_caller_was_killed_keeps_its_lease(device: IsolatedDevice, monkeypatch) -> None:
+    monkeypatch.setattr("app.adapters.storage.blob_readers.FAST_INLINE_BYTES_MAX", 0)  # also if it is cached
+    with device.open(BLOB_ID) as reader:
+        stall = Stall(device)
+        reading = gevent.spawn(reader.read, 0, len(DATA))
+        stall.begun.wait()
+        for _ in range(2):  # after the first kill, it still waits for the read
+            reading.kill(block=False)
+        reading.join()
+    assert device.delete_many([BLOB_ID]) == [False]
+    stall.end()
+    assert device.delete_many([BLOB_ID]) == [True]
+
+
 def test_failed_second_lookup_leaves_no_lease(device: IsolatedDevice) -> None:
     index = device._opened._store._index
     lookups = Mock(side_effect=[index.get(BLOB_ID), Unavailable("the index cannot be read")])
@@ -166,6 +181,17 @@ def test_reader_of_a_failed_file_system_is_closed(device: IsolatedDevice, caplog
         reader.close()
     assert open_segments(device) == before
     assert "Input/output error" in caplog.text
+
+
+def test_failed_unlock_keeps_the_descriptor_for_other_readers(device: IsolatedDevice) -> None:
+    device.put(name_of(2), memoryview(DATA))
+    with device.open(BLOB_ID) as reader, device.open(name_of(2).blob_id) as other:
+        span = reader.span(0, 100_000)
+        assert isinstance(span, FileSpan)
+        assert other.span(0, 100_000).fd == span.fd
+        with patch.object(system_calls, "unlock_byte", Mock(side_effect=OSError(errno.EIO, "Input/output error"))):
+            other.close()
+        assert bytes_of(span) == DATA[:100_000]
 
 
 def test_segment_that_was_opened_for_a_killed_caller_is_closed(device: IsolatedDevice) -> None:
