@@ -5,7 +5,7 @@ import struct
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from dataclasses import replace
-from unittest.mock import Mock
+from unittest.mock import DEFAULT, Mock
 
 import pytest
 
@@ -18,8 +18,10 @@ from app.core.s3.headers import WriteOptions
 from app.core.s3.multipart import RequestedPart
 from app.services.background.former_disk_move import FormerDiskEmptier
 from app.services.context import ObjectRef, UploadBody
-from app.services.s3.copy import RenameRequest
+from app.services.s3.buckets import NewBucket
+from app.services.s3.copy import CopyRequest, RenameRequest
 from app.services.s3.multipart import UploadTarget
+from app.services.s3.objects import ReadSelection
 from tests.support.in_process_server import BytesBody
 from tests.support.metadata_values import snapshot
 from tests.support.storage.former_disk import GrowingServer, payload_with_digest_ending
@@ -134,6 +136,18 @@ def test_old_blob_is_kept_if_its_replacement_cannot_be_read(server, monkeypatch)
     assert server.zapfs.get(b"k") == LIKE_STANDARD
 
 
+def test_chunk_without_a_version_keeps_its_blob_if_the_replacement_cannot_be_read(server, monkeypatch):
+    server.put(b"k", ORDINARY)
+    chunk = server.entry(b"k")
+    server.zapfs.delete(b"k")
+    server.add_devices()
+    server.zapfs.gc.pause("for a test")
+    monkeypatch.setattr(server.env.store, "open", Mock(side_effect=Corrupt("unreadable")))
+    with pytest.raises(Corrupt):
+        run(server.emptier())
+    assert server.zapfs.store.chunks_live([chunk.chunk_id]) == {chunk.chunk_id: chunk.blob_id}
+
+
 def test_replacement_stays_if_the_version_that_caused_it_is_deleted_meanwhile(server, monkeypatch):
     for key in (b"a", b"b"):
         server.put(key, LIKE_STANDARD)
@@ -225,6 +239,51 @@ def test_object_that_is_renamed_behind_the_pass_is_found_by_the_next(server):
     assert server.profile_on_devices(b"!") == COLD.number
 
 
+def test_object_that_is_deleted_during_the_pass_causes_no_error(server, monkeypatch):
+    fill(server, 2)
+    server.add_devices()
+    put = server.env.store.put
+
+    def put_late(*arguments):
+        server.zapfs.delete(b"1")
+        server.zapfs.gc.run()
+        put(*arguments)
+
+    monkeypatch.setattr(server.env.store, "put", put_late)
+    assert run(server.emptier())
+    assert server.profile_on_devices(b"0") == STANDARD.number
+
+
+def test_object_whose_move_had_a_conflict_gets_its_class_in_the_next_pass(server, monkeypatch):
+    server.put(b"k", ORDINARY, "COLD")
+    server.add_devices()
+    moves = spy(monkeypatch, server.zapfs.store, "chunk_move")
+    moves.side_effect = [Conflict("changed"), DEFAULT]
+    assert run(server.emptier())
+    assert server.profile_on_devices(b"k") == COLD.number
+
+
+def test_object_in_a_bucket_that_is_newer_than_the_pass_gets_its_class(server, monkeypatch):
+    server.put_with_blob_id_ending(b"k", ORDINARY, bytes([COLD.number]))  # so that a copy shares it, as a restore would
+    server.add_devices()
+    zapfs, walk = server.zapfs, server.zapfs.store.holders_walk
+
+    def walk_late(*arguments):
+        monkeypatch.setattr(zapfs.store, "holders_walk", walk)
+        zapfs.buckets.create(zapfs.call(), "newer", NewBucket())
+        cold = WriteOptions(Attributes(storage_class="COLD"))
+        copy = CopyRequest(ObjectRef("bucket", b"k"), ReadSelection(), ObjectRef("newer", b"k"), cold)
+        zapfs.copying.copy(zapfs.call(), copy)
+        zapfs.delete(b"k")
+        zapfs.gc.run()
+        assert list(server.env.store.names()) == []
+        return walk(*arguments)
+
+    monkeypatch.setattr(zapfs.store, "holders_walk", walk_late)
+    assert run(server.emptier())
+    assert [profile_number_of(each.blob_id) for each in server.env.store.names()] == [COLD.number]
+
+
 def test_deleted_data_is_awaited_and_not_copied(server, monkeypatch):
     server.put(b"k", ORDINARY)
     server.zapfs.delete(b"k")
@@ -272,6 +331,29 @@ def test_chunk_that_no_version_leads_to_is_moved_too(server, tmp_path, lost, las
     (name,) = server.zapfs.chunks.names()
     assert server.zapfs.store.chunks_live([chunk.chunk_id]) == {chunk.chunk_id: name.blob_id}
     assert (server.disk.stats().blobs, profile_number_of(name.blob_id)) == (0, profile.number)
+
+
+@pytest.mark.parametrize("is_released", [False, True], ids=["replaced", "released"])
+def test_chunk_without_a_version_is_left_alone_if_it_has_just_left_the_former_disk(server, monkeypatch, is_released):
+    server.put(b"k", ORDINARY)
+    chunk = server.entry(b"k")
+    server.zapfs.delete(b"k")
+    server.add_devices()
+    store, find_references = server.zapfs.store, server.zapfs.store.chunk_references
+    walks = spy(monkeypatch, store, "holders_walk")
+
+    def find_references_late(*arguments):
+        if passes(walks) and is_released:
+            server.zapfs.gc.run()
+        elif passes(walks):
+            server.rewriter.replace_blob(chunk, b"", COLD.number)
+            server.zapfs.gc.pause("for a test")  # or its release would be awaited
+        return find_references(*arguments)
+
+    monkeypatch.setattr(store, "chunk_references", find_references_late)
+    assert run(server.emptier())
+    profiles = [profile_number_of(each.blob_id) for each in server.env.store.names()]
+    assert profiles == ([] if is_released else [COLD.number])
 
 
 def test_damaged_object_delays_no_other_and_passes_become_rare_until_it_is_deleted(server, monkeypatch):
