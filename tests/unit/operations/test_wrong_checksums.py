@@ -88,6 +88,18 @@ def test_data_of_a_tier_must_have_its_checksum_but_its_ranges_can_be_read(server
     assert server.zapfs.get(b"wrong", (0, 8 * MIB)) + server.zapfs.get(b"wrong", (8 * MIB, 1)) == LARGE
 
 
+def test_encrypted_data_of_a_tier_must_have_its_checksum(server):
+    back_up_wrong(server, LARGE, COLD | ENCRYPTED)
+    assert not server.version("wrong").attributes.is_here
+    assert server.drill().state == "failed"
+
+
+@pytest.mark.parametrize(("size", "state"), [(7 * MIB, "failed"), (7 * MIB + 1, "done")])
+def test_mismatch_of_an_encrypted_object_is_damage_only_if_it_has_one_chunk(server, size, state):
+    back_up_wrong(server, LARGE[:size], ENCRYPTED)
+    assert server.drill().state == state
+
+
 def test_drill_passes_with_a_warning(server):
     back_up_wrong(server, LARGE)
     drill = server.drill()

@@ -116,6 +116,20 @@ def test_damaged_object_is_not_called_intact(server):
     assert [each.kind for each in report.findings] == ["missing", "missing"]
 
 
+def test_object_that_is_deleted_while_it_is_read_is_not_reported(server, monkeypatch):
+    server.put("deleted", LARGE)
+    chunks, open_chunk = server.zapfs.chunks, server.zapfs.chunks.open
+
+    def open_late(*arguments):
+        server.delete("deleted")
+        server.zapfs.gc.run()
+        return open_chunk(*arguments)
+
+    monkeypatch.setattr(chunks, "open", open_late)
+    report = check(server)
+    assert (report.chunks, report.findings) == (0, [])
+
+
 def test_encrypted_objects_are_not_reported(server):
     for number, headers in enumerate((SSE_S3, SSE_KMS, SSE_C)):
         for data in (b"inline", SMALL, LARGE):

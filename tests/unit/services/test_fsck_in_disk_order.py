@@ -102,6 +102,19 @@ def test_wrong_checksum_is_found(checked, count, is_degraded):
     assert (report.wrong_checksums, report.bad_fragments, report.unreadable) == (1, is_degraded, 0)
 
 
+def test_checksum_that_is_right_for_another_object_is_found(checked):
+    checked.put_with_checksum(100, [b"first", b"second"], b"firstsecond")
+    checked.put_with_checksum(110, [b"third", b"fourth"], b"firstsecond")
+    assert [each.what.split("'")[1] for each in checked.run().findings] == ["110"]
+
+
+def test_resumed_check_finds_the_wrong_checksum_of_a_single_chunk_again(checked, tmp_path):
+    checked.put_with_checksum(100, [noise(30_001)], b"other bytes")
+    with closing(JournalFile(tmp_path, float, bool, resume=False)) as journal:
+        assert checked.run(journal).wrong_checksums == 1
+    assert checked.run(JournalFile(tmp_path, float, bool, resume=True)).wrong_checksums == 1
+
+
 def test_resumed_check_does_not_read_a_large_object_again(checked, tmp_path):
     checked.put_with_checksum(100, [b"first", b"second"], b"firstsecond")
     with closing(JournalFile(tmp_path, float, bool, resume=False)) as journal:
