@@ -158,7 +158,7 @@ def test_upload_is_refused_if_only_it_has_noticed_the_failure_of_a_host(zones, d
         assert all(isinstance(_outcome(partial(cluster.put, chunk)), Full) for chunk in range(1, 60))
 
 
-def test_drained_host_does_not_take_what_a_full_one_refuses():
+def test_drained_host_is_no_handoff_for_a_full_one():
     state = ZonedState().add("aaaa", 4)
     state.apply(PutProfile, CODED)
     state.apply(SetDeviceState, state.numbers_of("a4"), DRAINING)
