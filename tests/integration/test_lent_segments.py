@@ -4,6 +4,7 @@ import errno
 import fcntl
 import os
 import time
+from collections import Counter
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -88,11 +89,7 @@ class Machine:
 
     def descriptors(self):
         """Of the segment, in both roles."""
-        count = 0
-        for link in Path("/proc/self/fd").iterdir():
-            with suppress(OSError):
-                count += link.readlink() == self.path
-        return count
+        return open_files()[self.path]
 
 
 def bytes_of(pinned):
@@ -103,7 +100,12 @@ def bytes_of(pinned):
 
 
 def open_files():
-    return len(os.listdir("/proc/self/fd"))
+    """The file host and earlier tests share this process, and may close some of these at any time."""
+    found = Counter()
+    for link in Path("/proc/self/fd").iterdir():
+        with suppress(FileNotFoundError):
+            found[link.readlink()] += 1
+    return found
 
 
 @pytest.fixture
@@ -242,7 +244,7 @@ def test_pinned_range_has_exactly_the_requested_bytes(machine, offset):
     machine.store_cached()
     before = open_files()
     assert bytes_of(machine.pin(offset)) == machine.data[offset : offset + SLICE_BYTES]
-    assert open_files() == before
+    assert not open_files() - before
 
 
 def test_pinned_range_stays_intact_and_does_not_delay_a_deletion(machine):
@@ -267,7 +269,7 @@ def test_damaged_range_is_not_pinned(machine, damaged):
     flip(machine.path, RECORD_AT + PAGE + damaged)
     before = open_files()
     assert machine.pin(70_001) is None
-    assert open_files() == before
+    assert not open_files() - before
 
 
 def test_range_that_is_not_cached_is_not_pinned(machine, monkeypatch):
@@ -299,6 +301,6 @@ def test_range_is_not_pinned_if_no_pipe_can_be_enlarged(machine, monkeypatch, ca
     monkeypatch.setattr(fcntl, "fcntl", refuse_large_pipes)
     before = open_files()
     assert machine.pin() is None
-    assert open_files() == before
+    assert not open_files() - before
     assert (os.strerror(number) in caplog.text) is is_logged
     until(lambda: machine.own.delete_many([NAME.blob_id]) == [True])
