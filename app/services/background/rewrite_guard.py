@@ -8,12 +8,11 @@ from dataclasses import replace
 
 from app.core.errors import Unavailable
 from app.core.model import BlobId
-from app.core.placement.cluster_map import IN, STANDARD, Placement, Profile, group_of, profile_number_of
+from app.core.placement.cluster_map import IN, STANDARD, Placement, Profile, profile_number_of
 from app.core.placement.group_assignment import disk_losses_survived, host_losses_survived, next_epoch
 from app.core.placement.margins import Margin, largest_margin_of, margin_of
 from app.core.placement.zones import zone_losses_survived
 from app.services.placement.footprints import find_fragments
-from app.services.placement.fragments import home_of
 from app.services.placement.store import ClusterChunkStore
 from app.services.placement.write_progress import WriteProgress
 
@@ -55,15 +54,10 @@ class RewriteGuard:
         if margin.covers(aim):
             return
         where, silent = find_fragments(self._deps, old, everywhere=True)
-        for index, holders in enumerate(placement.holders(former.width, group_of(old, placement.groups))):
-            where.setdefault(index, set()).update(holders & silent)  # they will have it when they return
-        homes = placement.homes(old)
-        # A fragment that is not at its home may have been handed off to any device that did not respond.
-        may_be_stronger = silent and any(home_of(homes, index) not in numbers for index, numbers in where.items())
-        # Devices that are marked out keep their fragments, and no layout records which.
-        may_be_stronger = may_be_stronger or any(device.silent for device in placement.devices.values())
+        # An absent device may return with any fragment: as a home, a former home or a handoff.
+        may_be_stronger = silent or any(device.silent for device in placement.devices.values())
         if may_be_stronger or not margin.covers(aim.at_most(largest_margin_of(placement, former, where))):
-            raise WeakerChunk(f"objects would survive fewer failures than now; {_awaited(placement, silent)}")
+            raise WeakerChunk(f"objects could survive fewer failures than now; {_awaited(placement, silent)}")
 
     def _aim(self, placement: Placement, profile: Profile) -> Margin:
         """What the profile survives once the devices that are marked out for an outage have returned."""

@@ -101,7 +101,7 @@ def rig(tmp_path):
 def test_transition_waits_for_a_missing_machine_without_reading_or_writing(rig, is_marked_out):
     rig.lose_third(is_marked_out=is_marked_out)
     before = rig.calls("put"), rig.calls("read")
-    with pytest.raises(WeakerChunk, match="would survive fewer failures than now; waiting until device 9 is back"):
+    with pytest.raises(WeakerChunk, match="could survive fewer failures than now; waiting until device 9 is back"):
         rig.transition("CODED")
     assert (rig.calls("put"), rig.calls("read"), rig.kept(b"key")) == (*before, rig.first)
     rig.bring_back()
@@ -143,6 +143,18 @@ def test_copy_that_is_not_at_its_home_may_be_on_a_device_that_is_down(rig):
         rig.transition("PACKED")
 
 
+def test_surplus_copy_of_an_unfinished_move_may_be_on_a_device_that_is_down(rig):
+    assert rig.transition("SINGLE") == "acted"
+    (entry,) = rig.entries(b"key")
+    (home,) = rig.env.placement.homes(entry.blob_id)
+    absent = (1, 2, 3, 4) if home in THIRD else THIRD
+    (name,) = (one for one in rig.env.devices[home].store.names() if one.blob_id == entry.blob_id)
+    rig.env.devices[absent[0]].put(name, rig.env.devices[home].read_fragment(name.blob_id))
+    rig.env.stop(*absent)
+    with pytest.raises(WeakerChunk):
+        rig.transition("CODED")
+
+
 def test_transition_does_not_use_a_default_profile_that_an_outage_has_lowered(rig):
     rig.lose_third(is_marked_out=True)
     with pytest.raises(WeakerChunk, match="would get 2 copies permanently"):
@@ -155,6 +167,6 @@ def test_conversion_waits_for_a_machine_that_is_marked_out_and_says_so(rig):
     rig.lose_third(is_marked_out=True)
     waiting = rig.convert()
     assert (waiting.finished, waiting.failed, rig.kept(b"key")) == (False, 0, rig.first)
-    assert "would survive fewer failures than now" in waiting.problem
+    assert "could survive fewer failures than now" in waiting.problem
     rig.bring_back()
     assert (rig.convert().finished, rig.kept(b"key")) == (True, {rig.env.placement.classes[STANDARD]})
