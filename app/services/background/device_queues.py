@@ -5,6 +5,7 @@ durable queue, which a greenlet of its own works off. Manual: docs/internals/sto
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 from zlib import crc32
@@ -18,7 +19,7 @@ from app.core.model import BlobId
 from app.core.placement.cluster_map import Placement, blob_id_time_ms
 from app.ports.metadata import MetadataStore
 from app.services.lookups import notes_below
-from app.services.placement.deletions import blobs_by_device, delete_fragments
+from app.services.placement.deletions import blobs_by_device, delete_fragments, in_groups_on_device
 from app.services.placement.footprints import fragment_length
 from app.services.placement.fragments import PlacementDeps, is_in_service, member_devices
 
@@ -97,6 +98,8 @@ class DeviceQueues:
         by_device = blobs_by_device(placement, blob_ids)
         known = set[BlobId]().union(*by_device.values())
         lengths = self._sample_lengths(blob_ids)
+        for number, assigned in self._on_other_handoffs(placement, by_device, known).items():
+            by_device[number] = by_device.get(number, []) + assigned
         left = self._delete_on_all(by_device) | self._on_silent_devices(placement, known)
         left = {number: kept for number, kept in left.items() if kept}
         if left:
@@ -121,6 +124,22 @@ class DeviceQueues:
             raise failure
         removed, self._removed = self._removed, 0
         return removed
+
+    def _on_other_handoffs(
+        self, placement: Placement, by_device: Mapping[int, list[BlobId]], blob_ids: set[BlobId]
+    ) -> dict[int, list[BlobId]]:
+        """Beside full devices, any device can be a handoff. Healing would rebuild a blob from what stays there."""
+        found: dict[int, list[BlobId]] = {}
+
+        def ask(number: int) -> None:
+            others = sorted(blob_ids.difference(by_device.get(number, ())))
+            with suppress(StoreError):  # its health shows the failure, and the orphan scan finds what stays
+                if held := in_groups_on_device(placement, self._deps.device(number), others):
+                    found[number] = held
+
+        numbers = filter(self._is_idle, member_devices(placement))
+        gevent.joinall([gevent.spawn(ask, number) for number in numbers], timeout=_PATIENCE_S)
+        return dict(found)
 
     def _on_silent_devices(self, placement: Placement, blob_ids: Collection[BlobId]) -> dict[int, list[BlobId]]:
         """A device that was marked out automatically may return with any blob that was written before."""

@@ -8,8 +8,9 @@ from gevent.pool import Pool
 from app.core import limits
 from app.core.errors import StoreError
 from app.core.model import BlobId
-from app.core.placement.cluster_map import DRAINING, Placement, fragment_id
+from app.core.placement.cluster_map import DRAINING, Placement, fragment_id, group_of, group_range, profile_number_of
 from app.core.placement.group_assignment import handoffs
+from app.ports.storage import DeviceStore
 from app.services.placement.fragments import PlacementDeps, is_in_service
 
 DeleteFragments = Callable[[Sequence[BlobId]], list[bool]]
@@ -35,7 +36,7 @@ def blobs_by_device(placement: Placement, blob_ids: Sequence[BlobId]) -> dict[in
     """The blobs of which each device in service may hold a fragment. A blob of an unknown profile is omitted.
 
     These are the home devices of all epochs, the first `width` handoff devices, and draining devices, which keep the
-    damaged fragments that cannot be moved. The orphan scan finds fragments elsewhere.
+    damaged fragments that cannot be moved. For fragments elsewhere, see `in_groups_on_device`.
     """
     draining = [number for number, device in placement.devices.items() if device.state == DRAINING]
     by_device: dict[int, list[BlobId]] = defaultdict(list)
@@ -53,6 +54,15 @@ def blobs_by_device(placement: Placement, blob_ids: Sequence[BlobId]) -> dict[in
         for number in numbers:
             by_device[number].append(blob_id)
     return {number: by_device[number] for number in sorted(by_device) if is_in_service(placement, number)}
+
+
+def in_groups_on_device(placement: Placement, device: DeviceStore, blob_ids: Sequence[BlobId]) -> list[BlobId]:
+    """The blobs in whose group the device has any fragment of their profile. Its digests tell that without a seek.
+    Raises StoreError."""
+    groups = sorted({group_of(blob_id, placement.groups) for blob_id in blob_ids})
+    digests = device.group_digests([group_range(group, placement.groups) for group in groups]) if groups else []
+    held = {(group, profile) for group, each in zip(groups, digests, strict=True) for profile, _ in each or ()}
+    return [one for one in blob_ids if (group_of(one, placement.groups), profile_number_of(one)) in held]
 
 
 def delete_fragments(placement: Placement, delete: DeleteFragments, blob_ids: Sequence[BlobId]) -> list[BlobId]:

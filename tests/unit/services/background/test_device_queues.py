@@ -16,7 +16,7 @@ from app.services.background.device_queues import device_backlogs
 from app.services.background.quarantine import is_garbage
 from app.services.lookups import has_note
 from tests.support.storage.chunk_stores import payload_of
-from tests.support.storage.memory_cluster import placed
+from tests.support.storage.memory_cluster import FULL, placed
 from tests.support.storage.profiles import COLD, LENGTH, Cluster
 from tests.support.waiting import wait_until
 
@@ -95,6 +95,23 @@ def test_working_devices_free_their_space_however_many_deletions_wait_for_a_fail
     assert (backlog.device, backlog.blobs, backlog.since_ms) == (3, OBJECTS, cluster.zapfs.now_ms)
     assert backlog.stored_bytes == stored
     assert cluster.zapfs.warnings == ["deletions wait for a device"]
+
+
+@pytest.mark.parametrize("full", [0, 5])
+def test_deletion_reaches_every_handoff_that_has_fragments_and_no_further_device(tmp_path, full):
+    with placed(COLD, 8) as env, closing((cluster := Cluster(tmp_path, env)).zapfs):
+        for number in range(1, full + 1):
+            env.devices[number].refuses_puts = FULL
+        for number in range(OBJECTS if full else 1):
+            cluster.put(b"%d" % number, payload_of(number, LENGTH))
+            env.store.close()
+            cluster.zapfs.delete(b"%d" % number)
+        cluster.zapfs.gc.run()
+        cluster.zapfs.later(400)
+        cluster.zapfs.gc.run()
+        assert not any(device.store.stats().blobs for device in env.devices.values())
+        asked = sum(any(call[0] == "delete" for call in device.calls) for device in env.devices.values())
+        assert asked == (8 if full else 6)
 
 
 def test_queue_survives_a_restart_and_is_worked_off_when_the_device_returns(behind):
