@@ -58,7 +58,7 @@ def digests_by_group(
 
 
 def devices_to_compare(view: ClusterView, key: GroupKey) -> list[int]:
-    """The reachable homes of a group. Also all other devices if the homes have no fragment to spare, or no space."""
+    """The reachable homes of a group. Also all other devices if the homes have no fragment to spare, or one is full."""
     homes = [number for number in view.all_homes(key) if number in view.up]
     spares = (len(_reachable_places(view, key, profile)) - profile.needed for profile in profiles_of(view, key))
     is_reduced = not view.up.issuperset(view.homes(key)) and not view.is_pending(key)

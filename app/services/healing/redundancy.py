@@ -127,8 +127,9 @@ class ClusterView:
         return list(dict.fromkeys((*self.homes(key), *self.placement.interim_homes(*key), *self.former_homes(key))))
 
     def is_handed_off(self, key: GroupKey) -> bool:
-        """Whether no home of a group can take a fragment. Only other devices may then know some of its blobs."""
-        return self.with_room.isdisjoint(self.homes(key))
+        """Whether a home of a group is full, or none is up. Only other devices may then know some of its blobs."""
+        reachable = self.up.intersection(self.homes(key))
+        return not reachable or not reachable <= self.with_room
 
     def leader(self, key: GroupKey) -> int | None:
         """The device whose node heals the group: the first home device that is up, then the first handoff device, so

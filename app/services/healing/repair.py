@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from app.core import limits
 from app.core.errors import Conflict, Corrupt, Full, Missing, StoreError, Unavailable
 from app.core.model import BlobId
-from app.core.placement.cluster_map import Profile, blob_id_of, profile_number_of
+from app.core.placement.cluster_map import IN, Profile, blob_id_of, profile_number_of
 from app.core.placement.move_rule import MoveRule
 from app.ports.storage import BlobName
 from app.runtime.tasks import Throttle
@@ -215,6 +215,7 @@ class FragmentRepairer:
         A fragment that a device has already is copied only if that spreads a blob which is too weak."""
         placement, homes = view.placement, view.placement.homes(blob.blob_id)
         candidates = view.handoff_candidates(blob.blob_id, set[int]().union(*blob.where.values(), homes))
+        candidates = [number for number in candidates if placement.devices[number].state == IN]
         with_room = [number for number in candidates if number in view.with_room]
         candidates = with_room if with_room or blob.where.get(index) else candidates
         rule = MoveRule(placement, placement.profiles[profile_number_of(blob.blob_id)], homes)

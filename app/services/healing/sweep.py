@@ -87,12 +87,14 @@ def group_signature(view: ClusterView, key: GroupKey) -> GroupSignature:
 @dataclass(slots=True)
 class GroupCounts:
     """The number of blobs of a group, by (profile number, redundancy level). `unreadable` and `margins`: by profile
-    number, as in RedundancyCounts. `holders`: the devices on which those margins rely, including handoffs."""
+    number, as in RedundancyCounts. `holders`: the devices on which those margins rely, including handoffs. `absent`:
+    former holders that were down."""
 
     blobs: dict[tuple[int, str], int] = field(default_factory=dict)
     unreadable: Counter[int] = field(default_factory=Counter)
     margins: dict[int, Margin | None] = field(default_factory=dict)
     holders: set[int] = field(default_factory=set)
+    absent: set[int] = field(default_factory=set)
 
     def add_margin(self, profile: int, margin: Margin) -> None:
         self.margins[profile] = smallest((margin, self.margins.get(profile)))
@@ -171,7 +173,8 @@ class RedundancyReport:
         state = self.groups[key]
         if state.signature is not signature and state.signature == signature:
             state.signature = signature  # every group is tested each second, and to compare the values takes long
-        return state.signature is signature and state.counts.holders <= view.up
+        counts = state.counts
+        return state.signature is signature and counts.holders <= view.up and counts.absent.isdisjoint(view.up)
 
     def _follow(self, view: ClusterView) -> None:
         """Forget the signatures if what they depend on has changed."""
@@ -307,7 +310,7 @@ class WalkResult:
 class GroupWalk:
     """The parameters of one walk over a group. `began`: its start by the wall clock and by TimeDeps.monotonic_ms.
     `repairs`: blobs are repaired, not only counted. `immediate`: fragments that other nodes are about to move home are
-    not waited for."""
+    not waited for. `handoffs`: further devices to list, which the comparison of digests adds."""
 
     view: ClusterView
     key: GroupKey
@@ -315,6 +318,7 @@ class GroupWalk:
     state: GroupState
     repairs: bool
     immediate: bool = False
+    handoffs: set[int] = field(default_factory=set)
 
     @property
     def date_ms(self) -> int:
@@ -333,18 +337,18 @@ class GroupWalk:
         return self.view.former_homes(self.key)
 
     def devices_to_ask(self) -> list[int]:
-        """Devices whose lists are compared: home devices, and former ones while the group moves. All devices are asked
-        if no home has space, and by a repairing walk of a moving group: a blob may be only on handoff devices.
+        """Devices whose lists are compared: home devices, `handoffs`, and former homes while the group moves. A
+        repairing walk of a moving group asks all devices, since the last fragments of a blob may be on any handoff.
 
         Home devices come last, so that a fragment that moves home meanwhile is found on one of the two.
         """
         near = [n for n in self.view.all_homes(self.key) if n in self.view.up]
-        asks_all = (self.repairs and self.is_moving()) or self.view.is_handed_off(self.key)
-        return (sorted(self.view.up.difference(near)) if asks_all else []) + near[::-1]
+        far = self.view.up if self.repairs and self.is_moving() else self.handoffs
+        return sorted(far.difference(near)) + near[::-1]
 
     def is_stray(self, profile: Profile, blob: FragmentLocations) -> bool:
-        """Whether only handoffs have a blob, and too little of it to be read. A deletion leaves such fragments on the
-        less likely handoffs. The census finds the objects that are really lost."""
+        """Whether only handoffs have a blob, and too little of it to be read. Earlier releases left such fragments of
+        deleted blobs. The census finds the objects that are really lost."""
         if self.is_moving() or blob.distinct_fragments >= profile.needed:
             return False
         return all(numbers.isdisjoint(self.homes) for numbers in blob.where.values())
@@ -439,6 +443,8 @@ class GroupSweeper:
                 True,
             )  # moved fragments must be verified on their new home devices
         state = walk.state
+        if found.counts.not_full:
+            found.counts.absent = (state.counts.holders | state.counts.absent) - walk.view.up
         state.counts, state.has_work, state.is_complete = found.counts, found.has_work, found.is_complete
         state.signature, state.lacks_fragments = group_signature(walk.view, walk.key), found.lacks_fragments
         state.is_urgent = not walk.repairs and found.counts.has_critical
@@ -467,6 +473,8 @@ class GroupSweeper:
                 held = digests_by_group(self._data.device, view, {key: numbers}).get(key)
             else:
                 held, prefetched = prefetched.held, None
+            if view.is_handed_off(key):
+                walk.handoffs.update(number for number in numbers if held is None or held[number])
             if held is None:
                 return None
             agreeing = agreeing_blobs(view, key, held)

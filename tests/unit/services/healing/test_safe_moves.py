@@ -285,7 +285,7 @@ def test_comparison_finds_the_handoffs_that_protect_a_blob_from_the_loss_of_a_ma
     assert reported(world) == (0, (1, 2))
 
 
-def test_group_is_compared_again_when_a_handoff_that_protects_it_fails():
+def test_group_is_compared_again_when_a_handoff_that_protects_it_fails_or_returns():
     world = Layouts("aabbccdd", THREE)
     world.arrange(1, 3, 5, pending=False)
     world.place(world.stored(), *enumerate((1, 2, 7)))
@@ -296,6 +296,10 @@ def test_group_is_compared_again_when_a_handoff_that_protects_it_fails():
     assert any(counts.unswept for counts in world.members["a"].healing.ledger().values())
     heal(world, ("compare",))
     assert reported(world) == (1, (0, 1))
+    world.members["d"].up = True
+    world.hear()
+    heal(world, ("compare",))
+    assert reported(world) == (0, (1, 2))
 
 
 def test_blob_that_was_just_written_is_reported_with_its_own_level_and_margin():
@@ -356,16 +360,38 @@ def test_blob_on_too_few_machines_is_reported_and_spread(profile, at_home, left,
     assert world.is_at_home()
 
 
-def test_blob_that_only_handoffs_have_is_reported_and_repaired_while_its_homes_are_full():
+@pytest.mark.parametrize("full", [(1, 5, 9), (9,)])
+def test_blob_that_only_handoffs_have_is_reported_and_repaired_while_its_home_is_full(full):
     world = Layouts("aaaabbbbcccc", THREE)
     world.arrange(1, 5, 9, pending=False)
     blob = world.stored()
     world.place(blob, (2, 12))
-    world.room = dict.fromkeys((1, 5, 9), 0)
+    world.room = dict.fromkeys(full, 0)
     world.run("compare")
     assert reported(world) == (1, (0, 0))
     world.run("compare", "repair", "rebalance")
     assert reported(world)[1][0] == world.survived(blob)[0] == 2
+
+
+def test_full_home_adds_only_the_handoffs_with_fragments_to_a_listing():
+    world = Layouts("aaaabbbbcccc", THREE)
+    world.arrange(1, 5, 9, pending=False)
+    world.place(world.stored(), *enumerate((1, 5, 12)))
+    world.room, listed = {9: 0}, set()
+    world.watch = lambda what, device, fragment: listed.update([device.number] * (what == "page"))
+    world.run("compare")
+    assert listed == {1, 5, 9, 12}
+
+
+def test_repair_hands_off_no_fragment_to_a_drained_device():
+    world = Layouts("abcd", THREE)
+    world.set_state(DRAINING, 4)
+    world.run("compare", "repair", rounds=60)
+    world.room = {3: 0}
+    world.stored(5)
+    world.run("repair_queue", "compare", "repair")
+    assert len(world.live) == 5
+    assert not world.devices[4].held_by_id
 
 
 def test_fragment_that_a_deletion_has_left_on_a_handoff_is_no_loss():
