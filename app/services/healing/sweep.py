@@ -468,6 +468,8 @@ class GroupSweeper:
         view, key, state = walk.view, walk.key, walk.state
         prefetched = None if walk.repairs else state.prefetched
         numbers = walk.devices_to_ask() if walk.repairs and walk.is_moving() else devices_to_compare(view, key)
+        if prefetched is not None and prefetched.held is not None and prefetched.held.keys() != set(numbers):
+            prefetched = None  # fetched for other devices, for example before a home became full
         for _ in range(0 if walk.verifies_moves() else _DIGEST_TRIES):
             if prefetched is None:
                 held = digests_by_group(self._data.device, view, {key: numbers}).get(key)

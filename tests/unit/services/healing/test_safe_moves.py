@@ -383,6 +383,21 @@ def test_full_home_adds_only_the_handoffs_with_fragments_to_a_listing():
     assert listed == {1, 5, 9, 12}
 
 
+def test_home_that_becomes_full_between_two_comparisons_causes_no_error(monkeypatch):
+    """The digests of the later groups were fetched with those of the first, and only from their homes."""
+    world = Layouts("aabbcc", THREE)
+    world.arrange(1, 3, 5, pending=False)
+    world.stored()
+    healing = world.members["a"].healing
+    with monkeypatch.context() as patched:
+        patched.setattr(limits, "HEAL_PAGES_MAX", 1)
+        healing.compare_turn()
+    world.room = {5: 0}
+    world.hear()
+    healing.compare_turn()
+    assert sum(counts.full - counts.unswept for counts in healing.ledger().values()) == 1
+
+
 def test_repair_hands_off_no_fragment_to_a_drained_device():
     world = Layouts("abcd", THREE)
     world.set_state(DRAINING, 4)
