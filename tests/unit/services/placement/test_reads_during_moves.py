@@ -2,15 +2,18 @@
 
 import random
 from dataclasses import replace
+from functools import partial
 
 import gevent
 import pytest
+from gevent.event import Event
 
 from app.core import limits
-from app.core.errors import Missing, Unavailable
+from app.core.errors import Missing, Unavailable, result_or_error
 from app.core.placement.cluster_map import ZSTD, erasure_coded_profile, fragment_id, replicated_profile
 from tests.support.storage.memory_cluster import placed, placement_of
 from tests.support.storage.placement_fixtures import named
+from tests.support.waiting import SECONDS_MAX, until
 
 LENGTH, HEDGE_S = 5000, 0.002
 CODED = erasure_coded_profile(1, "E22", 2, 2)
@@ -45,14 +48,30 @@ def place(env, index, source, numbers):
         env.devices[number].store.put(name, data)
 
 
-def delay_reads(device, seconds_for):
-    read = device.read
+def hold_reads(env, is_held):
+    """Returns a list that gets an event for each read that waits. The device responds when it is set."""
+    waiting = []
 
-    def late_read(blob_id, *arguments):
-        gevent.sleep(seconds_for(blob_id))
+    def held(read, blob_id, *arguments):
+        if is_held(blob_id):
+            waiting.append(response := Event())
+            response.wait()
         return read(blob_id, *arguments)
 
-    device.read = late_read
+    for device in env.devices.values():
+        device.read = partial(held, device.read)
+    return waiting
+
+
+def respond(reading, queues):
+    """Lets all reads of the first queue that has any respond at once, until there is a result."""
+    with gevent.Timeout(SECONDS_MAX):
+        while not reading.ready():
+            waiting = next(filter(None, queues), [])
+            while waiting:
+                waiting.pop().set()
+            gevent.idle()
+    return reading.get()
 
 
 def test_fragment_on_two_devices_does_not_hide_one_that_responds_later():
@@ -61,9 +80,11 @@ def test_fragment_on_two_devices_does_not_hide_one_that_responds_later():
         former = begin_move(env)
         for index, numbers in enumerate([[], [], [former[2], env.homes(1)[2]], [env.homes(1)[3]]]):
             place(env, index, former[index], numbers)
-        for device in env.devices.values():
-            delay_reads(device, lambda blob_id: {2: 10 * HEDGE_S, 3: 40 * HEDGE_S}.get(blob_id[14], 0))
-        assert env.read(1, LENGTH) == data
+        twice = hold_reads(env, lambda blob_id: blob_id[14] == 2)
+        later = hold_reads(env, lambda blob_id: blob_id[14] == 3)
+        reading = gevent.spawn(result_or_error, partial(env.read, 1, LENGTH))
+        until(lambda: len(twice) == 2 and later)
+        assert respond(reading, [twice, later]) == data
 
 
 @pytest.mark.parametrize("profile", PROFILES, ids=named)
@@ -81,10 +102,14 @@ def test_chunk_is_readable_exactly_if_enough_fragments_are_left(profile, seed):
             place(env, index, old, numbers)
             left += bool(numbers - down)
         env.stop(*down)
-        for device in env.devices.values():
-            delay_reads(device, lambda _: chance.choice([0, 2, 4, 8]) * HEDGE_S)
+        waiting = hold_reads(env, lambda _: chance.random() < 0.75)
+        reading = gevent.spawn(result_or_error, partial(env.read, 1, LENGTH))
+        with gevent.Timeout(SECONDS_MAX):
+            while not reading.ready():
+                if waiting and chance.random() < 0.3:
+                    waiting.pop(chance.randrange(len(waiting))).set()
+                reading.join(HEDGE_S)
         if left >= profile.needed:
-            assert env.read(1, LENGTH) == data
+            assert reading.get() == data
         else:
-            with pytest.raises((Unavailable, Missing)):
-                env.read(1, LENGTH)
+            assert isinstance(reading.get(), Unavailable | Missing)
