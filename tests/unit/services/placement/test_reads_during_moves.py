@@ -10,7 +10,7 @@ from gevent.event import Event
 
 from app.core import limits
 from app.core.errors import Missing, Unavailable, result_or_error
-from app.core.placement.cluster_map import ZSTD, erasure_coded_profile, fragment_id, replicated_profile
+from app.core.placement.cluster_map import ZSTD, erasure_coded_profile, fragment_id, fragment_index, replicated_profile
 from tests.support.storage.memory_cluster import placed, placement_of
 from tests.support.storage.placement_fixtures import named
 from tests.support.waiting import SECONDS_MAX, until
@@ -41,7 +41,7 @@ def begin_move(env):
 def place(env, index, source, numbers):
     """Leaves a fragment of blob 1, which is on `source`, on exactly these devices."""
     name = env.name(1)
-    name = type(name)(fragment_id(name.blob_id, index), name.chunk_id, name.ref_id)
+    name = replace(name, blob_id=fragment_id(name.blob_id, index))
     data = memoryview(bytes(env.devices[source].read_fragment(name.blob_id)))
     env.devices[source].store.delete_many([name.blob_id])
     for number in numbers:
@@ -80,8 +80,8 @@ def test_fragment_on_two_devices_does_not_hide_one_that_responds_later():
         former = begin_move(env)
         for index, numbers in enumerate([[], [], [former[2], env.homes(1)[2]], [env.homes(1)[3]]]):
             place(env, index, former[index], numbers)
-        twice = hold_reads(env, lambda blob_id: blob_id[14] == 2)
-        later = hold_reads(env, lambda blob_id: blob_id[14] == 3)
+        twice = hold_reads(env, lambda blob_id: fragment_index(blob_id) == 2)
+        later = hold_reads(env, lambda blob_id: fragment_index(blob_id) == 3)
         reading = gevent.spawn(result_or_error, partial(env.read, 1, LENGTH))
         until(lambda: len(twice) == 2 and later)
         assert respond(reading, [twice, later]) == data
