@@ -173,9 +173,9 @@ class TierChange(NamedTuple):
     """Give `version` another storage class and tier. Raises Missing when it is gone, Conflict when it changed.
 
     The same transaction releases its bytes here if the new tier has them elsewhere; the rows of its parts stay. Of
-    objects at remotes it keeps the one that the version refers to from now on, which must be queued and due later, else
-    Conflict; one that it no longer refers to becomes due. `sent`: what the queue says of the object from now on, b"" to
-    leave it.
+    objects at remotes it keeps the one that the version refers to from now on; one that it no longer refers to becomes
+    due. `sent`: the new object's complete record, with the deadline that its sender stored. Conflict if that has
+    changed or is near, and if the version is to be here although some of its bytes are not.
     """
 
     version: Version
@@ -183,7 +183,7 @@ class TierChange(NamedTuple):
     tier: TierState | None
     now_ms: int
     announce: Announce | None = None
-    sent: bytes = b""
+    sent: Task | None = None
 
 
 class ReturnedContent(NamedTuple):
@@ -353,6 +353,15 @@ class MetadataStore(SnapshotStore, Protocol):
 
     def tier_change(self, change: TierChange) -> Version:
         """See TierChange."""
+        ...
+
+    def tier_task_end(self, queue: str, task: Task, now_ms: int) -> None:
+        """Remove a move or restore task, unless its version requires one in that queue: see `required_tasks`. That of
+        a restored copy becomes due when the copy expires. The version is mended as by `tier_mend`."""
+
+    def tier_mend(self, version: Version, now_ms: int) -> Version:
+        """Queue the tasks that a version requires and lacks, and give it the class of the tier that has its object.
+        Releases up to 0.6.0 could lose both. Returns the version as it is now. Raises Missing, Conflict."""
         ...
 
     def content_return(self, returned: ReturnedContent) -> None:

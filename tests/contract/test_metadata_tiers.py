@@ -8,28 +8,29 @@ from app.core.backup_holds import BLOB_QUEUE, TOTALS_NOTE
 from app.core.errors import Conflict, Missing
 from app.core.model import NULL_VERSION_REF, Content, FoundBlob, RemoteObject, Task, TierState, Version
 from app.core.read_holds import CONTENT_HOLDS
-from app.core.s3.tiers import MOVE_QUEUE, NEEDED, OBJECT_QUEUE, SentObject, TierTask
+from app.core.s3.tiers import MOVE_QUEUE, NEEDED, OBJECT_QUEUE, RESTORE_QUEUE, SentObject, TierTask
 from app.ports.metadata import Completion, MetadataStore, ReturnedContent, TierChange
 from tests.support.metadata_values import BUCKET, chunk, chunked, drain, entry, new_id, part, upload, version
 
 COLD = OBJECT_QUEUE + "COLD"
 NOW = 1_000
+DEADLINE = 10**9
 
 
 def tiered(made: Version) -> Version:
     return made._replace(attributes=replace(made.attributes, storage_class="COLD", tier=TierState(archive=True)))
 
 
-def send(store: MetadataStore, due_ms: int = NEEDED - 1) -> RemoteObject:
+def send(store: MetadataStore, due_ms: int = DEADLINE) -> RemoteObject:
     """An object at a remote that no version refers to yet."""
     place = RemoteObject(new_id(), "there", "cold", "key", "v1", '"e"')
     store.tasks_put(COLD, [SentObject(place, "", 100).queued(due_ms)])
     return place
 
 
-def move(store: MetadataStore, made: Version, place: RemoteObject) -> Version:
-    tier = TierState(True, False, place)
-    return store.tier_change(TierChange(made, "COLD", tier, NOW, lambda _: {"events": [Task(b"e", 1, b"moved")]}))
+def move(store: MetadataStore, made: Version, place: RemoteObject, deadline_ms: int = DEADLINE) -> Version:
+    tier, sent = TierState(True, False, place), SentObject(place, "", 100).queued(deadline_ms)
+    return store.tier_change(TierChange(made, "COLD", tier, NOW, lambda _: {"events": [Task(b"e", 1, b"m")]}, sent))
 
 
 def due(store: MetadataStore, place: RemoteObject) -> int:
@@ -60,9 +61,9 @@ def test_a_new_version_of_a_tier_is_queued_and_its_bytes_leave_with_the_move(sto
 
 def test_an_object_that_may_be_deleted_is_not_referred_to(store: MetadataStore) -> None:
     made = put(store)
-    for due_ms in (0, NOW):
+    for due_ms in (0, NOW, DEADLINE + 1):  # given up, too late, and with a postponed deletion
         with pytest.raises(Conflict):
-            move(store, made, send(store, due_ms))
+            move(store, made, send(store, due_ms), NOW if due_ms == NOW else DEADLINE)
     with pytest.raises(Conflict):
         move(store, made, RemoteObject(new_id(), "there", "cold", "key", "", ""))
     assert store.current(BUCKET, b"k") == made
@@ -72,6 +73,10 @@ def test_an_object_that_may_be_deleted_is_not_referred_to(store: MetadataStore) 
 def test_an_overwritten_version_frees_its_object_and_a_restored_one_keeps_it(store: MetadataStore) -> None:
     moved = move(store, put(store), place := send(store))
     tier = TierState(True, False, place, 0, 500)
+    with pytest.raises(Conflict):
+        store.tier_change(TierChange(moved, "COLD", tier, NOW))  # its bytes are not here
+    drain(store)
+    store.content_return(ReturnedContent(moved, moved.ref_id, Content(new_id(), 4, b"back")))
     restored = store.tier_change(TierChange(moved, "COLD", tier, NOW))
     assert due(store, place) == NEEDED
     store.tier_change(TierChange(restored, "STANDARD", None, NOW))
@@ -79,6 +84,36 @@ def test_an_overwritten_version_frees_its_object_and_a_restored_one_keeps_it(sto
     move(store, put(store, b"other"), second := send(store))
     put(store, b"other")
     assert due(store, second) == 0
+
+
+def test_a_task_ends_only_if_its_version_does_not_require_it(store: MetadataStore) -> None:
+    made = put(store)
+    task = TierTask.of(made).queued(NOW)
+    store.tier_task_end(MOVE_QUEUE + "COLD", task, NOW)
+    assert store.tasks_count(MOVE_QUEUE + "COLD") == 1
+    store.tier_amend(made, lambda found: replace(found.attributes, tier=TierState(True, False, None, 0, 5 * NOW)))
+    store.tasks_put(RESTORE_QUEUE + "COLD", [task])
+    store.tier_task_end(RESTORE_QUEUE + "COLD", task, NOW)
+    assert store.tasks_scan(RESTORE_QUEUE + "COLD", b"", 9) == [task._replace(due_ms=5 * NOW)]
+    store.delete_version(BUCKET, b"k", NULL_VERSION_REF)
+    for kind in (MOVE_QUEUE, RESTORE_QUEUE):
+        store.tier_task_end(kind + "COLD", task, NOW)
+    assert not store.has_tasks("tier")
+
+
+@pytest.mark.parametrize("is_mended", [False, True])
+def test_a_version_that_lost_the_class_of_its_tier_is_mended_and_freed(store: MetadataStore, is_mended: bool) -> None:
+    store.tasks_put(OBJECT_QUEUE + "ANOTHER", [Task(new_id(), NEEDED, b"")])
+    moved = move(store, put(store), place := send(store))
+    tier = TierState(True, False, place, 3)
+    stranded = store.tier_amend(moved, lambda found: replace(found.attributes, storage_class="STANDARD_IA", tier=tier))
+    store.tasks_put(RESTORE_QUEUE + "STANDARD_IA", [TierTask.of(moved).queued(1)])
+    if is_mended:
+        assert store.tier_mend(stranded, NOW) == store.current(BUCKET, b"k")
+        assert store.current(BUCKET, b"k").attributes == replace(moved.attributes, tier=tier)
+        assert [store.tasks_count(RESTORE_QUEUE + name) for name in ("COLD", "STANDARD_IA")] == [1, 0]
+    store.delete_version(BUCKET, b"k", NULL_VERSION_REF)
+    assert due(store, place) == 0
 
 
 @pytest.mark.parametrize("is_moved", [False, True])
@@ -122,6 +157,8 @@ def test_parts_leave_and_come_back_under_their_ids(store: MetadataStore) -> None
         back(first, again, "one")  # what left is not released yet
     drain(store)
     back(first, again, "one")
+    with pytest.raises(Conflict):
+        store.tier_change(TierChange(moved, "STANDARD", None, NOW))  # one part is not here
     back(second, Content(new_id(), 4, b"tail"))
     with pytest.raises(Conflict):
         back(second, Content(new_id(), 4, b"tail"))

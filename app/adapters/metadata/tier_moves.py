@@ -2,10 +2,11 @@
 
 from dataclasses import replace
 
-from app.adapters.metadata import past, tiers, version_reads, version_stacks
+from app.adapters.metadata import background, past, tiers, version_reads, version_stacks
 from app.adapters.metadata.database import SqlSession
 from app.core.errors import Conflict, Missing
-from app.core.model import Version
+from app.core.model import Task, Version
+from app.core.s3.tiers import RESTORE_QUEUE, TierTask, required_tasks
 from app.core.s3.versions import version_ref_of
 from app.core.snapshot_model import DataHolder
 from app.ports.metadata import Amend, Announce, ReturnedContent, TierChange
@@ -24,12 +25,15 @@ def tier_change(db: SqlSession, change: TierChange) -> Version:
     ):
         raise Conflict("the version changed concurrently")
     changed = found._replace(attributes=replace(attributes, storage_class=change.storage_class, tier=change.tier))
+    if changed.attributes.is_here and not attributes.is_here and not tiers.is_all_held(db, found):
+        raise Conflict("the restored data was released meanwhile")
     old, new = (None if tier is None else tier.place for tier in (before.tier, change.tier))
     if new is not None and new != old:
         tiers.keep_object(db, new, change)
     if old is not None and new != old:
         tiers.free_object(db, found)
     _write(db, stack, holder, changed)
+    _queue_required(db, changed, change.now_ms)
     if attributes.is_here and not changed.attributes.is_here:
         tiers.release_bytes(db, changed)
     if holder.is_live:  # clients were informed that a held version is gone
@@ -45,6 +49,45 @@ def tier_amend(db: SqlSession, version: Version, amend: Amend, announce: Announc
     _write(db, stack, holder, changed)
     version_stacks.queue_tasks(db, announce, changed)
     return changed
+
+
+def tier_mend(db: SqlSession, version: Version, now_ms: int) -> Version:
+    """See MetadataStore.tier_mend."""
+    return _mend(db, *_locked(db, version), now_ms)
+
+
+def task_end(db: SqlSession, queue: str, task: Task, now_ms: int) -> None:
+    """See MetadataStore.tier_task_end. Whoever queues a required task has locked the version's key too."""
+    todo = TierTask.read(task)
+    db.lock_keys(todo.bucket_id, todo.key)
+    try:
+        holder = version_reads.holder(db, todo.bucket_id, todo.key, todo.place, todo.ref_id)
+    except Missing:
+        holder = None
+    required = None
+    if holder is not None and holder.version.ref_id == todo.ref_id and holder.version.attributes.tier is not None:
+        version = _mend(db, *_locked(db, holder.version), now_ms)
+        required = required_tasks(version, now_ms).get(queue)
+    if required is None:
+        background.tasks_done(db, queue, [task.task_id])
+    elif required.due_ms > now_ms:
+        background.tasks_update(db, queue, [required])
+
+
+def _mend(db: SqlSession, stack: version_stacks.VersionStack, holder: DataHolder, now_ms: int) -> Version:
+    version = holder.version
+    storage_class = tiers.class_of_object(db, version)
+    if storage_class != version.attributes.storage_class:
+        background.tasks_done(db, RESTORE_QUEUE + version.attributes.storage_class, [version.ref_id])
+        version = version._replace(attributes=replace(version.attributes, storage_class=storage_class))
+        _write(db, stack, holder, version)
+    _queue_required(db, version, now_ms)
+    return version
+
+
+def _queue_required(db: SqlSession, version: Version, now_ms: int) -> None:
+    for queue, task in required_tasks(version, now_ms).items():
+        background.tasks_add(db, queue, [task])
 
 
 def content_return(db: SqlSession, returned: ReturnedContent) -> None:

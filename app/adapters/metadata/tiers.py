@@ -24,30 +24,40 @@ def queue_move(db: SqlSession, version: Version) -> None:
 def keep_object(db: SqlSession, place: RemoteObject, change: TierChange) -> None:
     """Keep an object at a remote, as a version refers to it from now on. Raises Conflict when it may be deleted, which
     another node can have begun meanwhile."""
-    kept = db.execute(
-        "UPDATE task SET due_ms = ?, body = CASE WHEN ? THEN ? ELSE body END "
-        "WHERE queue = ? AND task_id = ? AND due_ms > ?",
-        (
-            NEEDED,
-            bool(change.sent),
-            change.sent,
-            OBJECT_QUEUE + change.storage_class,
-            place.object_id,
-            change.now_ms + limits.TIER_COMMIT_MS_MIN,
-        ),
-    )
-    if kept.rowcount != 1:
-        raise Conflict("the object at the remote may have been deleted")
+    sent = change.sent
+    if sent is not None and sent.due_ms > change.now_ms + limits.TIER_COMMIT_MS_MIN:
+        kept = db.execute(
+            "UPDATE task SET due_ms = ?, body = ? WHERE queue = ? AND task_id = ? AND due_ms = ?",
+            (NEEDED, sent.body, OBJECT_QUEUE + change.storage_class, place.object_id, sent.due_ms),
+        )
+        if kept.rowcount == 1:
+            return
+    raise Conflict("the object at the remote may have been deleted")
 
 
 def free_object(db: SqlSession, version: Version) -> None:
     """Let the object at the remote be deleted: the version that needed it is removed."""
     tier = version.attributes.tier
-    if tier is not None and tier.place is not None:
-        db.execute(
-            "UPDATE task SET due_ms = 0 WHERE queue = ? AND task_id = ?",
-            (OBJECT_QUEUE + version.attributes.storage_class, tier.place.object_id),
-        )
+    if tier is None or tier.place is None:
+        return
+    statement, object_id = "UPDATE task SET due_ms = 0 WHERE queue = ? AND task_id = ?", tier.place.object_id
+    if not db.execute(statement, (OBJECT_QUEUE + version.attributes.storage_class, object_id)).rowcount:
+        db.execute(statement, (OBJECT_QUEUE + class_of_object(db, version), object_id))
+
+
+def class_of_object(db: SqlSession, version: Version) -> str:
+    """The tier that has the record of a version's remote object. The version's own class if none has."""
+    tier, own = version.attributes.tier, version.attributes.storage_class
+    if tier is None or tier.place is None or background.tasks_get(db, OBJECT_QUEUE + own, [tier.place.object_id]):
+        return own
+    queue = OBJECT_QUEUE
+    while row := db.execute("SELECT queue FROM task WHERE queue > ? ORDER BY queue LIMIT 1", (queue,)).fetchone():
+        queue = row[0]
+        if not queue.startswith(OBJECT_QUEUE):
+            break
+        if background.tasks_get(db, queue, [tier.place.object_id]):
+            return queue.removeprefix(OBJECT_QUEUE)
+    return own
 
 
 def release_bytes(db: SqlSession, version: Version) -> None:
@@ -75,6 +85,19 @@ def is_content_held(db: SqlSession, ref_id: RefId) -> bool:
         (ref_id,),
     ).fetchone()
     return row is not None
+
+
+def is_all_held(db: SqlSession, version: Version) -> bool:
+    """Whether the content of a version, or that of each of its parts, is here and not released."""
+    if not version.part_count:
+        return is_content_held(db, version.ref_id)
+    row = db.execute(
+        "SELECT 1 FROM part p WHERE p.upload_id = ? "
+        "AND (NOT EXISTS (SELECT 1 FROM content c WHERE c.ref_id = p.ref_id AND c.page = 0) "
+        "OR EXISTS (SELECT 1 FROM release_outbox o WHERE o.ref_id = p.ref_id)) LIMIT 1",
+        (version.ref_id,),
+    ).fetchone()
+    return row is None
 
 
 def insert_returned(db: SqlSession, returned: ReturnedContent) -> None:

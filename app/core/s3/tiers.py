@@ -116,6 +116,18 @@ class TierTask(NamedTuple):
             raise Corrupt("a tier task cannot be parsed") from error
 
 
+def required_tasks(version: Version, now_ms: int) -> dict[str, Task]:
+    """The tasks that must be queued for a version in this state, by queue."""
+    tier, storage_class = version.attributes.tier, version.attributes.storage_class
+    tasks = {}
+    if tier is not None and tier.place is None:
+        tasks[MOVE_QUEUE + storage_class] = TierTask.of(version).queued(now_ms)
+    if tier is not None and (tier.restoring or tier.restored_ms):
+        due_ms = now_ms if tier.restoring else tier.restored_ms
+        tasks[RESTORE_QUEUE + storage_class] = TierTask.of(version).queued(due_ms)
+    return tasks
+
+
 # Restore requests, and what HEAD and GET say of them.
 
 

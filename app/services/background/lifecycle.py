@@ -28,6 +28,7 @@ from app.core.model import (
     NOT_REPLICATED,
     Attributes,
     Bucket,
+    Task,
     Upload,
     Version,
     Versioning,
@@ -127,13 +128,17 @@ class StorageClassTransitions:
 
         def amend(found: Version) -> Attributes:
             tier = found.attributes.tier
-            if not is_unchanged(version, found) or tier is None or tier.restoring:
-                raise Conflict("the version changed concurrently, or is being restored")
+            if not is_unchanged(version, found) or tier is None or tier.restoring == FOR_GOOD:
+                raise Conflict("the version changed concurrently, or is leaving its tier already")
             return replace(found.attributes, tier=tier._replace(restoring=FOR_GOOD))
 
-        queue = RESTORE_QUEUE + version.attributes.storage_class
-        tasks = {queue: [TierTask.of(version, storage_class).queued(now_ms)]}
-        self._store.tier_amend(version, amend, lambda _: tasks)
+        def announce(changed: Version) -> dict[str, Sequence[Task]]:
+            task = TierTask.of(changed, storage_class).queued(now_ms)
+            return {RESTORE_QUEUE + changed.attributes.storage_class: [task]}
+
+        if version.attributes.tier.restoring or self._profiles.tier(version.attributes.storage_class) is None:
+            self._store.tier_mend(version, now_ms)
+        self._store.tier_amend(version, amend, announce)
         return True
 
     def move(self, bucket: Bucket, version: Version, storage_class: str, announce: Announce | None = None) -> Version:
@@ -145,7 +150,8 @@ class StorageClassTransitions:
             self._rewrite(bucket, version, storage_class)
 
         def amend(found: Version) -> Attributes:
-            if not is_unchanged(version, found):
+            has_moved = found.attributes.storage_class != version.attributes.storage_class
+            if has_moved or found.attributes.tier is not None or not is_unchanged(version, found):
                 raise Conflict("the version changed concurrently")
             return replace(found.attributes, storage_class=storage_class)
 

@@ -23,6 +23,10 @@ AddFinding = Callable[[str, str, str], None]
 """(kind, what, why): see Finding."""
 _MARKERS: Final = ("KeyMarker", "VersionIdMarker", "ContinuationToken")
 _GONE: Final = "it does not exist at the remote"
+_STRANDED: Final = (
+    "inconsistent: its data is intact in the tier {0}, but it has another storage class. Request a restore of it, or "
+    "run: zapfs admin tier empty {0}"
+)
 
 
 class TierCheck:
@@ -40,10 +44,11 @@ class TierCheck:
         tier, storage_class = version.attributes.tier, version.attributes.storage_class
         if tier is None or tier.place is None:
             return ""
-        self._seen[storage_class] += 1
-        remembered = self._store.tasks_get(OBJECT_QUEUE + storage_class, [tier.place.object_id])
-        if remembered and remembered[0].due_ms == NEEDED:
-            return ""
+        for name in dict.fromkeys((storage_class, *self._tiers)):
+            for record in self._store.tasks_get(OBJECT_QUEUE + name, [tier.place.object_id]):
+                if record.due_ms == NEEDED:
+                    self._seen[name] += 1
+                    return "" if name == storage_class else _STRANDED.format(name)
         return f"missing: its object at {tier.place.remote} may be deleted"
 
     def run(self, add: AddFinding) -> int:

@@ -2,7 +2,8 @@
 
 Three kinds of queues say what is to be done (app/core/s3/tiers.py). A task is done when the version has the state that
 it asks for, so that repeating one is harmless. The state changes in one transaction, only if the version is still the
-one whose bytes were sent. See docs/internals/background.md.
+one whose bytes were sent. The lease only avoids double work: no change relies on it, or on what was read before the
+change's transaction. See docs/internals/background.md.
 """
 
 import json
@@ -18,6 +19,7 @@ from gevent.event import Event
 from gevent.pool import Pool
 
 from app.core import limits
+from app.core.backup_holds import HELD_MS
 from app.core.cluster.remotes import Tier
 from app.core.errors import (
     ArchivedAtRemote,
@@ -61,6 +63,7 @@ from app.services.storage.reader import ObjectReader, StoredContent
 from app.services.storage.storage_classes import ProfileSelector
 from app.services.storage.writer import ObjectWriter
 from app.services.tiering.fetching import TierFetcher
+from app.services.tiering.object_records import ObjectRecords
 from app.services.tiering.remote_objects import TierObjects
 from app.services.tiering.trial import TrialFailed
 
@@ -69,10 +72,9 @@ LEASE_MS: Final = 120_000
 _SOON_MS: Final = 5_000  # the next attempt after a change of the version
 _AWAY_MS: Final = 10_000  # without attempts, after a remote did not respond
 _NOTED_MS: Final = 2_000  # between two writes of a tier's last error
-_HELD_MS: Final = 60_000  # between two checks of a version that waits for its replication
-_POSTPONED: Final = Task(b"", 0, b"")  # the result of work that has changed its task in the queue itself
-_Work = Callable[[Task], Task | None]
-"""Does a task; returns it when it has to be done later."""
+_WAITING_MS: Final = 60_000  # between two checks of a version that waits for its replication or restore
+_Work = Callable[[Task], int | None]
+"""Does a task; returns when it has to be done again, None if it is done."""
 
 
 class TierStores(NamedTuple):
@@ -114,6 +116,10 @@ class TierCounts:
 
 class _NotNowError(Exception):
     """A task stays as it is: its remote did not respond to another one, or another process works on it by now."""
+
+
+class _RescheduledError(Exception):
+    """A task was changed in its queue, and needs nothing more."""
 
 
 class _VersionGoneError(Exception):
@@ -185,12 +191,20 @@ class TierWorker:
                 return False
             page = self._store.holders_walk(_read_cursor(document), limits.TIER_PAGE)
             for version, _ in page:
-                if version.attributes.storage_class == name.removeprefix(EMPTYING_NOTE) and version.attributes.tier:
-                    with suppress(Conflict, Missing):  # it changed, or is coming back already
-                        self._stores.transitions.queue(version, STANDARD, self._now_ms())
+                with suppress(Conflict, Missing):  # it is gone, or is coming back already
+                    self._empty_version(name.removeprefix(EMPTYING_NOTE), version)
             self._store.note_put(name, _cursor_document(page[-1].cursor) if page else None)
             return True
         return False
+
+    def _empty_version(self, storage_class: str, version: Version) -> None:
+        """Queue a version if it is in the tier. One whose class is no tier's may be there too: see `tier_mend`."""
+        if version.attributes.tier is None:
+            return
+        if version.attributes.storage_class not in self._stores.profiles.tiers():
+            version = self._store.tier_mend(version, self._now_ms())
+        if version.attributes.storage_class == storage_class:
+            self._stores.transitions.queue(version, STANDARD, self._now_ms())
 
     def wait(self) -> None:
         """Return when everything that was begun has ended."""
@@ -211,7 +225,7 @@ class TierWorker:
         if self._backoff.is_waiting(storage_class) or (tier and self._away_until_ms.get(tier.remote, 0) > now_ms):
             return []
         works: tuple[tuple[str, _Work], ...] = (
-            (RESTORE_QUEUE, self._restore),
+            (RESTORE_QUEUE, partial(self._restore, RESTORE_QUEUE + storage_class)),
             (MOVE_QUEUE, self._move),
             *(() if read_pause(self._store) else ((OBJECT_QUEUE, partial(self._delete, storage_class)),)),
         )
@@ -237,12 +251,11 @@ class TierWorker:
         """Do a task, and remove it from its queue unless it has to wait."""
         is_still_due = True
         try:
-            later = self._attempt(storage_class, task, work)
-            if later is None:
-                self._store.tasks_done(queue, [task.task_id])
-            elif later is not task and later is not _POSTPONED:
-                self._store.tasks_put(queue, [later])
-            is_still_due = later is task
+            with suppress(_RescheduledError):
+                self._attempt(storage_class, queue, task, work)
+            is_still_due = False
+        except _NotNowError:
+            pass
         except Exception as error:  # noqa: BLE001 -- reported, and the tier backs off
             self._report(storage_class, f"a task stays queued: {describe_error(error)}")
         finally:
@@ -252,23 +265,37 @@ class TierWorker:
             elif not self._backoff.is_waiting(storage_class):
                 self._backoff.succeed(storage_class)
 
-    def _attempt(self, storage_class: str, task: Task, work: _Work) -> Task | None:
+    def _attempt(self, storage_class: str, queue: str, task: Task, work: _Work) -> None:
         try:
-            return work(task)
-        except _NotNowError:
-            return task
+            again_ms = work(task)
+        except (_NotNowError, _RescheduledError):
+            raise
         except _VersionGoneError:
-            return None
+            again_ms = None
         except Conflict:
-            return task._replace(due_ms=self._now_ms() + _SOON_MS)
+            again_ms = self._now_ms() + _SOON_MS
         except Exception as error:  # noqa: BLE001 -- the other tasks continue
             if isinstance(error, S3Error) and error.code == "SlowDown":  # no memory, or old bytes are being released
-                return task._replace(due_ms=self._now_ms() + _SOON_MS)
-            if isinstance(error, Missing) and self._is_gone(task):
-                return None
-            self.counts.failed += 1
-            self._report(storage_class, f"{self._subject(task)}: {describe_error(error)}")
-            return _next_attempt(task, self._now_ms())
+                again_ms = self._now_ms() + _SOON_MS
+            elif isinstance(error, Missing) and self._is_gone(task):
+                again_ms = None
+            else:
+                self.counts.failed += 1
+                self._report(storage_class, f"{self._subject(task)}: {describe_error(error)}")
+                self._postpone(queue, task, partial(_next_attempt, now_ms=self._now_ms()))
+                return
+        if again_ms is not None:
+            self._postpone(queue, task, lambda queued: queued._replace(due_ms=again_ms))
+        elif queue.startswith(OBJECT_QUEUE):
+            self._store.tasks_finish(queue, [task])
+        else:
+            self._store.tier_task_end(queue, task, self._now_ms())
+
+    def _postpone(self, queue: str, task: Task, later: Callable[[Task], Task]) -> None:
+        """Change the task as it is queued now, since a request may have replaced it. An object that has become needed
+        or held stays so."""
+        with suppress(Missing):
+            self._store.task_amend(queue, task.task_id, lambda now: later(now) if now.due_ms < HELD_MS else now)
 
     def _is_gone(self, task: Task) -> bool:
         """Whether the task is for a version that was deleted or replaced. Missing alone does not prove that: it may
@@ -315,7 +342,7 @@ class TierWorker:
 
     # --- to a tier
 
-    def _move(self, task: Task) -> Task | None:
+    def _move(self, task: Task) -> int | None:
         todo = TierTask.read(task)
         version = self._find(todo)
         state = version.attributes.tier
@@ -324,57 +351,65 @@ class TierWorker:
         if wanted == version.attributes.storage_class and (state is None or state.place is not None):
             return None  # moved already, or restored permanently
         if tier is None:
-            if state is not None and state.place is None:
+            if wanted == version.attributes.storage_class:
                 self._change(version, wanted, None)  # the tier was removed meanwhile
             return None
         bucket = self._bucket(version)
+        if state is not None and state.restoring:
+            self._store.tier_mend(version, self._now_ms())  # so that the wait ends
+            return self._now_ms() + _WAITING_MS
         if tier.archive and tier.remote_class and awaits_replication(self._store, bucket, version):
-            return task._replace(due_ms=self._now_ms() + _HELD_MS)  # once there, replication could not read it
-        queue, begun = OBJECT_QUEUE + wanted, todo.sent
-        if begun is not None:
-            self._store.tasks_put(queue, [begun.queued(0)])  # what an interrupted attempt left
+            return self._now_ms() + _WAITING_MS  # once there, replication could not read it
+        if todo.sent is not None:
+            ObjectRecords(self._store, wanted).give_up(todo.sent)  # what an interrupted attempt left
+        self._commit_move(bucket, version, tier, self._send(bucket, version, tier))
+        self.counts.moved += 1
+        self.counts.moved_bytes += version.size
+        return None
+
+    def _send(self, bucket: Bucket, version: Version, tier: Tier) -> Task:
+        """Make a remote object of a version. Returns its complete record, with the deadline that is stored."""
+        records = ObjectRecords(self._store, tier.storage_class)
+        begun: SentObject | None = None
+        record: Task | None = None
 
         def remember(sent: SentObject) -> None:
-            nonlocal begun
+            nonlocal begun, record
             if not self._lease.hold():
                 raise _NotNowError
             begun = sent
-            self._store.tasks_put(queue, [sent.queued(self._now_ms() + limits.TIER_ATTEMPT_MS_MAX)])
-            self._store.tasks_put(MOVE_QUEUE + wanted, [todo._replace(sent=sent).queued(task.due_ms)])
+            record = records.sending(sent, record, self._now_ms())
+            with suppress(Missing):  # another process has ended the task
+                self._store.task_amend(MOVE_QUEUE + tier.storage_class, version.ref_id, partial(_with_sent, sent))
 
         try:
             with self._talking_to(tier.remote):
                 sent = self._stores.objects.send(version, bucket, tier, remember)
         except BaseException:
             if begun is not None:
-                self._store.tasks_put(queue, [begun.queued(0)])
+                records.give_up(begun)
             raise
-        self._commit_move(bucket, version, tier, sent)
-        self.counts.moved += 1
-        self.counts.moved_bytes += version.size
-        return None
+        assert record is not None
+        return sent.queued(record.due_ms)
 
-    def _commit_move(self, bucket: Bucket, version: Version, tier: Tier, sent: SentObject) -> None:
+    def _commit_move(self, bucket: Bucket, version: Version, tier: Tier, record: Task) -> None:
         """Let the version refer to the object. A restored copy of it stays here. Raises Conflict, Missing.
 
-        The object's task is only changed with the version: a process that took over may have deleted the object.
+        The object's record is only changed with the version: a process that took over may have deleted the object.
         """
-        queue, old = OBJECT_QUEUE + tier.storage_class, version.attributes.tier
-        restored_ms = old.restored_ms if old is not None and old.place is None else 0
-        state = TierState(tier.archive, tier.hides_size, sent.place, 0, restored_ms)
+        sent, old = SentObject.read(record), version.attributes.tier
+        state = TierState(tier.archive, tier.hides_size, sent.place, 0, old.restored_ms if old is not None else 0)
         event = "" if version.attributes.storage_class == tier.storage_class else "LifecycleTransition"
         try:
             announce = self._event(bucket, event)
-            self._store.tier_change(
-                TierChange(version, tier.storage_class, state, self._now_ms(), announce, sent.queued(0).body)
-            )
+            self._store.tier_change(TierChange(version, tier.storage_class, state, self._now_ms(), announce, record))
         except (Conflict, Missing):
-            self._store.tasks_put(queue, [sent.queued(0)])
+            ObjectRecords(self._store, tier.storage_class).give_up(sent)
             raise
 
     # --- back from a tier
 
-    def _restore(self, task: Task) -> Task | None:
+    def _restore(self, queue: str, task: Task) -> int | None:
         """Restore a version, or remove the restored copy when its days are over."""
         todo = TierTask.read(task)
         version = self._find(todo)
@@ -383,14 +418,13 @@ class TierWorker:
             return None
         if state.restoring:
             try:
-                return self._bring_back(version, state, todo)
+                self._bring_back(version, state, todo)
             except ArchivedAtRemote:
                 assert state.place is not None
                 self._stores.objects.restore(state.place)
-                return _next_attempt(task, self._now_ms())
-        if state.restored_ms > self._now_ms():
-            return task._replace(due_ms=state.restored_ms)
-        if state.restored_ms:
+                self._postpone(queue, task, partial(_next_attempt, now_ms=self._now_ms()))
+                raise _RescheduledError from None
+        elif 0 < state.restored_ms <= self._now_ms():
             if state.place is not None:
                 with self._talking_to(state.place.remote):
                     self._stores.objects.require_present(state.place)  # otherwise this is the last copy
@@ -398,24 +432,22 @@ class TierWorker:
             self._change(version, version.attributes.storage_class, state._replace(restored_ms=0), event)
         return None
 
-    def _bring_back(self, version: Version, state: TierState, todo: TierTask) -> Task | None:
+    def _bring_back(self, version: Version, state: TierState, todo: TierTask) -> None:
         bucket = self._bucket(version)
         for content in self._stores.reader.stored_contents(version):
             if not version.attributes.is_here and not self._store.content_is_held(content.ref_id):
                 assert state.place is not None
                 with self._talking_to(state.place.remote):
                     self._fetch(bucket, version, content)
-        event, later = self._event(bucket, "ObjectRestore:Completed"), None
+        event = self._event(bucket, "ObjectRestore:Completed")
         if state.restoring == FOR_GOOD:
             self._change(version, todo.storage_class or STANDARD, None, event)
         else:
             until_ms = self._settings.clock.due_ms(self._now_ms(), state.restoring)
             restored = state._replace(restoring=0, restored_ms=until_ms)
             self._change(version, version.attributes.storage_class, restored, event)
-            later = TierTask.of(version).queued(until_ms)
         self.counts.restored += 1
         self.counts.restored_bytes += version.size
-        return later
 
     def _fetch(self, bucket: Bucket, version: Version, content: StoredContent) -> None:
         """Store one content of a version here again, as it was."""
@@ -433,14 +465,16 @@ class TierWorker:
 
     # --- objects that no version needs
 
-    def _delete(self, storage_class: str, task: Task) -> Task | None:
+    def _delete(self, storage_class: str, task: Task) -> int | None:
         sent = SentObject.read(task)
+        if not ObjectRecords(self._store, storage_class).claim(task):
+            raise _RescheduledError
         if self._is_needed(sent):
             self._settings.failed(f"the remote object of {sent.source} was due for deletion but is in use: run fsck")
-            return task._replace(due_ms=NEEDED)
+            return NEEDED
         queue = OBJECT_QUEUE + storage_class
         if sent.place.etag and hold_tier_object(self._store, queue, task, sent.size, self._now_ms()):
-            return _POSTPONED
+            raise _RescheduledError
         with self._talking_to(sent.place.remote):
             self._stores.objects.delete(sent)
         return None
@@ -500,6 +534,10 @@ def _read_cursor(document: bytes) -> HolderCursor | None:
         return None
     bucket_id, key, position = json.loads(document)
     return b64decode(bucket_id), b64decode(key), position if isinstance(position, int) else b64decode(position)
+
+
+def _with_sent(sent: SentObject, task: Task) -> Task:
+    return TierTask.read(task)._replace(sent=sent).queued(task.due_ms)
 
 
 def _next_attempt(task: Task, now_ms: int) -> Task:

@@ -183,7 +183,7 @@ def test_upload_of_interrupted_transition_is_deleted(tiers: Tiers, monkeypatch: 
     class Killed(BaseException):
         """Ends a greenlet as kill -9 does: nothing more is written."""
 
-    for method in ("tier_change", "tasks_put"):  # after the last byte; then before the first
+    for method in ("tier_change", "tasks_add"):  # after the last byte; then before the first
         with monkeypatch.context() as patched:
             patched.setattr(tiers.zapfs.store, method, lambda *_: (_ for _ in ()).throw(Killed()))
             patched.setattr("gevent.hub.Hub.print_exception", lambda *_: None)
