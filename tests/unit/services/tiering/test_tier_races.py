@@ -46,6 +46,20 @@ def run(worker):
     worker.wait()
 
 
+def stalled_commit(tiers, monkeypatch):
+    """Let the worker send a version, and return the call that would commit its move."""
+    store, changes = tiers.zapfs.store, []
+
+    def stall(change):
+        changes.append(change)
+        raise TimeoutError
+
+    with monkeypatch.context() as patched:
+        patched.setattr(store, "tier_change", stall)
+        run(tiers.worker)
+    return lambda: store.tier_change(*changes)
+
+
 def empty(tiers, storage_class):
     tiers.admin().empty(storage_class)
     while tiers.worker.empty():
@@ -67,10 +81,11 @@ def test_a_restore_during_the_expiry_of_a_copy_runs(tiers, monkeypatch):
     tiers.work(2)
     tiers.restore(1)
     tiers.work(1)
-    tiers.zapfs.now_ms = tiers.current().attributes.tier.restored_ms  # so that both tasks are equal
+    tiers.zapfs.now_ms += 2 * DAY_MS
     once(monkeypatch, tiers.zapfs.store, "tier_change", after=lambda: tiers.restore(1))
     tiers.work(3)
     assert tiers.zapfs.get(b"k") == DATA
+    assert not tiers.current().attributes.tier.restoring
 
 
 def test_a_permanent_restore_during_the_end_of_another_one_does_not_wait_for_the_expiry(tiers, monkeypatch):
@@ -99,23 +114,14 @@ def test_a_move_to_another_tier_keeps_a_restore_and_its_days(tiers):
 def test_a_late_commit_keeps_its_object_from_the_next_worker(tiers, monkeypatch):
     monkeypatch.setattr(type(tiers.worker), "_is_needed", lambda *_: False)  # as below 1,000 newer versions
     tiers.put(DATA)
-    store, changes = tiers.zapfs.store, []
-    commit = store.tier_change
-
-    def stall(change):
-        changes.append(change)
-        raise TimeoutError
-
-    monkeypatch.setattr(store, "tier_change", stall)
-    run(tiers.worker)
-    monkeypatch.setattr(store, "tier_change", commit)
+    store, commit = tiers.zapfs.store, stalled_commit(tiers, monkeypatch)
     tiers.zapfs.later(LEASE_MS // 1000 + 1)
-    once(monkeypatch, store, "holder", after=lambda: commit(changes[0]))
+    once(monkeypatch, store, "holder", after=commit)
     other = tiers.make_worker("other")
     for _ in range(3):
         run(other)
         tiers.zapfs.later(60)
-    assert store.tasks_get(OBJECT_QUEUE + "COLD", [changes[0].tier.place.object_id])[0].due_ms == NEEDED
+    assert [task.due_ms for task in store.tasks_scan(OBJECT_QUEUE + "COLD", b"", 9)] == [NEEDED]
     assert (tiers.zapfs.get(b"k"), len(list(tiers.remote.objects()))) == (DATA, 1)
 
 
@@ -142,17 +148,13 @@ def test_no_record_returns_from_deletion_or_loses_what_backups_need(tiers):
 
 def test_a_commit_that_stalls_beyond_the_deadline_is_refused_once_the_deletion_has_begun(tiers, monkeypatch):
     tiers.put(DATA)
-    store, changes = tiers.zapfs.store, []
-    commit = store.tier_change
-    monkeypatch.setattr(store, "tier_change", lambda change: changes.append(change))
-    run(tiers.worker)
+    commit = stalled_commit(tiers, monkeypatch)
     tiers.zapfs.now_ms += limits.TIER_ATTEMPT_MS_MAX
-    (record,) = store.tasks_scan(OBJECT_QUEUE + "COLD", b"", 9)[:1]
-    late = next(change for change in changes if change.tier.place.object_id == record.task_id)
+    (record,) = tiers.zapfs.store.tasks_scan(OBJECT_QUEUE + "COLD", b"", 9)
 
     def commit_late():
         with pytest.raises(Conflict):
-            commit(late)
+            commit()
 
     once(monkeypatch, tiers.remote, "call", before=commit_late)
     tiers.worker._delete("COLD", record)
