@@ -9,6 +9,7 @@ from app.core.errors import Conflict, S3Error
 from app.core.model import FOR_GOOD
 from app.core.s3.lifecycle import DAY_MS
 from app.core.s3.tiers import NEEDED, OBJECT_QUEUE, RESTORE_QUEUE, SentObject
+from app.ports.remotes import RemoteRefusal
 from app.services.fsck import ConsistencyCheck
 from app.services.tiering.check import TierCheck
 from app.services.tiering.object_records import ObjectRecords
@@ -103,12 +104,23 @@ def test_a_move_to_another_tier_keeps_a_restore_and_its_days(tiers):
     tiers.work(2)
     tiers.restore(2)
     tiers.transitions.queue(tiers.current(), "FROZEN", tiers.zapfs.now_ms)
-    tiers.remote.fails["get_object"] = 1
+    refusals = [RemoteRefusal("InternalError", 500, "not now")]
+    tiers.remote.errors["get_object"] = lambda **_: refusals.pop() if refusals else None
     tiers.work(4)
     assert (tiers.current().attributes.storage_class, tiers.zapfs.get(b"k")) == ("FROZEN", DATA)
     tiers.zapfs.now_ms += 3 * DAY_MS
     tiers.work(2)
     assert (tiers.refusal(), tiers.zapfs.blob_count()) == ("InvalidObjectState", 0)
+
+
+def test_a_failed_attempt_does_not_overwrite_a_newer_request(tiers, monkeypatch):
+    tiers.put(DATA, "FROZEN")
+    tiers.work(2)
+    tiers.restore(1)
+    tiers.remote.fails["get_object"] = 1
+    once(monkeypatch, tiers.remote, "call", before=lambda: tiers.transitions.queue(tiers.current(), "STANDARD_IA", 0))
+    tiers.work(3)
+    assert tiers.current().attributes.storage_class == "STANDARD_IA"
 
 
 def test_a_late_commit_keeps_its_object_from_the_next_worker(tiers, monkeypatch):
