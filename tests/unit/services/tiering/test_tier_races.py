@@ -9,7 +9,6 @@ from app.core.errors import Conflict, S3Error
 from app.core.model import FOR_GOOD
 from app.core.s3.lifecycle import DAY_MS
 from app.core.s3.tiers import NEEDED, OBJECT_QUEUE, RESTORE_QUEUE, SentObject
-from app.ports.remotes import RemoteRefusal
 from app.services.fsck import ConsistencyCheck
 from app.services.tiering.check import TierCheck
 from app.services.tiering.object_records import ObjectRecords
@@ -104,8 +103,9 @@ def test_a_move_to_another_tier_keeps_a_restore_and_its_days(tiers):
     tiers.work(2)
     tiers.restore(2)
     tiers.transitions.queue(tiers.current(), "FROZEN", tiers.zapfs.now_ms)
-    refusals = [RemoteRefusal("InternalError", 500, "not now")]
-    tiers.remote.errors["get_object"] = lambda **_: refusals.pop() if refusals else None
+    (task,) = tiers.zapfs.store.tasks_scan(RESTORE_QUEUE + "COLD", b"", 9)
+    retry = task._replace(due_ms=task.due_ms + 10_000)
+    tiers.zapfs.store.tasks_put(RESTORE_QUEUE + "COLD", [retry])
     tiers.work(4)
     assert (tiers.current().attributes.storage_class, tiers.zapfs.get(b"k")) == ("FROZEN", DATA)
     tiers.zapfs.now_ms += 3 * DAY_MS
