@@ -53,6 +53,7 @@ _ADDRESS_SECONDS: Final = 20.0  # without its address, before the node stops its
 _STABLE_SECONDS: Final = 60.0
 _STOP_MARGIN_SECONDS: Final = 15.0  # beyond shutdown_timeout_s
 _DATABASE_STOP_SECONDS: Final = 14.5 * 60  # the member allows its server 14 minutes
+_ROSTER_SOURCES: Final = (MANAGER, GATEWAY, FILE_HOST)
 _STOPS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 _SHARED_MODULES: Final = (
     *inherited_config.GUNICORN_MODULES,
@@ -165,6 +166,8 @@ class NodeSupervisor:
             if signal.getsignal(number) is not signal.SIG_IGN:  # stays ignored under nohup
                 signal.signal(number, self._stop_asked)
         signal.signal(signal.SIGCHLD, lambda *_: None)
+        for kind in _ROSTER_SOURCES:  # a power failure can have damaged these files, and each role writes its own again
+            received_roster_file(self._plan.data_dir(kind)).unlink(missing_ok=True)
         self._apply(self._plan)
         reason = ""
         try:
@@ -208,7 +211,7 @@ class NodeSupervisor:
     def _follow_roster(self) -> None:
         """Save a newer roster durably, and only then act on it."""
         plan = self._plan
-        for path in (plan.data_dir(kind) for kind in (MANAGER, GATEWAY, FILE_HOST) if self._children[kind].process):
+        for path in (plan.data_dir(kind) for kind in _ROSTER_SOURCES if self._children[kind].process):
             with suppress(FileNotFoundError):  # the role has none yet, or is starting again
                 found = received_roster_file(path).stat()
                 if self._received.get(path) != (found.st_ino, found.st_mtime_ns):
