@@ -11,8 +11,11 @@ from app.core.cluster.site import FOLLOWER, FORMER, PRIMARY, Site, SiteAddress
 from app.core.cluster.site_status import FollowRequest, PromoteRequest, SitePreview, SiteStatus, status_of
 from app.core.cluster.state import DEFAULT_KMS_ALIAS, SECOND_SITE, SSE_S3_KEY
 from app.core.errors import CommandRefused, StoreError
+from app.core.garbage_collection import PAUSE_NOTE, PROMOTION_PAUSE, Pause
 from app.core.harm import DELETED, OUTDATED, Harm, require_consent, summarize
 from app.core.model import iso_time
+from app.services.background.lifecycle_pass import has_lifecycle_rules
+from app.services.background.pauses import add_pause, read_pause
 from app.services.isolation import is_isolated
 from app.services.jobs.queue import JobQueue
 from app.sites.comparisons import AUDIT, request_comparison
@@ -219,12 +222,16 @@ class SiteAdmin:
         harm = Harm(DELETED, f"{lost}, which may be missing here", 0, complete=False)
         preview = SitePreview(summarize([harm], request.allow), evidence=evidence, complete_ms=complete_ms)
         if request.dry_run:
-            return preview
+            return preview._replace(pauses_lifecycle=has_lifecycle_rules(local.store))
         require_consent(preview.harm)
         site = self._require_follower()
+        earlier, pause = read_pause(local.store), Pause(PROMOTION_PAUSE, local.now_ms(), lifecycle=True)
+        add_pause(local.store, pause)  # in any case, because rules can arrive until the marks stop the copier
         kept = Site(PRIMARY, term=site.term, sealed_key=site.sealed_key, peer=site.peer, own_keys=site.own_keys)
         local.replace(site, replace(kept, since_ms=local.now_ms(), complete_ms=complete_ms, peer_role=FORMER))
-        local.apply_marks(_COMMAND_MARKING_SECONDS)
+        if not local.apply_marks(_COMMAND_MARKING_SECONDS) or has_lifecycle_rules(local.store):
+            return preview._replace(pauses_lifecycle=True)
+        local.store.note_put(PAUSE_NOTE, earlier and earlier.encode())
         return preview
 
     def _reclaim(self, site: Site, request: PromoteRequest) -> SitePreview:

@@ -16,6 +16,8 @@ from app.core.cluster.site_status import FollowerProgress
 from app.core.cluster.state import SECOND_SITE
 from app.core.errors import CommandRefused, Corrupt, S3Error, StoreError, Unavailable
 from app.core.s3.versions import MIGRATION_CONFIG
+from app.services.background.lifecycle_pass import has_lifecycle_rules
+from app.services.background.pauses import read_pause
 from app.services.isolation import is_isolated
 from app.services.jobs.queue import JobQueue
 from app.services.lookups import read_note
@@ -163,6 +165,12 @@ class LinkServer:
         """Before a planned switch: this site must be able to follow the caller."""
         local = self._local
         site = local.site
+        if (pause := read_pause(local.store)) and pause.lifecycle and has_lifecycle_rules(local.store):
+            raise CommandRefused(
+                "InvalidState",
+                "lifecycle rules are paused at the primary, and a switch would start them. Review them there, and run "
+                "`zapfs admin gc resume`",
+            )
         address = checked_address(url, authorities) if url else site.peer
         try:
             found = local.link(site, address=address).hello()

@@ -251,10 +251,17 @@ class SiteWorld:
     def fail_over_and_back(self) -> None:
         """Both sites accept writes while the link is cut. Then the former primary follows the promoted one."""
         pair = self.pair
+        for name in bucket_names(pair.primary):
+            if self._chance.random() < 0.5:
+                pair.primary.expire_everything(name)
         self._copy_amid_faults()
         pair.network.is_cut = True
         self._write()
         complete_ms = pair.promote_by_force().complete_ms
+        promoted = stored_state(pair.primary)
+        pair.primary.run_lifecycle()
+        assert stored_state(pair.primary) == promoted
+        pair.primary.zapfs.gc.resume()
         if complete_ms:
             self._ledger.check(pair.primary, complete_ms)
         s3_view(pair.primary)  # every version is readable

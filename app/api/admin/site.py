@@ -92,7 +92,7 @@ class SitePreviewShape(Shape):
     `harm`: only the operator's root user gets examples. `is_planned`: the primary responds, and hands over; the status
     shows when it is done. `evidence`: the state of the primary. `complete_ms`: as in the status. `generated_key`: the
     access key that was generated to administer this follower. `unfollowed_keys`: root access keys of the primary that
-    never leave it.
+    never leave it. `pauses_lifecycle`: lifecycle rules and garbage collection are paused after a forced promotion.
     """
 
     harm: list[HarmShape]
@@ -101,6 +101,7 @@ class SitePreviewShape(Shape):
     complete_ms: int
     generated_key: str
     unfollowed_keys: list[str]
+    pauses_lifecycle: bool
 
 
 class SiteActions(Protocol):
@@ -181,4 +182,5 @@ def _preview_shape(preview: SitePreview, request: AdminRequest) -> SitePreviewSh
         complete_ms=preview.complete_ms,
         generated_key=preview.generated_key,
         unfollowed_keys=list(preview.unfollowed_keys),
+        pauses_lifecycle=preview.pauses_lifecycle,
     )

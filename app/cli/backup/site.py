@@ -30,6 +30,10 @@ _POLL_SECONDS: Final = 0.5
 _OUTAGE_SECONDS_MAX: Final = 120.0  # without a status, while this site restarts
 _PEER_SECONDS_MAX: Final = 30.0  # for the other site to take its role after a planned switch
 _DRY_RUN: Final = "dry run, nothing was changed"
+_PAUSED: Final = (
+    "the promotion pauses lifecycle rules and garbage collection: review the rules, which came from the other site, "
+    "and then run `zapfs admin gc resume`"
+)
 Json = Mapping[str, Any]
 
 
@@ -230,4 +234,5 @@ def _promotion_lines(preview: Json) -> list[str]:
     if preview["is_planned"]:
         return [f"planned switch: {preview['evidence']}, so no write is lost"]
     complete = [f"every write before {iso_time(preview['complete_ms'])} is here"] if preview["complete_ms"] else []
-    return [f"forced promotion: {preview['evidence']}", *complete]
+    paused = [_PAUSED] if preview.get("pauses_lifecycle") else []  # releases up to 0.6.0 lack the field
+    return [f"forced promotion: {preview['evidence']}", *complete, *paused]

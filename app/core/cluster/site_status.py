@@ -102,6 +102,7 @@ class SitePreview(NamedTuple):
     complete_ms: int = 0
     generated_key: str = ""
     unfollowed_keys: tuple[str, ...] = ()
+    pauses_lifecycle: bool = False
 
 
 def status_of(site: Site, progress: FollowerProgress, identities: str, now_ms: int) -> SiteStatus:

@@ -18,7 +18,7 @@ from app.core import limits
 from app.core.callbacks import always_false
 from app.core.errors import CommandRefused, StoreError
 from app.core.foreign_text import inert
-from app.core.garbage_collection import RESTORE_PAUSE, RESTORED_DATABASE, Pause
+from app.core.garbage_collection import PROMOTION_PAUSE, RESTORE_PAUSE, RESTORED_DATABASE, Pause
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.health.verdict import joined, line_of
@@ -105,6 +105,8 @@ class GcSafety:
         if self.paused:
             is_restored = self.pause_reason in (RESTORE_PAUSE, RESTORED_DATABASE)
             first = "first run zapfs fsck, and review the lifecycle rules; " if is_restored else ""
+            if self.pause_reason == PROMOTION_PAUSE:
+                first = "first review the lifecycle rules, which came from the other site; "
             yield codes.GC_PAUSED(
                 f"garbage collection is paused ({inert(self.pause_reason)})",
                 remedy=f"{first}to resume it, run zapfs admin gc resume",

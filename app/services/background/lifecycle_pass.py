@@ -180,3 +180,8 @@ def forget_other_buckets(store: MetadataStore, bucket_ids: Container[str]) -> No
                 if name.removeprefix(prefix) not in bucket_ids:
                     store.note_put(name, None)
             after = page[-1][0]
+
+
+def has_lifecycle_rules(store: MetadataStore) -> bool:
+    """Whether any bucket has some. Raises StoreError."""
+    return bool(store.buckets_configured(CONFIG_KIND, "", 1))

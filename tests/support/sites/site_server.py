@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from types import SimpleNamespace
 from zlib import crc32
@@ -15,7 +15,15 @@ from app.core.cluster.commands import PutRoot
 from app.core.cluster.site import Site
 from app.core.cluster.site_status import SiteStatus, follower_conditions
 from app.core.model import Bucket, Version
+from app.core.s3.lifecycle import LifecycleClock, normalize_lifecycle
 from app.operations.node.credentials import command_submitter
+from app.services.background.lifecycle import (
+    LifecycleActions,
+    LifecycleSettings,
+    LifecycleSweeper,
+    StorageClassTransitions,
+)
+from app.services.events import system_event_tasks
 from app.services.iam.iam import DryRunCluster
 from app.services.kms import KmsKeys
 from app.services.snapshots.admin import Snapshots
@@ -148,6 +156,22 @@ class SiteServer:
     def wait_for_transfers(self) -> None:
         if self.following.follower is not None:
             self.following.follower.copier.wait()
+
+    def run_lifecycle(self) -> None:
+        """As the job does at a primary."""
+        transitions = StorageClassTransitions(self.store, ())
+        actions = LifecycleActions(self.store, self.zapfs.sources, transitions, system_event_tasks)
+        settings = LifecycleSettings("node", LifecycleClock(), 0, do_nothing)
+        LifecycleSweeper(self.store, self.zapfs.sources, actions, settings).run()
+
+    def expire_everything(self, bucket: str) -> None:
+        """Add a lifecycle rule that is due for all objects."""
+        rule = (
+            "<Rule><Filter/><Status>Enabled</Status><Expiration><Date>2020-01-01T00:00:00Z</Date></Expiration></Rule>"
+        )
+        document = normalize_lifecycle(f"<LifecycleConfiguration>{rule}</LifecycleConfiguration>".encode(), bool)
+        bucket_id = self.store.bucket_get(bucket).bucket_id
+        self.store.bucket_amend(bucket_id, lambda old: replace(old, configs={**old.configs, "lifecycle": document}))
 
     def collect_garbage(self) -> None:
         """Expire snapshots, and delete the data that has been released for long enough."""

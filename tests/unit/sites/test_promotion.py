@@ -7,9 +7,11 @@ from app.core.cluster.site import FOLLOWER, FORMER, HANDOVER, PRIMARY
 from app.core.cluster.site_status import PromoteRequest
 from app.core.cluster.state import SSE_S3_KEY
 from app.core.errors import CommandRefused
+from app.core.garbage_collection import Pause
 from app.core.harm import DELETED, UNREADABLE
 from app.core.model import iso_time
 from app.core.snapshot_rules import alias_of
+from app.services.background.pauses import add_pause, read_pause
 from app.sites.admin import SWITCH_MS
 from tests.support.in_process_server import noise
 from tests.support.job_server import SSE_S3
@@ -112,3 +114,37 @@ def test_a_former_primary_with_a_conflicting_compliance_version_cannot_follow(pa
     pair.primary.ok("PUT", "/locked/k", b"second")
     with pytest.raises(CommandRefused, match="has a COMPLIANCE lock"):
         pair.follow(DELETED)
+
+
+def test_a_forced_promotion_pauses_the_lifecycle_rules_that_the_primary_sent(pair):
+    pair.primary.ok("PUT", "/bucket/kept", b"data")
+    pair.primary.expire_everything("bucket")
+    pair.drain()
+    assert pair.follower.admin.promote(PromoteRequest(force=True, dry_run=True)).pauses_lifecycle
+    assert read_pause(pair.follower.store) is None
+    assert pair.promote_by_force().pauses_lifecycle
+    pair.primary.run_lifecycle()
+    assert pair.primary.ok("GET", "/bucket/kept").body == b"data"
+    assert "review the lifecycle rules" in next(pair.primary.zapfs.gc.conditions()).remedy
+    pair.primary.zapfs.gc.resume()
+    pair.primary.run_lifecycle()
+    assert pair.primary.send("GET", "/bucket/kept").status == 404
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+def test_a_forced_promotion_without_lifecycle_rules_leaves_the_pause_as_it_was(pair, is_paused):
+    if is_paused:
+        pair.follower.zapfs.gc.pause("copying the disks")
+    before = read_pause(pair.follower.store)
+    assert not pair.promote_by_force().pauses_lifecycle
+    assert read_pause(pair.primary.store) == before
+
+
+def test_a_planned_switch_does_not_start_rules_that_are_paused_at_the_primary(pair):
+    add_pause(pair.primary.store, Pause("a wrong rule", 0, lifecycle=True))
+    pair.primary.expire_everything("bucket")
+    pair.drain()
+    with pytest.raises(CommandRefused, match="lifecycle rules are paused at the primary"):
+        pair.begin_switch()
+    pair.primary.zapfs.gc.resume()
+    pair.switch()
