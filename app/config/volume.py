@@ -8,11 +8,9 @@ from typing import Final
 
 from app.config import values as form
 from app.config.settings import Settings
+from app.runtime.minio_drives import HIDDEN, MINIO_SYSTEM
 from app.runtime.new_directories import is_litter
 
-HIDDEN: Final = ".zapfs"
-"""The data directory within a volume. No bucket can have this name."""
-MINIO_SYSTEM: Final = ".minio.sys"
 MINIO_INDEX: Final = "minio-index.db"
 """In the data directory, from the start of a takeover until MinIO's files are deleted."""
 _MARKER: Final = "zapfs.json"

@@ -13,6 +13,7 @@ from typing import Final
 
 from app.runtime import mounts
 from app.runtime.durable_files import sync_directory, write_whole
+from app.runtime.minio_drives import why_in_bucket
 
 _PROBE: Final = ".zapfs-probe-"
 _LITTER: Final = (
@@ -32,13 +33,26 @@ def is_litter(name: str) -> bool:
 
 
 def why_unsuitable(path: Path) -> str:
-    """An error message if a directory cannot hold databases, else "". Creates it unless its mount is missing.
+    """An error message if a new directory cannot hold data, else "". Creates it unless it is misplaced.
+
+    Raises OSError if it is not writable.
+    """
+    if problem := why_misplaced(path):
+        return problem
+    path.mkdir(parents=True, exist_ok=True)
+    return why_unsupported(path)
+
+
+def why_misplaced(path: Path) -> str:
+    """An error message if a new directory is below a missing mount, or where MinIO could delete it; else ""."""
+    return mounts.missing_mount(path) or why_in_bucket(path)
+
+
+def why_unsupported(path: Path) -> str:
+    """An error message if the file system of a directory cannot hold databases, else "".
 
     Raises OSError if it is not writable. No test can show whether a successful sync reaches the disk.
     """
-    if problem := mounts.missing_mount(path):
-        return problem
-    path.mkdir(parents=True, exist_ok=True)
     for feature, probe in _FEATURES.items():
         with _probe_file(path) as (fd, file):
             write_whole(fd, bytes(mmap.PAGESIZE))

@@ -439,7 +439,7 @@ groups:
           or max by (job) (
           zapfs_condition{code=~"checkpoint_failed|control_backup_failed|key_deletion_waiting|repair_paused"}
           or zapfs_condition{code=~"backup_hold_ended|recovery_file_outdated|rule_stopped|directory_unchecked"}
-          or zapfs_condition{code=~"directory_dn_missing|overloaded|ports_blocked|mariadb_outdated"}
+          or zapfs_condition{code=~"directory_dn_missing|in_minio_drive|overloaded|ports_blocked|mariadb_outdated"}
           or zapfs_condition{code=~"backup_not_scheduled|backup_outdated|managers_disagree|topology_unreachable"}
           or zapfs_condition{code=~"backup_missing|backup_shrunk|backup_lock_expiring"}
           or zapfs_condition{code=~"move_blocked|conversion_incomplete|duplicate_host|foreign_device|state_rolled_back"}

@@ -9,6 +9,7 @@ from app.api.admin.probes import Probes
 from app.core.health.conditions import Condition
 from app.core.health.verdict import SHARDS
 from app.operations.clock import now_ms
+from app.operations.node import minio_watch
 from app.ports.cluster import Cluster
 from app.runtime import processors
 from app.runtime.telemetry import metrics
@@ -52,6 +53,9 @@ def publish(running: WorkerProcess, health: HealthRegistry, components: Sequence
     counters = CounterWatch(lambda: NodeCounts(*running.offload.call(metrics.node_totals)))
     running.run_every("counters", SAMPLE_SECONDS, counters.sample)
     running.conditions.append(counters.conditions)
+    minio = minio_watch.MinioWatch(running.config.settings)
+    running.run_job("MinIO drives", minio_watch.CHECK_SECONDS, minio.step).run_now()
+    running.conditions.append(minio.conditions)
     health.add("node", partial(own_conditions, running))
     for component in components:
         if component.conditions is not None:

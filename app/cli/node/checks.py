@@ -17,7 +17,7 @@ from app.core.health.database_space import member_space
 from app.core.memory_budgets import galera_cache, redo_log
 from app.operations.node.data_dir import CannotStart, DataDir, inspect_data_dir, read_owner
 from app.runtime import mounts
-from app.runtime.new_directories import is_litter, why_unsuitable
+from app.runtime.new_directories import is_litter, why_misplaced, why_unsupported
 
 _TIME_ERROR: Final = 5  # adjtimex(2)
 _TIMEX_BYTES: Final = 256
@@ -123,7 +123,7 @@ def directory_problems(paths: Sequence[Path]) -> Iterator[str]:
     """Why these directories are unsuitable for data."""
     for path in paths:
         try:
-            problem = mounts.missing_mount(path) or why_unsuitable(mounts.nearest_existing(path))
+            problem = why_misplaced(path) or why_unsupported(mounts.nearest_existing(path))
         except OSError as error:
             problem = (
                 f"{path} cannot be created or written: {error.strerror}. Run this command as root, or choose another"

@@ -757,6 +757,12 @@ NODE_TLS_MISMATCH: Final = ConditionKind(
     "some nodes cannot exchange data because of their node_tls",
     "use compatible values on all nodes; see docs/reference/tls.md",
 )
+IN_MINIO_DRIVE: Final = ConditionKind(
+    "in_minio_drive",
+    WARNING,
+    "a directory of ZapFS is in a drive of MinIO, which can erase it as an empty bucket",
+    "do not remove that bucket in MinIO; rename the directory as docs/reference/migrating.md describes",
+)
 FILES_SET_ASIDE: Final = ConditionKind(
     "files_set_aside",
     WARNING,

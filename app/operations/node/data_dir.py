@@ -18,6 +18,7 @@ from app.core.foreign_text import shell_word
 from app.core.limits import MIB
 from app.runtime import disk_space
 from app.runtime.durable_files import sync_directory, sync_file_system, write_durably
+from app.runtime.minio_drives import why_in_bucket
 from app.runtime.mounts import missing_mount
 from app.runtime.new_directories import is_litter, why_unsuitable
 
@@ -204,6 +205,8 @@ def check_creation(name: str, path: Path, *, initialize: bool, is_node: bool = F
     except OSError:  # the caller's own access reports the cause
         return
     require_mounted(path)
+    if initialize and (problem := why_in_bucket(path)):
+        raise InvalidSetting(f"{name} {problem}")
     if not initialize and is_node:
         raise CannotStart(
             f"{path} is empty, but this machine had the only copy of the database. Mount the disk that has it, or see "

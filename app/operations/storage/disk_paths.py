@@ -8,6 +8,7 @@ from pathlib import Path
 from app.core.errors import Conflict
 from app.operations.node.data_dir import MARKER
 from app.runtime import physical_disks
+from app.runtime.minio_drives import HIDDEN, drive_around, why_in_bucket
 from app.runtime.mounts import MOUNTS, file_system, missing_mount, mounted_disks, nearest_existing
 
 
@@ -30,7 +31,7 @@ def check_new_disks(new: Sequence[Path], known: Sequence[Path], fstab: Path | No
             raise Conflict(
                 f"{path} is the data directory of a server: set it as data_dir, and use another directory for this disk"
             )
-        if problem := missing_mount(path, fstab):
+        if problem := missing_mount(path, fstab) or why_in_bucket(path):
             raise Conflict(problem)
         if elsewhere and path not in elsewhere:
             raise Conflict(
@@ -41,12 +42,12 @@ def check_new_disks(new: Sequence[Path], known: Sequence[Path], fstab: Path | No
 
 def candidates(known: Sequence[Path], mounts: Path = MOUNTS) -> list[Path]:
     """A directory on each mounted disk that has none of the known ones, named like those: /disks/e/zapfs beside
-    /disks/a/zapfs."""
+    /disks/a/zapfs, or /disks/e/.zapfs on a drive of MinIO."""
     taken = {disk for path in known for disk in physical_disks.backing_of(path).disks}
     names = {path.name for path in known if not path.is_mount()}
     name = names.pop() if len(names) == 1 else "zapfs"
     found: dict[frozenset[str], Path] = {}
     for point in mounted_disks(mounts):
         with suppress(OSError):  # a disk that fails is not suggested
-            found.setdefault(physical_disks.backing_of(point).disks, point / name)
+            found.setdefault(physical_disks.backing_of(point).disks, point / (HIDDEN if drive_around(point) else name))
     return [path for disks, path in found.items() if taken.isdisjoint(disks)]

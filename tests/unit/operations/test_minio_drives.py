@@ -1,0 +1,75 @@
+"""No directory is created where MinIO would take it for a bucket, and an existing one is reported."""
+
+import pytest
+
+from app.cli.node.checks import directory_problems
+from app.config.settings import Settings
+from app.core.errors import Conflict, Unavailable
+from app.operations.node import data_dir
+from app.operations.node.minio_watch import MinioWatch
+from app.operations.storage import disk_paths
+from app.operations.storage.known_devices import KnownDevices
+from app.operations.storage.local_devices import check_new_device
+from tests.support.waiting import wait_until
+
+
+@pytest.fixture
+def drive(tmp_path):
+    (tmp_path / "drive/.minio.sys").mkdir(parents=True)
+    (tmp_path / "link").symlink_to(tmp_path / "drive")
+    return tmp_path / "drive"
+
+
+def as_node(path):
+    for problem in directory_problems([path]):
+        raise Conflict(problem)
+
+
+CREATIONS = [
+    lambda path: check_new_device(str(path)),
+    lambda path: disk_paths.check_new_disks([path], []),
+    lambda path: data_dir.check_creation("raft_dir", path, initialize=True),
+    data_dir.require_suitable,
+    as_node,
+]
+
+
+@pytest.mark.parametrize("create", CREATIONS)
+@pytest.mark.parametrize("name", ["drive/zapfs", "drive/deep/.zapfs", "link/zapfs"])
+def test_a_directory_in_a_bucket_is_refused(drive, create, name):
+    with pytest.raises((Conflict, Unavailable, data_dir.InvalidSetting), match=f"a drive of MinIO.* {drive}/.zapfs "):
+        create(drive.parent / name)
+    assert [path.name for path in drive.iterdir()] == [".minio.sys"]
+
+
+def test_a_drive_itself_is_refused_as_a_device(drive):
+    with pytest.raises(Unavailable, match="a drive of MinIO"):
+        check_new_device(str(drive))
+
+
+@pytest.mark.parametrize("create", CREATIONS)
+@pytest.mark.parametrize("name", ["drive/.zapfs", "drive/.zapfs-data/raft", "beside"])
+def test_a_hidden_directory_is_accepted(drive, create, name):
+    assert create(drive.parent / name) is None
+
+
+def test_the_candidate_on_a_drive_is_hidden(drive, monkeypatch):
+    monkeypatch.setattr(disk_paths, "mounted_disks", lambda _: [drive])
+    assert disk_paths.candidates([]) == [drive / ".zapfs"]
+
+
+def test_existing_directories_are_reported_until_minio_is_gone(drive, tmp_path):
+    for path in (tmp_path / "data", drive / "zapfs", drive / ".zapfs"):
+        path.mkdir()
+    KnownDevices(tmp_path / "data").write({str(drive / "zapfs"): "1" * 32, str(drive / ".zapfs"): "2" * 32})
+    watch = MinioWatch(Settings(data_dir=tmp_path / "data", raft_dir=drive / "absent"))
+
+    def checked():
+        watch.step()
+        return list(watch.conditions())
+
+    (condition,) = wait_until(checked)
+    assert (condition.code, condition.severity) == ("in_minio_drive", "warning")
+    assert f"would list {drive}/zapfs as" in condition.message
+    (drive / ".minio.sys").rmdir()
+    wait_until(lambda: not checked())
