@@ -357,9 +357,9 @@ class MetadataStore(SnapshotStore, Protocol):
 
     def tier_task_end(self, queue: str, task: Task, now_ms: int) -> None:
         """Remove a move or restore task, unless its version requires one in that queue: see `required_tasks`. That of
-        a restored copy becomes due when the copy expires. The version is mended as by `tier_mend`."""
+        a restored copy becomes due when the copy expires. The version is repaired as by `tier_repair`."""
 
-    def tier_mend(self, version: Version, now_ms: int) -> Version:
+    def tier_repair(self, version: Version, now_ms: int) -> Version:
         """Queue the tasks that a version requires and lacks, and give it the class of the tier that has its object.
         Releases up to 0.6.0 could lose both. Returns the version as it is now. Raises Missing, Conflict."""
         ...

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from functools import partial
+from pathlib import Path
 from time import monotonic
 from typing import Final
 
@@ -9,7 +10,7 @@ from app.api.admin.probes import Probes
 from app.core.health.conditions import Condition
 from app.core.health.verdict import SHARDS
 from app.operations.clock import now_ms
-from app.operations.node import minio_watch
+from app.operations.storage import minio_watch
 from app.ports.cluster import Cluster
 from app.runtime import processors
 from app.runtime.telemetry import metrics
@@ -48,14 +49,20 @@ def own_conditions(running: WorkerProcess) -> Iterator[Condition]:
         yield from task_conditions(name, seconds, task.last_error if now_ms() - task.failed_ms < _RECENT_MS else "")
 
 
+def _watch_minio_drives(running: WorkerProcess) -> None:
+    settings = running.config.settings
+    others = (settings.raft_dir, settings.database_dir, settings.index_dir, *settings.standby_dirs)
+    watch = minio_watch.MinioWatch(settings.data_dir, [Path(path) for path in others if path], settings.node_id)
+    running.run_job("MinIO drives", minio_watch.CHECK_SECONDS, watch.step).run_now()
+    running.conditions.append(watch.conditions)
+
+
 def publish(running: WorkerProcess, health: HealthRegistry, components: Sequence[Component]) -> Probes:
     """Register the conditions and metrics of all components."""
     counters = CounterWatch(lambda: NodeCounts(*running.offload.call(metrics.node_totals)))
     running.run_every("counters", SAMPLE_SECONDS, counters.sample)
     running.conditions.append(counters.conditions)
-    minio = minio_watch.MinioWatch(running.config.settings)
-    running.run_job("MinIO drives", minio_watch.CHECK_SECONDS, minio.step).run_now()
-    running.conditions.append(minio.conditions)
+    _watch_minio_drives(running)
     health.add("node", partial(own_conditions, running))
     for component in components:
         if component.conditions is not None:

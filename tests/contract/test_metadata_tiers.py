@@ -101,15 +101,17 @@ def test_a_task_ends_only_if_its_version_does_not_require_it(store: MetadataStor
     assert not store.has_tasks("tier")
 
 
-@pytest.mark.parametrize("is_mended", [False, True])
-def test_a_version_that_lost_the_class_of_its_tier_is_mended_and_freed(store: MetadataStore, is_mended: bool) -> None:
+@pytest.mark.parametrize("is_repaired", [False, True])
+def test_a_version_that_lost_the_class_of_its_tier_is_repaired_and_freed(
+    store: MetadataStore, is_repaired: bool
+) -> None:
     store.tasks_put(OBJECT_QUEUE + "ANOTHER", [Task(new_id(), NEEDED, b"")])
     moved = move(store, put(store), place := send(store))
     tier = TierState(True, False, place, 3)
     stranded = store.tier_amend(moved, lambda found: replace(found.attributes, storage_class="STANDARD_IA", tier=tier))
     store.tasks_put(RESTORE_QUEUE + "STANDARD_IA", [TierTask.of(moved).queued(1)])
-    if is_mended:
-        assert store.tier_mend(stranded, NOW) == store.current(BUCKET, b"k")
+    if is_repaired:
+        assert store.tier_repair(stranded, NOW) == store.current(BUCKET, b"k")
         assert store.current(BUCKET, b"k").attributes == replace(moved.attributes, tier=tier)
         assert [store.tasks_count(RESTORE_QUEUE + name) for name in ("COLD", "STANDARD_IA")] == [1, 0]
     store.delete_version(BUCKET, b"k", NULL_VERSION_REF)

@@ -268,8 +268,8 @@ class SqlStore:
     def tier_task_end(self, queue: str, task: Task, now_ms: int) -> None:
         self._of(task.task_id).change(tier_moves.task_end, queue, task, now_ms)
 
-    def tier_mend(self, version: Version, now_ms: int) -> Version:
-        return self._of(version.bucket_id).change(tier_moves.tier_mend, version, now_ms)
+    def tier_repair(self, version: Version, now_ms: int) -> Version:
+        return self._of(version.bucket_id).change(tier_moves.tier_repair, version, now_ms)
 
     def content_return(self, returned: ReturnedContent) -> None:
         self._of(returned.version.bucket_id, returned.content.ref_id).change(tier_moves.content_return, returned)

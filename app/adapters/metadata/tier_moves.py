@@ -51,9 +51,9 @@ def tier_amend(db: SqlSession, version: Version, amend: Amend, announce: Announc
     return changed
 
 
-def tier_mend(db: SqlSession, version: Version, now_ms: int) -> Version:
-    """See MetadataStore.tier_mend."""
-    return _mend(db, *_locked(db, version), now_ms)
+def tier_repair(db: SqlSession, version: Version, now_ms: int) -> Version:
+    """See MetadataStore.tier_repair."""
+    return _repair(db, *_locked(db, version), now_ms)
 
 
 def task_end(db: SqlSession, queue: str, task: Task, now_ms: int) -> None:
@@ -66,7 +66,7 @@ def task_end(db: SqlSession, queue: str, task: Task, now_ms: int) -> None:
         holder = None
     required = None
     if holder is not None and holder.version.ref_id == todo.ref_id and holder.version.attributes.tier is not None:
-        version = _mend(db, *_locked(db, holder.version), now_ms)
+        version = _repair(db, *_locked(db, holder.version), now_ms)
         required = required_tasks(version, now_ms).get(queue)
     if required is None:
         background.tasks_done(db, queue, [task.task_id])
@@ -74,7 +74,7 @@ def task_end(db: SqlSession, queue: str, task: Task, now_ms: int) -> None:
         background.tasks_update(db, queue, [required])
 
 
-def _mend(db: SqlSession, stack: version_stacks.VersionStack, holder: DataHolder, now_ms: int) -> Version:
+def _repair(db: SqlSession, stack: version_stacks.VersionStack, holder: DataHolder, now_ms: int) -> Version:
     version = holder.version
     storage_class = tiers.class_of_object(db, version)
     if storage_class != version.attributes.storage_class:

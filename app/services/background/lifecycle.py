@@ -137,7 +137,7 @@ class StorageClassTransitions:
             return {RESTORE_QUEUE + changed.attributes.storage_class: [task]}
 
         if version.attributes.tier.restoring or self._profiles.tier(version.attributes.storage_class) is None:
-            self._store.tier_mend(version, now_ms)
+            self._store.tier_repair(version, now_ms)
         self._store.tier_amend(version, amend, announce)
         return True
 

@@ -71,7 +71,7 @@ class ObjectRestorer:
 
         try:
             if version.attributes.tier is not None:
-                self._store.tier_mend(version, call.now_ms)  # apart, because the request may be refused
+                self._store.tier_repair(version, call.now_ms)  # apart, because the request may be refused
             changed = self._store.tier_amend(version, amend, announce)
         except Missing:
             raise S3Error("NoSuchKey", fields={"Key": version.key.decode("utf-8", "replace")}) from None

@@ -198,11 +198,11 @@ class TierWorker:
         return False
 
     def _empty_version(self, storage_class: str, version: Version) -> None:
-        """Queue a version if it is in the tier. One whose class is no tier's may be there too: see `tier_mend`."""
+        """Queue a version if it is in the tier. One whose class is no tier's may be there too: see `tier_repair`."""
         if version.attributes.tier is None:
             return
         if version.attributes.storage_class not in self._stores.profiles.tiers():
-            version = self._store.tier_mend(version, self._now_ms())
+            version = self._store.tier_repair(version, self._now_ms())
         if version.attributes.storage_class == storage_class:
             self._stores.transitions.queue(version, STANDARD, self._now_ms())
 
@@ -356,7 +356,7 @@ class TierWorker:
             return None
         bucket = self._bucket(version)
         if state is not None and state.restoring:
-            self._store.tier_mend(version, self._now_ms())  # so that the wait ends
+            self._store.tier_repair(version, self._now_ms())  # so that the wait ends
             return self._now_ms() + _WAITING_MS
         if tier.archive and tier.remote_class and awaits_replication(self._store, bucket, version):
             return self._now_ms() + _WAITING_MS  # once there, replication could not read it

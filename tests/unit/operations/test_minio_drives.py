@@ -3,13 +3,12 @@
 import pytest
 
 from app.cli.node.checks import directory_problems
-from app.config.settings import Settings
 from app.core.errors import Conflict, Unavailable
 from app.operations.node import data_dir
-from app.operations.node.minio_watch import MinioWatch
 from app.operations.storage import disk_paths
 from app.operations.storage.known_devices import KnownDevices
 from app.operations.storage.local_devices import check_new_device
+from app.operations.storage.minio_watch import MinioWatch
 from tests.support.waiting import wait_until
 
 
@@ -62,7 +61,7 @@ def test_existing_directories_are_reported_until_minio_is_gone(drive, tmp_path):
     for path in (tmp_path / "data", drive / "zapfs", drive / ".zapfs"):
         path.mkdir()
     KnownDevices(tmp_path / "data").write({str(drive / "zapfs"): "1" * 32, str(drive / ".zapfs"): "2" * 32})
-    watch = MinioWatch(Settings(data_dir=tmp_path / "data", raft_dir=drive / "absent"))
+    watch = MinioWatch(tmp_path / "data", [drive / "absent"])
 
     def checked():
         watch.step()

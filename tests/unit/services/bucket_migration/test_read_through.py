@@ -15,7 +15,7 @@ PASSED_THROUGH = {
     "multipart uploads are local": """upload_create upload_get part_commit upload_abort uploads_walk upload_mark
         upload_expire""",
     "changes or inspects a version that is already local": """replication_amend tier_change content_return
-        content_is_held tier_task_end tier_mend""",
+        content_is_held tier_task_end tier_repair""",
     "adds a replicated delete marker, whatever the source has": "place_marker",
     "chunks and blobs are local": """chunks_live intent_open intent_abort pin publish chunk_replace chunk_move
         outbox_step intents_expire_step blobs_due blobs_withdraw_step blobs_classify blobs_removed blobs_queue_orphans

@@ -137,7 +137,7 @@ def test_a_late_commit_keeps_its_object_from_the_next_worker(tiers, monkeypatch)
     assert (tiers.zapfs.get(b"k"), len(list(tiers.remote.objects()))) == (DATA, 1)
 
 
-def test_no_record_returns_from_deletion_or_loses_what_backups_need(tiers):
+def test_a_record_does_not_return_from_deletion_or_lose_its_etag(tiers):
     tiers.put(DATA)
     tiers.work(1)
     store, now_ms, queue = tiers.zapfs.store, tiers.zapfs.now_ms, OBJECT_QUEUE + "COLD"
@@ -184,7 +184,7 @@ def lose_task(tiers):
 
 @pytest.mark.parametrize("damages", [[lose_class], [lose_task], [lose_task, lose_class]])
 @pytest.mark.parametrize("remedy", ["restore", "empty"])
-def test_a_stranded_version_is_mended(tiers, damages, remedy):
+def test_a_stranded_version_is_repaired(tiers, damages, remedy):
     tiers.put(DATA, "FROZEN")
     tiers.work(2)
     for damage in damages:

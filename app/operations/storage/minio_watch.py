@@ -1,11 +1,10 @@
 """Reports directories of a node that MinIO could delete: those of earlier releases, or if MinIO came later."""
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
-from app.config.settings import Settings
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.operations.storage.known_devices import REMOVED, KnownDevices
@@ -16,13 +15,12 @@ CHECK_SECONDS: Final = 60.0
 
 
 class MinioWatch:
-    """Each directory is checked in a thread of its own, because its disk may hang."""
+    """Each directory is checked in a thread of its own, because its disk may hang. `others`: beside the devices."""
 
-    def __init__(self, settings: Settings) -> None:
-        others = (settings.raft_dir, settings.database_dir, settings.index_dir, *settings.standby_dirs)
-        self._configured = (settings.data_dir, *(Path(path) for path in others if path))
-        self._devices = KnownDevices(settings.data_dir)
-        self._node = settings.node_id
+    def __init__(self, data_dir: Path, others: Iterable[Path], node: str = "") -> None:
+        self._configured = (data_dir, *others)
+        self._devices = KnownDevices(data_dir)
+        self._node = node
         self._calls: dict[Path, SideCall[Path | None]] = {}
         self._drives: dict[Path, Path | None] = {}
 
