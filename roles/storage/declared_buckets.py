@@ -8,12 +8,13 @@ from dataclasses import replace
 from typing import Final
 
 from app.config.settings import Settings
-from app.config.volume import HIDDEN, with_volume_buckets
+from app.config.volume import with_volume_buckets
 from app.core.errors import Missing, S3Error, StoreError, Unavailable
 from app.core.s3.acl import ORIGINAL_POLICY_CONFIG, POLICY_CONFIG
 from app.operations.clock import CLOCK_AND_IDS, now_ms
 from app.ports.cluster import Cluster
 from app.ports.metadata import MetadataStore
+from app.runtime.minio_drives import HIDDEN
 from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.auth.acls import AclResolver
 from app.services.auth.authentication import AccountDirectory

@@ -52,7 +52,7 @@ def class_of_object(db: SqlSession, version: Version) -> str:
         return own
     queue = OBJECT_QUEUE
     while row := db.execute("SELECT queue FROM task WHERE queue > ? ORDER BY queue LIMIT 1", (queue,)).fetchone():
-        queue = row[0]
+        queue = str(row[0])
         if not queue.startswith(OBJECT_QUEUE):
             break
         if background.tasks_get(db, queue, [tier.place.object_id]):

@@ -18,8 +18,9 @@ from app.config import values as form
 from app.config.minio_credentials import minio_root_keys, minio_secret
 from app.config.settings import CONFIG_VARIABLE, DEV_SECRET_KEY, SETTINGS, SettingsError
 from app.config.values import Bind
-from app.config.volume import HIDDEN, MINIO_SYSTEM, choose_data_dir, find_data_dir
+from app.config.volume import choose_data_dir, find_data_dir
 from app.core.limits import DEVICES_MAX
+from app.runtime.minio_drives import HIDDEN, MINIO_SYSTEM
 
 S3_PORT: Final = 9000
 CONSOLE_PORT: Final = 9001

@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Final
 
 from app.config.settings import SETTINGS, Settings
-from app.config.volume import HIDDEN, MINIO_SYSTEM
 from app.runtime.durable_files import sync_directory
+from app.runtime.minio_drives import HIDDEN, MINIO_SYSTEM
 from app.runtime.process import become_user
 
 _IMAGE_USER: Final = (10001, 10001)

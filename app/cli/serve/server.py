@@ -30,7 +30,7 @@ from app.cli.serve.probes import Probe, warn_about_certificates
 from app.cli.serve.starting import responding_to_probes
 from app.config.settings import DEV_SECRET_KEY, Settings
 from app.config.values import Bind
-from app.config.volume import MINIO_SYSTEM, minio_volume
+from app.config.volume import minio_volume
 from app.core.errors import StoreError, Unavailable
 from app.core.health.database_space import ballast_size
 from app.core.limits import READY_SECONDS_MAX
@@ -49,6 +49,7 @@ from app.operations.storage.disk_preparation import abandon_disk_locks, prepare_
 from app.runtime import service_manager
 from app.runtime.ballast import holding_ballast
 from app.runtime.crash_log import record_crashes
+from app.runtime.minio_drives import MINIO_SYSTEM
 from app.runtime.process import descendants, return_large_blocks
 from app.runtime.processors import machine_budget
 from app.services.context import ClockAndIds

@@ -15,12 +15,13 @@ from app.adapters.minio_volume.survey import Findings, VolumeSurvey
 from app.cli.output import format_size, print_error, print_line
 from app.cli.serve.takeover import ONLINE, destination_problems, needed_bytes, scan
 from app.config.settings import Settings
-from app.config.volume import MINIO_INDEX, MINIO_SYSTEM, minio_volume
+from app.config.volume import MINIO_INDEX, minio_volume
 from app.core.callbacks import do_nothing
 from app.core.errors import CommandRefused, StoreError
 from app.operations.clock import CLOCK_AND_IDS
 from app.operations.node.data_dir import CannotStart, DataDir, create_directories
 from app.operations.storage import stores
+from app.runtime.minio_drives import MINIO_SYSTEM
 from roles.control.control_plane import prepare_control_state
 from roles.jobs.takeover import TakeoverDeps, begin, remark_lines
 
