@@ -41,6 +41,7 @@ from app.core.errors import Conflict, Corrupt, Full, OutcomeUnknown, Overloaded,
 from app.core.limits import (
     COMMIT_BATCH_MAX,
     COMMIT_QUEUE_MAX,
+    DEVICE_CHECK_SECONDS,
     KIB,
     MIB,
     SQL_BUSY_SECONDS_MAX,
@@ -56,7 +57,7 @@ from app.core.limits import (
 from app.core.model import BucketId
 from app.core.partitions import UNSHARDED
 from app.runtime import disk_space
-from app.runtime.tasks import ThreadJob, ThreadPool
+from app.runtime.tasks import ThreadJob, ThreadPool, seconds_to_moment, wait_or_set
 from app.runtime.telemetry.tolerated import warn_on_error
 
 P = ParamSpec("P")
@@ -430,6 +431,7 @@ class GroupCommit:
         self._queue: deque[_QueuedOperation] = deque()
         self._wake = Event()
         self._closing = False
+        self._next_release_s = 0.0
         self._leader = gevent.spawn(self._run_leader)
 
     def run(self, operation: Callable[Concatenate[SqliteSession, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
@@ -477,9 +479,20 @@ class GroupCommit:
         while self._queue or not self._closing:
             if self._queue:
                 self._commit_batch()
+            elif self._copy is not None and self._copy.syncs:
+                self._watch_standbys(self._copy)
             else:
                 self._wake.clear()
                 self._wake.wait()
+
+    def _watch_standbys(self, copy: LogCopy) -> None:
+        """Wait for an operation. A process that commits nothing must also release the standby of a failed disk."""
+        self._wake.clear()
+        if copy.has_standby_files and time.monotonic() >= self._next_release_s:
+            self._next_release_s = time.monotonic() + DEVICE_CHECK_SECONDS / 2
+            with warn_on_error("files of ended standbys not closed", OSError):
+                self._native.call(copy.release_ended)
+        wait_or_set(self._wake, seconds_to_moment(DEVICE_CHECK_SECONDS))
 
     def _commit_batch(self) -> None:
         """Run one transaction. The batch is taken after the lock, so that it has what was queued during the wait."""

@@ -19,7 +19,17 @@ from typing import Final
 
 from app.adapters.standby import records, witness
 from app.adapters.standby.failures import report_drop
-from app.adapters.standby.link import DAMAGED, DISK_FAILED, ENDING, CopyLink, LinkState, StandbyLink, boot_id
+from app.adapters.standby.link import (
+    DAMAGED,
+    DISK_FAILED,
+    ENDING,
+    CopyLink,
+    LinkState,
+    StandbyLink,
+    boot_id,
+    commits_stopped,
+    read_link,
+)
 from app.adapters.standby.log_files import DATABASE_FOLDER, LogFiles
 from app.adapters.standby.page_sums import SumsHead, SumsRecorder
 from app.adapters.standby.wal_frames import log_bytes
@@ -41,7 +51,7 @@ _FAULTS: Final = {
 
 
 class LogCopy:
-    """The share of one process. All methods but `close` are called under the commit lock of the database."""
+    """The share of one process. Methods that commit or report are called under the commit lock of the database."""
 
     def __init__(self, database: str, link: CopyLink) -> None:
         """Prepare to copy the write-ahead log of a database.
@@ -49,6 +59,7 @@ class LogCopy:
         `database`: its path. Connections that read it must be open as long as this, here or in other processes.
         Raises OSError, Corrupt.
         """
+        self._database = database
         self._directory = Path(database).parents[1]
         self._link = link
         self._boot = boot_id()
@@ -100,6 +111,19 @@ class LogCopy:
         nothing for corruption that such a check has already failed to repair. Raises OSError."""
         if fault != DAMAGED or not self._link.read().detail:
             self._link.set_fault(fault, detail)
+
+    @property
+    def has_standby_files(self) -> bool:
+        """Whether this process keeps files of standbys open."""
+        return bool(self._copiers)
+
+    def release_ended(self) -> None:
+        """Close the files of standbys that other processes have ended, so that their disks can be unmounted. Called in
+        a native thread, without the commit lock. Raises OSError."""
+        state = read_link(self._database)
+        if not all(map(state.find, list(self._copiers))):
+            with commits_stopped(self._database):
+                self._drop_copiers(self._link.read())
 
     def close(self) -> None:
         """Close the files. Called after the connections of this process are closed."""

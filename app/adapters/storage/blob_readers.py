@@ -196,7 +196,14 @@ class BlobReaders:
         """Close each descriptor once its readers have ended. A response may still be sending from it."""
         self._closing = True
         for segment_id in [segment_id for segment_id, file in self._files.items() if not file.users]:
-            self._files.pop(segment_id).close()
+            with warn_on_error(_NOT_RELEASED, OSError, path=self.path):
+                self._files.pop(segment_id).close()
+
+    def revoke(self) -> None:
+        """After `close`, on a file system that has shut down: do not let a slow client keep it from being unmounted."""
+        for file in self._files.values():
+            with warn_on_error("a segment of a failed disk stays open", OSError, path=self.path):
+                system_calls.revoke(file.fd)
 
     def _file(self, segment_id: int) -> SegmentFile | None:
         """The open segment, or None when its file is gone: the index then has a new location."""

@@ -5,6 +5,7 @@
 - After DEVICE_ERRORS_MAX errors within DEVICE_ERRORS_SECONDS, calls are refused for DEVICE_RETRY_SECONDS.
 - The owner calls `check_health` every DEVICE_CHECK_SECONDS: it opens the device, checks that the same directory is
   still mounted, and takes the device back into use after a pause.
+- A device that fails this check is released completely. XFS cannot be mounted again while any file of it is open.
 
 Manual: docs/internals/storage.md.
 """
@@ -16,7 +17,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 import gevent
 from gevent.event import AsyncResult, Event
@@ -108,7 +109,7 @@ class SegmentDevice:
         """See DeviceStore."""
         try:
             return self._store.span_cached(wanted)
-        except StoreError:  # the ordinary read that follows reports it
+        except (StoreError, OSError):  # the ordinary read that follows reports it
             return None
 
     def open(self, blob_id: BlobId, length: int = 0) -> SegmentReader:
@@ -187,12 +188,12 @@ class SegmentDevice:
         return self._store.watch.find_problem()
 
     def watch_index(self, problem: MustReopen | None, clock: Callable[[], float]) -> None:
-        """Raises MustReopen, and releases the directory then; see IndexWatch.handle."""
-        try:
-            self._store.watch.handle(problem, clock)
-        except MustReopen:
-            self._store.abandon()
-            raise
+        """Raises MustReopen; see IndexWatch.handle."""
+        self._store.watch.handle(problem, clock)
+
+    def abandon(self) -> None:
+        """See SegmentStore."""
+        self._store.abandon()
 
     def close(self) -> None:
         """Seal the open segment and release the directory."""
@@ -208,6 +209,9 @@ class _Inspection(NamedTuple):
 
 class _Absent(Unavailable):
     """The directory responds, but the device is not in it."""
+
+
+_NO_FAULTS: Final = (StillRecovering, Overloaded, _Absent, recovery.DeviceInUse)
 
 
 class IsolatedDevice:
@@ -394,20 +398,30 @@ class IsolatedDevice:
 
         Raises nothing: `health` has the result. Nothing is checked while a call on the device hangs.
         """
-        if self._is_closed or self._hung or self.clock() < self._retry_at or not self._checking.acquire(blocking=False):
+        is_paused = self.clock() < self._retry_at
+        may_have_shut_down = self._health.status == DEVICE_FAILING and self._opened is not None
+        if self._is_closed or self._hung or (is_paused and not may_have_shut_down):
+            return
+        if not self._checking.acquire(blocking=False):
             return
         try:
             self.call_in_time(self._check_and_open, writes=True)
         except StillRecovering as progress:
             self.is_absent = False
             self._health = DeviceHealth(DEVICE_DOWN, self._health.errors, str(progress), recovering=True)
-        except (OSError, StoreError) as error:
+        except (_Absent, recovery.DeviceInUse) as error:  # no pause, because the disk has not failed
             self.is_absent = isinstance(error, _Absent)
+            self._health = DeviceHealth(DEVICE_DOWN, self._health.errors, str(error))
+            self._retry_at = 0.0
+        except (OSError, StoreError) as error:
+            self.is_absent = False
             self._set_down(DEVICE_DOWN, str(error))
         else:
             self.is_absent = False
-            self._error_times.clear()
-            self._health = DeviceHealth(DEVICE_UP, self._health.errors)
+            if not is_paused or self._health.status != DEVICE_FAILING:
+                self._error_times.clear()
+                self._retry_at = 0.0
+                self._health = DeviceHealth(DEVICE_UP, self._health.errors)
         finally:
             self._checking.release()
             self.checked.set()
@@ -419,7 +433,7 @@ class IsolatedDevice:
 
     def close(self) -> None:
         """Close the device cleanly, after the calls under way; in the background if one hangs. A device that was
-        replaced since it was opened is left untouched. Open readers can read no more, but their spans stay valid.
+        replaced since it was opened is only released. Open readers can read no more, but their spans stay valid.
         Idempotent."""
         was_closed, self._is_closed = self._is_closed, True
         if was_closed or not self._opener.close():
@@ -439,6 +453,8 @@ class IsolatedDevice:
                 opened.close()
         except (OSError, StoreError) as error:
             self._set_down(DEVICE_DOWN, str(error))
+        if opened is not None:
+            opened.abandon()  # unless it was closed
         self._offload.close()
 
     def require_not_closed(self) -> None:
@@ -502,24 +518,40 @@ class IsolatedDevice:
 
     def _check_and_open(self) -> None:
         """Raises OSError, StoreError."""
+        try:
+            if self._check():
+                return
+        except (OSError, StoreError) as error:
+            self._release(str(error))
+            raise
+        self._release(f"{self.root} was mounted again")
+        self._offload.call(os.utime, self._device.root)  # opening a store on a disk that hangs would halt the process
+        self.backing = self._offload.call(physical_disks.backing_of, self._device.root)
+        self._calls.counters = BlockCounters(self._offload.call(physical_disks.block_devices, self._device.root))
+        self._offload.call(recovery.claim_device, self._device, *self._owner)
+        store = self._opener.open(self._device)
+        self._opened, self._identity = SegmentDevice(self.device_id, store, self.clock), store.identity
+        self._scan = SpaceScan(self._device, self.stats, self._offload)
+        self.times_opened += 1
+
+    def _check(self) -> bool:
+        """Whether the device is open, and still mounted. Raises OSError or StoreError if it cannot be used."""
         marker, identity, self._bytes_free, problem = self._offload.call(self._inspect, self._device, self._opened)
         self.found_id = "" if marker is None else marker.device_id
         if marker is None or marker.device_id != self.device_id:
             present = f"device {marker.device_id}" if marker else "no device"
             raise _Absent(f"{self._device.root} has {present}, expected device {self.device_id}; check the mount")
-        if self._opened is not None:
-            if identity == self._identity:
-                self._watch_index(self._opened, problem)
-                return
-            self._opened = None  # mounted again since: the old store is dropped without a clean close
-        self._offload.call(os.utime, self._device.root)  # opening a store on a disk that hangs would halt the process
-        self.backing = self._offload.call(physical_disks.backing_of, self._device.root)
-        self._calls.counters = BlockCounters(self._offload.call(physical_disks.block_devices, self._device.root))
-        self._offload.call(recovery.claim_device, self._device, *self._owner)
-        self._opened = SegmentDevice(self.device_id, self._opener.open(self._device), self.clock)
-        self._scan = SpaceScan(self._device, self.stats, self._offload)
-        self.times_opened += 1
-        self._identity = self._offload.call(_directory_identity, self._device)
+        if self._opened is None or identity != self._identity:
+            return False
+        self._opened.watch_index(problem, self.clock)
+        return True
+
+    def _release(self, why: str) -> None:
+        """The device is not opened again before this has returned, so no process has two stores of it."""
+        opened, self._opened = self._opened, None
+        if opened is not None:
+            self._health = DeviceHealth(DEVICE_DOWN, self._health.errors + 1, why)
+            opened.abandon()
 
     def _inspect(self, device: DeviceFiles, opened: SegmentDevice | None) -> _Inspection:
         """All that a check reads, in one call of a native thread. Raises Conflict, Unavailable."""
@@ -531,21 +563,14 @@ class IsolatedDevice:
             return found._replace(index_problem=opened.index_problem())
         return found
 
-    def _watch_index(self, opened: SegmentDevice, problem: MustReopen | None) -> None:
-        try:
-            opened.watch_index(problem, self.clock)
-        except MustReopen:
-            self._opened = None
-            self._health = DeviceHealth(DEVICE_DOWN, self._health.errors + 1)
-            raise
-
     def _count_error(self, error: BaseException) -> None:
-        if not isinstance(error, Unavailable | OSError) or isinstance(error, StillRecovering | Overloaded):
+        if not isinstance(error, Unavailable | OSError) or isinstance(error, _NO_FAULTS):
             return
         self._health = DeviceHealth(self._health.status, self._health.errors + 1, self._health.why)
         self._error_times.append(self.clock())
         full = len(self._error_times) == limits.DEVICE_ERRORS_MAX
-        if full and self._error_times[-1] - self._error_times[0] <= limits.DEVICE_ERRORS_SECONDS:
+        is_frequent = full and self._error_times[-1] - self._error_times[0] <= limits.DEVICE_ERRORS_SECONDS
+        if is_frequent and self._opened is not None:  # late calls of a released store must not delay its return
             self._set_down(DEVICE_FAILING, str(error))
 
     def _set_down(self, status: str, why: str) -> None:
@@ -622,7 +647,6 @@ def _close_late_reader(response: _Response) -> None:
 def _directory_identity(device: DeviceFiles) -> tuple[int, int]:
     """File system and inode of the device's directory now. Raises Unavailable."""
     try:
-        status = device.segments.stat()
+        return device.identity()
     except OSError as error:
         raise system_calls.store_error(error, f"checking {device.root}") from error
-    return status.st_dev, status.st_ino

@@ -85,6 +85,11 @@ class DeviceFiles:
         """The directory of the index, or a link to it."""
         return self.files / "index"
 
+    def identity(self) -> tuple[int, int]:
+        """File system and inode. They differ for a copy, and for a new mount beside the old one. Raises OSError."""
+        status = self.segments.stat()
+        return status.st_dev, status.st_ino
+
     def path(self, segment_id: int, suffix: str = SEGMENT_SUFFIX) -> str:
         """The file of a segment. `suffix`: SEGMENT_SUFFIX, MERGING_SUFFIX or CREATING_SUFFIX."""
         return f"{self._where}/segments/{segment_id:016x}{suffix}"

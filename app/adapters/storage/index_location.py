@@ -198,11 +198,24 @@ def place_locks(device: DeviceFiles, device_id: str) -> None:
 
 
 def has_misplaced_locks(device: DeviceFiles, device_id: str) -> bool:
-    """Whether a lock file is in a former data directory, whose disk may hang."""
+    """Whether a lock file is in a former data directory, whose disk may hang, or belongs to another mount."""
     return any(link.is_symlink() and link.readlink() != path for link, path in _lock_links(device, device_id).items())
 
 
 def _lock_links(device: DeviceFiles, device_id: str) -> dict[Path, Path]:
-    locks = device.locks
-    names = zip(LOCK_FILES, (f"{device_id}.lock", f"{device_id}-recent.lock"), strict=True)
-    return {} if locks is None else {device.index / link: locks / target for link, target in names}
+    """The target of each link. The device links to fixed names, and those to the lock files of its present mount.
+
+    A lock file has the number of the last transaction, and LMDB resets it only when no process has it open. Another
+    process may still have the files of an earlier mount open, so these must not share it. SAVED_FILE is the same file
+    as long as its directory is. RECENT_FILE is also replaced by the recovery of a new mount of the device.
+    """
+    if device.locks is None:
+        return {}
+    index = device.index.stat()
+    saved = (index.st_dev, index.st_ino)
+    owners = {f"{device_id}.lock": saved, f"{device_id}-recent.lock": (*saved, *device.identity())}
+    links = {}
+    for link, (name, owner) in zip(LOCK_FILES, owners.items(), strict=True):
+        links[device.index / link] = device.locks / name
+        links[device.locks / name] = device.locks / "-".join((name, *map(str, owner)))
+    return links

@@ -1,11 +1,13 @@
-"""The chunk store of a server without `devices`. It reopens its device after an index rebuild."""
+"""The chunk store of a server without `devices`. It reopens its device after a rebuild or a new mount."""
 
+import os
 from collections.abc import Callable, Iterator, Sequence
 
 from app.adapters.storage.blob_readers import SegmentReader
 from app.adapters.storage.bulk_deletion import delete_bulk
 from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index_watch import MustReopen
+from app.adapters.storage.recovery import MARKER
 from app.adapters.storage.reopening import StillRecovering, StoreOpener
 from app.adapters.storage.store import SegmentStore
 from app.core.errors import DataUnavailable, Missing, Unavailable
@@ -32,6 +34,8 @@ class OnlyDevice:
         self._device = device
         self._opener = StoreOpener(offload)
         self._store: SegmentStore | None = None
+        self._needs_mount = False
+        self._offload = offload
         self.problem = ""
         try:
             self._store = SegmentStore(device, offload)
@@ -39,19 +43,23 @@ class OnlyDevice:
             self.problem = str(error)
 
     def poll(self, clock: Callable[[], float]) -> None:
-        """Close the device if its index is unusable, and open it again after the recovery. Raises StoreError once for
-        each cause, for the log. `clock`: monotonic seconds."""
+        """Release the device if its index or file system is unusable, and open it again after the recovery. Raises
+        StoreError once for each cause, for the log. `clock`: monotonic seconds."""
         if self._store is None:
             self._reopen()
             return
         try:
             self._store.watch.poll(clock)
-        except MustReopen as error:
-            store, self._store, self.problem = self._store, None, str(error)
-            store.abandon()
+        except (MustReopen, DiskError) as error:
+            self._needs_mount = self._store.has_shut_down()
+            if self._needs_mount or isinstance(error, MustReopen):
+                store, self._store, self.problem = self._store, None, str(error)
+                store.abandon()
             raise
 
     def _reopen(self) -> None:
+        if self._needs_mount and not self._offload.call(os.path.exists, self._device.root / MARKER):
+            return  # a recovery would create a new device in the empty mount point
         try:
             self._store = self._opener.open(self._device)
         except StillRecovering as progress:
@@ -140,7 +148,12 @@ class OnlyDevice:
 
     def bytes_free(self) -> int:
         """See ChunkStore. Also while the device is closed: inline objects do not need it."""
-        return self._device.free_bytes() if self._store is None else self._store.bytes_free()
+        if self._store is not None:
+            return self._store.bytes_free()
+        try:
+            return self._device.free_bytes()
+        except OSError as error:
+            raise DataUnavailable(self.problem) from error
 
     def close(self) -> None:
         """See ChunkStore."""

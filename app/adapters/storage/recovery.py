@@ -200,6 +200,8 @@ def join_device(device: DeviceFiles) -> tuple[DeviceFiles, int]:
             write_state(device, OPEN)
     except (OSError, StoreError) as error:
         close_device(device, lock)
+        if isinstance(error, BlockingIOError):
+            raise DeviceInUse(f"{device.root} will be opened after another process has recovered it") from error
         if isinstance(error, OSError):
             raise system_calls.store_error(error, f"opening {device.root}") from error
         raise

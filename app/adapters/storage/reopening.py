@@ -54,7 +54,9 @@ class StoreOpener:
         except recovery.RecoveryInterrupted:
             return Unavailable("the chunk store is closing")
         except recovery.DeviceInUse:
-            return Unavailable(f"{device.root} will be opened after another process has recovered or closed it")
+            return recovery.DeviceInUse(
+                f"{device.root} will be opened after another process has recovered or closed it"
+            )
         except StoreError as error:
             return error
         return None

@@ -75,6 +75,13 @@ class SegmentWriter:
         except OSError as error:
             raise system_calls.store_error(error, "sealing a segment") from error
 
+    def abandon(self) -> None:
+        """Close the open segment without a write. Maintenance or a recovery seals it."""
+        segment, self._segment = self._segment, None
+        if segment is not None:
+            with warn_on_error("a segment could not be closed", OSError, path=str(self._device.root)):
+                segment.close()
+
     def _live_rows(self, segment: OpenSegment) -> list[bytes]:
         """The rows of the records that were not deleted. The header decides for those that the index lacks."""
         if self._index.count(segment.head.segment_id).blobs == len(self._rows):

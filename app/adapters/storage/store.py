@@ -11,7 +11,7 @@ Manual: docs/internals/storage.md.
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import ExitStack
 from functools import partial
 from itertools import islice
 from typing import Any, TypeVar
@@ -65,12 +65,16 @@ class SegmentStore:
         self._offload = offload
         self._device, self._lock = recovery.join_device(device)
         device = self._device
-        try:
+        with ExitStack() as unless_opened:
+            unless_opened.callback(recovery.close_device, device, self._lock)
             self._index = offload.call(_open_index, device)
-        except StoreError:
-            recovery.close_device(device, self._lock)
-            raise
-        self.watch = IndexWatch(device, self._index, offload)
+            unless_opened.callback(self._index.close)
+            try:
+                self.identity = device.identity()
+                self.watch = IndexWatch(device, self._index, offload)
+            except OSError as error:
+                raise system_calls.store_error(error, f"opening {device.root}") from error
+            unless_opened.pop_all()
         self.budget = DiskBudget(device.directory, device.clock)
         self._writer = SegmentWriter(device, self._index)
         self._checkpoints = IndexCheckpoints(self._index, offload)
@@ -270,6 +274,7 @@ class SegmentStore:
         self._closed = True
         try:
             self._finish_work()
+            self._offload.call(self._writer.seal)
         finally:
             self._readers.close()
             self._offload.call(recovery.leave_device, self._device, self._index, self._lock)
@@ -278,16 +283,24 @@ class SegmentStore:
         """Have the index verified in the background."""
         self._index.is_suspect = True
 
+    def has_shut_down(self) -> bool:
+        """Whether the file system of the open store has shut down. Only a new mount can make it usable again."""
+        return self._offload.call(system_calls.has_shut_down, self._lock)
+
     def abandon(self) -> None:
-        """Release a device whose index is unusable, while requests still run. Open readers stay valid."""
+        """Release every descriptor, lock and mapping after the accepted operations, without a further write. To other
+        processes, this one was killed. Open readers stay valid, unless the file system has shut down. Idempotent."""
         if self._closed:
             return
         self._closed = True
-        with suppress(StoreError):  # the recovery seals the segment
-            self._finish_work()
+        self._finish_work()
+        self._offload.call(self._writer.abandon)
         self._readers.close()
+        if self.has_shut_down():
+            self._readers.revoke()
         self._index.close()
-        recovery.close_device(self._device, self._lock)
+        # The last descriptor of a detached file system completes its unmount, which can wait for the disk.
+        self._offload.call(recovery.close_device, self._device, self._lock)
 
     def _finish_work(self) -> None:
         self.budget.close()
@@ -297,7 +310,6 @@ class SegmentStore:
         self._checkpoints.close()
         if self._reads:
             self._reads_ended.wait()
-        self._offload.call(self._writer.seal)
 
     def _delete_batches(self, batches: list[list[BlobId]]) -> list[list[DeleteOutcome]]:
         outcomes = iter(

@@ -29,6 +29,24 @@ def is_full(error: OSError) -> bool:
     return error.errno in _FULL
 
 
+def has_shut_down(fd: int) -> bool:
+    """Whether the file system of a regular file rejects all reads, as after its disk was disconnected. Does no I/O."""
+    try:
+        os.pread(fd, 1, os.fstat(fd).st_size)
+    except OSError as error:
+        return error.errno == errno.EIO
+    return False
+
+
+def revoke(fd: int) -> None:
+    """Release the file of a descriptor, but keep its number. Calls on it then fail with EBADF. Raises OSError."""
+    unreadable = os.open("/", os.O_PATH | os.O_CLOEXEC)
+    try:
+        os.dup2(unreadable, fd, inheritable=False)
+    finally:
+        os.close(unreadable)
+
+
 def try_lock_file(fd: int) -> bool:
     """Take the file's flock without waiting; False when another descriptor holds it. Freed with the descriptor."""
     try:

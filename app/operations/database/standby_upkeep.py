@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -135,6 +135,8 @@ class StandbyUpkeep:
         paths = [database, Path(f"{database}{SUFFIX}"), database.with_name(CURRENT), *small_files(target)]
         paths += [target / name for name in (records.RECORD_FILE, *CHECKED)]
         try:
+            with suppress(FileNotFoundError):  # the change of its attributes shows that
+                (target / records.RECORD_FILE).open("rb").close()  # unlike `stat`, it fails after ext4 has shut down
             if not activity.step(paths, standby) and not schedule.is_due():
                 schedule.save()
                 return _Outcome()

@@ -23,10 +23,14 @@ def open_index(device):
     index.close()
 
 
+def lock_files(device):
+    return {path for path in device.locks.iterdir() if not path.is_symlink()}
+
+
 def test_index_lock_file_links_to_lock_directory(device):
     recover(device)
     open_index(device)
-    assert {(device.index / name).readlink() for name in LOCK_FILES} == set(device.locks.iterdir())
+    assert {(device.index / name).resolve() for name in LOCK_FILES} == lock_files(device)
 
 
 def test_a_device_comes_from_another_directory_or_from_an_earlier_release(device, tmp_path):
@@ -37,7 +41,7 @@ def test_a_device_comes_from_another_directory_or_from_an_earlier_release(device
     elsewhere = DeviceFiles(device.root, reserve_bytes=0, locks=tmp_path / "other")
     recover(elsewhere)
     open_index(elsewhere)
-    assert len(list(elsewhere.locks.iterdir())) == len(LOCK_FILES)
+    assert len(lock_files(elsewhere)) == len(LOCK_FILES)
 
 
 def test_a_rebuilt_index_has_its_lock_outside_too(device):
