@@ -96,7 +96,8 @@ def _is_counted(fd: int, offset: int, length: int) -> bool:
     counts = _Counts()
     if _syscall(_CACHESTAT, fd, _Range(offset, length), counts, 0) or counts[0] < _page_count(offset, length):
         return False
-    return not is_evicted(fd, _late_sample(offset, length))
+    # A file system that has shut down keeps its pages, but sends none.
+    return _read_error(fd, _late_sample(offset, length)) not in (errno.EAGAIN, errno.EIO)
 
 
 def is_resident(fd: int, offset: int, length: int) -> bool:
@@ -148,11 +149,16 @@ def fill_without_waiting(fd: int, offset: int, buffer: bytearray | memoryview) -
 
 def is_evicted(fd: int, offset: int) -> bool:
     """Whether the kernel says that a byte is not in the page cache. Without RWF_NOWAIT, it does not say."""
+    return _read_error(fd, offset) == errno.EAGAIN
+
+
+def _read_error(fd: int, offset: int) -> int | None:
+    """The errno of reading one byte without waiting."""
     try:
         _read_cached(fd, offset, bytearray(1))
     except OSError as error:
-        return isinstance(error, BlockingIOError)
-    return False
+        return error.errno
+    return None
 
 
 def _read_cached(fd: int, offset: int, buffer: bytearray | memoryview) -> int:

@@ -283,9 +283,11 @@ class FileHostClient:
         self._places.release()
 
     def _down(self, lost: ConnectionLost) -> Unavailable:
-        """Remember that the host failed; the error to raise."""
-        self._failed = str(lost)
-        self._down_until_s = self._identity.clock() + limits.BLOB_HOST_RETRY_SECONDS
+        """Remember that the host failed; the error to raise. A response that is cut short does not count: that is how
+        a host reports a disk that fails during the transfer, and its other disks still serve."""
+        if lost.silent or not lost.answering:
+            self._failed = str(lost)
+            self._down_until_s = self._identity.clock() + limits.BLOB_HOST_RETRY_SECONDS
         if lost.silent or isinstance(lost, NoConnection):
             self._watch.watch_for_return(self._forget_failure)
         return Unavailable(f"file host {self._address}: {lost}")

@@ -57,3 +57,15 @@ def test_invalid_response_makes_host_unavailable(offload: ThreadPool, what: str,
     with pytest.raises(Unavailable):
         said(RemoteDevice("d" * 32, peer, offload), what)
     server.stop()
+
+
+@pytest.mark.parametrize(("response", "is_down"), [(answered(b"part", length="100"), False), (b"", True)])
+def test_response_that_one_disk_cuts_short_leaves_the_host_in_use(offload: ThreadPool, response, is_down) -> None:
+    server = StreamServer(("127.0.0.1", 0), lambda sock, _: (sock.recv(65_536), sock.sendall(response), sock.close()))
+    server.start()
+    peer = FileHostClient(f"127.0.0.1:{server.server_port}", NodeIdentity(b"k" * 32, "n", lambda: 1, lambda: 1.0))
+    with pytest.raises(Unavailable, match="connection closed"):
+        RemoteDevice("d" * 32, peer, offload).stats()
+    assert peer.is_down == is_down
+    peer.close()
+    server.stop()
