@@ -20,7 +20,7 @@ import lmdb
 from app.adapters.storage import index_counts, index_digests, system_calls
 from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index_counts import DeviceTotals, IndexChange, SegmentCounts, decode_counts, decode_totals
-from app.adapters.storage.index_layers import SPARE_BYTES, CurrentTables, IndexLayers, SavedTables
+from app.adapters.storage.index_layers import SPARE_BYTES, CurrentTables, IndexLayers, InvalidIndex, SavedTables
 from app.adapters.storage.index_walk import (
     BLOBS,
     COMPLETE,
@@ -32,6 +32,7 @@ from app.adapters.storage.index_walk import (
     SPARSE,
     TOTALS,
     TOTALS_KEY,
+    shows_damage,
 )
 from app.adapters.storage.journal import JOURNAL_RESERVED_BYTES, TOKEN_BYTES, DeviceJournal, locked_journal
 from app.adapters.storage.segment_format import IndexEntry, RecordLocation, SegmentSize
@@ -397,7 +398,8 @@ class Index:
         if "Input/output error" in str(error):  # LMDB's report of a short write
             is_full = self._device.is_index_disk_full()
         self.is_suspect |= not is_full
-        return (Full if is_full else Unavailable)(f"the chunk index cannot be {action}: {error}")
+        kind = Full if is_full else InvalidIndex if shows_damage(error) else Unavailable
+        return kind(f"the chunk index cannot be {action}: {error}")
 
 
 def encode_entry(entry: IndexEntry) -> bytes:

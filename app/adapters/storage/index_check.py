@@ -63,9 +63,23 @@ def walk_index(device: DeviceFiles, progress: Progress) -> IndexSummary:
 
     Raises Corrupt when the index is damaged, DiskError or OSError when the check could not run.
     """
+    crash = unchecked_crash(device)
+    # Damage crashes every walk. A single one may have been killed, or have lost its disk.
+    found = _walk_in_child(device, progress) or _walk_in_child(device, progress)
+    if found is None:
+        raise Corrupt("reading it crashes the process")
+    if "inconclusive" in found:
+        raise DiskError(f"the check of the index of {device.root} did not finish: {found['inconclusive']}")
+    if "damage" in found:
+        raise Corrupt(found["damage"])
+    note_checked(device, crash)
+    return IndexSummary(found["digest"], dict(found["last"]))
+
+
+def _walk_in_child(device: DeviceFiles, progress: Progress) -> dict[str, Any] | None:
+    """The findings; None if the process ended without them."""
     map_bytes = max(index_maps.map_bytes(device.index / name) for name in FILES)
     arguments = [sys.executable, "-P", index_walk.__file__, f"/proc/self/fd/{_CHILD_DIRECTORY}/index", str(map_bytes)]
-    crash = unchecked_crash(device)
     reading, writing = os.pipe()
     with open(reading, "rb"):
         try:
@@ -77,15 +91,9 @@ def walk_index(device: DeviceFiles, progress: Progress) -> IndexSummary:
     if not output.startswith(index_walk.STARTED):
         raise DiskError(f"the check of the index of {device.root} could not be started")
     try:
-        found = json.loads(output.removeprefix(index_walk.STARTED))
+        return dict(json.loads(output.removeprefix(index_walk.STARTED)))
     except ValueError:
-        raise Corrupt("reading it crashes the process") from None
-    if "inconclusive" in found:
-        raise DiskError(f"the check of the index of {device.root} did not finish: {found['inconclusive']}")
-    if "damage" in found:
-        raise Corrupt(found["damage"])
-    note_checked(device, crash)
-    return IndexSummary(found["digest"], dict(found["last"]))
+        return None
 
 
 def _read_output(pid: int, pipe: int, progress: Progress) -> bytes:

@@ -29,6 +29,10 @@ SPARE_BYTES: Final = MIB  # allocated for the next RECENT_FILE; for about 5,000 
 Rows = Iterator[tuple[bytes, bytes]]
 
 
+class InvalidIndex(Unavailable):
+    """The contents of the index are damaged. No other error of the index justifies a rebuild."""
+
+
 class SavedTables:
     """The durable state in one transaction. An absent key has the value DELETED."""
 
@@ -109,7 +113,7 @@ class IndexLayers:
     """Both environments. Readers begin with `recent`, because a change leaves it only after it is in `saved`."""
 
     def __init__(self, path: Path) -> None:
-        """Open or create the files. Raises Unavailable for a truncated one, DiskError, OSError."""
+        """Open or create the files. Raises InvalidIndex for a truncated one, DiskError, OSError."""
         self._path = path
         with ExitStack() as opened:
             self._saved = opened.enter_context(_open(path / SAVED_FILE, max_dbs=len(TABLES)))
@@ -117,7 +121,7 @@ class IndexLayers:
             for env, name in zip((self._saved, self._recent), FILES, strict=True):
                 # Reading a page beyond the end of the file would kill the process (SIGBUS).
                 if _used_bytes(env) > (path / name).stat().st_size:
-                    raise Unavailable("the chunk index is truncated")
+                    raise InvalidIndex("the chunk index is truncated")
             self.free_dead_readers()
             with self._saved.begin(write=True) as txn:
                 self._databases = {table: self._saved.open_db(name, txn) for table, name in TABLES.items()}

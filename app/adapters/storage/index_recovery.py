@@ -15,13 +15,13 @@ from app.adapters.storage.device_files import CREATING_SUFFIX, MERGING_SUFFIX, D
 from app.adapters.storage.device_state import CLOSED, INDEXING, INTERRUPTED, OPEN, UNVERIFIED, DeviceState, write_state
 from app.adapters.storage.index import Index
 from app.adapters.storage.index_check import IndexSummary
+from app.adapters.storage.index_layers import InvalidIndex
 from app.adapters.storage.index_rebuild import Progress
 from app.adapters.storage.index_walk import RECENT_FILE, SAVED_FILE, has_recent
 from app.adapters.storage.journal import locked_journal
 from app.adapters.storage.segments import Damage, SegmentContents
-from app.core.errors import Corrupt, Full, Unavailable
+from app.core.errors import Corrupt, Full
 from app.core.limits import RESCAN_FINDINGS_MAX
-from app.ports.storage import DiskError
 from app.runtime.durable_files import sync_directory
 
 
@@ -63,9 +63,7 @@ class IndexRecovery:
             device.renew_contents_salt()  # after a rollback: that release did not record deletions in the tables
         try:
             is_recovered = (device.index / SAVED_FILE).exists() and self._reuse(state)
-        except DiskError:
-            raise
-        except (Corrupt, Unavailable) as error:
+        except (Corrupt, InvalidIndex) as error:
             is_recovered, self._report.index_damage = False, str(error)
         if not is_recovered:
             self._discard_index()
@@ -77,7 +75,7 @@ class IndexRecovery:
         return self._report
 
     def _reuse(self, state: DeviceState) -> bool:
-        """False if the index must be rebuilt. Raises Corrupt or Unavailable if it is damaged."""
+        """False if the index must be rebuilt. Raises Corrupt or InvalidIndex if it is damaged."""
         if state.word == INDEXING and not index_check.unchecked_crash(self._device):
             self._rebuild()
         elif state.word in (OPEN, CLOSED, INTERRUPTED, UNVERIFIED):

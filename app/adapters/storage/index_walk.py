@@ -6,6 +6,7 @@ It runs as a process of its own because LMDB trusts its file: a damaged page can
 It imports nothing of ZapFS, so that it starts quickly; index.py takes the format of entries from here.
 """
 
+import errno
 import json
 import os
 import resource
@@ -46,6 +47,17 @@ DIGEST: Final = b"digest"
 STARTED: Final = b"started\n"
 
 _SECONDS_MAX: Final = 6 * 3_600  # a cycle of damaged pages would never end
+_DAMAGE_ERRNOS: Final = (errno.EINVAL, errno.ENOMEM, errno.EFBIG, errno.EOVERFLOW, errno.EISDIR)  # absurd sizes
+
+
+def shows_damage(error: Exception) -> bool:
+    """Whether an error comes from the contents of an index, and not from its disk, a limit or this process."""
+    if isinstance(error, OSError | lmdb.ReadersFullError):
+        return False
+    if not isinstance(error, lmdb.Error):
+        return True
+    code: int = getattr(error, "code", 0)  # negative for LMDB's own errors, 0 for those of the binding
+    return code < 0 or code in _DAMAGE_ERRNOS
 
 
 def entry_digest(blob_id: bytes, value: bytes) -> int:
@@ -139,9 +151,9 @@ def _main() -> None:
         found = _walk(sys.argv[1], int(sys.argv[2]))
     except lmdb.MapResizedError:
         found = {"inconclusive": "it has outgrown the memory map of the check"}
-    except (lmdb.Error, ValueError, KeyError, struct.error, MemoryError) as error:
-        is_inconclusive = isinstance(error, lmdb.MemoryError | MemoryError) and is_address_space_limited()
-        found = {"inconclusive" if is_inconclusive else "damage": str(error) or type(error).__name__}
+    except (lmdb.Error, OSError, ValueError, KeyError, struct.error, MemoryError) as error:
+        is_limited = isinstance(error, lmdb.MemoryError | MemoryError) and is_address_space_limited()
+        found = {"damage" if shows_damage(error) and not is_limited else "inconclusive": str(error) or repr(error)}
     json.dump(found, sys.stdout)
 
 
