@@ -16,7 +16,16 @@ from contextlib import suppress
 from itertools import islice
 from typing import Final
 
-from app.adapters.storage import deletion, device_files, index_check, replay, segment_format, segments, system_calls
+from app.adapters.storage import (
+    bad_sectors,
+    deletion,
+    device_files,
+    index_check,
+    replay,
+    segment_format,
+    segments,
+    system_calls,
+)
 from app.adapters.storage.contents import encode_row, seal_file
 from app.adapters.storage.deletion import MERGE_LOCK_BYTE
 from app.adapters.storage.device_files import DeviceFiles
@@ -35,7 +44,7 @@ from app.adapters.storage.segment_format import (
     head_page,
     padding,
 )
-from app.adapters.storage.segments import Damage, SegmentContents, id_and_location, read_end, read_head
+from app.adapters.storage.segments import SegmentContents, id_and_location, read_end
 from app.adapters.storage.shared_sync import release_freed_space
 from app.adapters.storage.trimming import SegmentTrimming
 from app.core.callbacks import do_nothing
@@ -160,7 +169,7 @@ class SegmentMaintenance:
 
     def _head(self, segment_id: int) -> SegmentHead | None:
         with suppress(FileNotFoundError), self._device.open_for_update(segment_id) as fd:
-            if (head := read_head(fd)) is not None and head.segment_id == segment_id:
+            if (head := segments.find_head(self._device, fd, segment_id)) is not None:
                 return head
         self._damaged.add(segment_id)
         return None
@@ -177,7 +186,7 @@ class SegmentMaintenance:
             except FileNotFoundError:
                 sizes[segment_id] = 0
             except OSError:
-                self._damaged.add(segment_id)  # a bad sector must not block the other segments
+                self._damaged.add(segment_id)  # it must not block the other segments
                 self._idle_at = (0, 0)
                 raise
         if sizes:
@@ -194,7 +203,9 @@ class SegmentMaintenance:
             return False
         contents = segments.sealed_contents(fd, head, end)
         _require_indexed(self._device, self._index, head, contents)
-        return not contents.live
+        if contents.has_bad_sector:
+            self._damaged.add(segment_id)
+        return not contents.live and not contents.has_bad_sector
 
     def _merge_next(self, policy: MergePolicy) -> int:
         """Merge the next group of segments; the bytes freed."""
@@ -281,6 +292,8 @@ def _copy(
         contents = segments.sealed_contents(fd, source, read_end(fd, source) or os.fstat(fd).st_size)
         index.remove(id_and_location(source, found) for found in contents.dead)  # their deletion was interrupted
         _require_indexed(device, index, source, contents)
+        if contents.has_bad_sector:
+            raise DamagedSource(source.segment_id, "it has an unreadable sector")
         for found in contents.live:
             moves.append(_copy_record(copy, fd, *found, source))
             if copy.end - portion_start >= _PORTION_BYTES or device.clock() - begun_s >= _PORTION_S:
@@ -304,7 +317,11 @@ def _require_indexed(device: DeviceFiles, index: Index, head: SegmentHead, conte
 
 
 def _copy_record(copy: OpenSegment, fd: int, offset: int, head: RecordHead, source: SegmentHead) -> RecordMove:
-    page, data = os.pread(fd, PAGE, offset), os.pread(fd, head.length, offset + PAGE)
+    try:
+        page, data = os.pread(fd, PAGE, offset), os.pread(fd, head.length, offset + PAGE)
+    except OSError as error:
+        bad_sectors.confirm(error, fd)
+        raise DamagedSource(source.segment_id, f"the record at {offset} is unreadable") from error
     table = segment_format.decode_table(head, page)
     if table is None or len(data) < head.length or segment_format.damaged_block(table, 0, memoryview(data)) is not None:
         segments.expire_verifications(fd)
@@ -321,7 +338,7 @@ def _copy_record(copy: OpenSegment, fd: int, offset: int, head: RecordHead, sour
 def finish_merge(device: DeviceFiles, index: Index, segment_id: int) -> bool:
     """Finish a merge whose process has died if the index was switched already, otherwise undo it.
 
-    One record is enough to decide: the index is switched in one transaction, and nothing is deleted in the merged
+    The count of its blobs decides: the index is switched in one transaction, and nothing is deleted in the merged
     segment before its commit. False while the merge is still running.
     """
     path = device.path(segment_id, device_files.MERGING_SUFFIX)
@@ -332,8 +349,8 @@ def finish_merge(device: DeviceFiles, index: Index, segment_id: int) -> bool:
     try:
         if not (system_calls.try_lock_file(fd) or device.is_exclusive):
             return False
-        head = read_head(fd)
-        if head is not None and _is_merge_indexed(index, fd, head):
+        head = segments.find_head(device, fd, segment_id)
+        if head is not None and index.count(segment_id).blobs:
             commit_merge(device, index, fd, head)
         elif os.path.exists(path):
             os.unlink(path)
@@ -353,10 +370,3 @@ def commit_merge(device: DeviceFiles, index: Index, fd: int, head: SegmentHead) 
     replay.drop_replaced(device, index, head)
     if (end := read_end(fd, head)) is not None:
         index.set_sealed({head.segment_id: SegmentSize(end, system_calls.allocated_bytes(fd))})
-
-
-def _is_merge_indexed(index: Index, fd: int, head: SegmentHead) -> bool:
-    for found in segments.walk_records(fd, head, os.fstat(fd).st_size):
-        if not isinstance(found, Damage):
-            return is_indexed(index, head, found)
-    return False

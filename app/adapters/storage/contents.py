@@ -19,7 +19,7 @@ from typing import Final
 
 import xxhash
 
-from app.adapters.storage import segment_format, system_calls
+from app.adapters.storage import bad_sectors, segment_format, system_calls
 from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index import decode_entry, encode_entry
 from app.adapters.storage.index_walk import ENTRY
@@ -146,7 +146,12 @@ class ContentsFile:
     def _clear_in_sector(self, number: int, bits: Iterable[int]) -> bool:
         """False if the sector is damaged."""
         at = self._end + number * _SECTOR
-        stored = os.pread(self._fd, _SECTOR, at)
+        try:
+            stored = os.pread(self._fd, _SECTOR, at)
+        except OSError as error:
+            bad_sectors.confirm(error, self._fd)
+            self.discard()  # a later read of the sector may succeed, and list the deleted records
+            return False
         body = bytearray(stored[:-_CHECKSUM_BYTES])
         if stored != self._with_checksum(number, bytes(body)):
             return False

@@ -7,23 +7,22 @@ If a batch is interrupted, the record decides: an intact one stays, and any othe
 docs/internals/storage.md.
 """
 
-import errno
 import os
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from typing import Final
 
-from app.adapters.storage import segment_format, segments, system_calls
+from app.adapters.storage import bad_sectors, segment_format, segments, system_calls
 from app.adapters.storage.contents import ContentsFile, exclude_deletions
 from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index import Index
 from app.adapters.storage.journal import DELETIONS_MAX, Deletion, DeviceJournal, locked_journal
 from app.adapters.storage.segment_format import PAGE, RecordHead, RecordLocation, SegmentHead
-from app.adapters.storage.segments import SegmentFile, read_end, read_head
+from app.adapters.storage.segments import read_end, read_head
 from app.adapters.storage.shared_sync import can_share_sync, sync_segments
-from app.core.errors import Corrupt, Full, StoreError
+from app.core.errors import Full, StoreError
 from app.core.limits import MIB
 from app.core.model import BlobId
 from app.ports.storage import BlobName, DiskPosition
@@ -225,6 +224,8 @@ def _change_segments(
 def _erase(device: DeviceFiles, segment: _LockedSegment) -> bool:
     """Clients wait until the disk has written all dead headers of one sync, so those are synced in portions."""
     exclude_deletions(device, segment.fd)
+    for _, place in segment.headless:
+        _overwrite_bad_header(segment.fd, place)
     first: int | None = None  # the offset of the first that is not synced
     for place in _erase_records(segment.fd, segment.head, segment.confirmed):
         if first is None:
@@ -256,7 +257,7 @@ def finish_deletions(device: DeviceFiles, index: Index | None, journal: DeviceJo
             index.remove(group)
         with suppress(FileNotFoundError), device.open_for_update(segment_id) as fd:
             exclude_deletions(device, fd)
-            if (head := read_head(fd)) is None:
+            if (head := segments.find_head(device, fd, segment_id)) is None:
                 continue
             if journal.is_unfinished:
                 _erase_again(device, fd, head, group)
@@ -276,6 +277,8 @@ def _erase_again(device: DeviceFiles, fd: int, head: SegmentHead, records: list[
     """Complete the deletion of records that are dead or partly punched out. A reader may have leased one since."""
     for blob_id, place in records:
         found = _read_header(fd, head, place)
+        if found is None:
+            _overwrite_bad_header(fd, place)
         if found is None or not _confirms(found, blob_id, place):
             continue
         if not found.dead and _has_intact_payload(fd, place, found):
@@ -288,22 +291,18 @@ def _erase_again(device: DeviceFiles, fd: int, head: SegmentHead, records: list[
 
 def _has_intact_payload(fd: int, place: RecordLocation, found: RecordHead) -> bool:
     """False also for a bad sector, as in `_read_header`."""
-    try:
-        with segments.with_readahead(fd) as source:
-            return segments.payload_matches(source, place.offset, found)
-    except OSError as error:
-        if error.errno != errno.EIO:
-            raise
-        return False
+    with segments.with_readahead(fd) as source:
+        return bool(segments.payload_matches(source, place.offset, found))
 
 
 def is_intact(device: DeviceFiles, blob_id: BlobId, place: RecordLocation) -> bool:
     """Whether a live, undamaged record of the blob is at this location. Raises Unavailable, OSError."""
     # A record in a missing segment, or in one with a damaged head, is not intact.
-    with suppress(FileNotFoundError, Corrupt), closing(SegmentFile(device, place.segment_id)) as file:
-        found = _read_header(file.fd, file.head, place)
+    with suppress(FileNotFoundError), open(segments.open_segment(device, place.segment_id), "rb") as file:
+        head = segments.find_head(device, file.fileno(), place.segment_id)
+        found = None if head is None else _read_header(file.fileno(), head, place)
         if found is not None and not found.dead and found.name.blob_id == blob_id:
-            return segments.payload_matches(file.fd, place.offset, found)
+            return bool(segments.payload_matches(file.fileno(), place.offset, found))
     return False
 
 
@@ -311,7 +310,7 @@ def discard_duplicate(device: DeviceFiles, blob_id: BlobId, place: RecordLocatio
     """Durably mark one of two records of a blob dead. Raises OSError."""
     with suppress(FileNotFoundError), device.open_for_update(place.segment_id) as fd:
         exclude_deletions(device, fd)
-        head = read_head(fd)
+        head = segments.find_head(device, fd, place.segment_id)
         found = None if head is None else _read_header(fd, head, place)
         if head is None or (found is not None and found.name.blob_id != blob_id):
             return
@@ -327,9 +326,20 @@ def _read_header(fd: int, head: SegmentHead, place: RecordLocation) -> RecordHea
     try:
         return segments.read_record_head(fd, head, place.offset) if place.offset < segment_format.OFFSET_MAX else None
     except OSError as error:
-        if error.errno != errno.EIO:
-            raise
+        bad_sectors.confirm(error, fd)
         return None
+
+
+def _overwrite_bad_header(fd: int, place: RecordLocation) -> None:
+    """Write zeros over the header's page if it is unreadable. A later read might succeed, and find a live record that
+    the index lacks. The write also makes the disk replace the sector."""
+    if place.offset % PAGE or not PAGE <= place.offset < segment_format.OFFSET_MAX:
+        return
+    try:
+        os.pread(fd, PAGE, place.offset)
+    except OSError as error:
+        bad_sectors.confirm(error, fd)
+        system_calls.write_all(fd, [bytes(PAGE)], place.offset)
 
 
 def _confirms(found: RecordHead | None, blob_id: BlobId, place: RecordLocation) -> bool:

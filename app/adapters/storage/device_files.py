@@ -20,6 +20,7 @@ from app.core.limits import (
 from app.runtime import disk_space
 from app.runtime.durable_files import sync_directory, write_durably
 
+MARKER = "device.json"
 SEGMENT_SUFFIX = ".seg"
 MERGING_SUFFIX = ".tmp"
 """Of a merged segment until its commit."""

@@ -18,7 +18,7 @@ from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index import Index
 from app.adapters.storage.index_layers import FILES
 from app.adapters.storage.index_rebuild import Progress
-from app.adapters.storage.segment_format import PAGE
+from app.adapters.storage.segment_format import PAGE, SegmentHead
 from app.adapters.storage.segments import Damage
 from app.core.errors import Corrupt, Full
 from app.core.limits import MIB
@@ -129,7 +129,8 @@ def compare_with_segments(device: DeviceFiles, index: Index, summary: IndexSumma
     for number, segment_id in enumerate(present):
         progress(f"verifying the index: {number} of {len(present)} segments compared")
         with suppress(FileNotFoundError), device.open_for_update(segment_id) as fd:
-            if _has_unindexed_records(index, fd, segment_id, summary.last.get(segment_id, PAGE)):
+            head = segments.find_head(device, fd, segment_id)
+            if head is not None and _has_unindexed_records(index, fd, head, summary.last.get(segment_id, PAGE)):
                 raise Corrupt(distrust_contents(device, segment_id))
     unknown = (key for key in present if not device.is_pending(key) and not index.count(key).is_sealed)
     if (first := next(unknown, None)) is not None:
@@ -145,10 +146,8 @@ def distrust_contents(device: DeviceFiles, segment_id: int) -> str:
     return f"it lacks records of segment {segment_id:016x}"
 
 
-def _has_unindexed_records(index: Index, fd: int, segment_id: int, start: int) -> bool:
-    head = segments.read_head(fd)
-    end = None if head is None or head.segment_id != segment_id else segments.read_end(fd, head)
-    if head is None or end is None:
+def _has_unindexed_records(index: Index, fd: int, head: SegmentHead, start: int) -> bool:
+    if (end := segments.read_end(fd, head)) is None:
         return False
     for found in segments.walk_records(fd, head, end, start):
         if isinstance(found, Damage) or found[1].dead or index.get(found[1].name.blob_id) is not None:

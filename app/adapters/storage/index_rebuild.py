@@ -20,7 +20,7 @@ from typing import Final
 
 import xxhash
 
-from app.adapters.storage import deletion, segments, system_calls
+from app.adapters.storage import bad_sectors, deletion, segments, system_calls
 from app.adapters.storage.contents import ID_BYTES, ROW_BYTES, ContentsFile, decode_row, encode_row
 from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index import TRIMMED_ALL, Index
@@ -93,7 +93,11 @@ class _SortedRun:
 
     def _read(self, offset: int, length: int, checksum: str) -> bytes:
         with self._path.open("rb") as file:
-            data = os.pread(file.fileno(), length, offset)
+            try:
+                data = os.pread(file.fileno(), length, offset)
+            except OSError as error:
+                bad_sectors.confirm(error, file.fileno())
+                data = b""
         if xxhash.xxh3_64_hexdigest(data) != checksum:
             raise Corrupt("a temporary file of its rebuild is damaged")
         return data
@@ -135,14 +139,14 @@ def _read_segments(
         progress(f"rebuilding the index: {number} of {len(present)} segments read")
         trim_segment(device, segment_id)
         with device.open_for_update(segment_id) as fd:
-            head = segments.read_head(fd)
-            end = None if head is None or head.segment_id != segment_id else segments.read_end(fd, head)
+            head = segments.find_head(device, fd, segment_id)
+            end = None if head is None else segments.read_end(fd, head)
             if head is None or end is None:
                 device.add_pending(segment_id)
             else:
                 run.rows += _live_rows(device, fd, head, end, found)
                 run.sizes[segment_id] = SegmentSize(end, system_calls.allocated_bytes(fd))
-            run.replaced += head.replaces if head is not None and head.segment_id == segment_id else ()
+            run.replaced += () if head is None else head.replaces
         if len(run.rows) >= _RUN_ROWS or len(run.sizes) >= _RUN_SEGMENTS:
             yield run
             run = _RunContents()
@@ -159,6 +163,9 @@ def _live_rows(
             return list(table.rows())
     with segments.with_readahead(fd) as source:
         contents = segments.sealed_contents(source, head, end)
+    if contents.has_bad_sector:  # with readahead, it can fail the reads of its neighbors too
+        segments.prepare_disk_read(fd)
+        contents = segments.sealed_contents(fd, head, end)
     found(contents)
     rows = [encode_row(segments.entry_of(head, record)) for record in contents.live]
     if not contents.damage and device.free_bytes() and os.fstat(fd).st_size >= end:

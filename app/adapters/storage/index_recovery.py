@@ -6,16 +6,27 @@ also loses unsynced pages. The cost of a replay does not depend on how much the 
 Manual: docs/internals/device-index.md.
 """
 
+import mmap
 import os
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
+from typing import Final
 
-from app.adapters.storage import compaction, deletion, device_state, index_check, index_location, index_rebuild, replay
+from app.adapters.storage import (
+    bad_sectors,
+    compaction,
+    deletion,
+    device_state,
+    index_check,
+    index_location,
+    index_rebuild,
+    replay,
+)
 from app.adapters.storage.device_files import CREATING_SUFFIX, MERGING_SUFFIX, DeviceFiles
 from app.adapters.storage.device_state import CLOSED, INDEXING, INTERRUPTED, OPEN, UNVERIFIED, DeviceState, write_state
 from app.adapters.storage.index import Index
 from app.adapters.storage.index_check import IndexSummary
-from app.adapters.storage.index_layers import InvalidIndex
+from app.adapters.storage.index_layers import FILES, InvalidIndex
 from app.adapters.storage.index_rebuild import Progress
 from app.adapters.storage.index_walk import RECENT_FILE, SAVED_FILE, has_recent
 from app.adapters.storage.journal import locked_journal
@@ -23,6 +34,8 @@ from app.adapters.storage.segments import Damage, SegmentContents
 from app.core.errors import Corrupt, Full
 from app.core.limits import RESCAN_FINDINGS_MAX
 from app.runtime.durable_files import sync_directory
+
+_LMDB_HEAD_BYTES: Final = 2 * mmap.PAGESIZE  # the rest is read through memory, and verified by `walk_index`
 
 
 @dataclass(slots=True)
@@ -57,6 +70,7 @@ class IndexRecovery:
 
     def run(self) -> RecoveryReport:
         """Raises StoreError, OSError, and the exceptions of `progress`."""
+        self._remove_unreadable_files()
         device, state = self._device, device_state.read_state(self._device)
         index_location.place_locks(device, self._device_id)
         if state.is_released and (device.files / "journal").exists():
@@ -73,6 +87,16 @@ class IndexRecovery:
             index.sync()
         device_state.mark_closed(device)
         return self._report
+
+    def _remove_unreadable_files(self) -> None:
+        """Their bad sectors would fail every recovery. It copes with a missing file, at worst by a rebuild."""
+        device = self._device
+        for path in (device.files / "state", device.files / "journal", *device.index.glob("*")):
+            if path.is_symlink() or not path.is_file():
+                continue
+            is_large = path.name in FILES and path.stat().st_size > device.small_index_bytes
+            if bad_sectors.is_unreadable(device, path, _LMDB_HEAD_BYTES if is_large else path.stat().st_size):
+                path.unlink()
 
     def _reuse(self, state: DeviceState) -> bool:
         """False if the index must be rebuilt. Raises Corrupt or InvalidIndex if it is damaged."""

@@ -30,7 +30,7 @@ from app.core.callbacks import do_nothing
 from app.core.errors import Conflict, Corrupt, Full, StoreError, Unavailable
 from app.runtime.durable_files import sync_directory, write_shared
 
-MARKER = "device.json"
+MARKER = device_files.MARKER
 
 _IN_USE_BYTE = 0
 _PROGRESS_BYTES = 128
@@ -82,7 +82,7 @@ def recover(
     """Recover a device, before any store is opened on it. Creates the directory when it is missing.
 
     Afterwards every blob whose put returned is in the index, no deleted one is, and every segment is sealed. Raises
-    DeviceInUse, or Corrupt when the directory is not a ZapFS device. `warn` gets a line if the index was damaged.
+    DeviceInUse, or Corrupt when the directory is not a ZapFS device. `warn` gets a line for each kind of damage.
     """
     device = device if isinstance(device, DeviceFiles) else DeviceFiles(device)
     try:
@@ -98,6 +98,11 @@ def recover(
             report = _recover_locked(device, lock, warn, progress)
             if report.index_damage:
                 warn(f"the index of {device.root} could not be used and was rebuilt: {report.index_damage}")
+            for segment_id in sorted({found.segment_id for found in report.damage if found.is_unreadable}):
+                warn(
+                    f"{device.root}/segments/{segment_id:016x}{device_files.SEGMENT_SUFFIX} has an unreadable sector; "
+                    "check the disk with `smartctl -a`, and run `zapfs fsck` to find the affected objects"
+                )
             return report
         finally:
             os.close(lock)

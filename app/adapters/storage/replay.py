@@ -22,8 +22,8 @@ def settle_segment(device: DeviceFiles, index: Index, segment_id: int) -> Segmen
             is_unused = system_calls.try_lock_file(fd) and system_calls.try_lock_byte(fd, MERGE_LOCK_BYTE)
             if not (is_unused or device.is_exclusive):
                 return None
-            head = segments.read_head(fd)
-            if head is None or head.segment_id != segment_id:
+            head = segments.find_head(device, fd, segment_id)
+            if head is None:
                 size = os.fstat(fd).st_size
                 return SegmentContents(damage=[Damage(segment_id, 0, size)], end=size)
             end = segments.read_end(fd, head)

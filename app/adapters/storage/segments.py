@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
+from app.adapters.storage import bad_sectors
 from app.adapters.storage.device_files import MERGING_SUFFIX, DeviceFiles
 from app.adapters.storage.segment_format import (
     HEAD_BYTES,
@@ -74,11 +75,15 @@ class SegmentFile:
 
 @dataclass(frozen=True, slots=True)
 class Damage:
-    """Bytes [offset, offset + length) of a segment that are neither a record nor a hole."""
+    """Bytes [offset, offset + length) of a segment that are neither a record nor a hole.
+
+    `is_unreadable`: they have a bad sector, so they may also be a record.
+    """
 
     segment_id: int
     offset: int
     length: int
+    is_unreadable: bool = False
 
 
 @dataclass(slots=True)
@@ -93,6 +98,10 @@ class SegmentContents:
     torn: list[tuple[int, RecordHead]] = field(default_factory=list)
     damage: list[Damage] = field(default_factory=list)
     end: int = PAGE
+
+    @property
+    def has_bad_sector(self) -> bool:
+        return any(found.is_unreadable for found in self.damage)
 
 
 def open_segment(device: DeviceFiles, segment_id: int) -> int:
@@ -146,6 +155,16 @@ def read_head(fd: int) -> SegmentHead | None:
     return decode_segment_head(os.pread(fd, PAGE, 0))
 
 
+def find_head(device: DeviceFiles, fd: int, segment_id: int) -> SegmentHead | None:
+    """As `read_head`; None also for a bad sector, and for the head of another segment. Raises OSError."""
+    try:
+        head = read_head(fd)
+    except OSError as error:
+        bad_sectors.confirm_anywhere(error, fd, device)
+        return None
+    return head if head is not None and head.segment_id == segment_id else None
+
+
 def read_record_head(fd: int, segment: SegmentHead, offset: int) -> RecordHead | None:
     """The head of the record at `offset`, None when there is none or it is damaged. Raises OSError."""
     return decode_record_head(segment, offset, os.pread(fd, HEAD_BYTES, offset))
@@ -172,7 +191,7 @@ def sealed_contents(fd: int, segment: SegmentHead, end: int, start: int = PAGE) 
     contents = SegmentContents(end=end)
     for found in walk_records(fd, segment, end, start):
         if isinstance(found, Damage):
-            if len(contents.damage) < RESCAN_FINDINGS_MAX:
+            if len(contents.damage) < RESCAN_FINDINGS_MAX or (found.is_unreadable and not contents.has_bad_sector):
                 contents.damage.append(found)
         else:
             (contents.dead if found[1].dead else contents.live).append(found)
@@ -187,24 +206,31 @@ def open_contents(
     Only the last batch can be incomplete, so only its payloads are read. One that does not match its block table is
     torn, unless it was `acknowledged`: then it was damaged later, and stays, so that readers get an error. Bytes that
     are no record are damage only before a record of an earlier batch: the others are remains of the last batch.
+
+    A bad sector may belong to an acknowledged record. Such a record stays too, and the sector is never cut off.
     """
     stop = os.fstat(fd).st_size
     found = list(walk_records(fd, segment, stop, start))
     records = [item for item in found if not isinstance(item, Damage)]
     last = max((head.batch for _, head in records), default=0)
     durable = max((offset for offset, head in records if not head.dead and head.batch < last), default=0)
-    contents = SegmentContents(
-        damage=[item for item in found if isinstance(item, Damage) and item.offset < durable], end=start
-    )
+    damage = [item for item in found if isinstance(item, Damage) and (item.offset < durable or item.is_unreadable)]
+    contents = SegmentContents(damage=damage, end=start)
     for offset, head in records:
         if head.dead:
             contents.dead.append((offset, head))
             contents.end = max(contents.end, min(offset + head.size, stop))
-        elif head.batch == last and not (payload_matches(fd, offset, head) or acknowledged(offset, head)):
+            continue
+        matches = head.batch < last or payload_matches(fd, offset, head)
+        if matches is None:
+            damage.append(Damage(segment.segment_id, offset, head.size, is_unreadable=True))
+        elif not (matches or acknowledged(offset, head)):
             contents.torn.append((offset, head))
-        else:
-            contents.live.append((offset, head))
-            contents.end = max(contents.end, offset + head.size)
+            continue
+        contents.live.append((offset, head))
+        contents.end = max(contents.end, offset + head.size)
+    if any(item.is_unreadable and item.offset + item.length > contents.end for item in damage):
+        contents.end = max(contents.end, stop // PAGE * PAGE)  # the length of a hidden record is unknown
     contents.torn = [item for item in contents.torn if item[0] < contents.end]
     return contents
 
@@ -214,14 +240,21 @@ def walk_records(
 ) -> Iterator[tuple[int, RecordHead] | Damage]:
     """Every record from `offset` up to `stop`, dead ones included, and the damage between them. Raises OSError."""
     damaged = 0  # start of the current damaged range, 0 outside of one
+    is_unreadable = False  # a page of that range
     avoids_seeks = disk_space.file_system_magic(fd) == disk_space.ZFS_MAGIC and read_end(fd, segment) is None
     skip_zeros = _read_past_zeros if avoids_seeks else _next_data
     while offset < stop:
-        data = os.pread(fd, HEAD_BYTES, offset)
+        try:
+            data = os.pread(fd, HEAD_BYTES, offset)
+        except OSError as error:
+            bad_sectors.confirm(error, fd)
+            damaged, is_unreadable = damaged or offset, True
+            offset += PAGE
+            continue
         head = decode_record_head(segment, offset, data)
         if damaged and (head is not None or not any(data)):
-            yield Damage(segment.segment_id, damaged, offset - damaged)
-            damaged = 0
+            yield Damage(segment.segment_id, damaged, offset - damaged, is_unreadable)
+            damaged, is_unreadable = 0, False
         if head is not None:
             yield offset, head
             offset += head.size
@@ -231,11 +264,19 @@ def walk_records(
         else:
             offset = skip_zeros(fd, offset, stop)
     if damaged:
-        yield Damage(segment.segment_id, damaged, stop - damaged)
+        yield Damage(segment.segment_id, damaged, stop - damaged, is_unreadable)
 
 
-def payload_matches(fd: int, offset: int, head: RecordHead) -> bool:
-    """True when every block of a record matches its table. Reads all of it. Raises OSError."""
+def payload_matches(fd: int, offset: int, head: RecordHead) -> bool | None:
+    """Whether every block of a record matches its table; None if it has a bad sector. Raises OSError."""
+    try:
+        return _payload_matches(fd, offset, head)
+    except OSError as error:
+        bad_sectors.confirm(error, fd)
+        return None
+
+
+def _payload_matches(fd: int, offset: int, head: RecordHead) -> bool:
     table = decode_table(head, os.pread(fd, PAGE, offset))
     if table is None:
         return False
