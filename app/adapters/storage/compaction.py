@@ -202,10 +202,23 @@ class SegmentMaintenance:
         if head is None or (end := read_end(fd, head)) is None:
             return False
         contents = segments.sealed_contents(fd, head, end)
+        if contents.live and self._awaits_commit(head, contents.live[0]):
+            return False
         _require_indexed(self._device, self._index, head, contents)
         if contents.has_bad_sector:
             self._damaged.add(segment_id)
         return not contents.live and not contents.has_bad_sector
+
+    def _awaits_commit(self, source: SegmentHead, found: tuple[int, RecordHead]) -> bool:
+        """Whether an unfinished merge has switched a live record to its copy. The commit deletes the source. Until
+        then, a rebuild would drop the copy and need the source."""
+        place = self._index.get(found[1].name.blob_id)
+        if place is None:
+            return False
+        with suppress(FileNotFoundError), open(segments.open_segment(self._device, place.segment_id), "rb") as file:
+            copy = segments.find_head(self._device, file.fileno(), place.segment_id)
+            return copy is not None and source.segment_id in copy.replaces
+        return False
 
     def _merge_next(self, policy: MergePolicy) -> int:
         """Merge the next group of segments; the bytes freed."""

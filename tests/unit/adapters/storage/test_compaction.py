@@ -1,17 +1,23 @@
 """Compaction copies data only for a gain, and yields to clients."""
 
 import random
-from unittest.mock import Mock
+from contextlib import ExitStack
+from unittest.mock import Mock, patch
 
 import pytest
 
-from app.adapters.storage import compaction, disk_budget
+from app.adapters.storage import compaction, disk_budget, replay
+from app.adapters.storage.deletion import MERGE_LOCK_BYTE
 from app.adapters.storage.device_files import DeviceFiles
+from app.adapters.storage.device_state import OPEN, read_state
 from app.adapters.storage.index_counts import SegmentCounts
+from app.adapters.storage.index_layers import IndexLayers
 from app.adapters.storage.merge_policy import MergePolicy
+from app.adapters.storage.system_calls import try_lock_byte_shared
+from app.core.errors import Full
 from app.core.limits import KIB, MIB, SEGMENT_BYTES_MAX
 from app.runtime import disk_space
-from tests.support.storage.chunk_stores import device_at, name_of, opened
+from tests.support.storage.chunk_stores import device_at, name_of, opened, read_all
 
 pytestmark = pytest.mark.real_disk
 
@@ -83,6 +89,28 @@ def test_merge_on_btrfs_leaves_half_of_the_free_space_until_the_disk_is_full(
         before = set(device.segment_ids())
         merges(device, store)
         assert len(device.segment_ids()) == (1 if is_merged else len(before))
+
+
+@pytest.mark.parametrize("obstacle", ["full disk", "deletion"])
+def test_sources_of_an_unfinished_merge_are_left_alone_until_its_commit(tmp_path, monkeypatch, space_is_low, obstacle):
+    monkeypatch.setattr(disk_space, "punch", lambda *_: False)
+    device = with_live_share(tmp_path, 1, 32)
+    sources = set(device.segment_ids())
+    with opened(device) as store:
+        with monkeypatch.context() as patched, ExitStack() as deletion:
+            failing = (IndexLayers, "save") if obstacle == "full disk" else (replay, "drop_replaced")
+            with patch.object(*failing, Mock(side_effect=Full("injected"))) as failure, pytest.raises(Full):
+                store.maintain()
+            if obstacle == "full disk":
+                patched.setattr(*failing, failure)
+            else:
+                [copy] = set(device.segment_ids()) - sources
+                assert try_lock_byte_shared(deletion.enter_context(device.open_for_update(copy)), MERGE_LOCK_BYTE)
+            assert [store.maintain() for _ in range(3)] == [0, 0, 0]
+            assert (read_state(device).word, sources <= set(device.segment_ids())) == (OPEN, True)
+        store.maintain()
+        assert sources.isdisjoint(device.segment_ids())
+        assert [read_all(store, name_of(number).blob_id) for number in (0, 32)] == [DATA, DATA]
 
 
 def test_long_churn_keeps_writes_and_files_bounded():
