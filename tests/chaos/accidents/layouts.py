@@ -127,6 +127,8 @@ class SingleServer(Layout):
     `shares`: it has eight workers, which send their writes to the committer.
     """
 
+    workers = 1
+
     def __init__(self, directory: Path, release: Path, disks: Sequence[str], *, shares: bool = False) -> None:
         super().__init__(directory)
         for disk in disks:
@@ -134,7 +136,9 @@ class SingleServer(Layout):
             (self.disks / disk / "zapfs").mkdir()
         self.roots = {self.disks / disk / "zapfs": "server" for disk in disks}
         data_dir, *devices = self.roots
-        server = Server(data_dir, workers=1, zapfs=program(release), s3_port=_S3_PORT, admin_port=_ADMIN_PORT)
+        server = Server(
+            data_dir, workers=self.workers, zapfs=program(release), s3_port=_S3_PORT, admin_port=_ADMIN_PORT
+        )
         if shares:
             server.workers, server.zapfs = WORKERS, (*server.zapfs[:-1], ALWAYS_SHARING[-1])
         self.admin_url = server.console

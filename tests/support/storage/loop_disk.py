@@ -107,6 +107,11 @@ class LoopDisk:
 
     def fail_power(self):
         """Drop all data and metadata that has not reached the device, and mount it again. No file may be open."""
+        self.shut_down()
+        self.remount()
+
+    def shut_down(self):
+        """Drop all that has not reached the device, and fail every access, as after a disconnection."""
         fd = os.open(self.path, os.O_RDONLY)
         try:
             if os.fstat(fd).st_dev != self._device or not self.path.is_mount():
@@ -118,7 +123,38 @@ class LoopDisk:
             self._replace_image_by_copy()  # only some kernels can shut btrfs down
         finally:
             os.close(fd)
-        self.remount()
+
+    def detach(self):
+        """Remove the mount of a file system that has shut down, even while files are open. The disk returns as a new
+        block device."""
+        _run("umount", "--lazy", self.path)
+        self._replace_image_by_copy()
+
+    def try_unmount(self) -> bool:
+        """False while a process uses the file system."""
+        return not subprocess.run(["umount", self.path], stderr=subprocess.DEVNULL).returncode
+
+    def try_mount(self) -> bool:
+        """XFS refuses while a process uses the former mount."""
+        try:
+            self._mount(stderr=subprocess.DEVNULL)
+        except subprocess.CalledProcessError:
+            return False
+        return True
+
+    def users(self) -> list[str]:
+        """The descriptors and mappings that any process has of the last mount."""
+        found = []
+        device = f" {os.major(self._device):02x}:{os.minor(self._device):02x} "
+        for process in Path("/proc").glob("[0-9]*"):
+            with suppress(OSError):  # it has ended
+                maps = (process / "maps").read_text().splitlines()
+                found += [f"{process.name}: {line.split()[5]}" for line in maps if device in line]
+                for info in (process / "fdinfo").iterdir():
+                    with suppress(OSError):  # it was closed
+                        if f"mnt_id:\t{self._mount_id}\n" in info.read_text():
+                            found.append(f"{process.name}: {(process / 'fd' / info.name).readlink()}")
+        return found
 
     def _replace_image_by_copy(self):
         """Whatever the mounted file system writes from now on goes to the deleted file."""
@@ -130,11 +166,13 @@ class LoopDisk:
         _run("umount", "--lazy", self.path)
         self._image.unlink()
 
-    def _mount(self):
+    def _mount(self, **how):
         options = ",noinit_itable,no_prefetch_block_bitmaps" if self._kind == "ext4" else ""
-        _run("mount", "-o", f"loop,noatime{options}", self._image, self.path)
+        _run("mount", "-o", f"loop,noatime{options}", self._image, self.path, **how)
         self._device = self.path.stat().st_dev
+        mounts = (line.split() for line in Path("/proc/self/mountinfo").read_text().splitlines())
+        self._mount_id = [fields[0] for fields in mounts if fields[4] == str(self.path.resolve())][-1]
 
 
-def _run(*command):
-    subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
+def _run(*command, **how):
+    subprocess.run(command, check=True, stdout=subprocess.DEVNULL, **how)
