@@ -21,6 +21,7 @@ from app.core.cluster.database import ACCEPT_COMMAND
 from app.core.errors import StoreError
 from app.operations.database import database_choice, database_recovery, database_run, state_files
 from app.operations.database.database_check import Checked, check_server
+from app.operations.database.standby_upkeep import publish_start
 from app.operations.node import data_dir, server_places
 from app.operations.node.data_dir import MARKER, CannotStart, DataDir, DataDirInUse
 from app.operations.node.server_places import Survey, survey_places
@@ -156,9 +157,10 @@ def migrate_server(settings: Settings) -> int:
     except DataDirInUse:
         return _running_schema(settings)
     try:
-        database_run.take_over(start, replace(settings, data_dir=start.directory), print_line)
+        in_use = replace(settings, data_dir=start.directory)
+        database_run.take_over(start, in_use, print_line)
         number = database_run.begin_run(start, print_error)
-        database_run.write_witnesses(start.directory)
+        publish_start(in_use)
         database_run.end_run(start.directory)
         return number
     finally:

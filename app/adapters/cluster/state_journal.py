@@ -134,6 +134,18 @@ def encode_journal(lines: bytes) -> bytes:
     return _MAGIC + _END_FIELD.pack(HEADER_BYTES + len(lines)) + os.urandom(8) + lines
 
 
+def bridging_journal(old_document: bytes, old_journal: bytes, document: bytes, journal: bytes) -> bytes | None:
+    """A journal that gives the old state with the old document, and the new state with the new one. A copy of the two
+    files has it while its document is replaced. None if `journal` serves, because it reaches back far enough."""
+    old_checksum, checksum = state_file.document_checksum(old_document), state_file.document_checksum(document)
+    entries, _ = decode_entries(journal[HEADER_BYTES:])
+    if old_checksum == checksum or entries_after_document(entries, old_checksum) is not None:
+        return None
+    old_entries, _ = decode_entries(old_journal[HEADER_BYTES:])
+    rest = entries_after_document(entries, checksum) or ()
+    return encode_journal(encode_entries([*old_entries, document_mark(0, checksum, breaks=True), *rest]))
+
+
 class StateJournal:
     """A journal open for writing, by one process.
 

@@ -30,13 +30,17 @@ FOLDERS: Final = (CONTROL_STATE, SECRETS, ROOT)
 _JOURNAL: Final = "state.journal"
 _JOURNAL_HEAD_BYTES: Final = 32  # changes with each line: state_journal.py
 _JOURNAL_ID: Final = 8, 24  # length and offset
-CLUSTER_FILES: Final = (_JOURNAL, "state", "state.previous")  # in the order in which they are replaced
+_DOCUMENT: Final = "state"
+CLUSTER_FILES: Final = (_JOURNAL, _DOCUMENT, "state.previous")  # in the order in which they are replaced
+_MASTER_KEY: Final = "master.key"  # copied first, because a new control state may need it
 _ROOT_FILES: Final = ("zapfs.json", "devices.json")
 
 Signature = tuple[int, int, int]
 """Inode, time of change in ns, and size."""
 IsValid = Callable[[str, bytes | None], bool]
 """Whether a file, named by its path in the data directory, may have these contents. None: whether it may be absent."""
+Bridge = Callable[[bytes, bytes, bytes, bytes], bytes | None]
+"""app.adapters.cluster.state_journal.bridging_journal."""
 
 
 def _is_present(_: str, data: bytes | None) -> bool:
@@ -72,7 +76,7 @@ class ServerFiles:
     """Copies what changed since the last call. Only the process that writes the control state copies that again."""
 
     def __init__(
-        self, root: Path, database: Path, folders: tuple[str, ...] = FOLDERS, is_valid: IsValid = _is_present
+        self, root: Path, database: Path, folders: tuple[str, ...], bridge: Bridge, is_valid: IsValid = _is_present
     ) -> None:
         """Track the files of one server.
 
@@ -82,6 +86,7 @@ class ServerFiles:
         self._root = root
         self._database = database
         self._folders = folders
+        self._bridge = bridge
         self._is_valid = is_valid
         self._link = CopyLink(database)
         self._copied: dict[int, dict[tuple[str, str], Signature]] = {}
@@ -108,7 +113,7 @@ class ServerFiles:
 
     def copy_to(self, target: Path) -> None:
         """Copy all files to a new standby. Raises OSError."""
-        _write(target, self._changes({}))
+        _write(target, self._changes({}), self._bridge)
 
     def forget(self) -> None:
         """Make the next call compare every file, which repairs damaged ones in the standbys."""
@@ -128,7 +133,8 @@ class ServerFiles:
                     listing = thread.begin(lambda: [path.name for path in (target / SECRETS).iterdir()])
                     changes += self._removed_secrets(await_standby(listing, target, self._root, COPY_SECONDS_MAX))
                 if changes:
-                    await_standby(thread.begin(_write, target, changes), target, self._root, COPY_SECONDS_MAX)
+                    writing = thread.begin(_write, target, changes, self._bridge)
+                    await_standby(writing, target, self._root, COPY_SECONDS_MAX)
         except OSError as error:
             report_drop(self._root, str(target), error)
             return False
@@ -148,7 +154,7 @@ class ServerFiles:
                     change = self._read_change(folder, name, copied.get((folder, name)))
                     if change and (change.end or self._is_valid(str(Path(folder, name)), change.data)):
                         changes.append(change)
-        return changes
+        return sorted(changes, key=lambda change: change.name != _MASTER_KEY)
 
     def _names(self, folder: str) -> list[str]:
         known = {CONTROL_STATE: CLUSTER_FILES, ROOT: _ROOT_FILES}.get(folder)
@@ -173,14 +179,14 @@ class ServerFiles:
             return _Change(folder, name, signature, source.read())
 
 
-def _write(target: Path, changes: list[_Change]) -> None:
+def _write(target: Path, changes: list[_Change], bridge: Bridge) -> None:
     """A call that hung and was abandoned stops, so that it cannot replace newer files with older ones."""
     flags = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
     folders: dict[str, int] = {}
     try:
         for folder in {change.folder for change in changes}:
             folders[folder] = os.open(target / folder, flags)
-        for folder, name, _, data, end in changes:
+        for folder, name, _, data, end in _bridged(changes, folders, bridge):
             stop_if_abandoned()
             if data is None:
                 os.unlink(name, dir_fd=folders[folder])
@@ -193,6 +199,23 @@ def _write(target: Path, changes: list[_Change]) -> None:
     finally:
         for fd in folders.values():
             os.close(fd)
+
+
+def _bridged(changes: list[_Change], folders: Mapping[str, int], bridge: Bridge) -> list[_Change]:
+    """The steps after each of which a standby has its old or its new control state. A journal reaches back by only one
+    document, and the standby may be further behind."""
+    whole = {one.name: one for one in changes if one.folder == CONTROL_STATE and not one.end}
+    journal, document = whole.get(_JOURNAL), whole.get(_DOCUMENT)
+    if journal is None or document is None:
+        return changes
+    old_document, old_journal = (_read(folders[CONTROL_STATE], name) for name in (_DOCUMENT, _JOURNAL))
+    between = (
+        old_document and old_journal and bridge(old_document, old_journal, document.data or b"", journal.data or b"")
+    )
+    if not between:
+        return changes
+    at = changes.index(journal)
+    return [*changes[:at], journal._replace(data=between), document, journal, *changes[changes.index(document) + 1 :]]
 
 
 def _read(directory: int, name: str) -> bytes | None:

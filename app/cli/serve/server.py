@@ -39,7 +39,7 @@ from app.core.s3.incomplete_uploads import EXPIRY_NOTE, EXPIRY_NOTE_DOCUMENT
 from app.operations.database import database_run
 from app.operations.database.database_choice import Start, choose_database
 from app.operations.database.database_scrub import DatabaseScrub
-from app.operations.database.standby_upkeep import prepare_standbys
+from app.operations.database.standby_upkeep import prepare_standbys, publish_start
 from app.operations.node import credentials, data_dir
 from app.operations.node.credentials import RootCredentials
 from app.operations.node.data_dir import CannotStart, DataDir
@@ -261,8 +261,9 @@ def _prepare_start(settings: Settings, start: Start, sockets: Sockets, *, is_fai
         record_crashes(directory.root)
         prepare_storage(settings, sources, print_error)
         if not settings.metadata_url:
-            database_run.write_witnesses(directory.root)
-            prepare_standbys(settings, print_error, create=not is_failover)
+            publish_start(settings)
+            if not is_failover:
+                prepare_standbys(settings, print_error)
     except (StoreError, MigrationError) as error:
         if isinstance(error, Unavailable) and (hint := disk_checks.full_disk_hint(directory.root)):
             raise CannotStart(f"data directory {directory.root}: {error}{hint}") from error

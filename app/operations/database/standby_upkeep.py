@@ -20,7 +20,7 @@ from app.core.callbacks import do_nothing
 from app.core.cluster import ClusterState
 from app.core.errors import StoreError
 from app.core.limits import COPY_AT_START_BYTES_MAX, COPY_RETRY_SECONDS, COPY_STUCK_SECONDS_MAX, SCRUB_PAGES_PER_SECOND
-from app.operations.database import standbys
+from app.operations.database import database_run, standbys
 from app.operations.database.scrub_schedule import Activity, ScrubSchedule
 from app.operations.database.standbys import StandbyTarget
 from app.operations.database.state_files import CHECKED
@@ -34,15 +34,20 @@ _PLACEMENT_SECONDS: Final = 3.0  # between two checks of where the standbys belo
 _FILES_SECONDS: Final = 10.0  # at least, between two checks of the logs and small files of a standby
 
 
-def prepare_standbys(settings: NodeOptions, warn: Callable[[str], object], *, create: bool) -> None:
-    """At a start, before any process opens the database: give the standbys the small files that the start changed.
-    `create`: also create missing standbys, if that takes seconds. Raises OSError, StoreError."""
+def publish_start(settings: NodeOptions) -> None:
+    """Give the standbys the small files that a start has changed, and then write the witnesses, which must not be
+    ahead of any standby. Raises OSError, StoreError, sqlite3.Error."""
+    if read_link(DataDir(settings.data_dir).database).has_disks:
+        with closing(standbys.server_files(settings, *FOLDERS)) as files:
+            files.copy_changes()
+    database_run.write_witnesses(settings.data_dir)
+
+
+def prepare_standbys(settings: NodeOptions, warn: Callable[[str], object]) -> None:
+    """At a start, before any process opens the database: create missing standbys, if that takes seconds. Raises
+    OSError, StoreError."""
     directory = DataDir(settings.data_dir)
     if not read_link(directory.database).has_disks:
-        return
-    with closing(standbys.server_files(settings, *FOLDERS)) as files:
-        files.copy_changes()
-    if not create:
         return
     state = StateFileFollower(directory.cluster).state()
     targets = standbys.choose_targets(directory, state)

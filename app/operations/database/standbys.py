@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from app.adapters.cluster.state_journal import bridging_journal
 from app.adapters.standby import records
 from app.adapters.standby.failures import record_failure
 from app.adapters.standby.files import CONTROL_STATE, SECRETS, ServerFiles
@@ -203,7 +204,7 @@ def server_files(settings: NodeOptions, *folders: str) -> ServerFiles:
     """Copies those small files of the data directory that are valid. Raises OSError."""
     directory = DataDir(settings.data_dir)
     is_valid = partial(state_files.is_valid, settings, partial(state_files.read_state, directory.root))
-    return ServerFiles(directory.root, directory.database, folders, is_valid)
+    return ServerFiles(directory.root, directory.database, folders, bridging_journal, is_valid)
 
 
 def _complete(settings: NodeOptions, target: StandbyTarget) -> None:

@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from app.adapters.cluster.state_journal import bridging_journal
 from app.adapters.standby import records
 from app.adapters.standby.files import ServerFiles
 from app.adapters.standby.records import FoundRecord, Place, ServerRecord
@@ -339,6 +340,6 @@ def copied_files(settings: StorageOptions, *folders: str) -> Callable[..., objec
     """ServerFiles.copy_changes for these folders; a function that does nothing where no `zapfs server` runs."""
     directory = DataDir(settings.data_dir)
     try:
-        return ServerFiles(directory.root, directory.database, folders).copy_changes
+        return ServerFiles(directory.root, directory.database, folders, bridging_journal).copy_changes
     except FileNotFoundError:
         return bool
