@@ -47,7 +47,7 @@ from roles.node import state_files
 from roles.node.components import Component, endpoints_of
 from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess
-from roles.storage import declared_buckets, manager_disks, savings, space
+from roles.storage import absent_disks, declared_buckets, manager_disks, savings, space
 from roles.storage.census import CensusStores, NodeCensus
 from roles.storage.server_storage import open_storage
 
@@ -97,6 +97,7 @@ def build(config: InheritedConfig) -> Application:
     disks, devices = manager_disks.start(running, submitter, store, storage, sources)
     components = [
         disks,
+        *([absent_disks.start(running, store)] if storage.disks and not binding else ()),
         *(_watch_shards(running, binding, store) if binding else ()),
         agent_components.start_collection(running, deps, gc, binding, space_meter),
         space.component(space_meter),

@@ -12,14 +12,13 @@ from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
 
-from app.adapters.standby.files import CLUSTER_FILES, CONTROL_STATE
 from app.adapters.standby.inspection import INCOMPLETE, integrity_problem, read_only
 from app.adapters.standby.log_files import DATABASE_FOLDER, LogFiles
 from app.cli.output import print_error, print_line
 from app.config.settings import Settings
 from app.core.cluster.database import ACCEPT_COMMAND
 from app.core.errors import StoreError
-from app.operations.database import database_choice, database_recovery, database_run, state_files
+from app.operations.database import database_choice, database_recovery, database_run
 from app.operations.database.database_check import Checked, check_server
 from app.operations.database.standby_upkeep import publish_start
 from app.operations.node import data_dir, server_places
@@ -75,26 +74,24 @@ def print_checks(checks: Iterable[Checked], passed: Callable[[str], object] = pr
 
 def _accept(given: argparse.Namespace, settings: Settings, survey: Survey) -> int:
     source: Path | None = given.source and given.source.absolute()
-    root = survey.configured[0]
-    is_stranger = DataDir(root).database.exists() and not survey.place_at(root)
-    if source is None and survey.primary in survey.copies and not is_stranger:
-        root = survey.primary
+    root = _directory_to_use(survey, source)
+    settings = replace(settings, data_dir=root)
     database_choice.require_unused_disks(survey)
     lock, umask = database_choice.claim(survey, root), os.umask(0o077)
     try:
-        directory, others = DataDir(root), [path for path in survey.present.values() if path != root]
+        directory = DataDir(root)
         if not given.empty:
             _require_usable(DataDir(source or root).database, force=given.force)
+        database_recovery.take_newest_state(settings, survey, source or root, print_line)
         if given.empty or source not in (None, root):
             kept = database_recovery.set_aside(directory)
             if kept is not None:
                 print_line(f"the replaced database is kept in {kept}")
             if source is not None:
                 _copy_database(DataDir(source).database, directory.database)
-        _fill_missing_files(root, [*filter(None, [source]), *others])
         data_dir.create_directories(directory)
         reason = "an operator accepted another database; the data of objects that are missing from it would be deleted"
-        database_recovery.accept_database(replace(settings, data_dir=root), reason, print_line)
+        database_recovery.accept_database(settings, reason, print_line, survey)
     finally:
         os.umask(umask)
         os.close(lock)
@@ -103,6 +100,17 @@ def _accept(given: argparse.Namespace, settings: Settings, survey: Survey) -> in
         "Garbage collection and lifecycle rules are paused. Check the objects, then run `zapfs admin gc resume`."
     )
     return 0
+
+
+def _directory_to_use(survey: Survey, source: Path | None) -> Path:
+    """Where the accepted database will be. It stays on its disk while that of the data directory is not mounted."""
+    home = survey.configured[0]
+    if source is None:
+        is_stranger = DataDir(home).database.exists() and not survey.place_at(home)
+        return survey.primary if survey.primary in survey.copies and not is_stranger else home
+    if server_places.is_unmounted(survey, home):
+        return next((path for path in survey.present.values() if source.is_relative_to(path)), home)
+    return home
 
 
 def _require_usable(database: Path, *, force: bool) -> None:
@@ -135,18 +143,6 @@ def _copy_database(source: Path, target: Path) -> None:
     sync_directory(fresh)
     fresh.rename(target.parent)
     sync_directory(target.parent.parent)
-
-
-def _fill_missing_files(root: Path, sources: list[Path]) -> None:
-    """A data directory that was lost gets the newest control state of the other copies, with its keys."""
-    states = {path: state for path in sources if (state := state_files.read_state(path))}
-    if not states:
-        return
-    source = max(states, key=lambda path: states[path].version)
-    names = [name for name in state_files.CHECKED if not (root / name).exists()]
-    if state_files.read_state(root) is None:
-        names += [f"{CONTROL_STATE}/{name}" for name in CLUSTER_FILES]
-    state_files.restore_files(root, {name: state_files.read_file(source, name) for name in names})
 
 
 def migrate_server(settings: Settings) -> int:

@@ -12,6 +12,7 @@ from typing import Any, Final, TextIO
 from app.config import values
 from app.core.foreign_text import Verbatim, printable
 from app.core.harm import Harm, consent_flag
+from app.core.health.codes import DATA_DIR_SHARES_DISK
 from app.core.health.conditions import CRITICAL
 from app.core.health.verdict import Verdict
 from app.core.limits import TIB
@@ -208,6 +209,8 @@ def format_health(status: Row, width: int) -> list[str]:
     for problem in verdict.problems:
         label = CRITICAL if problem.severity == CRITICAL else "warning"
         lines += [label.ljust(width) + problem.message, "  next step".ljust(width) + problem.remedy]
+    for advice in (each for each in verdict.conditions if each.code == DATA_DIR_SHARES_DISK.code):
+        lines += ["advice".ljust(width) + advice.message, "  next step".ljust(width) + advice.remedy]
     return lines
 
 

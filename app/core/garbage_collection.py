@@ -23,11 +23,18 @@ TOTALS_NOTE_PREFIX: Final = "totals/gateway/"
 
 
 class Pause(NamedTuple):
-    """The note PAUSE_NOTE. While it exists nothing is deleted. `lifecycle`: lifecycle rules do not act either."""
+    """The note PAUSE_NOTE. While it exists nothing is deleted. `lifecycle`: lifecycle rules do not act either.
+    `awaits_disks`: a server ends it when it knows that its absent disks have no newer changes."""
 
     reason: str
     since_ms: int
     lifecycle: bool = False
+    awaits_disks: bool = False
+
+    def joined_with(self, later: "Pause") -> "Pause":
+        """The pause for both causes. The earlier one keeps its reason, unless it would end by itself."""
+        kept = later if self.awaits_disks else self
+        return kept._replace(lifecycle=self.lifecycle or later.lifecycle)
 
     def encode(self) -> bytes:
         """The document of the note."""
@@ -38,7 +45,8 @@ class Pause(NamedTuple):
         """A document that cannot be read pauses everything."""
         try:
             fields = json.loads(document)
-            return cls(str(fields["reason"]), int(fields["since_ms"]), bool(fields.get("lifecycle")))
+            lifecycle, awaits_disks = bool(fields.get("lifecycle")), bool(fields.get("awaits_disks"))
+            return cls(str(fields["reason"]), int(fields["since_ms"]), lifecycle, awaits_disks)
         except (ValueError, TypeError, LookupError):
             return cls("the pause record is damaged", 0, lifecycle=True)
 

@@ -117,11 +117,11 @@ groups:
       - alert: ZapfsMetadataProblem
         expr: >-
           max by (job) (zapfs_metadata_problems) > 0
-          or max by (job) (zapfs_condition{code=~"database_problem|gateway_unready"})
+          or max by (job) (zapfs_condition{code=~"database_problem|database_diverged|database_may_be_outdated|gateway_unready"})
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "The database of {{ $labels.job }} is damaged, or a gateway cannot serve"
+          summary: "The database of {{ $labels.job }} is damaged or may be outdated, or a gateway cannot serve"
           description: >-
             `zapfs admin status` shows the problem and the next step. In a cluster, use `zapfs admin cluster status`.
           runbook_url: docs/reference/monitoring.md#objects-are-at-risk

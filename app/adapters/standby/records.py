@@ -15,17 +15,35 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from app.adapters.standby.link import COMPLETE, ENDING, CopyLink
 from app.core.errors import Corrupt, LaterRelease
 from app.core.limits import PLACE_SECONDS_MAX
+from app.core.lineage import Witness
 from app.runtime.durable_files import sync_directory
 from app.runtime.side_thread import call_all
 from app.runtime.telemetry.tolerated import warn_on_error
 
 RECORD_FILE: Final = "server.json"
 FORMAT: Final = 2  # 1: release 0.2.0, with one standby in `copy` and no checksum
+
+
+class Absence(NamedTuple):
+    """The server has started without a place that may have newer changes, and writes nothing to it.
+
+    `number`: of the record before that start. `run`, `version`: the last run and the control state before it.
+    `has_diverged`: the place has returned, and does have such changes.
+    """
+
+    number: int
+    run: str
+    version: int
+    has_diverged: bool = False
+
+    def has_missed(self, control: Witness | None) -> bool:
+        """Whether the place's witness of the control state shows a change that the start did not have."""
+        return control is not None and control.run == self.run and control.position > self.version
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,12 +53,16 @@ class Place:
     `path`: absolute. `is_mounted`: whether it was on another file system than `/`; an empty directory there that is
     on `/` is a mount point without its disk. `is_device`: False for the configured data directory.
     `is_preferred`: it is in one of `standby_dirs`, which is like a device without object data.
+    `disk`: the same for all places on one physical disk; "" until the place has been seen. It is the id of one of
+    them, because the kernel's names change between boots.
     """
 
     path: str
     is_mounted: bool
     is_device: bool = True
     is_preferred: bool = False
+    disk: str = ""
+    absence: Absence | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +70,7 @@ class ServerRecord:
     """The contents of `server.json`.
 
     `database`, `standbys`: ids of places. A standby is listed only while it has every acknowledged change.
+    `doubted_disks`: how many disks with possibly newer changes were absent at a start; 0 once that doubt has ended.
     """
 
     server: str
@@ -55,6 +78,7 @@ class ServerRecord:
     database: str
     standbys: tuple[str, ...]
     places: Mapping[str, Place]
+    doubted_disks: int = 0
 
     def path_of(self, place: str) -> Path:
         """The directory of a place."""
@@ -89,7 +113,8 @@ def read_record(directory: Path) -> FoundRecord | None:
         places = {place: _decode_place(one) for place, one in found["places"].items()}
         if not {found["database"], *standbys} <= places.keys():
             raise Corrupt(f"{path} is damaged: it refers to an unknown directory")
-        record = ServerRecord(found["server"], int(found["number"]), found["database"], tuple(standbys), places)
+        number, doubted = int(found["number"]), int(found.get("doubted_disks", 0))
+        record = ServerRecord(found["server"], number, found["database"], tuple(standbys), places, doubted)
         return FoundRecord(str(found["place"]), record)
     except (FileNotFoundError, NotADirectoryError):
         return None
@@ -100,7 +125,9 @@ def read_record(directory: Path) -> FoundRecord | None:
 def _decode_place(found: Mapping[str, Any]) -> Place:
     path = str(found["path"])
     is_device = bool(found.get("is_device", path.endswith("/server")))
-    return Place(path, bool(found["is_mounted"]), is_device, bool(found.get("is_preferred")))
+    absence = Absence(*found["absence"][: len(Absence._fields)]) if found.get("absence") else None
+    disk = str(found.get("disk", ""))
+    return Place(path, bool(found["is_mounted"]), is_device, bool(found.get("is_preferred")), disk, absence)
 
 
 def write_record(directory: Path, place: str, record: ServerRecord) -> None:
@@ -141,15 +168,18 @@ def change_record(directory: Path, change: Callable[[ServerRecord], ServerRecord
     found = read_record(directory)
     if found is None:
         raise Corrupt(f"{directory / RECORD_FILE} is missing")
-    record = replace(change(found.record), number=found.record.number + 1)
+    changed = change(found.record)
+    record = replace(changed, number=changed.number + 1)
     write_record(directory, found.place, record)
     spread_record(found.place, record)
     return record
 
 
 def spread_record(own: str, record: ServerRecord) -> None:
-    """Write the record to all places but `own`, at once. Places that fail, hang or have another disk are left out."""
-    call_all(PLACE_SECONDS_MAX, [partial(_update, place, record) for place in record.places if place != own], Corrupt)
+    """Write the record to all places but `own`, at once. Places that fail, hang, have another disk or an `absence`
+    are left out."""
+    others = [place for place, one in record.places.items() if place != own and one.absence is None]
+    call_all(PLACE_SECONDS_MAX, [partial(_update, place, record) for place in others], Corrupt)
 
 
 def _update(place: str, record: ServerRecord) -> None:

@@ -121,7 +121,7 @@ class DatabaseWatch:
 
     def _fail_over(self) -> bool:
         """Whether the server can start again on a standby."""
-        if self._standby_paths():
+        if self.standby_paths():
             self.restarts, self.failed = True, self._directory.root
         return self.failed is not None
 
@@ -161,10 +161,11 @@ class DatabaseWatch:
             self._written = now
         if now - self._polled >= _POLL_SECONDS:
             self._polled = now
-            self._standby_responses += self._standby_disks.poll(self._standby_paths())
+            self._standby_responses += self._standby_disks.poll(self.standby_paths())
         return now - self._written >= DATABASE_DISK_SECONDS_MAX and self._standby_responses >= _STANDBY_RESPONSES
 
-    def _standby_paths(self) -> list[Path]:
+    def standby_paths(self) -> list[Path]:
+        """The complete standbys, as last seen."""
         return [Path(standby.target) for standby in self._state.standbys if standby.phase == COMPLETE]
 
     def _probe(self) -> str:

@@ -8,7 +8,7 @@ import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -96,12 +96,13 @@ def _serve(settings: Settings) -> int:
     warn_about_certificates(settings)
     check_targets(settings)
     sockets, failed, restarts = Sockets(), None, deque[float](maxlen=_RESTARTS_MAX)
+    current: Sequence[Path] = ()
     if settings.metadata_url:
         return _serve_with_sql_server(settings, sockets)
     data_dir.require_unmoved_database(settings.data_dir)
     while True:
         with _long_start(settings, sockets), _minio_volume(settings) as take_over:
-            start, prepared = _choose_and_prepare(settings, failed, sockets)
+            start, prepared = _choose_and_prepare(settings, failed, sockets, current)
             prepared = take_over(prepared)
         code, watch = _serve_from(start, prepared, sockets)
         if not watch.restarts:
@@ -109,7 +110,7 @@ def _serve(settings: Settings) -> int:
         restarts.append(time.monotonic())
         if len(restarts) == _RESTARTS_MAX and restarts[-1] - restarts[0] < _RESTARTS_SECONDS:
             raise CannotStart(f"the database failed {_RESTARTS_MAX} times in a row; check the disks and the memory")
-        failed = watch.failed
+        failed, current = watch.failed, [start.directory, *watch.standby_paths()]
 
 
 @contextmanager
@@ -152,9 +153,12 @@ def _serve_with_sql_server(settings: Settings, sockets: "Sockets") -> int:
     return _supervise(prepared, sockets, partial(data_dir.why_lost, root, lock))[0]
 
 
-def _choose_and_prepare(settings: Settings, failed: Path | None, sockets: "Sockets") -> tuple[Start, PreparedServer]:
-    """A start that has created a standby in the configured data directory begins again, to serve from there."""
-    start = choose_database(settings, failed)
+def _choose_and_prepare(
+    settings: Settings, failed: Path | None, sockets: "Sockets", current: Sequence[Path] = ()
+) -> tuple[Start, PreparedServer]:
+    """A start that has created a standby in the configured data directory begins again, to serve from there.
+    `current`: the complete copies of the run that has just ended."""
+    start = choose_database(settings, failed, current)
     prepared = _prepare_start(replace(settings, data_dir=start.directory), start, sockets, is_failover=bool(failed))
     home = str(start.survey.configured[0])
     if failed or all(standby.target != home for standby in read_link(prepared.directory.database).standbys):

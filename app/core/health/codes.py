@@ -68,6 +68,12 @@ DATABASE_PROBLEM: Final = ConditionKind(
     has_field=True,
     is_public=True,
 )
+DATABASE_DIVERGED: Final = ConditionKind(
+    "database_diverged",
+    CRITICAL,
+    "a disk has returned with changes that the database or the control state lacks",
+    "restart the server, which then shows both histories, and choose one; see docs/reference/recovery.md",
+)
 NOT_JOINED: Final = ConditionKind(
     "not_joined",
     CRITICAL,
@@ -469,6 +475,12 @@ CONTROL_BACKUP_FAILED: Final = ConditionKind(
 CHECKPOINT_FAILED: Final = ConditionKind(
     "checkpoint_failed", WARNING, "the last checkpoint failed", "fix the cause, then run `zapfs checkpoint create`"
 )
+DATABASE_MAY_BE_OUTDATED: Final = ConditionKind(
+    "database_may_be_outdated",
+    WARNING,
+    "the server started without disks that may have newer changes",
+    "bring one of these disks back, or replace it; see docs/reference/recovery.md",
+)
 GC_PAUSED: Final = ConditionKind(
     "gc_paused",
     WARNING,
@@ -790,6 +802,12 @@ SINGLE_POINT_OF_FAILURE: Final = ConditionKind(
     "a component has no redundancy",
     "add redundancy, or keep backups on another machine; see docs/reference/sizing.md",
     has_field=True,
+)
+DATA_DIR_SHARES_DISK: Final = ConditionKind(
+    "data_dir_shares_disk",
+    INFO,
+    "the data directory is on the same disk as a device",
+    "give the data directory a disk of its own; see docs/reference/recovery.md",
 )
 SITE_READ_ONLY: Final = ConditionKind(
     "site_read_only",

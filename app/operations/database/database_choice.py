@@ -5,29 +5,27 @@ Manual: docs/internals/standbys.md.
 
 import fcntl
 import os
-from collections.abc import Mapping, Set
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
 from app.adapters.standby.inspection import Inspection, differs, inspect_database, only_contents_are_damaged
-from app.adapters.standby.records import ServerRecord
+from app.adapters.standby.records import Absence
 from app.adapters.standby.set_aside import set_aside
 from app.adapters.standby.wal_index import read_index
-from app.core.errors import Unavailable
 from app.core.foreign_text import shell_word
 from app.core.health.database_space import sqlite_floor
 from app.core.limits import COPY_SECONDS_MAX
 from app.core.lineage import Lineage
-from app.core.placement.cluster_map import OUT
 from app.operations.clock import now_ms
-from app.operations.database.state_files import read_state
+from app.operations.database import absent_disks, disk_quorum, histories
+from app.operations.database.state_files import newest_control_witness, read_state
 from app.operations.node import data_dir
 from app.operations.node.data_dir import MARKER, CannotStart, DataDir, DataDirInUse, InvalidSetting
-from app.operations.node.server_places import FOLDER, Survey, survey_places
+from app.operations.node.server_places import FOLDER, Survey, read_own_places, survey_places
 from app.operations.options import NodeOptions
-from app.operations.storage.known_devices import KnownDevices
 from app.runtime import disk_space
 from app.runtime.side_thread import call_within, map_concurrently, require_writable
 
@@ -42,7 +40,6 @@ class Start:
     - `chosen`: its database; None for a new server. It has a problem only if reads detect all of its damage.
     - `standbys`: the directories that have the same database, or lack its last, unacknowledged commit.
     - `rejected`: the other copies, each with its problem.
-    - `doubt`: why absent disks may have a newer database, or "".
     """
 
     survey: Survey
@@ -51,12 +48,16 @@ class Start:
     chosen: Inspection | None
     standbys: tuple[Path, ...] = ()
     rejected: Mapping[Path, Inspection] = field(default_factory=dict)
-    doubt: str = ""
+
+    @property
+    def doubt(self) -> str:
+        """Why absent disks may have a newer database, or ""."""
+        return absent_disks.doubt_of(self.survey.record)
 
 
-def choose_database(settings: NodeOptions, without: Path | None = None) -> Start:
+def choose_database(settings: NodeOptions, without: Path | None = None, current: Collection[Path] = ()) -> Start:
     """Lock and examine every copy that is on record, and choose the newest intact one. `without`: a directory whose
-    disk has failed. Raises CannotStart if none can be trusted."""
+    disk has failed. `current`: the copies that were current then. Raises CannotStart if none can be trusted."""
     if settings.standby_dirs and not settings.devices:
         raise InvalidSetting(
             "standby_dirs requires `devices`: objects in the data directory would be lost with its disk"
@@ -64,13 +65,16 @@ def choose_database(settings: NodeOptions, without: Path | None = None) -> Start
     survey = survey_places(settings, without)
     if survey.record is None:
         data_dir.check_creation("data_dir", survey.primary, initialize=settings.initialize)
+    else:
+        survey = replace(
+            survey, record=disk_quorum.with_disks(survey.record, disk_quorum.measure_disks(survey.present))
+        )
     locks: dict[Path, int] = {}
     try:
         found = _lock_copies(survey, locks)
-        doubt = ""
         if without is None:
             require_unused_disks(survey)
-            doubt = _require_quorum(survey)
+            _require_quorum(survey)
         if survey.record is None and _is_new(survey):
             return Start(survey, survey.primary, locks.pop(survey.primary), None)
         found |= map_concurrently(
@@ -78,9 +82,12 @@ def choose_database(settings: NodeOptions, without: Path | None = None) -> Start
         )
         found = _compare_copies(found)
         directory = _best(survey, found, sqlite_floor(settings.disk_reserve_bytes))
+        survey = _with_doubt(survey, _lineage(found[directory]), is_current=directory in current)
+        if without is None:
+            _require_one_history(survey)
         standbys = tuple(path for path, each in found.items() if path != directory and not each.problem)
         rejected = {path: each for path, each in found.items() if path != directory and each.problem}
-        return Start(survey, directory, locks.pop(directory), found[directory], standbys, rejected, doubt)
+        return Start(survey, directory, locks.pop(directory), found[directory], standbys, rejected)
     except OSError as error:
         raise CannotStart(f"data directory {survey.primary}: {error}") from error
     finally:
@@ -124,25 +131,15 @@ def require_unused_disks(survey: Survey) -> None:
                     raise DataDirInUse(f"another process is using {path.parent}; stop it first")
 
 
-def _require_quorum(survey: Survey) -> str:
-    """Raises CannotStart if the absent disks may have a newer record: the server may have run on them while the present
-    ones were absent. A quorum is a majority of the places, or all but as many as there are standbys.
-
-    An absent disk that the server has marked out does not count: its failure is over, and another disk may fail. It
-    may have returned and served since, so the result is then `Start.doubt`."""
-    record = survey.record
-    if record is None or survey.original is not None or not survey.copies:
-        return ""
-    places, absent = set(record.places), record.places.keys() - survey.present.keys()
-    if _is_quorum(record, places, absent):
-        return ""
-    paths = ", ".join(sorted(str(record.path_of(place)).removesuffix(f"/{FOLDER}") for place in absent))
-    if _is_quorum(record, places - _marked_out(survey, record).intersection(absent), absent):
-        return (
-            f"the server started without {paths}. If it has ever run on only those disks, they have newer changes; "
-            "otherwise run `zapfs admin gc resume`"
-        )
-    has_device = any(record.places[place].is_device for place in survey.present.keys() & record.places.keys())
+def _require_quorum(survey: Survey) -> None:
+    """Raises CannotStart if too few disks are present: the server may have run on the others meanwhile."""
+    record, present = survey.record, survey.present.keys()
+    if record is None or survey.original is not None or not survey.copies or present == record.places.keys():
+        return
+    if disk_quorum.may_start(record, present, disk_quorum.marked_out(record, survey.copies)):
+        return
+    paths = absent_disks.names_of(record, record.places.keys() - present)
+    has_device = any(record.places[place].is_device for place in present)
     source = survey.copies[0]
     raise CannotStart(
         f"{'too many disks are absent' if has_device else 'all disks are absent'}: {paths}. They may have a newer "
@@ -151,26 +148,52 @@ def _require_quorum(survey: Survey) -> str:
     )
 
 
-def _is_quorum(record: ServerRecord, places: Set[str], absent: Set[str]) -> bool:
-    quorum = min(len(places) // 2 + 1, len(places) - len(record.standbys))
-    if record.database in absent:
-        return len(places - absent) >= quorum
-    return len(places & absent) < quorum or absent.isdisjoint(record.standbys)
+def _with_doubt(survey: Survey, lineage: Lineage, *, is_current: bool) -> Survey:
+    """The survey with the record of this start: places that have returned are tested, and absent ones are noted if they
+    may have newer changes. `is_current`: the chosen copy was complete in the run that has just failed."""
+    if survey.record is None:
+        return survey
+    if survey.original is not None:
+        return replace(survey, record=absent_disks.without_doubt(survey.record))
+    returned = [place for place in survey.present if survey.record.places[place].absence]
+    record = absent_disks.after_return(survey.record, read_own_places(survey.record, returned), lineage)
+    if is_current or survey.present.keys() == record.places.keys():
+        return replace(survey, record=record)
+    out = disk_quorum.marked_out(record, survey.copies)
+    if doubted := disk_quorum.doubted_places(record, survey.present.keys(), out):
+        run = lineage.witness.run
+        witness = newest_control_witness(survey.evidence.values(), run)
+        versions = [state.version for state in map(read_state, survey.copies) if state]
+        version = max([witness.position if witness else 0, *versions])
+        record = absent_disks.with_doubt(record, doubted, Absence(survey.record.number, run, version))
+    return replace(survey, record=record)
 
 
-def _marked_out(survey: Survey, record: ServerRecord) -> set[str]:
-    """The places without a copy of the database whose devices are out, according to every copy that is present."""
-    found = record.places.keys() - {record.database, *record.standbys}
-    for directory in survey.copies:
-        state = read_state(directory)
-        out = {one.device_id for one in state.placement.devices.values() if one.state == OUT} if state else set()
-        try:
-            known = KnownDevices(directory).read()
-        except Unavailable:  # the start is then refused, and names the absent disks
-            return set()
-        paths = {Path(path, FOLDER).absolute() for path, device_id in known.items() if device_id in out}
-        found = {place for place in found if record.path_of(place) in paths}
-    return found
+def _require_one_history(survey: Survey) -> None:
+    """Raises CannotStart if a place has returned with changes that only the witness of its control state shows."""
+    record = survey.record
+    if record is not None and (places := survey.present.keys() & absent_disks.diverged(record)):
+        raise _separate_histories(survey) or InvalidSetting(
+            f"the server has also run on {absent_disks.names_of(record, places)}, and {survey.primary} lacks the "
+            "changes from that time. Mount all disks, or give those changes up with `zapfs database accept`. See "
+            f"{RECOVERY_PAGE}"
+        )
+
+
+def _separate_histories(survey: Survey) -> InvalidSetting | None:
+    groups = histories.separate_histories(survey)
+    if len(groups) < 2:
+        return None
+    choices = "; ".join(
+        f"`zapfs database accept --from {shell_word(str(group[0].path))}` keeps that in "
+        f"{', '.join(str(copy.path) for copy in group)} (position {group[0].position}, control state "
+        f"{f'version {group[0].state.version}' if group[0].state else 'unreadable'})"
+        for group in groups
+    )
+    return InvalidSetting(
+        "the copies of the database were changed separately, while their disks were absent in turns. Nothing was "
+        f"changed. Choose one history, and the others are set aside: {choices}. See {RECOVERY_PAGE}"
+    )
 
 
 def _is_locked(path: Path) -> bool:
@@ -255,9 +278,13 @@ def _refusal(survey: Survey, found: Mapping[Path, Inspection]) -> CannotStart:
     text = f"the database {problems[0]}" + "".join(f"; the standby {problem}" for problem in problems[1:])
     if any(each.is_transient for each in found.values()):
         return CannotStart(f"{text}. Check the disk and its free space, then start again")
+    if refusal := _separate_histories(survey):
+        return refusal
     own = found.get(survey.primary)
     stale = [path for path in survey.present.values() if path not in recorded and DataDir(path).database.exists()]
-    if own is not None and own.lineage is not None:
+    if complete := histories.complete_copy(survey, stale):
+        accept = f"`zapfs database accept --from {shell_word(str(complete))}` uses a copy with all known changes"
+    elif own is not None and own.lineage is not None:
         accept = "`zapfs database accept` uses the database in its current state"
     elif source := next((path for path in (*found, *stale) if path in stale or found[path].lineage), None):
         accept = f"`zapfs database accept --from {shell_word(str(source))}` uses an older copy"

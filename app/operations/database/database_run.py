@@ -63,6 +63,7 @@ from migrations.run import migrate_sqlite
 
 Say = Callable[[str], object]
 _FAILURES: Final = (OSError, StoreError, sqlite3.Error)
+_UNTIL_DISKS: Final = "until one of them is back or has been replaced"
 _FRAMES_PER_SECOND_MIN: Final = 50  # of a log that is applied twice, with one seek of a hard disk for each page
 _BACKLOG_SECONDS: Final = 10.0  # for applying logs at a stop; the next start applies the rest
 
@@ -88,13 +89,16 @@ def take_over(start: Start, settings: NodeOptions, say: Say) -> None:
     if start.chosen is None or start.chosen.lineage is None:
         return
     others = [path for path in (*start.standbys, *start.rejected) if not _is_unreachable(start, path)]
-    witness = state_files.newest_control_witness(survey.evidence.values(), start.chosen.lineage.witness.run)
+    witness = state_files.last_control_witness(survey.evidence.values(), start.chosen.lineage)
+    if settings.restore_from is not None:  # an interrupted start may have restored an older control state
+        witness = state_files.newest_control_witness(survey.evidence.values(), start.chosen.lineage.witness.run)
     state_files.repair_files(settings, others, witness, say)
     if survey.original is not None:
         known = KnownDevices(start.directory)
         known.write({path: device for path, device in known.read().items() if path in settings.devices})
+    if start.directory != survey.primary or start.doubt:
+        server_places.register(survey, start.directory, start.standbys, new_id, start.chosen.lineage.position)
     if start.directory != survey.primary:
-        server_places.register(survey, start.directory, start.standbys, new_id)
         former = start.rejected.get(survey.primary)
         if survey.primary in start.standbys:
             say(f"moving the database from {survey.primary} back to {start.directory}")
@@ -128,15 +132,21 @@ def begin_run(start: Start, say: Say, notes: Sequence[tuple[str, bytes]] = ()) -
             sums.write_head(head)
         is_current = map_concurrently(lambda path: _try_catch_up(database, head, path, say), start.standbys)
         standbys = list(compress(start.standbys, is_current))
-        server_places.register(_recorded(start), start.directory, standbys, new_id)
+        server_places.register(_recorded(start), start.directory, standbys, new_id, lineage.position)
     if start.doubt:
-        say(f"warning: garbage collection and lifecycle rules are paused, because {start.doubt}")
+        say(f"warning: {_doubt_notice(start, lineage)}")
     if notice := _kept_log_notice(start.directory):
         say(f"warning: {notice}")
         evict_database(database)
     write_link(start.directory, lineage.witness, corruption)
     _set_rejected_aside(start, say)
     return number
+
+
+def _doubt_notice(start: Start, lineage: Lineage) -> str:
+    if start.chosen is not None and start.chosen.lineage is not None and start.chosen.lineage.runs == lineage.runs:
+        return f"{start.doubt}. The disk is too full to pause garbage collection: free space, then restart the server"
+    return f"{start.doubt}. Garbage collection and lifecycle rules are paused {_UNTIL_DISKS}"
 
 
 def _remaining_corruption(database: Path, say: Say) -> str:
@@ -166,7 +176,7 @@ def _kept_log_notice(directory: Path) -> str:
 
 def _recorded(start: Start) -> server_places.Survey:
     """The survey with the record that `take_over` may have written."""
-    found = records.read_record(start.directory) if start.directory != start.survey.primary else None
+    found = records.read_record(start.directory) if start.directory != start.survey.primary or start.doubt else None
     return start.survey if found is None else replace(start.survey, record=found.record)
 
 
@@ -229,8 +239,10 @@ def _record_run(db: sqlite3.Connection, start: Start, corruption: str, notes: Se
         db.execute("BEGIN IMMEDIATE")
         write_lineage(db, lineage)
         db.executemany("INSERT OR REPLACE INTO note (name, document) VALUES (?, ?)", notes)
-        if reason := damage_notice(start) or _doubt(start) or start.doubt or corruption:
+        if reason := damage_notice(start) or _doubt(start) or corruption:
             pause_collection(db, reason)
+        elif start.doubt:
+            _pause_for_disks(db, f"{start.doubt}. The pause lasts {_UNTIL_DISKS}")
         if start.survey.original is not None:  # a copy must not act on the tiers, replicas and backups of the original
             note = ISOLATION_NOTE, os.fsencode(start.survey.original)
             db.execute("INSERT OR REPLACE INTO note (name, document) VALUES (?, ?)", note)
@@ -258,6 +270,14 @@ def pause_collection(db: sqlite3.Connection, reason: str) -> None:
     database may have rules that were removed since."""
     note = PAUSE_NOTE, Pause(reason, now_ms(), lifecycle=True).encode()
     db.execute("REPLACE INTO note (name, document) VALUES (?, ?)", note)
+
+
+def _pause_for_disks(db: sqlite3.Connection, reason: str) -> None:
+    """A pause with another cause must outlast the return of the disks."""
+    pause = Pause(reason, now_ms(), lifecycle=True, awaits_disks=True)
+    if row := db.execute("SELECT document FROM note WHERE name = ?", (PAUSE_NOTE,)).fetchone():
+        pause = Pause.decode(row[0]).joined_with(pause)
+    db.execute("REPLACE INTO note (name, document) VALUES (?, ?)", (PAUSE_NOTE, pause.encode()))
 
 
 def _try_catch_up(database: Path, head: SumsHead, standby: Path, say: Say) -> bool:

@@ -20,7 +20,7 @@ from app.core.callbacks import do_nothing
 from app.core.cluster import ClusterState
 from app.core.errors import StoreError
 from app.core.limits import COPY_AT_START_BYTES_MAX, COPY_RETRY_SECONDS, COPY_STUCK_SECONDS_MAX, SCRUB_PAGES_PER_SECOND
-from app.operations.database import database_run, standbys
+from app.operations.database import absent_disks, database_run, standbys
 from app.operations.database.scrub_schedule import Activity, ScrubSchedule
 from app.operations.database.standbys import StandbyTarget
 from app.operations.database.state_files import CHECKED
@@ -49,6 +49,7 @@ def prepare_standbys(settings: NodeOptions, warn: Callable[[str], object]) -> No
     directory = DataDir(settings.data_dir)
     if not read_link(directory.database).has_disks:
         return
+    _review_places(directory)
     state = StateFileFollower(directory.cluster).state()
     targets = standbys.choose_targets(directory, state)
     used = {directory.root.parent, *(target.path.parent for target in targets)}
@@ -66,6 +67,10 @@ def prepare_standbys(settings: NodeOptions, warn: Callable[[str], object]) -> No
                 warn(_kept_notice(target, kept))
         except (OSError, StoreError) as error:
             warn(f"warning: no standby could be created in {target.path}: {error}. The server will retry")
+
+
+def _review_places(directory: DataDir) -> None:
+    absent_disks.review_places(directory, partial(standbys.lineage_of, directory.database))
 
 
 def _kept_notice(target: StandbyTarget, kept: Path) -> str:
@@ -217,6 +222,7 @@ class StandbyPlacement:
             self._cluster = StateFileFollower(self._directory.cluster)
         self._cluster.refresh()
         state = self._cluster.state()
+        _review_places(self._directory)
         present = {standby.place: standby for standby in read_link(self._directory.database).standbys}
         in_use = {Path(standby.target) for standby in present.values() if standby.phase == COMPLETE}
         failed = {path for path, when in self._tried.items() if now - when < COPY_RETRY_SECONDS} - in_use

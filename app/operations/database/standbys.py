@@ -182,7 +182,7 @@ def _make_room(place: Path, database: Path) -> Path | None:
     found = inspect_database(folder / DATABASE)
     if found.is_transient:
         raise Unavailable(f"the standby in {place} {found.problem}")
-    if found.lineage is not None and not found.problem and _lineage_of(database).includes(found.lineage.witness):
+    if found.lineage is not None and not found.problem and lineage_of(database).includes(found.lineage.witness):
         _remove(place / _PREVIOUS)  # older still
         stop_if_abandoned()
         folder.rename(place / _PREVIOUS)
@@ -191,7 +191,7 @@ def _make_room(place: Path, database: Path) -> Path | None:
     return set_aside(place, [DATABASE_FOLDER, CONTROL_STATE, SECRETS], now_ms())
 
 
-def _lineage_of(database: Path) -> Lineage:
+def lineage_of(database: Path) -> Lineage:
     """Read by a connection that is closed before this process opens the file itself."""
     try:
         with read_only(database, is_in_use=os.path.exists(f"{database}-shm")) as db:

@@ -4,7 +4,7 @@ Manual: docs/internals/standbys.md.
 """
 
 import json
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from functools import cache, partial
 from pathlib import Path
@@ -16,7 +16,7 @@ from app.adapters.standby.set_aside import set_aside
 from app.adapters.standby.witness import Evidence
 from app.core.cluster import ClusterState
 from app.core.errors import StoreError
-from app.core.lineage import Witness
+from app.core.lineage import Lineage, Witness
 from app.operations.clock import now_ms
 from app.operations.node import credentials
 from app.operations.node.credentials import HISTORY_FILE
@@ -81,6 +81,12 @@ def newest_control_witness(evidence: Iterable[Evidence], run: str) -> Witness | 
     """Of this run of the database. Those of other runs may be from before a restore."""
     found = (each.control for each in evidence if each.control and each.control.run == run)
     return max(found, key=lambda witness: witness.position, default=None)
+
+
+def last_control_witness(evidence: Collection[Evidence], lineage: Lineage) -> Witness | None:
+    """Of the last run that has one. A start that was interrupted has begun a run without witnesses."""
+    runs = (run for run, first in reversed(lineage.runs) if first >= lineage.floor)
+    return next(filter(None, (newest_control_witness(evidence, run) for run in runs)), None)
 
 
 def state_shortfall(state: ClusterState | None, witness: Witness | None) -> str:

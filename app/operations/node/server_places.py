@@ -9,7 +9,7 @@ Manual: docs/internals/standbys.md.
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -31,9 +31,10 @@ from app.runtime.side_thread import SideThread, call_all, call_within
 FOLDER: Final = "server"
 """Of a device, beside its segments."""
 _DEVICE_MARKER: Final = "device.json"
+_NUMBERS_PER_COMMIT: Final = 1 << 16  # more than the changes of the record in one run
 
 
-class _Found(NamedTuple):
+class PlaceFiles(NamedTuple):
     """What a place has. `is_damaged`: it has a record that cannot be read."""
 
     record: FoundRecord | None
@@ -51,6 +52,7 @@ class Survey:
     - `evidence`: the witness files, by directory.
     - `original`: for a copy of a server that still exists, a directory of the original.
     - `preferred`: those of `configured` that are in `standby_dirs`.
+    - `records`: the record that each directory has itself.
     """
 
     configured: tuple[Path, ...]
@@ -59,6 +61,7 @@ class Survey:
     evidence: Mapping[Path, Evidence]
     original: Path | None = None
     preferred: tuple[Path, ...] = ()
+    records: Mapping[Path, ServerRecord] = field(default_factory=dict)
 
     @property
     def witnesses(self) -> list[Witness]:
@@ -107,15 +110,32 @@ def survey_places(settings: StorageOptions, without: Path | None = None, *, is_a
     present = _identify(record, found)
     if data_dir in found and data_dir not in present.values():
         _check_unknown_data_dir(data_dir, record, present, is_accepting=is_accepting)
-    moved = {place: _place(path, data_dir) for place, path in present.items()}
-    kept = {place: one for place, one in record.places.items() if place not in moved or moved[place].path == one.path}
-    record = replace(record, places={place: kept.get(place) or moved[place] for place in {**record.places, **moved}})
-    return Survey(
-        configured, record, present, {path: each.evidence for path, each in found.items()}, original, preferred
-    )
+    moved = {place: _moved(record.places.get(place), path, data_dir) for place, path in present.items()}
+    record = replace(record, places={**record.places, **moved})
+    evidence = {path: each.evidence for path, each in found.items()}
+    own = {path: each.record.record for path, each in found.items() if each.record}
+    return Survey(configured, record, present, evidence, original, preferred, own)
 
 
-def _read_places(paths: Iterable[Path]) -> dict[Path, _Found]:
+def _moved(recorded: Place | None, path: Path, data_dir: Path) -> Place:
+    if recorded is None:
+        return _place(path, data_dir)
+    if recorded.path == str(path):
+        return recorded
+    return replace(_place(path, data_dir), disk=recorded.disk, absence=recorded.absence)
+
+
+def read_own_places(record: ServerRecord, places: Iterable[str]) -> dict[str, PlaceFiles]:
+    """The files of those of `places` that respond, and have a record of this server, or else a witness."""
+    paths = {record.path_of(place): place for place in places}
+    return {
+        paths[path]: each
+        for path, each in _read_places(paths).items()
+        if (each.record.record.server == record.server if each.record else each.evidence.database)
+    }
+
+
+def _read_places(paths: Iterable[Path]) -> dict[Path, PlaceFiles]:
     """Of those that respond. Raises CannotStart."""
     threads = {path: SideThread() for path in paths}
     calls = {path: thread.begin(_read_place, path) for path, thread in threads.items()}
@@ -131,17 +151,17 @@ def _read_places(paths: Iterable[Path]) -> dict[Path, _Found]:
     return found
 
 
-def _read_place(path: Path) -> _Found:
+def _read_place(path: Path) -> PlaceFiles:
     evidence = read_evidence(path)
     try:
-        return _Found(records.read_record(path), evidence)
+        return PlaceFiles(records.read_record(path), evidence)
     except LaterRelease:
         raise
     except Corrupt:
-        return _Found(None, evidence, is_damaged=True)
+        return PlaceFiles(None, evidence, is_damaged=True)
 
 
-def _newest_record(found: Mapping[Path, _Found]) -> ServerRecord | None:
+def _newest_record(found: Mapping[Path, PlaceFiles]) -> ServerRecord | None:
     """Of the server that most places name, preferring places that are where their record says."""
     own = [(path, each.record) for path, each in found.items() if each.record]
     votes: Counter[str] = Counter()
@@ -151,11 +171,13 @@ def _newest_record(found: Mapping[Path, _Found]) -> ServerRecord | None:
     return max((one.record for _, one in own if one.record.server == server), key=lambda one: one.number, default=None)
 
 
-def _identify(record: ServerRecord, found: Mapping[Path, _Found]) -> dict[str, Path]:
+def _identify(record: ServerRecord, found: Mapping[Path, PlaceFiles]) -> dict[str, Path]:
     """The places of this server by id. One whose record is lost or wrong is recognised by its path and its witness.
     Raises CannotStart for a place of another server."""
     own = {path: each.record for path, each in found.items() if each.record}
-    present = {one.place: path for path, one in reversed(own.items()) if one.record.server == record.server}
+    ours = [path for path in reversed(own) if own[path].record.server == record.server]
+    winners = {own[path].place: path for path in sorted(ours, key=lambda path: _claim_to_id(record, path, own[path]))}
+    present = {own[path].place: path for path in ours if path in winners.values()}
     database = expected_id(witness for path in present.values() if (witness := found[path].evidence.database))
     by_path = {Path(one.path): place for place, one in record.places.items() if place not in present}
     for path, each in found.items():
@@ -170,6 +192,12 @@ def _identify(record: ServerRecord, found: Mapping[Path, _Found]) -> dict[str, P
     return present
 
 
+def _claim_to_id(record: ServerRecord, path: Path, own: FoundRecord) -> tuple[bool, int]:
+    """A disk has the same id as its replacement. The id belongs to the one at the recorded path, or else to the one
+    with the newer record."""
+    return record.places.get(own.place, Place("", False)).path == str(path), own.record.number
+
+
 def _find_original(settings: StorageOptions, record: ServerRecord, present: Mapping[str, Path]) -> Path | None:
     """A directory of the server that this one was copied from, if that still exists. Raises CannotStart if this copy
     would use disks of the original."""
@@ -177,7 +205,7 @@ def _find_original(settings: StorageOptions, record: ServerRecord, present: Mapp
     moved = {place: path for place, path in recorded.items() if path.resolve() != present[place].resolve()}
     for path, each in _read_places(moved.values()).items():
         place = each.record.place if each.record else ""
-        if moved.get(place) == path and not _is_same(path, present[place]):
+        if moved.get(place) == path and not is_same(path, present[place]):
             if settings.devices and moved.keys() == recorded.keys():
                 return path
             raise InvalidSetting(
@@ -187,7 +215,8 @@ def _find_original(settings: StorageOptions, record: ServerRecord, present: Mapp
     return None
 
 
-def _is_same(one: Path, other: Path) -> bool:
+def is_same(one: Path, other: Path) -> bool:
+    """Whether both paths are known to lead to one directory."""
     with suppress(OSError):  # the original then counts as existing, which is the safe case
         return one.samefile(other)
     return False
@@ -223,11 +252,14 @@ def with_database(settings: SameOptions) -> SameOptions:
     return replace(settings, data_dir=survey.primary)
 
 
-def register(survey: Survey, directory: Path, standbys: Iterable[Path], new_id: Callable[[], str]) -> None:
+def register(
+    survey: Survey, directory: Path, standbys: Iterable[Path], new_id: Callable[[], str], position: int
+) -> None:
     """Record that `directory` has the database, and which standbys are complete. No process of the server may run.
     Does nothing for a server that never had devices. Raises OSError.
 
-    A copy of a server forgets the places of the original."""
+    The number of the record grows with `position`, that of the database. So the record of a later start wins, even if
+    the absent disks have changed theirs more often. A copy of a server forgets the places of the original."""
     if survey.record is None and len(survey.configured) == 1:
         return
     old = survey.record or ServerRecord(new_id(), 0, "", (), {})
@@ -244,11 +276,16 @@ def register(survey: Survey, directory: Path, standbys: Iterable[Path], new_id: 
             places[new_id()] = _place(path, survey.configured[0])
     places = {place: _with_preference(one, survey) for place, one in places.items()}
     ids = {Path(one.path): place for place, one in places.items()}
-    record = ServerRecord(old.server, old.number, ids[directory], tuple(ids[path] for path in standbys), places)
+    record = replace(old, database=ids[directory], standbys=tuple(ids[path] for path in standbys), places=places)
+    record = replace(record, number=max(record.number, position * _NUMBERS_PER_COMMIT))
     if _own_record(directory) != FoundRecord(ids[directory], record):
         record = replace(record, number=record.number + 1)
         records.write_record(directory, ids[directory], record)
-    others = [(path, FoundRecord(place, record)) for place, path in survey.present.items() if path != directory]
+    others = [
+        (path, FoundRecord(place, record))
+        for place, path in survey.present.items()
+        if path != directory and places[place].absence is None
+    ]
     call_all(PLACE_SECONDS_MAX, [partial(_write_if_different, *each) for each in others], Corrupt)
 
 
@@ -299,8 +336,10 @@ def with_devices(record: ServerRecord, paths: set[Path], new_id: Callable[[], st
 
 def claim_place(place: str, record: ServerRecord, database_id: str) -> bool:
     """Whether a place has this server's record. It gets one if its disk is there and nothing shows that the directory
-    is another server's. Raises OSError."""
+    is another server's. False while it may have changes that the server lacks. Raises OSError."""
     path, found = record.path_of(place), _read_place(record.path_of(place))
+    if record.places[place].absence and (found.record or found.evidence.database):
+        return False
     if found.record is not None and found.record.record.server == record.server:
         return found.record.place == place
     witness = found.evidence.database
@@ -316,6 +355,14 @@ def claim_place(place: str, record: ServerRecord, database_id: str) -> bool:
     path.mkdir(exist_ok=True, mode=0o700)
     records.write_record(path, place, record)
     return True
+
+
+def is_unmounted(survey: Survey, path: Path) -> bool:
+    """Whether a place that had a disk is now at most an empty mount point."""
+    if survey.record is None or survey.place_at(path) or DataDir(path).database.exists():
+        return False
+    was_mounted = any(one.path == str(path) and one.is_mounted for one in survey.record.places.values())
+    return bool(mounts.missing_mount(path)) or (was_mounted and not _is_mounted(path))
 
 
 def publish_evidence(place: str, record: ServerRecord, evidence: Evidence) -> None:

@@ -254,7 +254,7 @@ class GarbageCollector:
     def safety(self) -> GcSafety:
         """The pauses in force, and the size of the quarantine. Raises StoreError."""
         pause, jump_ms, held = read_pause(self._store), self._settings.clock.jump_ms(), self._quarantine.summary()
-        reason, since_ms, lifecycle = pause or Pause("", 0)
+        reason, since_ms, lifecycle, _ = pause or Pause("", 0)
         date = self._settings.clock.date()
         late_ms = sum(late.span_ms for late in date.late_starts if not late.is_step_back)
         return GcSafety(

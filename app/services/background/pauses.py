@@ -20,9 +20,9 @@ def read_pause(store: MetadataStore) -> Pause | None:
 
 
 def add_pause(store: MetadataStore, pause: Pause) -> None:
-    """Pause garbage collection. An earlier pause keeps its reason, and never gets weaker. Raises StoreError."""
+    """Pause garbage collection. An earlier pause never gets weaker. Raises StoreError."""
     earlier = read_pause(store) or pause
-    store.note_put(PAUSE_NOTE, earlier._replace(lifecycle=earlier.lifecycle or pause.lifecycle).encode())
+    store.note_put(PAUSE_NOTE, earlier.joined_with(pause).encode())
 
 
 def end_pause(store: MetadataStore) -> None:
@@ -32,6 +32,15 @@ def end_pause(store: MetadataStore) -> None:
     if pause is not None and pause.lifecycle:
         store.note_put(_ENDED_NOTE, pause.encode())
     store.note_put(PAUSE_NOTE, None)
+
+
+def end_pause_for_disks(store: MetadataStore) -> bool:
+    """End the pause if absent disks are its only cause; whether they were. Raises StoreError."""
+    pause = read_pause(store)
+    if pause is None or not pause.awaits_disks:
+        return False
+    end_pause(store)
+    return True
 
 
 def last_deletion_pause_ms(store: MetadataStore) -> int:

@@ -10,6 +10,7 @@ import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
 from tests.support.server import Server, temporary_directory
+from tests.support.waiting import wait_until
 
 FAILOVER_SECONDS_MAX = 60
 
@@ -58,3 +59,22 @@ def test_a_server_fails_over_when_the_disk_of_its_database_is_lost(second: Path)
             assert client.get_object(Bucket="first", Key="before-7")["Body"].read() == b"before-7"
             assert server.client(alice).list_buckets()["Buckets"] == []
             server.stop()
+
+
+def test_garbage_collection_is_paused_until_the_absent_half_of_the_disks_is_back(second: Path) -> None:
+    with temporary_directory() as home:
+        (second / "disk").mkdir()
+        devices = ["--devices", f"{home}/a,{second}/disk/b"]
+        with Server(home / "data", workers=1, dev=True, arguments=devices) as server:
+            wait_until(lambda: "give the data directory a disk of its own" in server.admin("status"))
+            server.client().create_bucket(Bucket="first")
+            put(server.client(), "key")
+            server.stop()
+            (second / "disk").rename(second / "absent")
+            server.start()
+            assert "they have newer changes" in server.log_path.read_text()
+            assert server.client().get_object(Bucket="first", Key="key")["Body"].read() == b"key"
+            warnings = ("disks that may have newer changes", "garbage collection is paused")
+            wait_until(lambda: all(each in server.admin_get("/ready")[1] for each in warnings))
+            (second / "absent").rename(second / "disk")
+            wait_until(lambda: not any(each in server.admin_get("/ready")[1] for each in warnings))

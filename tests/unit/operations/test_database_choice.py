@@ -201,17 +201,17 @@ def test_a_standby_whose_own_record_is_outdated_is_not_used_while_most_disks_are
 
 @pytest.mark.parametrize("is_marked_out", [True, False])
 def test_a_disk_that_was_marked_out_does_not_count_as_absent(tmp_path, monkeypatch, is_marked_out):
-    three = Machine(tmp_path, monkeypatch, "abc")
+    three = Machine(tmp_path, monkeypatch, "abc", data_on="a")
     three.run("one")
     three.start()
-    failed = min(set("abc") - set(three.standbys()))
+    failed = min(set("bc") - set(three.standbys()))
     device_id = KnownDevices(three.directory.root).read()[str(tmp_path / failed)]
     copy = server_places.copied_files(three.in_use, CONTROL_STATE)
     with closing(StateFileWriter(three.directory.cluster, copy=copy)) as writer:
         numbers = tuple(n for n, one in writer.state().placement.devices.items() if one.device_id == device_id)
         assert not (is_marked_out and writer.submit(SetDeviceState("id", numbers, OUT, silent=True)).error)
     three.stop()
-    three.lose(failed, "data")
+    three.lose(failed, "a")
     with nullcontext() if is_marked_out else pytest.raises(CannotStart, match="too many disks are absent"):
         assert "they have newer changes" in three.start()
         assert (three.names(), is_paused(three)) == (["one"], True)
