@@ -71,6 +71,8 @@ class World:
         self.seen: Counter[str] = Counter()
         self.steps: list[str] = [f"devices {devices}, data on {data_on}"]
         self.start()
+        if seed % len(LAYOUTS) == 1:  # the steps seldom leave all disks present
+            self.replace_and_add()
 
     def run(self, steps: int) -> None:
         try:
