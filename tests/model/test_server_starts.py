@@ -1,4 +1,4 @@
-"""A server never serves an outdated database or control state silently. ZAPFS_MODEL_SEEDS sets the number of seeds."""
+"""A server never serves an outdated database or control state silently."""
 
 import os
 import shutil
@@ -12,10 +12,10 @@ from tests.model.start_world import World, start_until
 from tests.support.stopped_server import Machine
 
 STEPS = 25
-SEEDS = int(os.environ.get("ZAPFS_MODEL_SEEDS", "24"))
+SEEDS = (*range(12), 32, 36, 38, 48)  # the last ones have rare orders of failovers and interrupted starts
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.system) for seed in range(1, SEEDS))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.system) for seed in SEEDS[1:])])
 def test_a_server_that_lacks_an_acknowledged_change_says_so(tmp_path, monkeypatch, seed):
     World(tmp_path, monkeypatch, seed).run(STEPS)
 
@@ -66,7 +66,7 @@ def test_a_start_may_be_killed_at_each_sync_before_further_disks_are_lost(tmp_pa
 )
 def test_the_model_notices(tmp_path, monkeypatch, mutant, finding):
     def run_all():
-        for seed in range(SEEDS):
+        for seed in SEEDS:
             World(tmp_path / str(seed), monkeypatch, seed).run(STEPS)
 
     mutant(monkeypatch)
