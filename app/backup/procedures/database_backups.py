@@ -130,7 +130,7 @@ class DatabaseBackups:
         return self.record().timing(self._settings.database_backup_interval_s)
 
     def check_destination(self) -> None:
-        """Forget the last scheduled backup if it is gone, or if `zapfs database verify` has found damage."""
+        """Forget the last scheduled backup if it is gone, or if a command has found damage."""
         destination = parse_destination(self._settings.database_backup_to)
         with suppress(BackupRunning), self.leased():
             record = self.record()
@@ -139,8 +139,8 @@ class DatabaseBackups:
             with self._open(destination, limits.BACKUP_SECONDS_MAX, create=False) as repository:
                 if repository is None or not self._archive(repository).exists(record.name):
                     self._save(destination, BackupRecord(error=f"backup {record.name} is missing from {destination}"))
-                elif repository.damage_report():
-                    error = f"`zapfs database verify` found damage at {destination}"
+                elif repository.damage_report().document:
+                    error = f"a verification or restore found damage at {destination}"
                     self._save(destination, BackupRecord(error=error))
 
     def back_up_if(self, is_due: Callable[[], bool]) -> None:
@@ -183,7 +183,7 @@ class DatabaseBackups:
                     )
                     archive.verify(manifest)
                     lock.confirm()
-                archive.commit(manifest)
+                archive.commit(manifest, lock)
                 hold.finish()
                 repository.clear_damage(damage_report)
                 duration_ms = int((time.monotonic() - begun_s) * 1000)

@@ -1,4 +1,4 @@
-"""Reads the backups of a destination in a command, without a server. Nothing is written to the destination."""
+"""Reads the backups of a destination in a command, without a server."""
 
 import os
 from collections.abc import Iterator
@@ -56,6 +56,10 @@ class DirectBackups:
             self._opened[manifest.name] = StoredBackup(manifest, read_only_store(rows))
         return self._opened[manifest.name]
 
+    def opened(self) -> list[BackupManifest]:
+        """The backups that were read."""
+        return [backup.manifest for backup in self._opened.values()]
+
     def block(self, key: bytes) -> bytes:
         """See StoredBackups."""
         return self.blocks.read(key)
@@ -67,7 +71,9 @@ class DirectBackups:
 
 
 @contextmanager
-def open_directly(repository: Repository, offload: ThreadPool, progress: Progress) -> Iterator[DirectBackups]:
+def open_directly(
+    repository: Repository, offload: ThreadPool, progress: Progress, on_damage: contents.OnDamage
+) -> Iterator[DirectBackups]:
     """Raises StoreError, OSError, sqlite3.Error."""
     repository.require_unlocked()
     with (
@@ -78,7 +84,8 @@ def open_directly(repository: Repository, offload: ThreadPool, progress: Progres
         with closing(DirectBackups(repository, blocks, Path(work))) as backups:  # first, so their packs are all listed
             progress.begin("reading the destination")
             blocks.load(progress, only_reads=True)
-            yield backups
+            with contents.noticing_damage(blocks, backups.opened, on_damage):
+                yield backups
 
 
 class _OnDemandRows:

@@ -19,6 +19,7 @@ from app.backup.services.objects import LiveStores, backup_reader, verify_object
 from app.backup.stores import contents
 from app.backup.stores.blocks import BlockStore
 from app.backup.stores.catalog import Catalog
+from app.backup.stores.damage import report_damage
 from app.backup.stores.repository import Repository
 from app.backup.stores.snapshot import NAMED_MAX, SqliteSnapshot, file_digest, object_name
 from app.backup.stores.stored_database import LocalRows, read_only_store
@@ -82,8 +83,8 @@ class Drill:
                 self._restore(self._newest(repository))
             except Corrupt:
                 if reports and (self._is_damaged or self._blocks.damaged):
-                    self._blocks.record_damage()
-                    repository.report_damage(1, now_ms())
+                    name = self._job.result.get("backup")
+                    report_damage(repository, self._blocks, [name] if name else [], now_ms())
                 raise
 
     def _newest(self, repository: Repository) -> BackupManifest:
@@ -118,7 +119,7 @@ class Drill:
         """A sample would seldom find a lost pack, but the indexes do."""
         absent = 0
         for keys in self._blocks.walk(manifest.chunk_blocks):
-            absent += sum(not self._blocks.has(key) for key in keys)
+            absent += sum(not self._blocks.catalog.has(key) for key in keys)
             self._progress.advance(0)
         if absent > manifest.counts.missing_chunks:
             raise Corrupt(f"chunks of backup {manifest.name} that are missing or damaged: {absent}")

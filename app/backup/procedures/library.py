@@ -16,6 +16,7 @@ import gevent
 from app.adapters.kms.local import Sealer
 from app.backup.procedures.destination_keys import unlock_for_reading
 from app.backup.procedures.destinations import DestinationAccess
+from app.backup.procedures.history import BackupHistory
 from app.backup.procedures.source import CACHE_FOLDER
 from app.backup.rules.history import HISTORY_NOTE
 from app.backup.rules.manifests import BackupManifest
@@ -24,19 +25,23 @@ from app.backup.rules.progress import Progress
 from app.backup.stores.block_lookup import BlockLookup, StoredFile
 from app.backup.stores.blocks import BlockStore
 from app.backup.stores.catalog import Catalog
+from app.backup.stores.damage import report_damage
 from app.backup.stores.files import translating_os_errors
 from app.backup.stores.repository import BackupListing, Repository
 from app.backup.stores.snapshot import translating_sqlite_errors
 from app.backup.stores.stored_database import read_only_store
 from app.backup.stores.watchdog import CallWatchdog
 from app.core.backup_destination import BackupDestination
-from app.core.errors import Corrupt, Full, Missing, Overloaded, Unavailable
+from app.core.errors import Corrupt, Full, Missing, Overloaded, StoreError, Unavailable
+from app.operations.clock import now_ms
 from app.operations.node.data_dir import DataDir
 from app.operations.options import ServerBackupOptions
 from app.ports.metadata import MetadataStore
 from app.runtime.disk_space import free_bytes
 from app.runtime.outage_retries import OutageRetries
 from app.runtime.tasks import ThreadPool
+from app.runtime.telemetry.tolerated import warn_on_error
+from app.services.isolation import is_isolated
 from app.services.lookups import has_note
 
 _IDLE_SECONDS: Final = 120.0  # after which a destination is closed
@@ -65,13 +70,16 @@ def require_room(directory: Path, reserve_bytes: int) -> None:
 class _OpenDestination:
     """app.backup.rules.ports.StoredBackups. `has_failed`: it must be opened again."""
 
-    def __init__(self, repository: Repository, lookup: BlockLookup, resources: ExitStack) -> None:
+    def __init__(
+        self, repository: Repository, lookup: BlockLookup, resources: ExitStack, on_failure: Callable[[bytes], object]
+    ) -> None:
         self.users = 0
         self.has_failed = False
         self.closer: Any = None
         self._repository = repository
         self._lookup = lookup
         self._resources = resources
+        self._on_failure = on_failure
         self._known: dict[str, BackupManifest] = {}
         self._opened: OrderedDict[BackupManifest, StoredBackup] = OrderedDict()
 
@@ -102,7 +110,11 @@ class _OpenDestination:
 
     def block(self, key: bytes) -> bytes:
         with self._noting_outage():
-            return self._lookup.read(key)
+            try:
+                return self._lookup.read(key)
+            except Corrupt:
+                self._on_failure(key)
+                raise
 
     @contextmanager
     def _noting_outage(self) -> Iterator[None]:
@@ -131,7 +143,7 @@ class _NoRetries(OutageRetries):
 
 
 class DestinationLibrary:
-    """app.backup.rules.ports.BackupLibrary. One per process. It never writes to a destination."""
+    """app.backup.rules.ports.BackupLibrary. One per process. It writes only reports of damage to a destination."""
 
     def __init__(
         self, settings: ServerBackupOptions, store: MetadataStore, access: DestinationAccess, sealer: Sealer
@@ -194,7 +206,18 @@ class DestinationLibrary:
             blocks = BlockStore(repository.files, catalog, run, os.urandom)
             lookup = BlockLookup(blocks, [cache], Progress(partial(self._between_packs, directory)))
             held.callback(lookup.close)
-            return _OpenDestination(repository, lookup, held.pop_all())
+            return _OpenDestination(repository, lookup, held.pop_all(), partial(self._report, repository, blocks))
+
+    def _report(self, repository: Repository, blocks: BlockStore, key: bytes) -> None:
+        """A block that is absent is no evidence: its backup may have been pruned, or a repair may be searching."""
+        if not (blocks.has_new_damage and any(key in keys for keys in blocks.damaged.values())):
+            return
+        history = BackupHistory(self._store, self._settings)
+        with warn_on_error("backup damage not recorded", StoreError):
+            if history.own(repository.name) and not is_isolated(self._store):
+                blocks.has_new_damage = False
+                history.record_loss(repository.name)
+                report_damage(repository, blocks, [], now_ms())
 
     def _between_packs(self, directory: Path, _: Progress) -> None:
         """Half of the reserve may be used, so that the backups of a full server can be listed."""

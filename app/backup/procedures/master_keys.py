@@ -10,6 +10,7 @@ from pathlib import Path
 from app.adapters.cluster.backups import BackupFormat
 from app.adapters.kms.local import Sealer, key_id_of
 from app.core.cluster import ClusterState
+from app.core.errors import Corrupt
 from app.operations.node import credentials
 from app.operations.node.data_dir import CannotStart, DataDir
 from app.operations.options import NodeOptions, SameOptions
@@ -82,3 +83,14 @@ def decrypt_state(document: bytes, keys: Iterable[bytes], key_ids: Sequence[str]
     if problem := credentials.undecryptable(state, chosen):
         raise CannotStart(f"master keys {', '.join(key_ids)} are needed: {problem}")
     return state, chosen
+
+
+def decryption_problem(document: bytes, keys: Sequence[bytes], key_ids: Sequence[str]) -> str:
+    """Why a restore with only these keys would fail, or lack the shared settings; "" if it would not."""
+    try:
+        decrypt_state(document, keys, key_ids)
+        BackupFormat(credentials.sealer_of(keys)).shared_settings(document)
+    except (CannotStart, Corrupt) as error:
+        absent = [key_id for key_id in key_ids if not select_keys(keys, [key_id])]
+        return f"master key {' or '.join(absent)} is needed" if absent else str(error)
+    return ""

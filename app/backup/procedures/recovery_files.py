@@ -117,7 +117,7 @@ class RecoveryFileStatus:
             key_ids, written = json.loads(sealer.box(_PURPOSE).open(b64decode(json.loads(receipt)["sealed"])))
         except (Corrupt, ValueError, LookupError, TypeError):
             key_ids, written = [], {}
-        if sealer.key_ids[0] not in key_ids:
+        if not set(sealer.key_ids) <= set(key_ids):  # secrets may be encrypted with any of them
             return ["the master key"]
         try:
             file = self._source.describe(destination)

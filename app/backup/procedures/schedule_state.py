@@ -49,7 +49,7 @@ class ScheduleState:
             yield codes.SERVER_BACKUP_FAILED(f"the last server backup failed: {self._error}")
         if self.is_damaged:
             yield codes.SERVER_BACKUP_FAILED(
-                f"`zapfs backup verify` found damage at {self._destination}, and no backup has succeeded since"
+                f"a command or job found damage at {self._destination}, and no backup has succeeded since"
             )
 
     def record_success(self) -> None:
@@ -68,7 +68,7 @@ class ScheduleState:
         self._save_change()
 
     def record_damage(self) -> None:
-        """A verification found damage."""
+        """Damage was found at the destination."""
         self.is_damaged = True
         self._save_change()
 

@@ -6,7 +6,7 @@ See docs/reference/backup.md.
 import math
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import asdict
 from functools import partial
 from itertools import islice
@@ -35,6 +35,7 @@ from app.backup.rules.schedule import Timing
 from app.backup.services.jobs import RUNNING, BackupJob, BackupJobs
 from app.backup.services.shared_jobs import SharedBackupJobs
 from app.backup.stores import contents
+from app.backup.stores.damage import DamageFound, reporting_damage
 from app.backup.stores.repository import DestinationLock, Repository
 from app.backup.stores.watchdog import CallWatchdog
 from app.core import limits
@@ -72,6 +73,7 @@ class ServerBackups:
         self._log = source.running.log
         self.history = BackupHistory(source.store, source.settings)
         self._failures = 0
+        self._found_damage = ""  # the id of the last job that did
         self._state = ScheduleState(source.store, self._settings.server_backup_to)
         self.sessions = Sessions(source, self.history, self._access)
         self.heartbeats = Heartbeats(source, self.history, self._access, self.sessions.is_own)
@@ -128,7 +130,7 @@ class ServerBackups:
     def check_destination(self) -> None:
         """Check the destination for a damage report, and record there which holds have ended.
 
-        `zapfs backup verify` needs no server, so it leaves its report at the destination.
+        Commands such as `zapfs backup verify` need no server, so they leave their report at the destination.
         """
         destination, offload, jobs = self.destination(""), self._source.running.offload, self._job_states()
         watchdog = CallWatchdog(str(destination), limits.BACKUP_CANCEL_SECONDS)
@@ -136,11 +138,9 @@ class ServerBackups:
             warn_on_error("backup destination not checked", StoreError),
             self._access.open(destination, watchdog, offload.call, create=False) as repository,
         ):
-            is_new = repository is not None and repository.damage_report() and not self._state.is_damaged
+            is_new = repository is not None and repository.damage_report().document and not self._state.is_damaged
             if is_new and jobs == self._job_states():  # a backup that ran meanwhile may have repaired it
-                self._log.write("warning", "server backups damaged", reason=str(destination))
-                self._state.record_damage()
-                self.history.record_loss(str(destination))
+                self._record_damage(str(destination))
             names = repository.names() if repository and self.sessions.is_own(str(destination), repository) else []
             is_gone = not names
             if jobs == self._job_states():
@@ -148,6 +148,12 @@ class ServerBackups:
                 self.history.confirm(str(destination), names)
             if repository is not None and not is_gone:
                 PublishedHolds(repository).update(self._source.store)
+
+    def _record_damage(self, destination: str) -> None:
+        self._log.write("warning", "server backups damaged", reason=destination)
+        if destination == self._settings.server_backup_to:
+            self._state.record_damage()
+        self.history.record_loss(destination)
 
     def _job_states(self) -> list[tuple[str, str]]:
         return [(job.job_id, job.state) for job in self.jobs.latest()]
@@ -217,6 +223,9 @@ class ServerBackups:
                     self._state.record_lasting_failure(job.error)
                 else:
                     self._state.record_failure(job.error, job.finished_ms)
+        if job.job_id == self._found_damage:
+            with warn_on_error("backup damage not recorded", StoreError):  # the destination has the report too
+                self._record_damage(job.destination)
         for text in job.result.get("warnings", ()):
             self._log.write("warning", "server backup needs attention", reason=f"{job.destination}: {text}")
         if job.error:
@@ -227,8 +236,21 @@ class ServerBackups:
 
     # --- the jobs
 
+    @contextmanager
+    def _session(
+        self, job: BackupJob, destination: BackupDestination, *, initialize: bool | None
+    ) -> Iterator[BackupSession]:
+        def on_damage() -> None:
+            self._found_damage = job.job_id
+
+        with (
+            self.sessions.locked(job, destination, initialize=initialize) as session,
+            reporting_damage(session.repository, session.blocks, now_ms, on_damage),
+        ):
+            yield session
+
     def _back_up(self, destination: BackupDestination, initialize: bool, job: BackupJob) -> None:
-        with self.sessions.locked(job, destination, initialize=initialize) as session:
+        with self._session(job, destination, initialize=initialize) as session:
             self.heartbeats.before_backup(job.destination, session.repository)
             self.history.record_schedule()
             # The backup is dated like its objects, and not before a wait for the destination.
@@ -238,7 +260,7 @@ class ServerBackups:
             with hold.writing():
                 writer, manifest = self._write(job, session, hold)
                 session.lock.confirm()
-            session.repository.commit(manifest)
+            session.repository.commit(manifest, session.lock)
             hold.finish(is_complete=manifest.is_complete)
             settle_holds(session.repository, self._source.store, session.repository.list_backups())
             job.result = {**job.result, **self._result(manifest)}
@@ -251,14 +273,8 @@ class ServerBackups:
                     "damaged_names": ", ".join(filter(None, [manifest.database.damaged_names, *names])),
                 }
             if job.destination == self._settings.server_backup_to:
-                self._prune_after_backup(job, session)
-        if not manifest.is_complete:  # without names, because /ready is public
-            causes = {
-                f"chunks could not be read ({writer.first_error})": manifest.counts.missing_chunks,
-                "inline objects are damaged": manifest.database.damaged_objects,
-            }
-            listed = ", and ".join(f"{count} {cause}" for cause, count in causes.items() if count)
-            raise Corrupt(f"backup {manifest.name} is incomplete: {listed}. `zapfs fsck` lists the affected objects")
+                self._prune_after_backup(job, session, manifest.name)
+            _require_complete(manifest, writer)
 
     def _is_metadata_only(self, job: BackupJob) -> bool:
         return self._settings.server_backup_metadata_only and job.destination == self._settings.server_backup_to
@@ -276,7 +292,10 @@ class ServerBackups:
             space = disk_space.free_bytes(path.parent) - 2 * settings.disk_reserve_bytes
             if backups and backups[0].database.file_bytes < space:
                 job.progress.begin("reading the last backup", backups[0].database.file_bytes)
-                contents.assemble_file(session.blocks, backups[0].database_blocks, path, job.progress)
+                try:
+                    contents.assemble_file(session.blocks, backups[0].database_blocks, path, job.progress)
+                finally:
+                    session.blocks.record_damage()  # the next run has a copy, and would not find it again
 
         with self._source.copy(job, session.offload, seed) as copy:
             hold.snapshot_opened(_blob_ids(copy, job, session))
@@ -286,12 +305,8 @@ class ServerBackups:
             spend = self._pace(job, session.lock)
             writer = BackupWriter(copy, session.blocks, self._opener, session.offload, job.progress, spend.spend)
             manifest = writer.write(job.started_ms, sequence, metadata_only=metadata_only)
-        if metadata_only:  # it will release the data that its predecessor needs
-            session.blocks.catalog.want_nothing()
-            if problem := contents.verify_backups(session.blocks, [manifest], job.progress)[manifest.name]:
-                session.blocks.record_damage()
-                raise Corrupt(f"the backup could not be read back from {job.destination}: {problem}")
         lacking = contents.update_inventory(session.repository, session.blocks, job.progress)
+        _require_restorable(job, session, manifest)
         session.lock.confirm()
         self.history.record_incidents(job.destination, watch.save(), lacking)
         return writer, manifest
@@ -308,6 +323,11 @@ class ServerBackups:
         if not manifest.counts.missing_chunks:
             self.history.record_backup(job.destination, manifest, is_on_same_disk=bool(shared))
             session.repository.clear_damage(session.damage_report)
+            if session.blocks.has_new_damage:
+                job.warn(
+                    "damage was found that this backup does not have; run `zapfs backup verify` for the older ones"
+                )
+                session.blocks.has_new_damage = False
 
     def _pace(self, job: BackupJob, lock: DestinationLock) -> Throttle:
         def pause(seconds: float) -> None:
@@ -333,13 +353,13 @@ class ServerBackups:
 
     def _prune_only(self, destination: BackupDestination, job: BackupJob) -> None:
         """A prune on request may have to free space at once, so it ignores the minimum age."""
-        with self.sessions.locked(job, destination, initialize=None) as session:
+        with self._session(job, destination, initialize=None) as session:
             if not session.repository.may_delete():
                 raise Conflict(CANNOT_DELETE)
             rules = PruneRules.read(session.repository, self._settings, trusted_date())
             self._prune(job, session, rules._replace(min_age_ms=0))
 
-    def _prune_after_backup(self, job: BackupJob, session: BackupSession) -> None:
+    def _prune_after_backup(self, job: BackupJob, session: BackupSession, name: str) -> None:
         date = trusted_date()
         # After an empty or older database was accepted, the earlier backups may be the only complete ones.
         if (pause := read_pause(self._source.store)) and pause.lifecycle:
@@ -349,12 +369,14 @@ class ServerBackups:
         elif not session.repository.may_delete():
             job.warn(CANNOT_DELETE)
         else:
-            self._prune(job, session, PruneRules.read(session.repository, self._settings, date))
+            self._prune(job, session, PruneRules.read(session.repository, self._settings, date), name)
 
-    def _prune(self, job: BackupJob, session: BackupSession, rules: PruneRules) -> None:
+    def _prune(self, job: BackupJob, session: BackupSession, rules: PruneRules, after: str = "") -> None:
         job.progress.begin("pruning")
         spared = rules.spared(session.repository.list_backups().backups)
-        pruned = contents.prune_backups(session.repository, session.blocks, session.lock, rules.kept, job.progress)
+        pruned = contents.prune_backups(
+            session.repository, session.blocks, session.lock, rules.kept, job.progress, after
+        )
         settle_holds(session.repository, self._source.store, session.repository.list_backups())
         job.result = {
             **job.result,
@@ -365,6 +387,32 @@ class ServerBackups:
         }
         if session.blocks.retained_bytes:
             job.warn(RETAINED_ADVICE)
+
+
+def _require_restorable(job: BackupJob, session: BackupSession, manifest: BackupManifest) -> None:
+    """The last step before a commit. Damage may have been found in a block after the backup had decided to reuse it."""
+    blocks = session.blocks
+    if manifest.metadata_only:  # it will release the data that its predecessor needs
+        blocks.catalog.want_nothing()
+        if problem := contents.verify_backups(blocks, [manifest], job.progress)[manifest.name]:
+            raise DamageFound(f"the backup could not be read back from {job.destination}: {problem}", [])
+    elif (
+        blocks.has_new_damage
+        and not manifest.counts.missing_chunks
+        and contents.lacking_blocks(blocks, [manifest], job.progress)
+    ):
+        raise DamageFound(f"the backup needs damaged blocks at {job.destination}; the next one stores them again", [])
+    blocks.record_damage()
+
+
+def _require_complete(manifest: BackupManifest, writer: BackupWriter) -> None:
+    if not manifest.is_complete:  # without names, because /ready is public
+        causes = {
+            f"chunks could not be read ({writer.first_error})": manifest.counts.missing_chunks,
+            "inline objects are damaged": manifest.database.damaged_objects,
+        }
+        listed = ", and ".join(f"{count} {cause}" for cause, count in causes.items() if count)
+        raise Corrupt(f"backup {manifest.name} is incomplete: {listed}. `zapfs fsck` lists the affected objects")
 
 
 def _blob_ids(copy: MetadataCopy, job: BackupJob, session: BackupSession) -> Iterator[BlobId]:

@@ -20,7 +20,7 @@ from app.backup.stores.catalog import cached_catalog
 from app.backup.stores.files import remove_if_permitted
 from app.backup.stores.inventory import report_packs
 from app.backup.stores.past_files import FileVersion
-from app.backup.stores.repository import DestinationLock, Repository
+from app.backup.stores.repository import DamageReport, DestinationLock, Repository
 from app.backup.stores.watchdog import CallWatchdog
 from app.core import limits
 from app.core.backup_destination import BackupDestination
@@ -44,7 +44,7 @@ class BackupSession(NamedTuple):
     lock: DestinationLock
     blocks: BlockStore
     offload: ThreadPool
-    damage_report: bytes
+    damage_report: DamageReport
 
 
 class Sessions:
@@ -105,7 +105,7 @@ class Sessions:
                 blocks.before_write = lock.renew
                 job.progress.begin("reading the destination")
                 damage_report = repository.damage_report()
-                blocks.load(job.progress, rereads_all=bool(damage_report))
+                blocks.load(job.progress, rereads_all=bool(damage_report.document), reported=damage_report.packs)
                 if blocks.unreadable_packs:
                     reason = f"{repository.name}: run `zapfs backup verify`"
                     self._log.write("warning", "backup packs unreadable", count=blocks.unreadable_packs, reason=reason)

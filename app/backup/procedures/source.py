@@ -122,6 +122,8 @@ class MetadataSource:
                 job.warn("the managers were unreachable, so the backup has the last control state that was received")
             state, keys = self.cluster.state(), self.sealer.key_ids
             control = offload.call(BackupFormat(self.sealer).encode, state, now_ms())
+            if keys != self.sealer.key_ids:  # the manifest would name the wrong keys
+                raise Unavailable("the master keys changed while the control state was encrypted; try again")
             if summary.damaged_objects:
                 self.running.log.write(
                     "error", "inline objects damaged", count=summary.damaged_objects, reason=summary.damaged_names

@@ -9,6 +9,7 @@ import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import islice
 from typing import Final, NamedTuple, TypeVar, cast
 
 import zstandard
@@ -20,6 +21,7 @@ from app.backup.rules.progress import Progress
 from app.backup.stores import combined_indexes
 from app.backup.stores.catalog import Block, Catalog, NumberSet
 from app.backup.stores.combined_indexes import CombinedIndexes, pack_path, read_if_intact
+from app.backup.stores.deletions import BATCH_PACKS, Deletions
 from app.backup.stores.encryption import PackEncoding, RepositoryFiles
 from app.backup.stores.transfers import ConcurrentRequests
 from app.core import limits
@@ -64,13 +66,16 @@ class BlockStore:
 
     `damaged`: keys of blocks that failed verification in this run, by pack. `unreadable_packs`: those without a valid
     index. `before_write` is called before each pack is written, and during long transfers. `removed`: the numbers of
-    the deleted packs."""
+    the deleted packs. `has_new_damage`: something failed that the catalog had vouched for. `has_failed`: a block was
+    requested that has no intact copy."""
 
     def __init__(
         self, files: RepositoryFiles, catalog: Catalog, run: RunBlocking, random: Callable[[int], bytes]
     ) -> None:
         self.catalog = catalog
         self.damaged: dict[str, set[bytes]] = {}
+        self.has_new_damage = False
+        self.has_failed = False
         self.unreadable_packs = 0
         self.written_bytes = 0
         self.retained_bytes = 0
@@ -78,6 +83,7 @@ class BlockStore:
         self.removed = NumberSet()
         self._files = files
         self._encoding = files.encoding()
+        self._deletions = Deletions(files)
         self._run = run
         self._random = random
         self._blocks: dict[bytes, Block] = {}
@@ -90,14 +96,19 @@ class BlockStore:
         self.before_write()
         self._progress.advance(0)
 
-    def load(self, progress: Progress, *, rereads_all: bool = False, only_reads: bool = False) -> None:
+    def load(
+        self, progress: Progress, *, rereads_all: bool = False, only_reads: bool = False, reported: Iterable[str] = ()
+    ) -> None:
         """Make the catalog match the packs of the destination, and the damage that verifications recorded. Of the
         indexes that it has already, only a sample is read unless `rereads_all`. `progress` also learns of the activity
         of later transfers.
 
-        `only_reads`: the caller does not vouch for the packs, so copies of their indexes are sufficient."""
+        `only_reads`: the caller does not vouch for the packs, so copies of their indexes are sufficient.
+        `reported`: packs with a record of damage, which a listing may not show yet."""
         self._progress = progress
         catalog = self.catalog
+        if not only_reads:
+            self._deletions.read()
         present = self._list_packs(rereads_all=rereads_all)
         if only_reads:
             with warn_on_error("combined indexes not read; reading those of the packs", Unavailable):
@@ -105,16 +116,20 @@ class BlockStore:
         for path, size, stored in self._stored_indexes(catalog.take_unread()):
             if number := self._load_pack(path, size, stored):
                 present.add(number)
-            else:
+            elif not self._deletions.was_announced(path):
                 self.unreadable_packs += 1
+                self.has_new_damage |= bool(catalog.find_pack(path)[0])
             progress.advance(size)
         for number, _ in catalog.packs():
             if number not in present:
                 catalog.forget_pack(number)
                 progress.advance(0)
         self._run(catalog.commit)
-        for path, _ in self._files.scan(DAMAGE_FOLDER):
-            self._load_damage(path.removeprefix(f"{DAMAGE_FOLDER}/"))
+        for path in self._deletions.unfinished:
+            catalog.mark_deleting(path)
+        listed = [path.removeprefix(f"{DAMAGE_FOLDER}/") for path, _ in self._files.scan(DAMAGE_FOLDER)]
+        for path in dict.fromkeys([*listed, *filter(PACK_PATH.fullmatch, reported)]):
+            self._load_damage(path)
             progress.advance(0)
 
     def _list_packs(self, *, rereads_all: bool) -> NumberSet:
@@ -125,7 +140,8 @@ class BlockStore:
         for path, size in self._files.scan("packs"):
             if PACK_PATH.fullmatch(path):
                 number, known_size = self.catalog.find_pack(path)
-                is_cached = number and size == known_size and not rereads_all
+                is_announced = self._deletions.note_listed(path)  # a listing may show a pack that is gone
+                is_cached = number and size == known_size and not (rereads_all or is_announced)
                 if is_cached and int.from_bytes(self._random(4)) % max(1, cached) >= _REREAD_PACKS:
                     present.add(number)
                     self._progress.advance(size)
@@ -153,7 +169,7 @@ class BlockStore:
         except Corrupt:  # also after a verification without the key, which cannot name the blocks
             if blocks := self.catalog.blocks_in(self.catalog.find_pack(path)[0]):
                 self.read_from(path, blocks)
-                self.catalog.mark_damaged(path, self.damaged.setdefault(path, set()))
+                self.damaged.setdefault(path, set())
 
     def _recorded_damage(self, path: str) -> list[bytes]:
         record = f"{DAMAGE_FOLDER}/{path}"
@@ -202,8 +218,8 @@ class BlockStore:
     # --- writing
 
     def has(self, key: bytes) -> bool:
-        """Whether the block is stored, or will be by `flush`."""
-        return key in self._blocks or self.catalog.has(key)
+        """Whether a new backup can rely on the block: it is stored, or will be by `flush`."""
+        return key in self._blocks or self.catalog.is_reusable(key)
 
     def put(self, key: bytes, stored: bytes, length: int) -> None:
         """Add a block unless it exists. It is durable after `flush`."""
@@ -278,7 +294,7 @@ class BlockStore:
                 if self._load_pack(path, size, stored):
                     yield path, stored
                 else:
-                    self.unreadable_packs += 1
+                    self._note_unreadable(path)
 
         if sum(1 for _ in uncovered()) >= combined_indexes.PACKS_MIN:
             combined.write(verified())
@@ -292,15 +308,9 @@ class BlockStore:
         """Delete packs and their records of damage, if their indexes confirm the catalog. `confirm` precedes each
         deletion, and may raise. Each path comes with a number of bytes; returns their sum for the packs whose space was
         freed. `retained_bytes` counts the packs that the destination keeps as old versions."""
-        gains: dict[str, int] = {}
-        freed = 0
+        remaining, freed = iter(packs), 0
 
-        def sized() -> Iterator[tuple[str, int]]:
-            for path, gain in packs:
-                gains[path] = gain
-                yield path, self.catalog.find_pack(path)[1]
-
-        def remove(path: str, number: int, size: int, gain: int) -> None:
+        def remove(path: str, gain: int, number: int, size: int) -> None:
             nonlocal freed
             confirm()
             if self._files.remove(path):
@@ -311,14 +321,30 @@ class BlockStore:
             self.damaged.pop(path, None)
             self._files.remove(f"{DAMAGE_FOLDER}/{path}")
 
-        for path, size, stored in self._stored_indexes(sized()):
-            gain = gains.pop(path)
-            if number := self._load_pack(path, size, stored):
-                self._transfers.write(partial(remove, path, number, size, gain), is_large=False)
-            else:
-                self.unreadable_packs += 1
-        self._transfers.flush()
+        while gains := dict(islice(remaining, BATCH_PACKS)):
+            if paths := list(self._with_intact_index(gains)):
+                confirm()
+                self._deletions.announce(paths)
+            for path in paths:
+                self._transfers.write(partial(remove, path, gains[path], *self.catalog.find_pack(path)), is_large=False)
+            self._transfers.flush()
         return freed
+
+    def _with_intact_index(self, paths: Iterable[str]) -> Iterator[str]:
+        for path, size, stored in self._stored_indexes((path, self.catalog.find_pack(path)[1]) for path in paths):
+            if self._load_pack(path, size, stored):
+                yield path
+            else:
+                self._note_unreadable(path)
+
+    def _note_unreadable(self, path: str) -> None:
+        """A restore has no cache, so it finds no block of a pack without its index."""
+        self.unreadable_packs += 1
+        self._note_damage(path, {block.key for block in self.catalog.blocks_in(self.catalog.find_pack(path)[0])})
+
+    def _note_damage(self, path: str, keys: set[bytes]) -> None:
+        self.damaged.setdefault(path, set()).update(keys)
+        self.has_new_damage |= self.catalog.mark_damaged(path, keys)
 
     def record_damage(self) -> None:
         """Record `damaged` at the destination, so that the next backup copies these blocks again."""
@@ -335,6 +361,7 @@ class BlockStore:
         for path, block in self.catalog.copies(key):
             for _, data in self.read_from(path, [block]):
                 return data
+        self.has_failed = True
         raise Corrupt(f"block {key.hex()} is missing or damaged")
 
     def read_each(self, items: Iterable[Item], key_for: Callable[[Item], bytes]) -> Iterator[tuple[Item, bytes | None]]:
@@ -352,6 +379,7 @@ class BlockStore:
             found = self._decode(first, stored)
             for span in others:
                 found = found or self.read_from(*span)
+            self.has_failed |= not found and bool(key_for(item))
             yield item, found[0][1] if found else None
 
     def read_all(self, keys: Iterable[bytes]) -> Iterator[tuple[bytes, bytes]]:
@@ -369,6 +397,7 @@ class BlockStore:
             found[:] = [(key, data) for key, data in found if not self.catalog.is_found(key)]  # by an earlier request
             self.catalog.mark_found(key for key, _ in found)
             yield found
+        self.has_failed |= not self.catalog.has_found_all()
 
     def read_packs(
         self, packs: Iterable[tuple[str, Sequence[Block]]]
@@ -397,12 +426,13 @@ class BlockStore:
             return b""
 
     def _decode(self, span: _Span, stored: bytes | None) -> list[tuple[bytes, bytes]]:
-        if stored is None:
-            return []
         path, blocks = span
+        if stored is None:  # it needs no record, because the next listing lacks it
+            self.has_new_damage |= bool(blocks) and self.catalog.mark_damaged(path, (block.key for block in blocks))
+            return []
         found: list[tuple[bytes, bytes]] = self._run(_decode_blocks, self._encoding, path, memoryview(stored), blocks)
         if len(found) < len(blocks):
-            self.damaged.setdefault(path, set()).update({block.key for block in blocks} - {key for key, _ in found})
+            self._note_damage(path, {block.key for block in blocks} - {key for key, _ in found})
         return found
 
     def walk(self, tree: KeyTree, on_node: Callable[[bytes], object] = do_nothing) -> Iterator[list[bytes]]:

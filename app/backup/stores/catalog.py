@@ -24,6 +24,7 @@ CREATE INDEX IF NOT EXISTS {0}.block_by_pack ON block (pack, start);
 """
 _SCHEMA: Final = """
 CREATE TABLE damaged (id INTEGER PRIMARY KEY);
+CREATE TABLE deleting (pack INTEGER PRIMARY KEY);
 CREATE TABLE unread (path TEXT PRIMARY KEY, size INTEGER) WITHOUT ROWID;
 CREATE TABLE wanted (key BLOB PRIMARY KEY, found INTEGER DEFAULT 0) WITHOUT ROWID;
 CREATE TABLE position (key BLOB, number INTEGER, PRIMARY KEY (key, number)) WITHOUT ROWID;
@@ -172,10 +173,15 @@ class Catalog:
     def _ids(self, key: bytes) -> list[int]:
         return [number for (number,) in self._db.execute("SELECT id FROM block WHERE key = ?", (key,))]
 
-    def mark_damaged(self, path: str, keys: Iterable[bytes]) -> None:
+    def mark_damaged(self, path: str, keys: Iterable[bytes]) -> bool:
+        """Returns whether any of them was not marked before."""
         pack = self.find_pack(path)[0]
         query = "INSERT OR IGNORE INTO damaged SELECT id FROM block WHERE key = ? AND +pack = ?"
-        self._db.executemany(query, ((key, pack) for key in keys))
+        return self._db.executemany(query, ((key, pack) for key in keys)).rowcount > 0
+
+    def mark_deleting(self, path: str) -> None:
+        """Note that a prune may still delete this pack."""
+        self._db.execute("INSERT OR IGNORE INTO deleting SELECT number FROM pack WHERE path = ?", (path,))
 
     def damaged_packs(self) -> dict[int, int]:
         """The number of damaged blocks of each pack that has any."""
@@ -184,6 +190,11 @@ class Catalog:
     def has(self, key: bytes) -> bool:
         """Whether a copy of the block exists that is not known to be damaged."""
         return bool(self._db.execute("SELECT 1 FROM block WHERE key = ? AND id NOT IN damaged", (key,)).fetchall())
+
+    def is_reusable(self, key: bytes) -> bool:
+        """As `has`, without the packs that a prune may still delete."""
+        query = "SELECT 1 FROM block WHERE key = ? AND id NOT IN damaged AND +pack NOT IN deleting"
+        return bool(self._db.execute(query, (key,)).fetchall())
 
     def copies(self, key: bytes) -> list[tuple[str, Block]]:
         """Every copy of a block, with the path of its pack."""
@@ -252,6 +263,9 @@ class Catalog:
 
     def is_found(self, key: bytes) -> bool:
         return self._db.execute("SELECT 1 FROM wanted WHERE key = ? AND found", (key,)).fetchone() is not None
+
+    def has_found_all(self) -> bool:
+        return self._db.execute("SELECT 1 FROM wanted WHERE NOT found LIMIT 1").fetchone() is None
 
     def add_position(self, key: bytes, number: int) -> None:
         """Note that block `number` of the file that is being assembled has this key."""

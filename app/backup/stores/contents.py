@@ -1,8 +1,8 @@
 """The contents of backups: storing and assembling files, verifying backups, and pruning them."""
 
 import os
-from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
@@ -11,10 +11,12 @@ from app.backup.rules.manifests import BackupManifest, KeyTree
 from app.backup.rules.progress import Progress
 from app.backup.stores import inventory
 from app.backup.stores.blocks import BlockStore, KeyTreeWriter, encode_block, key_of
+from app.backup.stores.damage import DamageFound
 from app.backup.stores.files import private_opener
 from app.backup.stores.repository import DestinationLock, Repository
-from app.core.errors import Corrupt
+from app.core.errors import Corrupt, StoreError
 from app.core.limits import FILE_BLOCK_BYTES, FILE_BLOCKS_AT_ONCE, REPACK_PACKS_AT_ONCE
+from app.runtime.telemetry.tolerated import warn_on_error
 
 
 class SequentialFile(Protocol):
@@ -111,8 +113,8 @@ def update_inventory(repository: Repository, blocks: BlockStore, progress: Progr
     its backups that lack blocks."""
     if not repository.key_id:
         return []
-    blocks.record_damage()
     lacking = _lacking_backups(repository, blocks, progress)
+    blocks.record_damage()
     inventory.write_inventory(repository.files, blocks, lacking)
     return lacking
 
@@ -120,7 +122,29 @@ def update_inventory(repository: Repository, blocks: BlockStore, progress: Progr
 def _lacking_backups(repository: Repository, blocks: BlockStore, progress: Progress) -> list[str]:
     if inventory.is_inventory_intact(repository.files, blocks):
         return []
-    return [each.name for each in repository.list_backups().backups if _lacks_blocks(blocks, each, progress)]
+    return lacking_blocks(blocks, repository.list_backups().backups, progress)
+
+
+def lacking_blocks(blocks: BlockStore, backups: Iterable[BackupManifest], progress: Progress) -> list[str]:
+    """The names of those backups that need a block which is absent or known to be damaged. Reads only key lists."""
+    return [each.name for each in backups if _lacks_blocks(blocks, each, progress)]
+
+
+OnDamage = Callable[[BlockStore, Sequence[str]], object]
+"""Gets the blocks of a run that has found damage, and the names of the affected backups."""
+
+
+@contextmanager
+def noticing_damage(
+    blocks: BlockStore, backups: Callable[[], Iterable[BackupManifest]], on_damage: OnDamage
+) -> Iterator[None]:
+    """Encloses the reading of `backups()`. A block that could not be read is damage if one of them lists it."""
+    try:
+        yield
+    finally:
+        with warn_on_error("the backup was not checked for damage", StoreError):
+            if blocks.has_failed and (names := lacking_blocks(blocks, backups(), Progress())):
+                on_damage(blocks, names)
 
 
 def _lacks_blocks(blocks: BlockStore, backup: BackupManifest, progress: Progress) -> bool:
@@ -159,37 +183,69 @@ class PruneResult(NamedTuple):
 
 
 def prune_backups(
-    repository: Repository, blocks: BlockStore, lock: DestinationLock, choose: KeptNames, progress: Progress
+    repository: Repository,
+    blocks: BlockStore,
+    lock: DestinationLock,
+    choose: KeptNames,
+    progress: Progress,
+    after: str = "",
 ) -> PruneResult:
     """Delete expired backups, then the blocks that no remaining backup lists. Raises Corrupt before anything is deleted
-    unless the contents of every remaining backup are known and the newest complete one has all its blocks."""
+    unless the contents of every remaining backup are known and the newest complete one has all its blocks. Damage that
+    is found later is raised at the end. Call it within `reporting_damage`.
+
+    `after`: the backup that this run has made. Damage that it knew and could not repair is no DamageFound, because
+    each report makes another backup due."""
+
+    def failure(text: str, names: Sequence[str]) -> Corrupt:
+        is_known = after and after not in names and not blocks.has_new_damage
+        return Corrupt(text) if is_known else DamageFound(text, names)
+
+    unsettled = repository.unsettled_backups()
     backups, unreadable = repository.list_backups()
     if unreadable:
-        raise Corrupt(f"nothing was pruned: {unreadable[0]}. Restore the file, or delete it to discard that backup")
-    names = choose(backups)
-    kept = [backup for backup in backups if backup.name in names]
-    complete = [backup for backup in kept if backup.is_complete]
+        raise failure(f"nothing was pruned: {unreadable[0]}. Restore the file, or delete it to discard that backup", [])
+    settled = [backup for backup in backups if backup.name not in {each.name for each in unsettled}]
+    names = {*choose(backups), *choose(settled)}  # one that may be withdrawn displaces no other
+    kept = [backup for backup in backups if backup.name in names or backup not in settled]
+    newest = next((backup for backup in kept if backup.is_complete), None)
     for backup in kept:
         try:
-            for keys in _all_keys(blocks, backup):
-                blocks.catalog.keep(keys)
-                lock.renew()
-                progress.advance(0)
-            if [backup] == complete[:1] and (problem := _problem(blocks, backup, blocks.catalog.has)):
+            _keep(blocks, backup, lock, progress)
+            if backup == newest and (problem := _problem(blocks, backup, blocks.catalog.has)):
                 raise Corrupt(problem)
         except Corrupt as error:
-            blocks.record_damage()
-            raise Corrupt(f"nothing was pruned: backup {backup.name} is damaged ({error})") from error
+            text = f"nothing was pruned: backup {backup.name} is damaged ({error})"
+            raise failure(text, lacking_blocks(blocks, backups, progress)) from error
+    for backup in unsettled:
+        with suppress(Corrupt):  # its blocks were pruned before it was recorded, so its commit went no further
+            _keep(blocks, backup, lock, progress)
     for backup in backups:
         if backup not in kept:
             lock.confirm()
             repository.remove(backup)
+    result = PruneResult(len(backups) - len(kept), _free_space(repository, blocks, lock, progress))
+    if blocks.has_new_damage and (damaged := lacking_blocks(blocks, kept, progress)):
+        raise DamageFound(f"pruned {result.backups} backups, but found damage in {', '.join(damaged)}", damaged)
+    blocks.record_damage()
+    return result
+
+
+def _keep(blocks: BlockStore, backup: BackupManifest, lock: DestinationLock, progress: Progress) -> None:
+    for keys in _all_keys(blocks, backup):
+        blocks.catalog.keep(keys)
+        lock.renew()
+        progress.advance(0)
+
+
+def _free_space(repository: Repository, blocks: BlockStore, lock: DestinationLock, progress: Progress) -> int:
     with _changing_packs(repository, blocks, lock, progress):
         freed = _remove_unused(blocks, lock, progress)
-    for path in blocks.combine_indexes():
+        obsolete = blocks.combine_indexes()
+    for path in obsolete:
         lock.confirm()
         repository.files.remove(path)
-    return PruneResult(len(backups) - len(kept), freed)
+    return freed
 
 
 @contextmanager
@@ -199,10 +255,13 @@ def _changing_packs(
     if not repository.key_id:
         yield
         return
-    lock.confirm()
     lacking = _lacking_backups(repository, blocks, progress)
-    inventory.suspend_inventory(repository.files)
+    lock.confirm()
+    inventory.suspend_inventory(repository.files, lacking)
     yield
+    if blocks.has_new_damage:
+        lacking = _lacking_backups(repository, blocks, progress)
+    lock.confirm()
     inventory.write_inventory(repository.files, blocks, lacking)
 
 
@@ -241,8 +300,5 @@ def _rewrite(blocks: BlockStore, lock: DestinationLock, packs: Sequence[tuple[in
     written = ((path, catalog.blocks_in(number)) for number, path in catalog.packs(after=known))
     for path, wanted, found in blocks.read_packs(written):
         if len(found) != len(wanted):
-            blocks.record_damage()
             raise Corrupt(f"checksum mismatch after writing {path}; the packs that it should replace were kept")
-    freed = blocks.remove_packs([(path, unused) for _, path, unused in packs if path in emptied], lock.confirm)
-    blocks.record_damage()
-    return freed
+    return blocks.remove_packs([(path, unused) for _, path, unused in packs if path in emptied], lock.confirm)

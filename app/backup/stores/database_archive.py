@@ -16,8 +16,9 @@ import zstandard
 from app.adapters.kms.local import Sealer, sealing_key_id
 from app.backup.rules.database_backups import DatabaseManifest
 from app.backup.rules.retention import Retention, retained
+from app.backup.stores.commits import HeldLock, commit_manifest, exists, manifest_names, pending_names
 from app.backup.stores.files import BackupFiles
-from app.backup.stores.repository import BackupListing, manifest_names, read_manifests
+from app.backup.stores.repository import BackupListing, read_manifests
 from app.core.callbacks import do_nothing
 from app.core.errors import Corrupt, Missing, Unavailable
 from app.core.limits import DATABASE_BACKUP_PART_BYTES
@@ -56,12 +57,9 @@ class DatabaseArchive:
                 plain.clear()
         return replace(self._add_part(manifest, plain, is_last=True), rows=dict(rows))
 
-    def commit(self, manifest: DatabaseManifest) -> None:
-        """Make a backup visible."""
-        path, document = _manifest_path(manifest.name), manifest.encode()
-        self._files.write(path, document)
-        if self._files.read(path) != document:
-            raise Corrupt(f"checksum mismatch after writing {self._files.name}/{path}")
+    def commit(self, manifest: DatabaseManifest, lock: HeldLock) -> None:
+        """Make a backup visible. See `commit_manifest`."""
+        commit_manifest(self._files, "database", manifest.name, manifest.encode(), lock)
 
     def lines(self, manifest: DatabaseManifest) -> Iterator[bytes]:
         """The lines of a backup. Raises Corrupt if it is damaged, and Unavailable without its master key."""
@@ -93,8 +91,9 @@ class DatabaseArchive:
         self.remove_unused_parts(confirm)
 
     def remove_unused_parts(self, confirm: Callable[[], object]) -> None:
-        """Delete the parts of interrupted and deleted backups. Those of an unreadable manifest stay."""
-        names = set(manifest_names(self._files, "database"))
+        """Delete the parts of interrupted and deleted backups. Those of an unreadable manifest stay, and those of
+        one that may yet appear."""
+        names = {*manifest_names(self._files, "database"), *pending_names(self._files)}
         for path, _ in list(self._files.scan("parts")):  # deletions would keep a listing from resuming
             if (match := _PART.fullmatch(path)) and match[1] not in names and not self.exists(match[1]):
                 confirm()
@@ -102,13 +101,7 @@ class DatabaseArchive:
 
     def exists(self, name: str) -> bool:
         """Whether a backup has a manifest, even a damaged one."""
-        try:
-            self._files.read(_manifest_path(name))
-        except Missing:
-            return False
-        except Corrupt:  # the file exists
-            pass
-        return True
+        return exists(self._files, _manifest_path(name))
 
     def _add_part(self, manifest: DatabaseManifest, plain: bytearray, *, is_last: bool) -> DatabaseManifest:
         self._on_part()

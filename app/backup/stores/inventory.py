@@ -45,9 +45,17 @@ def is_inventory_intact(files: BackupFiles, blocks: BlockStore) -> bool:
     return False
 
 
-def suspend_inventory(files: BackupFiles) -> None:
+def lacking_backups(files: BackupFiles) -> list[str]:
+    """The names of the backups that the last backup or prune found to lack blocks."""
+    try:
+        return list(_read(files, _HEAD)["lacking"])
+    except Corrupt:  # also at a destination that is not encrypted
+        return []
+
+
+def suspend_inventory(files: BackupFiles, lacking: Sequence[str]) -> None:
     """Mark the list as outdated, before packs are deleted."""
-    _write(files, _HEAD, {"pages": 0, "lacking": [], "changing": True})
+    _write(files, _HEAD, {"pages": 0, "lacking": list(lacking), "changing": True})
 
 
 def write_inventory(files: BackupFiles, blocks: BlockStore, lacking: Sequence[str]) -> None:
@@ -55,7 +63,7 @@ def write_inventory(files: BackupFiles, blocks: BlockStore, lacking: Sequence[st
     damaged, pages = blocks.catalog.damaged_packs(), 0
     packs = ((path, damaged.get(number, 0)) for number, path in blocks.catalog.packs() if number not in blocks.removed)
     if lacking:  # an interruption must not remove the evidence of a loss
-        suspend_inventory(files)
+        suspend_inventory(files, lacking)
     while page := dict(islice(packs, _PAGE_PACKS)):
         _write(files, _PAGE.format(pages), page)
         pages += 1

@@ -1,15 +1,15 @@
 """A backup destination as a whole: its owner, its key, its lock and its manifests."""
 
-import re
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from app.adapters.kms.local import Sealer
 from app.backup.rules.database_backups import DatabaseManifest
 from app.backup.rules.manifests import BackupManifest, KeyTree, decode_document, encode_document, encode_manifest
+from app.backup.stores.commits import commit_manifest, manifest_names, read_commits
 from app.backup.stores.encryption import ENCRYPTED_FORMAT, DestinationKey, KeyRecord, PackEncoding, RepositoryFiles
 from app.backup.stores.files import BackupFiles, remove_if_permitted
 from app.backup.stores.object_locks import DestinationObjectLocks
@@ -25,6 +25,8 @@ _MANIFESTS: Final = "backups"
 LOCK: Final = "lock.json"
 _DAMAGE: Final = "damage.json"
 _ABSENT: Final = f"{_MANIFESTS}/absent"  # a bucket policy may treat the files at the top differently
+_REPORTED_PACKS_MAX: Final = 10_000  # in a damage report, 600 kB; a listing finds the records of the others
+_RENEWAL_MS_MAX: Final = 60_000  # of a lock that has expired; covers the spin-up of a disk
 
 Manifest = TypeVar("Manifest", BackupManifest, DatabaseManifest)
 
@@ -39,23 +41,30 @@ class BackupListing(NamedTuple, Generic[Manifest]):
     unreadable: list[str]
 
 
-def manifest_names(files: BackupFiles, folder: str) -> list[str]:
-    """The names of the backups whose manifests are in a folder. Raises StoreError."""
-    return [match[1] for path, _ in files.scan(folder) if (match := re.fullmatch(rf"{folder}/([\w-]+)\.json", path))]
+class DamageReport(NamedTuple):
+    """Damage that no complete backup has followed yet. `document`: as stored, b"" if there is none. `names`: of the
+    backups that are known to be affected. `packs`: those with a record of damage."""
+
+    document: bytes = b""
+    names: Collection[str] = ()
+    packs: Collection[str] = ()
 
 
-def read_manifests(files: BackupFiles, folder: str, decode: Callable[[bytes], Manifest]) -> BackupListing[Manifest]:
-    """Read every manifest in a folder. Needs no key. Raises StoreError."""
+def read_manifests(
+    files: BackupFiles, folder: str, decode: Callable[[bytes], Manifest], written: Collection[str] = ()
+) -> BackupListing[Manifest]:
+    """Read every manifest in a folder. `written`: names that must exist. Needs no key. Raises StoreError."""
     found = BackupListing[Manifest]([], [])
-    for name in manifest_names(files, folder):
+    for name in dict.fromkeys([*manifest_names(files, folder), *written]):
         path = f"{folder}/{name}.json"
         try:
             manifest = decode(files.read(path))
             if manifest.name != name:
                 raise Corrupt(f"it is the manifest of {manifest.name}")
             found.backups.append(manifest)
-        except Missing:
-            continue  # pruned since the listing
+        except Missing:  # pruned since the listing
+            if name in written:
+                found.unreadable.append(f"{files.name}/{path} was just written, but the destination does not return it")
         except Corrupt as error:
             found.unreadable.append(f"{files.name}/{path} cannot be used: {error}")
     found.backups.sort(key=lambda manifest: (manifest.sequence, manifest.created_ms), reverse=True)
@@ -78,6 +87,7 @@ class Repository:
         self.key: DestinationKey | None = None
         self.damaged_markers: list[str] = []
         self._record: KeyRecord | None = None
+        self._written: set[str] = set()
 
     def owner(self) -> str | None:
         """The id of the server whose backups these are; None if the destination was never initialized."""
@@ -176,9 +186,16 @@ class Repository:
 
     def list_backups(self) -> BackupListing[BackupManifest]:
         """Read every manifest. While the destination is locked, they lack their hashes and the names of objects."""
-        return read_manifests(self.files, _MANIFESTS, self._decrypt_manifest if self.key_id else BackupManifest.decode)
+        return read_manifests(self.files, _MANIFESTS, self._decode_manifest, self._written)
 
-    def _decrypt_manifest(self, document: bytes) -> BackupManifest:
+    def unsettled_backups(self) -> list[BackupManifest]:
+        """Those whose commit has not ended: their manifests may yet appear, or be withdrawn. Raises Corrupt unless it
+        is known which backups exist."""
+        return [self._decode_manifest(pending.document.encode()) for pending in read_commits(self.files).pending]
+
+    def _decode_manifest(self, document: bytes) -> BackupManifest:
+        if not self.key_id:
+            return BackupManifest.decode(document)
         content = decode_document(document, ENCRYPTED_FORMAT)
         try:
             public, sealed = dict(content["public"]), b64decode(content["sealed"])
@@ -186,38 +203,51 @@ class Repository:
             raise Corrupt("it is not encrypted") from None
         return BackupManifest.decode(self.key.decode_file(_MANIFESTS, sealed) if self.key else encode_document(public))
 
-    def commit(self, manifest: BackupManifest) -> None:
-        """Make a backup visible. All of its blocks must be durable."""
+    def commit(self, manifest: BackupManifest, lock: "DestinationLock") -> None:
+        """Make a backup visible. All of its blocks must be durable. See `commit_manifest`."""
+        lacking_all = replace(manifest.counts, missing_chunks=max(1, manifest.counts.chunks))
+        withdrawn = self._encode_manifest(replace(manifest, counts=lacking_all))
+        commit_manifest(self.files, _MANIFESTS, manifest.name, self._encode_manifest(manifest), lock, withdrawn)
+        self._written.add(manifest.name)
+
+    def _encode_manifest(self, manifest: BackupManifest) -> bytes:
         document = self._encoding().encode_file(_MANIFESTS, encode_manifest(manifest))
-        if self.key_id:
-            public = decode_document(encode_manifest(_public_part(manifest)))
-            document = encode_document({"public": public, "sealed": b64encode(document).decode()}, ENCRYPTED_FORMAT)
-        self.files.write(f"{_MANIFESTS}/{manifest.name}.json", document)
+        if not self.key_id:
+            return document
+        public = decode_document(encode_manifest(_public_part(manifest)))
+        return encode_document({"public": public, "sealed": b64encode(document).decode()}, ENCRYPTED_FORMAT)
 
     def remove(self, manifest: BackupManifest) -> None:
         """Delete a backup's manifest. Its blocks stay."""
+        self._written.discard(manifest.name)
         self.files.remove(f"{_MANIFESTS}/{manifest.name}.json")
 
     def lock_expiry(self) -> int:
         """When the lock of a backup or prune expires, by its holder's clock; 0 without one."""
         return int(_read_lock(self.files).get("expires_ms", 0))
 
-    def report_damage(self, backups: int, now_ms: int) -> None:
-        """Notify the server that a verification found this many damaged backups."""
-        self.files.write(_DAMAGE, encode_document({"backups": backups, "found_ms": now_ms}))
+    def report_damage(self, names: Iterable[str], now_ms: int, packs: Iterable[str] = ()) -> None:
+        """Notify the server of damage, which makes a backup due. Adds to an earlier report. See DamageReport."""
+        earlier = self.damage_report()
+        names, packs = sorted({*earlier.names, *names}), sorted({*earlier.packs, *packs})[:_REPORTED_PACKS_MAX]
+        content = {"backups": max(1, len(names)), "found_ms": now_ms, "names": names, "packs": packs}
+        self.files.write(_DAMAGE, encode_document(content))
 
-    def damage_report(self) -> bytes:
-        """The report that no complete backup has followed yet, b"" for none."""
+    def damage_report(self) -> DamageReport:
+        """Empty if there is none."""
+        document = b"unreadable"
         try:
-            return self.files.read(_DAMAGE)
+            with suppress(Corrupt, LookupError, TypeError):  # it counts without its details, as in earlier releases
+                document = self.files.read(_DAMAGE)
+                content = decode_document(document)
+                return DamageReport(document, [*map(str, content["names"])], [*map(str, content["packs"])])
         except Missing:
-            return b""
-        except Corrupt:
-            return b"unreadable"
+            return DamageReport()
+        return DamageReport(document)
 
-    def clear_damage(self, report: bytes) -> None:
+    def clear_damage(self, report: DamageReport) -> None:
         """After a complete backup. `report`: as it was before that backup read the destination; a later one stays."""
-        if report and self.damage_report() == report:
+        if report.document and self.damage_report() == report:
             _clear(self.files, _DAMAGE)
 
     def may_delete(self) -> bool:
@@ -254,14 +284,15 @@ class DestinationLock:
         self._files = files
         self._holder = holder
         self._token = token
-        self._now_ms = now_ms
+        self.now_ms = now_ms
         self._renewed_ms = 0
+        self._has_lapsed = False
 
     @contextmanager
     def held(self) -> Iterator[None]:
         """Raises Conflict while another server holds the lock."""
         found = self._read()
-        if found and found["holder"] != self._holder and int(found["expires_ms"]) > self._now_ms():
+        if found and found["holder"] != self._holder and int(found["expires_ms"]) > self.now_ms():
             until = iso_time(int(found["expires_ms"]))
             raise Conflict(f"{self._files.name} is in use by {found['holder']}; its lock expires at {until}")
         self._write()
@@ -275,11 +306,19 @@ class DestinationLock:
                     _clear(self._files, LOCK)
 
     def confirm(self) -> None:
-        """Before a commit or a deletion. Raises Conflict unless the lock was held without interruption."""
+        """Before a deletion, and around a commit. Raises Conflict unless the lock was held without interruption."""
+        began_ms, expires_ms = self.now_ms(), self._renewed_ms + BACKUP_LOCK_SECONDS * 1000
         if self._read().get("token") != self._token:
-            raise Conflict(f"another server took the lock of {self._files.name}: give each server its own destination")
-        if self._is_due():
+            raise Conflict(
+                f"a prune or another server took the lock of {self._files.name}. Check that the destination responds "
+                "quickly, and give each server its own destination"
+            )
+        if self._is_due() and not self._has_lapsed:
             self._write()
+            # Between the read and a late write, another holder may have come and gone.
+            self._has_lapsed |= self.now_ms() > max(expires_ms, began_ms + _RENEWAL_MS_MAX)
+        if self._has_lapsed:
+            raise Conflict(f"the lock of {self._files.name} expired during a request: check its disk, mount or network")
 
     def renew(self) -> None:
         """To be called often; sends requests only when a third of the lease has passed."""
@@ -287,13 +326,13 @@ class DestinationLock:
             self.confirm()
 
     def _is_due(self) -> bool:
-        return not 0 <= self._now_ms() - self._renewed_ms < BACKUP_LOCK_SECONDS * 1000 // 3
+        return not 0 <= self.now_ms() - self._renewed_ms < BACKUP_LOCK_SECONDS * 1000 // 3
 
     def _read(self) -> dict[str, str]:
         return _read_lock(self._files)
 
     def _write(self) -> None:
-        self._renewed_ms = self._now_ms()
+        self._renewed_ms = self.now_ms()
         expires_ms = self._renewed_ms + BACKUP_LOCK_SECONDS * 1000
         lease = {"holder": self._holder, "token": self._token, "expires_ms": expires_ms}
         self._files.write(LOCK, encode_document(lease))

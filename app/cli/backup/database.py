@@ -23,6 +23,7 @@ from app.backup.procedures.master_keys import with_keys_loaded
 from app.backup.rules.database_backups import DatabaseManifest
 from app.backup.stores.database_archive import DatabaseArchive, list_database_backups
 from app.backup.stores.repository import MARKER, BackupListing, Repository
+from app.cli.backup import damage
 from app.cli.backup.reports import shown_progress
 from app.cli.output import (
     format_harm,
@@ -110,12 +111,14 @@ def _verify(given: argparse.Namespace, settings: Settings, destination: BackupDe
     repository, listing = _open(given, settings, destination, offload)
     archive = DatabaseArchive(repository.files, _sealer(settings), offload.call)
     damaged, unverified = 0 if given.name else len(listing.unreadable), 0
+    names = []
     for backup in _chosen(repository, listing, given.name):
         try:
             archive.verify(backup)
             print_lines([f"{backup.name}: intact"])
         except Corrupt as error:
             is_damaged = archive.exists(backup.name)
+            names += [backup.name] if is_damaged else []
             damaged += is_damaged
             unverified += not is_damaged
             print_lines([f"{backup.name}: {error if is_damaged else 'deleted during the verification'}"])
@@ -127,7 +130,7 @@ def _verify(given: argparse.Namespace, settings: Settings, destination: BackupDe
     if damaged:
         if destination.directory:
             act_as_owner(Path(destination.directory, MARKER))  # the gateways must be able to read the report
-        repository.report_damage(damaged, now_ms())
+        repository.report_damage(names, now_ms())
     return int(bool(damaged or unverified))
 
 
@@ -144,7 +147,7 @@ def _restore(given: argparse.Namespace, settings: Settings, destination: BackupD
         raise Corrupt("the newest backup is unknown because a manifest cannot be read; specify the name of a backup")
     manifest = _chosen(repository, listing, given.name)[0]
     archive = DatabaseArchive(repository.files, _sealer(settings), offload.call)
-    with _suggesting_older_backups():
+    with _reporting_damage(repository, archive, manifest.name):
         database_backups.restore_database(settings, archive, manifest)
     with closing(stores.open_metadata(settings)) as store:
         harm = [each.to_json() for each in older_database_harm(store)]
@@ -160,10 +163,13 @@ def _restore(given: argparse.Namespace, settings: Settings, destination: BackupD
 
 
 @contextmanager
-def _suggesting_older_backups() -> Iterator[None]:
+def _reporting_damage(repository: Repository, archive: DatabaseArchive, name: str) -> Iterator[None]:
     try:
         yield
     except Corrupt as error:
+        if archive.exists(name):
+            with damage.recording(repository):
+                repository.report_damage([name], now_ms())
         raise Corrupt(f"{error}. `zapfs database verify` shows which backups are intact") from error
 
 

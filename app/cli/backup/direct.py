@@ -23,8 +23,9 @@ from app.backup.services.access import ContentsQuery, bucket_page, object_page
 from app.backup.services.selection import SelectedObjects, advice_on_other_backups
 from app.backup.stores import contents
 from app.backup.stores.output_directory import OutputDirectory
+from app.backup.stores.repository import BackupListing
 from app.backup.stores.snapshot import object_name
-from app.cli.backup import recovery
+from app.cli.backup import damage, recovery
 from app.cli.backup.reports import shown_progress
 from app.cli.output import format_size, format_time, print_error, print_line
 from app.config.settings import Settings
@@ -48,9 +49,8 @@ def _opened(
 ) -> Iterator[tuple[recovery.OpenedDestination, DirectBackups]]:
     with closing(ThreadPool(_THREADS)) as offload:
         opened = recovery.open_destination(given, settings, offload)
-        with open_directly(opened.repository, offload, progress) as backups:
-            for line in backups.unreadable:
-                print_error(line)
+        with open_directly(opened.repository, offload, progress, partial(damage.report, opened.repository)) as backups:
+            damage.show_unreadable(opened.repository, BackupListing(backups.manifests(), backups.unreadable))
             yield opened, backups
 
 

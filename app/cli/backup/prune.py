@@ -16,6 +16,7 @@ from app.backup.rules.recovery_file import RecoveryFile
 from app.backup.stores import contents
 from app.backup.stores.blocks import BlockStore
 from app.backup.stores.catalog import Catalog
+from app.backup.stores.damage import reporting_damage
 from app.backup.stores.repository import MARKER, DestinationLock, Repository
 from app.cli.backup import recovery
 from app.cli.backup.reports import shown_progress
@@ -47,8 +48,8 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
         settings = _with_retention(settings, opened.file)
         rules = PruneRules.read(repository, settings, trusted_date())
         backups, unreadable = repository.list_backups()
-        if unreadable:
-            raise CannotStart(f"nothing was pruned: {unreadable[0]}")
+        if unreadable and given.dry_run:
+            raise CannotStart(f"nothing would be pruned: {unreadable[0]}")
         spared = tuple(f"{name}: {reason}" for name, reason in rules.spared(backups).items())
         if given.dry_run:
             expired = _expired(backups, _without_protection(rules) if is_allowed else rules)
@@ -111,6 +112,7 @@ def _prune(repository: Repository, settings: Settings, offload: ThreadPool, *, i
         lock.held(),
         closing(Catalog(Path(directory, "catalog.db"))) as catalog,
         closing(BlockStore(repository.files, catalog, offload.call, os.urandom)) as blocks,
+        reporting_damage(repository, blocks, now_ms),
         shown_progress("prune") as progress,
     ):
         rules = PruneRules.read(repository, settings, trusted_date())  # under the lock, so that no backup can follow

@@ -16,9 +16,11 @@ from app.adapters.cluster.local import StateFileFollower
 from app.adapters.kms.local import Sealer
 from app.backup.procedures import destination_keys, destinations, master_keys, stored_checkpoints
 from app.backup.procedures.destinations import BucketLogin
+from app.backup.procedures.key_check import backups_without_key
 from app.backup.procedures.recovery_files import RecoverySource, leave_receipt
 from app.backup.rules.recovery_file import RecoveryFile
 from app.backup.stores.repository import Repository
+from app.cli.backup import damage
 from app.cli.backup.hints import LOCAL_OPTIONS, hint
 from app.cli.output import print_error, print_line
 from app.config.recorded import recorded_settings, schedule_settings
@@ -41,13 +43,15 @@ _FILE_BYTES_MAX: Final = MIB
 
 class OpenedDestination(NamedTuple):
     """A destination that a command reads. `keys`: the master keys that the operator gave besides the configured ones.
-    `file`: the recovery file, if one was given. `login`: for a URL."""
+    `file`: the recovery file, if one was given. `login`: for a URL. `shortfall`: why `keys` and `file`
+    alone would not have opened it."""
 
     destination: BackupDestination
     repository: Repository
     keys: tuple[bytes, ...]
     file: RecoveryFile | None
     login: BucketLogin | None
+    shortfall: str
 
 
 def open_destination(given: argparse.Namespace, settings: Settings, offload: ThreadPool) -> OpenedDestination:
@@ -63,15 +67,18 @@ def open_destination(given: argparse.Namespace, settings: Settings, offload: Thr
     if getattr(given, "backup_region", None):
         access = replace(access, region="")
     keys = (*access.master_keys, *(master_keys.read_key_file(given.master_key_file) if given.master_key_file else ()))
+    tried = access
     access, repository = _open_with_any_key(access, settings, offload, _as_of_ms(given))
+    shortfall = "the access key in the recovery file is refused" if access != tried and not given.destination else ""
     if not destination_keys.unlock_with_keys(repository, keys):
+        shortfall = "only a master key of this node opens the destination" if keys else ""
         destination_keys.unlock_with_keys(repository, own_keys(settings))
     if keys or given.verb == "restore":
         repository.require_unlocked()
     for path in repository.damaged_markers:
         print_error(f"{repository.name}/{path} is missing or damaged; its other copy is used")
     login = BucketLogin.of(_with_access(access, settings), access.authorities) if destination.url else None
-    return OpenedDestination(destination, repository, keys, file, login)
+    return OpenedDestination(destination, repository, keys, file, login, shortfall)
 
 
 def given_master_keys(given: argparse.Namespace) -> tuple[bytes, ...]:
@@ -121,7 +128,7 @@ def write(given: argparse.Namespace, settings: Settings) -> int:
     with closing(ThreadPool(1)) as offload:
         repository = _open(file, settings, offload)
         file = replace(file, encrypted=bool(repository.key_id))
-        lacking = _backups_without_key(repository, file, given)
+        lacking = _backups_without_key(repository, file, given, offload)
     file = replace(file, settings={**file.settings, **schedule_settings(settings)})
     write_durably(path, file.encode(), suffix=f".{os.getpid()}.tmp")
     if _read(path).encode() != file.encode():
@@ -163,16 +170,23 @@ def _with_earlier_keys(file: RecoveryFile, path: Path) -> RecoveryFile:
     return replace(file, master_keys=keys, encrypted=earlier.encrypted)
 
 
-def _backups_without_key(repository: Repository, file: RecoveryFile, given: argparse.Namespace) -> list[str]:
+def _backups_without_key(
+    repository: Repository, file: RecoveryFile, given: argparse.Namespace, offload: ThreadPool
+) -> list[str]:
     """The names of older backups that the file cannot restore. Raises CannotStart if that applies to the newest."""
-    is_unlocked = destination_keys.unlock_with_keys(repository, file.master_keys)
-    backups, unreadable = repository.list_backups()
-    for line in unreadable:
-        print_error(line)
-    lacking = [each.name for each in backups if not master_keys.select_keys(file.master_keys, each.master_keys[:1])]
-    if not is_unlocked or (backups and backups[0].name in lacking):
+    keys = file.master_keys
+    is_unlocked = destination_keys.unlock_with_keys(repository, keys)
+    listing = repository.list_backups()
+    damage.show_unreadable(repository, listing)
+    lacking = [each.name for each in listing.backups]
+    if is_unlocked:
+        lacking = backups_without_key(
+            repository, listing.backups, keys, offload.call, partial(damage.report, repository)
+        )
+    if not is_unlocked or (lacking and lacking[0] == listing.backups[0].name):
+        name = f" ({lacking[0]})" if lacking else ""
         raise CannotStart(
-            f"the master keys of this node do not open the newest backup at {repository.name}. Run "
+            f"the master keys of this node do not open the newest backup at {repository.name}{name}. Run "
             f"{hint('backup create', given, LOCAL_OPTIONS, destination=given.destination)}, then repeat this command"
         )
     return lacking

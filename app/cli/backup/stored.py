@@ -7,8 +7,9 @@ from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
-from app.backup.procedures.master_keys import select_keys
+from app.backup.procedures.key_check import key_problems
 from app.backup.procedures.published_holds import PublishedHolds
 from app.backup.procedures.restore import unfinished_backup
 from app.backup.procedures.restore_source import RestoreRequest
@@ -20,18 +21,19 @@ from app.backup.stores.blocks import BlockStore
 from app.backup.stores.catalog import Catalog
 from app.backup.stores.repository import MARKER, BackupListing, Repository
 from app.backup.stores.turnover_file import read_turnover
-from app.cli.backup import keyless, recovery, restore
+from app.cli.backup import damage, keyless, recovery, restore
 from app.cli.backup.hints import DESTINATION_OPTIONS, hint
 from app.cli.backup.reports import shown_progress
 from app.cli.output import format_json, format_table, print_error, print_line, print_lines
 from app.config.settings import Settings
-from app.core.errors import Corrupt, Missing, StoreError
+from app.core.errors import Corrupt, Missing
 from app.operations.clock import now_ms, trusted_date
 from app.operations.node.data_dir import CannotStart
 from app.runtime.process import act_as_owner
 from app.runtime.tasks import ThreadPool
 
 _THREADS = 2
+_DAMAGED = "damage was found"
 
 
 def run(given: argparse.Namespace, settings: Settings) -> int:
@@ -42,8 +44,7 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
         opened = recovery.open_destination(given, settings, offload)
         destination, repository = opened.destination, opened.repository
         listing = repository.list_backups()
-        for line in listing.unreadable:
-            print_error(line)
+        damage.show_unreadable(repository, listing)
         if given.verb == "list":
             return _list(repository, listing, as_json=given.json)
         if given.verb == "restore":
@@ -51,12 +52,7 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
         if destination.directory:
             act_as_owner(Path(destination.directory, MARKER))  # the server must be able to read records of damage
         chosen = [_named(listing, given.name, given)] if given.name else listing.backups
-        code = _verify(repository, chosen, 0 if given.name else len(listing.unreadable), offload)
-    if lacking := [each.name for each in chosen if opened.keys and not select_keys(opened.keys, each.master_keys[:1])]:
-        print_error(
-            f"the specified keys cannot restore {', '.join(lacking)}. Update the file with `zapfs backup recovery-file`"
-        )
-    return code or int(bool(lacking))
+        return _verify(opened, chosen, 0 if given.name else len(listing.unreadable), offload)
 
 
 def _named(listing: BackupListing[BackupManifest], name: str, given: argparse.Namespace) -> BackupManifest:
@@ -80,12 +76,14 @@ def _before_losses(repository: Repository) -> dict[str, str]:
 
 def _list(repository: Repository, listing: BackupListing[BackupManifest], *, as_json: bool) -> int:
     external = partial(PublishedHolds(repository).of, now_ms=now_ms())
-    notes = _before_losses(repository)
+    notes, report = _before_losses(repository), repository.damage_report()
+    damaged = {*report.names, *inventory.lacking_backups(repository.files)}
+    notes |= {each.name: _DAMAGED for each in listing.backups if each.is_complete and each.name in damaged}
     rows = [
         {
             "name": backup.name,
             "created_ms": backup.created_ms,
-            "complete": backup.is_complete and not external(backup).may_be_lost,
+            "complete": backup.is_complete and backup.name not in damaged and not external(backup).may_be_lost,
             "metadata_only": backup.metadata_only,
             "objects": backup.database.objects,
             "object_bytes": backup.database.object_bytes,
@@ -98,41 +96,52 @@ def _list(repository: Repository, listing: BackupListing[BackupManifest], *, as_
         for backup in listing.backups
     ]
     print_lines([format_json({"backups": rows})] if as_json else format_table(rows))
+    if report.document:
+        print_error("warning: damage was found since the last backup; `zapfs backup verify` shows which ones have it")
     return int(bool(listing.unreadable))
 
 
-def _verify(repository: Repository, backups: Sequence[BackupManifest], unreadable: int, offload: ThreadPool) -> int:
+class _Findings(NamedTuple):
+    """The result of a verification, by backup. `problems`: "" for none. `lacking`: why the keys are not sufficient.
+    `report(names)` leaves the damage at the destination."""
+
+    problems: dict[str, str]
+    lacking: dict[str, str]
+    report: Callable[[Sequence[str]], object]
+
+
+def _verify(
+    opened: recovery.OpenedDestination, backups: Sequence[BackupManifest], unreadable: int, offload: ThreadPool
+) -> int:
     """Verify backups and return the exit status. `unreadable`: the number of manifests that cannot be read."""
+    repository = opened.repository
     if not backups and not unreadable:
         raise Missing(f"{repository.name} has no finished backup")
-    problems, record_damage = _find_problems(repository, backups, offload)
+    problems, lacking, report = _examine(opened, backups, offload)
     intact = "intact (checksums only)" if repository.is_locked else "intact"
     external = partial(PublishedHolds(repository).of, now_ms=now_ms())
     for each in backups:
-        print_line(f"{each.name}: {problems[each.name] or each.database.damage or external(each).problem or intact}")
-    damaged = unreadable + len(repository.damaged_markers) + sum(map(bool, problems.values()))
-    if not damaged:
-        # Only the newest one counts, because each metadata-only backup releases the data of its predecessor.
-        return int(external(backups[0]).may_be_lost or any(each.database.damaged_objects for each in backups))
-    try:
-        record_damage()
-        repository.report_damage(damaged, now_ms())
+        problem = problems[each.name] or each.database.damage or external(each).problem
+        if not problem and each.name in lacking:
+            problem = f"not restorable, because {lacking[each.name]}"
+        print_line(f"{each.name}: {problem or intact}")
+    if lacking:
         print_error(
-            "damage was found. The next backup replaces the damaged data if the server still has it. Verify again "
-            "after that backup. If files in a versioned bucket were overwritten, --as-of TIME reads the originals"
+            f"the specified keys cannot restore {', '.join(lacking)}. Update the file with `zapfs backup recovery-file`"
         )
-    except StoreError as error:
-        print_error(f"damage was found, and could not be recorded for the next backup to repair: {error}")
-    return 1
+    if unreadable or repository.damaged_markers or any(problems.values()):
+        report([name for name, problem in problems.items() if problem])
+        return 1
+    # Only the newest one counts, because each metadata-only backup releases the data of its predecessor.
+    is_lost = external(backups[0]).may_be_lost or any(each.database.damaged_objects for each in backups)
+    return int(is_lost or bool(lacking))
 
 
-def _find_problems(
-    repository: Repository, backups: Sequence[BackupManifest], offload: ThreadPool
-) -> tuple[dict[str, str], Callable[[], None]]:
-    """The problem of each backup, and a function that records the damage at the destination."""
+def _examine(opened: recovery.OpenedDestination, backups: Sequence[BackupManifest], offload: ThreadPool) -> _Findings:
+    repository = opened.repository
     if repository.is_locked:
         problems, packs = keyless.verify_checksums(repository, backups, offload)
-        return problems, partial(inventory.report_packs, repository.files, packs)
+        return _Findings(problems, {}, partial(_report_packs, repository, packs))
     with (
         tempfile.TemporaryDirectory(prefix="zapfs-verify-") as directory,
         closing(Catalog(Path(directory, "catalog.db"))) as catalog,
@@ -142,7 +151,16 @@ def _find_problems(
             progress.begin("reading the destination")
             blocks.load(progress)
             problems = contents.verify_backups(blocks, backups, progress)
-    return problems, blocks.record_damage
+            lacking = key_problems(blocks, backups, opened.keys) if opened.keys else {}
+    if opened.shortfall:
+        lacking = dict.fromkeys(problems, opened.shortfall) | lacking
+    return _Findings(problems, lacking, partial(damage.report, repository, blocks))
+
+
+def _report_packs(repository: Repository, packs: Sequence[str], names: Sequence[str]) -> None:
+    with damage.recording(repository):
+        inventory.report_packs(repository.files, packs)
+        repository.report_damage(names, now_ms(), packs)
 
 
 def _refuse_empty_backup(manifest: BackupManifest, backups: Sequence[BackupManifest], *, is_named: bool) -> None:
@@ -188,6 +206,7 @@ def _restore(
         print_error(f"warning: backup {manifest.name} is {problem}. Run `zapfs fsck` after the restore")
     recovery.report_differences(opened.file, settings, has_new_destination=given.disable_keys)
     request = RestoreRequest(repository, manifest, keys, Progress(), print_error, login=opened.login)
+    request = request._replace(on_damage=partial(damage.report, repository))
     code = restore.run(given, settings, request, offload)
     if problem and manifest.database.tiered_objects:  # the restore has checked all other data
         print_error("tiered data may have been deleted since this backup; `zapfs fsck` lists the affected objects")

@@ -50,8 +50,12 @@ class Destination:
         counts = CopyCounts(missing_chunks=missing, written_bytes=blocks.written_bytes)
         manifest = BackupManifest(f"b{sequence}", sequence, sequence, "", ("k",), SUMMARY, counts, file, file, listed)
         contents.update_inventory(self.repository, blocks, Progress())
-        self.repository.commit(manifest)
+        self.commit(manifest)
         return manifest
+
+    def commit(self, manifest: BackupManifest) -> None:
+        with (lock := self.lock()).held():
+            self.repository.commit(manifest, lock)
 
     def prune(self, lock: DestinationLock | None = None) -> contents.PruneResult:
         with (own := self.lock()).held():

@@ -153,12 +153,12 @@ def test_manifest_of_a_later_release_is_refused_as_such(destination):
 
 @contextmanager
 def cached_blocks(destination, **options):
-    """The blocks as a server loads them, and how many files that read."""
+    """The blocks as a server loads them, and how many packs that read."""
     files = Mock(wraps=destination.repository.files)
     with cached_catalog(destination.work / "work.db", destination.work / "cache.db") as catalog:
         blocks = BlockStore(files, catalog, run, os.urandom)
         blocks.load(Progress(), **options)
-        yield blocks, files.read.call_count
+        yield blocks, sum(call.args[0].startswith("packs/") for call in files.read.call_args_list)
 
 
 @pytest.fixture

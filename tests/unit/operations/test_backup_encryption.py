@@ -52,7 +52,7 @@ def check_without_key(destination):
 def test_destination_has_no_name_content_or_hash(destination):
     (first,) = destination.repository.list_backups().backups
     summary = replace(first.database, digest="ab" * 32, damaged_objects=1, damaged_names="payroll/ann")
-    destination.repository.commit(replace(first, database=summary))
+    destination.commit(replace(first, database=summary))
     blocks, (pack,) = destination.blocks(), destination.root.glob("packs/*/*")
     flip_bit(pack, 0)
     blocks.read_from(str(pack.relative_to(destination.root)), blocks.catalog.blocks_in(1))
@@ -138,6 +138,6 @@ def test_lost_pack_is_reported_without_the_key_until_no_backup_needs_it(destinat
         assert check_without_key(destination) == (0, [], ["b1"], 0)
     assert destination.prune().freed_bytes
     assert check_without_key(destination) == (0, [], [], 0)
-    inventory.suspend_inventory(destination.repository.files)
+    inventory.suspend_inventory(destination.repository.files, [])
     with pytest.raises(Unavailable, match="needed packs are unknown"):
         check_without_key(destination)

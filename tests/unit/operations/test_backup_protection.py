@@ -11,7 +11,7 @@ from app.backup.procedures import history, server_backups, turnover_watch
 from app.backup.rules.manifests import copy_name
 from app.backup.rules.turnover import DAY_MS
 from app.backup.stores.files import DirectoryFiles
-from app.backup.stores.repository import Repository
+from app.backup.stores.repository import DestinationLock, Repository
 from app.core.cluster.state import DELETED
 from app.core.trusted_date import TrustedDate
 from app.operations.clock import now_ms
@@ -183,7 +183,9 @@ def test_a_takeover_by_a_copy_whose_clock_is_behind_is_noticed(server):
     (own,) = repository.list_backups().backups
     made_ms = own.created_ms - DAY_MS
     database = replace(own.database, database_id="copy")
-    repository.commit(replace(own, name=copy_name(made_ms, 2), sequence=2, created_ms=made_ms, database=database))
+    theirs = replace(own, name=copy_name(made_ms, 2), sequence=2, created_ms=made_ms, database=database)
+    with (lock := DestinationLock(repository.files, "copy", "token", now_ms)).held():
+        repository.commit(theirs, lock)
     assert "has taken over" in server.wait(server.writer.start_backup(server.writer.destination(""))).error
 
 

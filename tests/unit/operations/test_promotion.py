@@ -366,7 +366,7 @@ def test_backup_that_a_drill_finds_lost_protects_nothing_until_a_drill_succeeds(
 
 
 def test_reported_damage_ends_the_protection_until_the_next_backup(site):
-    site.repository().report_damage(1, now_ms())
+    site.repository().report_damage([], now_ms())
     step(site.original.writer)
     assert protected(site.original) == "nothing"
     site.original.wait(site.original.writer.jobs.latest()[0])
