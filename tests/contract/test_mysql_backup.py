@@ -293,6 +293,36 @@ def test_retention_deletes_only_after_a_verified_backup_and_not_during_a_pause(z
     assert {part.stem for part in zapfs.parts()} == {newest}
 
 
+def test_restore_reports_damage_as_verify_does(zapfs):
+    zapfs.back_up()
+    zapfs.parts()[0].write_bytes(b"other bytes")
+    assert zapfs("restore", on="restored") == 1
+    assert (zapfs.destination / "damage.json").exists()
+
+
+def test_backup_that_is_not_listed_yet_keeps_its_hold(zapfs):
+    scan = ProcessFiles.scan
+    zapfs.patch.setattr(
+        ProcessFiles, "scan", lambda files, folder: iter(()) if folder == "database" else scan(files, folder)
+    )
+    zapfs.back_up()
+    with closing(mysql.MysqlStore(sql_server.shared().url("zapfs"), 2)) as store:
+        assert len(read_holds(store)) == 1
+
+
+def test_manifest_that_is_written_after_the_lock_was_lost_is_withdrawn(zapfs):
+    good, write = zapfs.back_up(), ProcessFiles.write
+
+    def late(files, path, data):
+        if path.startswith("database/"):
+            (zapfs.destination / "lock.json").unlink()
+        return write(files, path, data)
+
+    zapfs.patch.setattr(ProcessFiles, "write", late)
+    assert zapfs("backup") == 1
+    assert zapfs.names() == [good]
+
+
 def _damaging(zapfs: Operator):
     write = database_archive.DatabaseArchive.write
 

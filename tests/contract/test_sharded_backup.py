@@ -25,6 +25,8 @@ from app.backup.procedures.source import MetadataSource
 from app.backup.procedures.sql_loading import SqlTarget
 from app.backup.rules.progress import Progress
 from app.backup.stores import shard_snapshots
+from app.backup.stores.blocks import BlockStore
+from app.backup.stores.catalog import Catalog
 from app.backup.stores.chunk_map import ChunkMap
 from app.backup.stores.files import DirectoryFiles
 from app.backup.stores.repository import Repository
@@ -45,6 +47,7 @@ from app.services.background.holds import blob_written_ms, read_holds
 from migrations.run import migrate_mysql, mysql_tables
 from tests.support import in_process_server, sql_server
 from tests.support.backup.backed_up_server import BackedUpServer
+from tests.support.backup.backups import flip_bit
 from tests.support.in_process_server import OWNER, noise
 from tests.support.metadata_values import bucket, drain, marker, version
 from tests.support.partition_check import misplaced_rows
@@ -227,6 +230,24 @@ def test_database_backup_of_an_earlier_schema_restores_into_the_first_shard(site
     zapfs(earlier, "backup")
     zapfs(url := database("copy", TWO), "restore")
     assert [run_sql(url, number, "SELECT name, shard FROM bucket") for number in (0, 1)] == [[("old", 0)], []]
+
+
+def test_gateway_without_a_mirror_does_not_reuse_the_damaged_blocks_of_the_last_backup(site):
+    site.server.back_up()
+    repository = Repository(DirectoryFiles(site.server.destination, site.server.zapfs.offload.call))
+    repository.unlock(site.server.zapfs.accounts.sealer)
+    with closing(Catalog(site.root / "catalog.db")) as catalog:
+        blocks = BlockStore(repository.files, catalog, site.server.zapfs.offload.call, os.urandom)
+        blocks.load(Progress())
+        for keys in blocks.walk(repository.list_backups().backups[0].database_blocks):
+            for path, block in (copy for key in set(keys) for copy in catalog.copies(key)):
+                flip_bit(site.server.destination / path, block.start)
+    (site.root / "data/backup-cache/mirror.db").unlink()
+
+    site.server.back_up()
+
+    with closing(SqliteStore(site.restore_to_file(chunks := MemoryStore()))) as store:
+        assert read_objects(store, chunks) == site.objects
 
 
 def test_full_backup_follows_changes_and_restores_into_sqlite_and_any_shards(site):

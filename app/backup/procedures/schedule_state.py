@@ -62,9 +62,10 @@ class ScheduleState:
         self._error, self._failed_ms = error, now_ms
         self._save_change()
 
-    def record_lasting_failure(self, error: str) -> None:
-        """The prune failed, or inline objects are damaged. An early retry would only add backups."""
-        self._error, self._failed_ms, self.is_damaged = error, 0, False
+    def record_lasting_failure(self, error: str, *, is_damaged: bool = False) -> None:
+        """The prune failed, or inline objects are damaged. An early retry would only add backups, unless the prune
+        has found damage."""
+        self._error, self._failed_ms, self.is_damaged = error, 0, is_damaged
         self._save_change()
 
     def record_damage(self) -> None:

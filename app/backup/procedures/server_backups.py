@@ -220,12 +220,9 @@ class ServerBackups:
                 elif self.jobs.is_closed:
                     pass  # a backup that the server's stop interrupts is still due after the start
                 elif job.result.get("missing_chunks") == 0:
-                    self._state.record_lasting_failure(job.error)
+                    self._state.record_lasting_failure(job.error, is_damaged=job.job_id == self._found_damage)
                 else:
                     self._state.record_failure(job.error, job.finished_ms)
-        if job.job_id == self._found_damage:
-            with warn_on_error("backup damage not recorded", StoreError):  # the destination has the report too
-                self._record_damage(job.destination)
         for text in job.result.get("warnings", ()):
             self._log.write("warning", "server backup needs attention", reason=f"{job.destination}: {text}")
         if job.error:
@@ -242,6 +239,8 @@ class ServerBackups:
     ) -> Iterator[BackupSession]:
         def on_damage() -> None:
             self._found_damage = job.job_id
+            with warn_on_error("backup damage not recorded", StoreError):  # the destination gets the report too
+                self._record_damage(job.destination)
 
         with (
             self.sessions.locked(job, destination, initialize=initialize) as session,

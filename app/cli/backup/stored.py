@@ -74,10 +74,13 @@ def _before_losses(repository: Repository) -> dict[str, str]:
     return backups_before_losses(incidents, trusted_date())
 
 
+def _known_as_damaged(repository: Repository) -> set[str]:
+    return {*repository.damage_report().names, *inventory.lacking_backups(repository.files)}
+
+
 def _list(repository: Repository, listing: BackupListing[BackupManifest], *, as_json: bool) -> int:
     external = partial(PublishedHolds(repository).of, now_ms=now_ms())
-    notes, report = _before_losses(repository), repository.damage_report()
-    damaged = {*report.names, *inventory.lacking_backups(repository.files)}
+    notes, damaged = _before_losses(repository), _known_as_damaged(repository)
     notes |= {each.name: _DAMAGED for each in listing.backups if each.is_complete and each.name in damaged}
     rows = [
         {
@@ -96,7 +99,7 @@ def _list(repository: Repository, listing: BackupListing[BackupManifest], *, as_
         for backup in listing.backups
     ]
     print_lines([format_json({"backups": rows})] if as_json else format_table(rows))
-    if report.document:
+    if repository.damage_report().document:
         print_error("warning: damage was found since the last backup; `zapfs backup verify` shows which ones have it")
     return int(bool(listing.unreadable))
 
@@ -198,6 +201,8 @@ def _restore(
         print_error(f"{listing.backups[0].name} is newer but incomplete; --name restores it")
     elif manifest != listing.backups[0]:
         print_error(f"warning: newer backups exist, up to {listing.backups[0].name}; later backups can displace them")
+    if manifest.is_complete and manifest.name in _known_as_damaged(repository):
+        print_error(f"warning: damage was found in backup {manifest.name}; --name restores another one")
     earlier = {backup.name for backup in listing.backups if backup.sequence < manifest.sequence}
     for kept, note in _before_losses(repository).items():
         if kept in earlier:

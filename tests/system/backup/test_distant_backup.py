@@ -43,3 +43,5 @@ def test_transfers_overlap_and_files_return_with_only_the_recovery_file(tmp_path
         bucket.meeting = threading.Barrier(2, timeout=MEETING_SECONDS)
         zapfs(machine, *restore)
         assert bucket.meeting is None
+        verified = zapfs(machine, "backup", "verify", "--recovery-file", recovery, code=1)
+        assert "not restorable, because the access key in the recovery file is refused" in verified.stdout
