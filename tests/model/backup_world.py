@@ -212,7 +212,7 @@ class BackupWorld:
         self.history.append(f"  meanwhile, backup: {job.result.get('name')} {job.error}")
 
     def _end(self, text: str, fault: Fault | None) -> set[bytes]:
-        """Returns the blocks whose damage the step was the first to find. A run that a fault has struck may forget it."""
+        """Returns the blocks that the step was the first to find damaged. A run with a fault may forget them."""
         self.history.append(text.strip())
         self.site.faults.fault = None
         if fault and fault.has_struck:

@@ -352,7 +352,9 @@ def test_a_backup_does_not_rely_on_a_pack_whose_deletion_stalls(site):
     site.back_up()
     site.server.put("new", noise(100_000, 9))
     site.faults.fault = Fault("write", "turnover.json", fail)
+    before = set(site.destination.glob("packs/*/*"))
     assert site.back_up().error
-    site.faults.fault = Fault("remove", "packs/", back_up_meanwhile, kill)
+    unused = max(set(site.destination.glob("packs/*/*")) - before, key=lambda path: path.stat().st_size)
+    site.faults.fault = Fault("remove", str(unused.relative_to(site.destination)), back_up_meanwhile, kill)
     assert site.elsewhere("prune").code == 1
     assert_all_restore(site)
