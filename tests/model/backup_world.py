@@ -41,7 +41,7 @@ Copy = tuple[str, bytes]  # pack and key
 
 
 class BackupWorld:
-    """`history`: the steps so far, for the report of a failure."""
+    """One seeded run. `history`: the steps so far, for the report of a failure."""
 
     def __init__(self, root: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
         self.chance = random.Random(seed)

@@ -88,7 +88,7 @@ def deletions_are_not_announced(patch):
     ],
 )
 def test_the_model_notices_a_missing_safeguard(tmp_path, monkeypatch, mutant, first_seed, finding):
-    """`first_seed` only saves time."""
+    """The first seed only saves time."""
 
     def run_all():
         for seed in (*range(first_seed, SEEDS), *range(first_seed)):

@@ -36,7 +36,7 @@ class PendingCommit(NamedTuple):
 
 
 class Commits(NamedTuple):
-    """`names`: of the backups that may exist. Those of earlier releases can be absent."""
+    """The record. `names`: of the backups that may exist; those of earlier releases can be absent."""
 
     names: Sequence[str] = ()
     pending: Sequence[PendingCommit] = ()

@@ -44,7 +44,7 @@ def fail() -> None:
 
 
 class FaultyDestination:
-    """`fault`: the next one. `lagging`: the folders whose listings stay as they were."""
+    """The faults of one directory. `fault`: the next one. `lagging`: the folders whose listings stay as they were."""
 
     def __init__(self, root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.fault: Fault | None = None

@@ -42,7 +42,7 @@ class Result(NamedTuple):
 
 
 class OperatedBackups:
-    """`keys`: the server's master keys. `all_keys`: every one that it has had. `file`: a recovery file with those."""
+    """The server and its operator. `keys`: its master keys. `all_keys`: all that it has had, as in `file`."""
 
     def __init__(self, root: Path, monkeypatch: pytest.MonkeyPatch, keep: int = 1, **options: Any) -> None:
         self.root = root
@@ -116,11 +116,11 @@ class OperatedBackups:
         return path
 
     def elsewhere(self, *words: object, file: Path | None = None) -> Result:
-        """`zapfs backup` on a machine that has only a recovery file."""
+        """Run `zapfs backup` on a machine that has only a recovery file."""
         return _command(*words, "--recovery-file", file or self.file, "--data-dir", self.root / "elsewhere")
 
     def here(self, *words: object) -> Result:
-        """`zapfs backup` with the server's keys and control state."""
+        """Run `zapfs backup` with the server's keys and control state."""
         directory, key_file = self.server.directory, self.root / "master.key"
         shutil.rmtree(directory.cluster, ignore_errors=True)
         offline.write_control_state(directory.cluster, self.server.zapfs.accounts.state())
@@ -156,7 +156,7 @@ class OperatedBackups:
             yield blocks
 
     def keys_of(self, name: str, kind: str) -> list[bytes]:
-        """`kind`: "database", "control" or "chunk" for these blocks, or "node" for the root of the list of chunks."""
+        """The keys of a backup's "database", "control" or "chunk" blocks, or of the root "node" of its chunks."""
         manifest = self.manifest(name)
         if kind == "node":
             return [bytes.fromhex(manifest.chunk_blocks.root)]

@@ -338,7 +338,7 @@ def test_a_late_renewal_does_not_hide_that_the_lock_was_lost(site, monkeypatch):
     assert site.complete() == [first]
 
 
-def test_a_backup_may_outlast_its_lock_if_nobody_takes_it(site):
+def test_a_backup_succeeds_after_its_lock_expired_without_another_holder(site):
     site.faults.fault = Fault("write", "backups/", lambda: site.faults.wait(11))
     assert [made(site.back_up())] == site.complete()
 
