@@ -55,6 +55,7 @@ class BackupWorld:
         self._is_verified = True  # since the last damage
         self._last_success = ""
         self._contents: list[dict[int, int]] = [{}]  # the seed of each object, at each change
+        self._saved: dict[str, dict[int, int]] = {}  # the same for each backup
         self._is_resealed = True
         decode = blocks._decode_blocks
 
@@ -99,6 +100,7 @@ class BackupWorld:
         fault = self._arm(_BACKUP_REQUESTS, self._prune_meanwhile) if has_faults else None
         self._found = set()
         job = how()
+        self._saved |= {job.result["name"]: self._contents[-1]} if job.result.get("name") else {}
         self._end(f"{how.__name__}: {job.result.get('name')} {job.error}", fault)
         if name := job.result.get("name"):
             self._last_success = name
@@ -111,6 +113,7 @@ class BackupWorld:
         if self.chance.random() < 0.6:  # so that there is something to delete
             self.back_up(has_faults=False, prunes=False)
         if self._emphasis >= 2 and self.chance.random() < 0.4:
+            site.faults.lagging.pop("packs", None)
             site.faults.lag("packs")
             self.history.append("lagging: packs")
         if is_elsewhere := self.chance.random() < 0.7:
@@ -121,6 +124,8 @@ class BackupWorld:
         if found and not site.faults.lagging and any(self._lost_keys(name) & found for name in self._names()):
             assert error, "a prune has found damage, and succeeded"
             assert site.status()[0] == "nothing", "a prune has found damage without consequences"
+        if "packs" in site.faults.lagging:  # the deleted ones are still listed
+            self.back_up(has_faults=False)
 
     def verify(self) -> None:
         site = self.site
@@ -168,7 +173,8 @@ class BackupWorld:
     def _change_objects(self) -> None:
         """Deleted data often returns, so that a backup can reuse what a prune deletes."""
         if len(self._contents) > 2 and self.chance.random() < 0.5:
-            contents = self._contents[-2]
+            pruned = sorted(self._saved.keys() - self._names())
+            contents = self._saved[pruned[-1]] if pruned else self._contents[-2]
         else:
             changed = self.chance.sample(range(_OBJECTS), self.chance.choice([0, 1, 4]))
             contents = self._contents[-1] | {number: self.chance.getrandbits(32) for number in changed}

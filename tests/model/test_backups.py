@@ -83,8 +83,8 @@ def deletions_are_not_announced(patch):
         (a_run_reuses_what_it_found_damaged, 1, "has damage that was known"),
         (a_listing_proves_absence, 2, LOST),
         (a_commit_is_one_write, 4, LOST),
-        (a_prune_only_records_damage, 1, "a prune has found damage"),
-        (deletions_are_not_announced, 14, LOST),
+        (a_prune_only_records_damage, 5, "a prune has found damage"),
+        (deletions_are_not_announced, 3, LOST),
     ],
 )
 def test_the_model_notices_a_missing_safeguard(tmp_path, monkeypatch, mutant, first_seed, finding):

@@ -1,6 +1,5 @@
 """Makes every backup directory of this process lag, stall or fail, on a clock that the test advances."""
 
-import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -50,18 +49,18 @@ class FaultyDestination:
         self.fault: Fault | None = None
         self.lagging: dict[str, list[tuple[str, int]]] = {}
         self._root = root
-        self._ahead_ns = 0
+        self._now_ns = 1_800_000_000 * 10**9
         self._killed: set[DirectoryFiles] = set()
         self._turns: dict[DirectoryFiles, Any] = defaultdict(RLock)  # as in the process that accesses a directory
         self._scan = DirectoryFiles.scan
-        monkeypatch.setattr(clock, "time", SimpleNamespace(time_ns=lambda: time.time_ns() + self._ahead_ns))
+        monkeypatch.setattr(clock, "time", SimpleNamespace(time_ns=lambda: self._now_ns))
         monkeypatch.setattr(DirectoryFiles, "scan", lambda files, folder: self._list(files, folder))
         for name in ("read", "write", "remove"):
             request = partialmethod(lambda *arguments: self._request(*arguments), name, getattr(DirectoryFiles, name))
             monkeypatch.setattr(DirectoryFiles, name, request)
 
     def wait(self, minutes: float) -> None:
-        self._ahead_ns += round(minutes * 60e9)
+        self._now_ns += round(minutes * 60e9)
 
     def lag(self, folder: str) -> None:
         files = DirectoryFiles(self._root, lambda function, *arguments: function(*arguments))
