@@ -22,7 +22,7 @@ from app.backup.stores.snapshot import DATABASE_NOTE, translating_sqlite_errors
 from app.core.callbacks import do_nothing
 from app.core.cluster import ClusterState
 from app.core.errors import Corrupt, StoreError, Unavailable
-from app.core.garbage_collection import PAUSE_NOTE, Pause
+from app.core.garbage_collection import Pause
 from app.core.limits import WAL_BYTES_MAX
 from app.operations.clock import now_ms
 from app.operations.node.data_dir import DataDir
@@ -32,6 +32,7 @@ from app.ports.metadata import MetadataStore
 from app.runtime.tasks import ThreadPool
 from app.runtime.telemetry.log import Log
 from app.runtime.telemetry.tolerated import warn_on_error
+from app.services.background.pauses import add_pause
 from app.services.lookups import read_note
 
 CACHE_FOLDER: Final = "backup-cache"  # of the data directory
@@ -198,6 +199,5 @@ class MetadataSource:
             self.damage = f"the database failed its integrity check ({error}); see `zapfs checkpoint list`"
             self.running.log.write("error", "database integrity check failed", reason=str(error))
             with warn_on_error("garbage collection not paused", StoreError):
-                if not self.note(PAUSE_NOTE):
-                    self.store.note_put(PAUSE_NOTE, Pause("the database failed its integrity check", now_ms()).encode())
+                add_pause(self.store, Pause("the database failed its integrity check", now_ms()))
             raise Corrupt(self.damage) from error
