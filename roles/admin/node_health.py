@@ -51,7 +51,8 @@ def own_conditions(running: WorkerProcess) -> Iterator[Condition]:
 
 def _watch_minio_drives(running: WorkerProcess) -> None:
     settings = running.config.settings
-    others = (settings.raft_dir, settings.database_dir, settings.index_dir, *settings.standby_dirs)
+    others = [settings.raft_dir, settings.database_dir, settings.index_dir, *settings.standby_dirs]
+    others += (settings.backup_dir, settings.server_backup_to, settings.database_backup_to)  # a URL is no directory
     watch = minio_watch.MinioWatch(settings.data_dir, [Path(path) for path in others if path], settings.node_id)
     running.run_job("MinIO drives", minio_watch.CHECK_SECONDS, watch.step).run_now()
     running.conditions.append(watch.conditions)

@@ -22,7 +22,7 @@ from app.backup.rules.retention import Retention
 from app.backup.rules.schedule import Timing
 from app.backup.services.independence import require_other_installation
 from app.backup.stores.bucket_files import BucketFiles
-from app.backup.stores.files import DirectoryFiles, translating_os_errors
+from app.backup.stores.files import DirectoryFiles, refuse_minio_bucket, translating_os_errors
 from app.backup.stores.threaded_store import cooperative
 from app.core.backup_destination import BackupDestination
 from app.core.errors import StoreError
@@ -49,6 +49,7 @@ class ControlTarget(NamedTuple):
 
         def open_directory() -> DirectoryFiles:
             with translating_os_errors(path):
+                run(refuse_minio_bucket, path)
                 run(partial(path.mkdir, mode=0o700, parents=True, exist_ok=True))
             return DirectoryFiles(path, run)
 

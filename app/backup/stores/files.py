@@ -14,6 +14,7 @@ from typing import Any, Final, Protocol
 from app.core.errors import Conflict, Corrupt, DestinationOutage, DestinationRefusal, Full, Missing, Unavailable
 from app.core.limits import MIB
 from app.runtime.durable_files import sync_directory, write_durably
+from app.runtime.minio_drives import why_in_bucket
 from app.runtime.new_directories import is_litter
 from app.runtime.physical_disks import backing_of
 
@@ -80,9 +81,16 @@ def prepare_directory(path: Path, own: Iterable[Path], mount_points: Iterable[Pa
                 return False
             if not path.parent.is_dir():
                 raise Unavailable(f"{path.parent} does not exist: mount its disk, or create the directory")
+            refuse_minio_bucket(path)
             path.mkdir(mode=0o700)
             sync_directory(path.parent)
     return True
+
+
+def refuse_minio_bucket(path: Path) -> None:
+    """Raises Conflict for a new directory that MinIO could erase. Blocks."""
+    if not os.path.lexists(path) and (problem := why_in_bucket(path)):
+        raise Conflict(problem)
 
 
 def on_same_disk(path: Path, own: Iterable[Path]) -> str:

@@ -1,17 +1,22 @@
 """A backup that is listed as complete restores from its destination and recovery file alone."""
 
 from contextlib import closing
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from app.adapters.cluster.backups import BackupFormat
+from app.backup.procedures.source import MetadataSource
 from app.backup.stores import combined_indexes, contents, files
-from app.core.errors import DestinationRefusal, Missing
+from app.core.errors import Corrupt, DestinationRefusal, Missing
+from app.core.garbage_collection import Pause
 from app.services.background.holds import read_holds
+from app.services.background.pauses import add_pause, end_pause_for_disks
 from tests.support.backup.backups import flip_bit
 from tests.support.backup.faulty_destination import Fault, fail, kill
 from tests.support.backup.operated_backups import OperatedBackups
-from tests.support.in_process_server import noise
+from tests.support.in_process_server import InProcessServer, noise
 
 OLD, NEW = bytes(32), b"n" * 32
 DAMAGED = "nothing", True
@@ -358,3 +363,12 @@ def test_a_backup_does_not_rely_on_a_pack_whose_deletion_stalls(site):
     site.faults.fault = Fault("remove", str(unused.relative_to(site.destination)), back_up_meanwhile, kill)
     assert site.elsewhere("prune").code == 1
     assert_all_restore(site)
+
+
+def test_the_pause_for_a_damaged_database_outlasts_one_for_absent_disks(tmp_path):
+    with closing(InProcessServer(tmp_path)) as server:
+        add_pause(server.store, Pause("disks are absent", 1, lifecycle=True, awaits_disks=True))
+        source = SimpleNamespace(store=server.store, running=Mock())
+        with pytest.raises(Corrupt), MetadataSource._reporting_damage(source):
+            raise Corrupt("a page is damaged")
+        assert not end_pause_for_disks(server.store)

@@ -2,6 +2,8 @@
 
 import pytest
 
+from app.backup.procedures.control_backups import ControlTarget
+from app.backup.stores.files import prepare_directory
 from app.cli.node.checks import directory_problems
 from app.core.errors import Conflict, Unavailable
 from app.operations.node import data_dir
@@ -30,6 +32,7 @@ CREATIONS = [
     lambda path: data_dir.check_creation("raft_dir", path, initialize=True),
     data_dir.require_suitable,
     as_node,
+    lambda path: ControlTarget.of_directory(path, lambda function, *args: function(*args)).open() and None,
 ]
 
 
@@ -39,6 +42,13 @@ def test_a_directory_in_a_bucket_is_refused(drive, create, name):
     with pytest.raises((Conflict, Unavailable, data_dir.InvalidSetting), match=f"a drive of MinIO.* {drive}/.zapfs "):
         create(drive.parent / name)
     assert [path.name for path in drive.iterdir()] == [".minio.sys"]
+
+
+def test_a_new_backup_destination_in_a_bucket_is_refused_but_an_existing_one_works(drive):
+    with pytest.raises(Conflict, match="a drive of MinIO"):
+        prepare_directory(drive / "backups", [], [], create=True)
+    (drive / "backups").mkdir()
+    assert prepare_directory(drive / "backups", [], [], create=True)
 
 
 def test_a_drive_itself_is_refused_as_a_device(drive):
