@@ -54,7 +54,8 @@ def check_server(settings: NodeOptions, survey: Survey, *, is_running: bool) -> 
             yield _check_standby(settings, survey, path, compare=not database.problem)
     for path in dict.fromkeys((root, *survey.present.values())):
         if path not in (root, *recorded) and DataDir(path).database.exists():
-            yield Checked("outdated", path, detail=_position_of(DataDir(path).database))
+            doubt = "; it may have changes that the database lacks" if database.problem else ""
+            yield Checked("outdated", path, detail=_position_of(DataDir(path).database) + doubt)
         for folder in set_aside.folders_in(path):
             yield Checked("set aside", folder, detail=_position_of(DataDir(folder).database))
 

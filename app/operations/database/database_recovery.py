@@ -101,8 +101,8 @@ def take_newest_state(settings: NodeOptions, survey: Survey, source: Path, say: 
     if versions:
         path = max(versions, key=versions.__getitem__)
         say(
-            f"warning: according to {path}, the control state had reached version {versions[path]}. Those changes are "
-            "given up, so deleted access keys may work again: check the keys and policies"
+            f"warning: according to {path}, another control state had changes that this one lacks (up to its version "
+            f"{versions[path]}). They are given up, so deleted access keys may work again: check the keys and policies"
         )
 
 

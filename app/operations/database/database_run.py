@@ -63,7 +63,7 @@ from migrations.run import migrate_sqlite
 
 Say = Callable[[str], object]
 _FAILURES: Final = (OSError, StoreError, sqlite3.Error)
-_UNTIL_DISKS: Final = "until one of them is back or has been replaced"
+_UNTIL_DISKS: Final = "until one of them is back without such changes, or has been replaced"
 _FRAMES_PER_SECOND_MIN: Final = 50  # of a log that is applied twice, with one seek of a hard disk for each page
 _BACKLOG_SECONDS: Final = 10.0  # for applying logs at a stop; the next start applies the rest
 

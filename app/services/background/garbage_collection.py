@@ -99,18 +99,13 @@ class GcSafety:
     quarantined_bytes: int
     references_without_owner: int
     expiry_delay_s: int = 0  # the longest one, by downtime and steps of the clock
+    awaits_disks: bool = False  # as in Pause
 
     def conditions(self) -> Iterator[Condition]:
         """Report each pause, with the command that ends it."""
         if self.paused:
-            is_restored = self.pause_reason in (RESTORE_PAUSE, RESTORED_DATABASE)
-            first = "first run zapfs fsck, and review the lifecycle rules; " if is_restored else ""
-            if self.pause_reason == PROMOTION_PAUSE:
-                first = "first review the lifecycle rules, which came from the other site; "
-            yield codes.GC_PAUSED(
-                f"garbage collection is paused ({inert(self.pause_reason)})",
-                remedy=f"{first}to resume it, run zapfs admin gc resume",
-            )
+            message = f"garbage collection is paused ({inert(self.pause_reason)})"
+            yield codes.GC_PAUSED(message, remedy=self._pause_remedy())
         if self.too_many_orphans:
             yield codes.TOO_MANY_ORPHANS(
                 f"{self.quarantined_blobs} stored blobs are missing from the database and are not deleted",
@@ -120,6 +115,19 @@ class GcSafety:
             jump = describe_jump(self.clock_jump_s * 1000)
             remedy = CONFIRM_JUMP_AHEAD if self.clock_jump_s > 0 else CONFIRM_DATE
             yield codes.CLOCK_JUMPED(f"{jump}, so nothing expires, and locks are not set or ended", remedy=remedy)
+
+    def _pause_remedy(self) -> str:
+        if self.awaits_disks:
+            return (
+                "follow the next step for the database, because a resumed collection deletes data that the other disks "
+                "may need. Only if those are lost for good, run zapfs admin gc resume"
+            )
+        first = ""
+        if self.pause_reason in (RESTORE_PAUSE, RESTORED_DATABASE):
+            first = "first run zapfs fsck, and review the lifecycle rules; "
+        elif self.pause_reason == PROMOTION_PAUSE:
+            first = "first review the lifecycle rules, which came from the other site; "
+        return f"{first}to resume it, run zapfs admin gc resume"
 
 
 @dataclass(frozen=True, slots=True)
@@ -254,7 +262,7 @@ class GarbageCollector:
     def safety(self) -> GcSafety:
         """The pauses in force, and the size of the quarantine. Raises StoreError."""
         pause, jump_ms, held = read_pause(self._store), self._settings.clock.jump_ms(), self._quarantine.summary()
-        reason, since_ms, lifecycle, _ = pause or Pause("", 0)
+        reason, since_ms, lifecycle, awaits_disks = pause or Pause("", 0)
         date = self._settings.clock.date()
         late_ms = sum(late.span_ms for late in date.late_starts if not late.is_step_back)
         return GcSafety(
@@ -268,6 +276,7 @@ class GarbageCollector:
             quarantined_bytes=held.stored_bytes,
             references_without_owner=self._scan.references_without_owner,
             expiry_delay_s=max(date.delay_ms, late_ms) // 1000,
+            awaits_disks=awaits_disks,
         )
 
     def conditions(self) -> Iterator[Condition]:

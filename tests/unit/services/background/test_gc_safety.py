@@ -10,11 +10,12 @@ import pytest
 
 from app.core import limits
 from app.core.errors import CommandRefused, Full
-from app.core.garbage_collection import PAUSE_NOTE, QuarantineTotals, are_too_many_orphans
+from app.core.garbage_collection import PAUSE_NOTE, Pause, QuarantineTotals, are_too_many_orphans
 from app.core.health.verdict import joined
 from app.core.limits import GIB, MIB
 from app.core.s3.lifecycle import DAY_MS
 from app.ports.storage import BlobFootprint, BlobName
+from app.services.background.pauses import add_pause
 from app.services.s3.buckets import NewBucket
 from tests.support.in_process_server import QUARANTINE_S, InProcessServer, noise
 from tests.support.storage.memory_chunk_store import MemoryStore
@@ -316,3 +317,9 @@ def test_object_deleted_under_a_wrong_clock_is_collected_after_the_correction(za
     jump(zapfs, -730)
     collect_for_weeks(zapfs)
     assert zapfs.blob_count() == 1
+
+
+def test_the_pause_for_absent_disks_advises_resuming_only_as_a_last_resort(zapfs):
+    add_pause(zapfs.store, Pause("disks are absent", 1, lifecycle=True, awaits_disks=True))
+    (condition,) = zapfs.gc.conditions()
+    assert condition.remedy.startswith("follow the next step for the database")
