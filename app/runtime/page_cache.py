@@ -147,6 +147,22 @@ def fill_without_waiting(fd: int, offset: int, buffer: bytearray | memoryview) -
         return False
 
 
+def read_direct(fd: int, offset: int, room: memoryview) -> int:
+    """The bytes read with O_DIRECT; 0 where it is not supported. Raises OSError."""
+    try:
+        direct = os.open(f"/proc/self/fd/{fd}", os.O_RDONLY | os.O_DIRECT | os.O_CLOEXEC)
+    except OSError:  # the read through the page cache reports its own errors
+        return 0
+    try:
+        return os.preadv(direct, [room], offset)
+    except OSError as error:
+        if error.errno != errno.EINVAL:  # the file system requires another alignment
+            raise
+        return 0
+    finally:
+        os.close(direct)
+
+
 def is_evicted(fd: int, offset: int) -> bool:
     """Whether the kernel says that a byte is not in the page cache. Without RWF_NOWAIT, it does not say."""
     return _read_error(fd, offset) == errno.EAGAIN

@@ -12,6 +12,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 from app.adapters.storage import bad_sectors, segment_format, segments, system_calls
@@ -224,10 +225,13 @@ def _change_segments(
 def _erase(device: DeviceFiles, segment: _LockedSegment) -> bool:
     """Clients wait until the disk has written all dead headers of one sync, so those are synced in portions."""
     exclude_deletions(device, segment.fd)
-    for _, place in segment.headless:
-        _overwrite_bad_header(segment.fd, place)
+    readable_again = [
+        (blob_id, place)
+        for blob_id, place in segment.headless
+        if _confirms(_read_or_overwrite_header(segment.fd, segment.head, place), blob_id, place)
+    ]
     first: int | None = None  # the offset of the first that is not synced
-    for place in _erase_records(segment.fd, segment.head, segment.confirmed):
+    for place in _erase_records(segment.fd, segment.head, segment.confirmed + readable_again):
         if first is None:
             first = place.offset
         elif place.offset - first >= _SEEK_BYTES:
@@ -276,9 +280,7 @@ def finish_deletions(device: DeviceFiles, index: Index | None, journal: DeviceJo
 def _erase_again(device: DeviceFiles, fd: int, head: SegmentHead, records: list[Deletion]) -> None:
     """Complete the deletion of records that are dead or partly punched out. A reader may have leased one since."""
     for blob_id, place in records:
-        found = _read_header(fd, head, place)
-        if found is None:
-            _overwrite_bad_header(fd, place)
+        found = _read_or_overwrite_header(fd, head, place)
         if found is None or not _confirms(found, blob_id, place):
             continue
         if not found.dead and _has_intact_payload(fd, place, found):
@@ -323,23 +325,21 @@ def discard_duplicate(device: DeviceFiles, blob_id: BlobId, place: RecordLocatio
 
 def _read_header(fd: int, head: SegmentHead, place: RecordLocation) -> RecordHead | None:
     """None if there is none, or its sector is bad: such a record must be deletable, so that it can be replaced."""
-    try:
-        return segments.read_record_head(fd, head, place.offset) if place.offset < segment_format.OFFSET_MAX else None
-    except OSError as error:
-        bad_sectors.confirm(error, fd)
+    if place.offset >= segment_format.OFFSET_MAX:
         return None
+    return bad_sectors.read_twice(partial(segments.read_record_head, fd, head, place.offset), fd)
 
 
-def _overwrite_bad_header(fd: int, place: RecordLocation) -> None:
-    """Write zeros over the header's page if it is unreadable. A later read might succeed, and find a live record that
-    the index lacks. The write also makes the disk replace the sector."""
+def _read_or_overwrite_header(fd: int, head: SegmentHead, place: RecordLocation) -> RecordHead | None:
+    """As `_read_header`, but writes zeros over an unreadable one. A later read might succeed, and find a live record
+    that the index lacks. The write also makes the disk replace the sector."""
     if place.offset % PAGE or not PAGE <= place.offset < segment_format.OFFSET_MAX:
-        return
-    try:
-        os.pread(fd, PAGE, place.offset)
-    except OSError as error:
-        bad_sectors.confirm(error, fd)
+        return None
+    page = bad_sectors.read_twice(partial(os.pread, fd, PAGE, place.offset), fd)
+    if page is None:
         system_calls.write_all(fd, [bytes(PAGE)], place.offset)
+        return None
+    return segment_format.decode_record_head(head, place.offset, page[: segment_format.HEAD_BYTES])
 
 
 def _confirms(found: RecordHead | None, blob_id: BlobId, place: RecordLocation) -> bool:

@@ -7,7 +7,6 @@ the mark, and the kernel evicts it as it would have evicted the data.
 Except for `is_marked`, functions block, run in native threads and raise OSError.
 """
 
-import errno
 import os
 from contextlib import suppress
 from mmap import MAP_PRIVATE, PAGESIZE, mmap
@@ -15,7 +14,7 @@ from typing import Final
 
 from app.adapters.storage import segments
 from app.core.limits import KIB, MIB
-from app.runtime.page_cache import CacheProbe, fill_without_waiting
+from app.runtime.page_cache import CacheProbe, fill_without_waiting, read_direct
 
 _REQUEST_BYTES: Final = MIB
 _ADVICE_BYTES: Final = (_REQUEST_BYTES, 128 * KIB)  # the kernel shortens each advice to the disk's largest request
@@ -37,29 +36,13 @@ def read_past_cache(fd: int, offset: int, length: int, room: memoryview) -> int:
 
     `offset` and `room` are aligned to the pages of a segment. Without direct I/O, the page cache is used.
     """
-    done = min(length, _read_direct(fd, offset, room))
+    done = min(length, read_direct(fd, offset, room))
     if done < length:
         prefetch(fd, offset + done, length - done)
     while done < length and (count := os.preadv(fd, [room[done:length]], offset + done)):
         done += count
     _advise(fd, _mark_of(offset, length), PAGESIZE)
     return done
-
-
-def _read_direct(fd: int, offset: int, room: memoryview) -> int:
-    """The bytes read with O_DIRECT; 0 where it is not supported."""
-    try:
-        direct = os.open(f"/proc/self/fd/{fd}", os.O_RDONLY | os.O_DIRECT | os.O_CLOEXEC)
-    except OSError:  # the read through the page cache reports its own errors
-        return 0
-    try:
-        return os.preadv(direct, [room], offset)
-    except OSError as error:
-        if error.errno != errno.EINVAL:  # the file system requires another alignment
-            raise
-        return 0
-    finally:
-        os.close(direct)
 
 
 def prefetch(fd: int, offset: int, length: int) -> None:

@@ -6,6 +6,7 @@ import stat
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 
 from app.adapters.storage import bad_sectors
 from app.adapters.storage.device_files import MERGING_SUFFIX, DeviceFiles
@@ -157,11 +158,7 @@ def read_head(fd: int) -> SegmentHead | None:
 
 def find_head(device: DeviceFiles, fd: int, segment_id: int) -> SegmentHead | None:
     """As `read_head`; None also for a bad sector, and for the head of another segment. Raises OSError."""
-    try:
-        head = read_head(fd)
-    except OSError as error:
-        bad_sectors.confirm_anywhere(error, fd, device)
-        return None
+    head = bad_sectors.read_twice(partial(read_head, fd), fd, device)
     return head if head is not None and head.segment_id == segment_id else None
 
 
@@ -244,10 +241,8 @@ def walk_records(
     avoids_seeks = disk_space.file_system_magic(fd) == disk_space.ZFS_MAGIC and read_end(fd, segment) is None
     skip_zeros = _read_past_zeros if avoids_seeks else _next_data
     while offset < stop:
-        try:
-            data = os.pread(fd, HEAD_BYTES, offset)
-        except OSError as error:
-            bad_sectors.confirm(error, fd)
+        data = bad_sectors.read_twice(partial(os.pread, fd, HEAD_BYTES, offset), fd)
+        if data is None:
             damaged, is_unreadable = damaged or offset, True
             offset += PAGE
             continue
@@ -269,11 +264,7 @@ def walk_records(
 
 def payload_matches(fd: int, offset: int, head: RecordHead) -> bool | None:
     """Whether every block of a record matches its table; None if it has a bad sector. Raises OSError."""
-    try:
-        return _payload_matches(fd, offset, head)
-    except OSError as error:
-        bad_sectors.confirm(error, fd)
-        return None
+    return bad_sectors.read_twice(partial(_payload_matches, fd, offset, head), fd)
 
 
 def _payload_matches(fd: int, offset: int, head: RecordHead) -> bool:

@@ -1,12 +1,15 @@
 """A bad sector costs only its record. A disk that fails as a whole costs none."""
 
+import errno
+import fcntl
+import os
 import shutil
 from dataclasses import replace
 from unittest.mock import patch
 
 import pytest
 
-from app.adapters.storage import segments
+from app.adapters.storage import bad_sectors, segments
 from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.recovery import recover
 from app.adapters.storage.segment_format import PAGE
@@ -62,6 +65,24 @@ def killed(tmp_path, **options):
         shutil.copytree(device.root, tmp_path / "killed")
         places = [store._index.get(name_of(number).blob_id) for number in range(20)]
     return replace(device, root=tmp_path / "killed"), places
+
+
+def fail_reads(sectors, path, offset, times):
+    """Make only the next reads of a page fail."""
+    sectors.add(path, offset)
+    check, failures = sectors._check, []
+
+    def counted(*arguments):
+        try:
+            check(*arguments)
+        except OSError as error:
+            failures.append(error)
+            if len(failures) == times:
+                sectors.pages = set()
+            raise
+
+    sectors._check = counted
+    return failures
 
 
 def damaged_by_scrub(store):
@@ -210,3 +231,41 @@ def test_failure_of_the_whole_disk_is_not_taken_for_bad_sectors(tmp_path, sector
         recover(device)
     with opened(device) as store:
         assert readable(store) == without()
+
+
+@pytest.mark.parametrize("page", ["first page", "header", "payload"])
+def test_one_failed_read_is_not_taken_for_a_bad_sector(tmp_path, sectors, page):
+    """A reset of the cable fails the read in progress, and the disk then works again."""
+    device, places = killed(tmp_path)
+    offset = {"first page": 0, "header": places[14].offset, "payload": places[19].offset + PAYLOAD}[page]
+    failures, lines = fail_reads(sectors, device.path(places[14].segment_id), offset, 1), []
+    assert not recover(device, lines.append).damage
+    with opened(device) as store:
+        assert (len(failures), lines, readable(store)) == (1, [], without())
+
+
+@pytest.mark.parametrize("times", [1, 2, 3, 4])
+def test_deleted_record_does_not_return_if_its_header_is_readable_only_at_times(tmp_path, sectors, times):
+    device, places = killed(tmp_path)
+    with opened(device) as store:
+        fail_reads(sectors, device.path(places[3].segment_id), places[3].offset, times)
+        assert store.delete(name_of(3).blob_id)
+        sectors.pages = set()
+    drop_contents(device)
+    shutil.rmtree(device.index)
+    with opened(device) as store:
+        assert readable(store) == without(3)
+
+
+def test_a_cached_page_is_no_evidence_that_the_disk_works(tmp_path, sectors, monkeypatch):
+    """The kernel evicts no page that is in use, or is part of a larger folio."""
+    (tmp_path / "segment").write_bytes(bytes(2 * PAGE))
+    sectors.failed, check = tmp_path, sectors._check
+
+    def cached(fd, offset, length):
+        if fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_DIRECT:
+            check(fd, offset, length)
+
+    monkeypatch.setattr(sectors, "_check", cached)
+    with (tmp_path / "segment").open("rb") as file, pytest.raises(OSError, match="Input/output error"):
+        bad_sectors.confirm(OSError(errno.EIO, "the first error"), file.fileno())
