@@ -11,8 +11,8 @@ from app.core.model import BlobId, FoundBlob
 
 RESTORED_DATABASE: Final = "the database was restored"  # the reason of a pause
 RESTORE_PAUSE: Final = "the server was restored from a backup; lifecycle rules are paused too"
-PROMOTION_PAUSE: Final = "this site was promoted by force; lifecycle rules are paused too"
 """The reason of the pause of garbage collection that a restored server starts with."""
+PROMOTION_PAUSE: Final = "this site was promoted by force; lifecycle rules are paused too"
 PAUSE_NOTE: Final = "gc/pause"
 READS_NOTE_PREFIX: Final = "reads/"
 """Followed by a gateway's node id: its oldest read in progress. Gateways of every release write it."""

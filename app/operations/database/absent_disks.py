@@ -166,15 +166,25 @@ def is_settled(directory: Path) -> bool:
     return record is not None and not record.doubted_disks
 
 
+def divergence(directory: Path) -> str:
+    """Which disks have returned with changes that the database in `directory` lacks, or "". Raises StoreError."""
+    record = _own_record(directory)
+    return "" if record is None else _divergence_of(record)
+
+
+def _divergence_of(record: ServerRecord) -> str:
+    if not (places := diverged(record)):
+        return ""
+    return f"the server has also run on {names_of(record, places)}, and its database lacks the changes from that time"
+
+
 def conditions(directory: Path) -> Iterator[Condition]:
     """What the record says about the disks. Reads one file of the data directory. Raises StoreError."""
     record = _own_record(directory)
     if record is None:
         return
-    if places := diverged(record):
-        yield codes.DATABASE_DIVERGED(
-            f"the server has also run on {names_of(record, places)}, and its database lacks the changes from that time"
-        )
+    if message := _divergence_of(record):
+        yield codes.DATABASE_DIVERGED(message)
     elif doubt := doubt_of(record):
         yield codes.DATABASE_MAY_BE_OUTDATED(doubt)
     if device := disk_quorum.shared_device(record):

@@ -18,13 +18,16 @@ from app.adapters.standby.witness import read_evidence
 from app.cli import database_commands
 from app.cli.output import format_health
 from app.core.cluster import Limits, Scope, SetLimits
+from app.core.errors import Corrupt
 from app.core.garbage_collection import Pause
 from app.core.health.verdict import judge
 from app.core.placement.shared_disks import Backing
 from app.operations.database import absent_disks, state_files
 from app.operations.node.data_dir import CannotStart, InvalidSetting
 from app.runtime import physical_disks
-from app.services.background.pauses import add_pause
+from app.services.background.pauses import add_pause, end_pause
+from roles.storage import absent_disks as role
+from tests.scale.checkpoints import source_of
 from tests.support.stopped_server import Machine, contents
 
 WARNING = "they have newer changes"
@@ -100,6 +103,29 @@ def test_disks_that_return_with_newer_changes_are_reported_and_left_as_they_are(
     assert shared.pause() is not None
     shared.stop()
     assert {disk: contents(shared.root / disk) for disk in "cd"} == before
+
+
+def test_newer_changes_that_return_after_the_doubt_has_ended_pause_garbage_collection(shared, monkeypatch):
+    fail_over_and_start_on_the_other_half(shared)
+    steps = []
+    running = Mock(config=Mock(settings=shared.in_use), run_job=lambda name, seconds, step: steps.append(step))
+
+    def after_a_step_of_the_same_process():
+        with monkeypatch.context() as patch:
+            patch.setattr(role, "start", Mock())
+            shared.work()
+        steps[0]()
+        return shared.pause()
+
+    with shared.store() as store:
+        role.start(running, store)
+        shared.replace_disk("d")
+        assert after_a_step_of_the_same_process() is None
+        shared.bring_back("c")
+        assert after_a_step_of_the_same_process().lifecycle
+        assert "database_diverged" in shared.codes()
+        end_pause(store)  # `gc resume`
+        assert after_a_step_of_the_same_process() is None
 
 
 def test_a_failover_to_a_current_standby_has_no_doubt(shared):
@@ -257,6 +283,16 @@ def test_the_return_of_a_disk_does_not_end_the_pause_of_an_operator(shared, when
     shared.bring_back("c", "d")
     shared.work()
     assert shared.pause() == Pause("copying the disks", 1, lifecycle=True)
+
+
+def test_the_return_of_a_disk_does_not_end_the_pause_for_a_failed_integrity_check(shared):
+    shared.lose("c", "d")
+    shared.start()
+    with source_of(shared) as source, pytest.raises(Corrupt), source._reporting_damage():
+        raise Corrupt("a page is damaged")
+    shared.bring_back("c", "d")
+    shared.work()
+    assert "integrity check" in shared.pause().reason
 
 
 def test_a_start_on_a_full_disk_does_not_claim_a_pause(shared, monkeypatch):
