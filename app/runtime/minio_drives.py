@@ -7,6 +7,7 @@ from typing import Final
 HIDDEN: Final = ".zapfs"
 """A directory in a drive that MinIO ignores. No bucket can have this name."""
 MINIO_SYSTEM: Final = ".minio.sys"
+_OWN_MARKERS: Final = ("zapfs.json", "node.json")  # of a data directory, and of the directory of `zapfs node`
 
 
 def drive_around(path: Path) -> Path | None:
@@ -19,8 +20,11 @@ def drive_around(path: Path) -> Path | None:
 
 
 def why_in_bucket(path: Path) -> str:
-    """An error message for a new directory that MinIO could delete, else ""."""
+    """An error message for a new directory that MinIO could delete, else "". A part of an existing installation is
+    not new, and must not prevent its start."""
     if (drive := drive_around(path)) is None:
+        return ""
+    if any(os.path.lexists(parent / name) for parent in path.absolute().parents for name in _OWN_MARKERS):
         return ""
     return (
         f"{path} is in {drive}, a drive of MinIO, which would list it as an empty bucket, and could erase it. Use a "

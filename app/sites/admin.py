@@ -228,7 +228,12 @@ class SiteAdmin:
         earlier, pause = read_pause(local.store), Pause(PROMOTION_PAUSE, local.now_ms(), lifecycle=True)
         add_pause(local.store, pause)  # in any case, because rules can arrive until the marks stop the copier
         kept = Site(PRIMARY, term=site.term, sealed_key=site.sealed_key, peer=site.peer, own_keys=site.own_keys)
-        local.replace(site, replace(kept, since_ms=local.now_ms(), complete_ms=complete_ms, peer_role=FORMER))
+        try:
+            local.replace(site, replace(kept, since_ms=local.now_ms(), complete_ms=complete_ms, peer_role=FORMER))
+        except CommandRefused:  # after any other error, the site may have been promoted
+            if local.site.role == FOLLOWER:
+                local.store.note_put(PAUSE_NOTE, earlier and earlier.encode())
+            raise
         if not local.apply_marks(_COMMAND_MARKING_SECONDS) or has_lifecycle_rules(local.store):
             return preview._replace(pauses_lifecycle=True)
         local.store.note_put(PAUSE_NOTE, earlier and earlier.encode())

@@ -51,6 +51,13 @@ def test_a_new_backup_destination_in_a_bucket_is_refused_but_an_existing_one_wor
     assert prepare_directory(drive / "backups", [], [], create=True)
 
 
+@pytest.mark.parametrize("create", CREATIONS)
+def test_an_existing_node_in_a_bucket_can_create_the_directory_of_a_role(drive, create):
+    (drive / "zapfs").mkdir()
+    (drive / "zapfs/node.json").touch()
+    assert create(drive / "zapfs/role") is None
+
+
 def test_a_drive_itself_is_refused_as_a_device(drive):
     with pytest.raises(Unavailable, match="a drive of MinIO"):
         check_new_device(str(drive))

@@ -140,6 +140,16 @@ def test_a_forced_promotion_without_lifecycle_rules_leaves_the_pause_as_it_was(p
     assert read_pause(pair.primary.store) == before
 
 
+def test_a_forced_promotion_that_is_refused_leaves_no_pause(pair, monkeypatch):
+    def refuse(*_):
+        raise CommandRefused("Conflict", "the site has changed")
+
+    monkeypatch.setattr(pair.follower.local, "replace", refuse)
+    with pytest.raises(CommandRefused):
+        pair.promote_by_force()
+    assert read_pause(pair.follower.store) is None
+
+
 def test_a_planned_switch_does_not_start_rules_that_are_paused_at_the_primary(pair):
     add_pause(pair.primary.store, Pause("a wrong rule", 0, lifecycle=True))
     pair.primary.expire_everything("bucket")
