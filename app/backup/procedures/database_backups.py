@@ -170,7 +170,7 @@ class DatabaseBackups:
 
             with lock.held():
                 archive = self._archive(repository, renew)
-                archive.remove_unused_parts(lock.confirm)
+                archive.remove_unused_parts(lock)
                 damage_report = repository.damage_report()
                 began_ms, interval_s = now_ms(), self._settings.database_backup_interval_s
                 wanted = Hold(
@@ -193,7 +193,7 @@ class DatabaseBackups:
                     retention = Retention(
                         self._settings.database_backup_keep, self._settings.database_backup_keep_days, 0
                     )
-                    archive.prune(manifest, retention, lock.confirm)
+                    archive.prune(manifest, retention, lock)
                 settle_holds(repository, self._deps.store, list_database_backups(files))
         if archive.is_retaining:
             self._deps.warn(f"{destination}: {RETAINED_ADVICE}")

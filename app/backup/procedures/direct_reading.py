@@ -84,7 +84,7 @@ def open_directly(
         with closing(DirectBackups(repository, blocks, Path(work))) as backups:  # first, so their packs are all listed
             progress.begin("reading the destination")
             blocks.load(progress, only_reads=True)
-            with contents.noticing_damage(blocks, backups.opened, on_damage):
+            with contents.noticing_damage(blocks, backups.opened, backups.manifests(), on_damage):
                 yield backups
 
 

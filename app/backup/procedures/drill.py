@@ -66,6 +66,7 @@ class Drill:
         self._steps = 0
         self._progress = Progress(self._on_progress)
         self._is_damaged = False
+        self._listed: list[BackupManifest] = []
 
     def _on_progress(self, progress: Progress) -> None:
         shown = self._job.progress
@@ -84,7 +85,8 @@ class Drill:
             except Corrupt:
                 if reports and (self._is_damaged or self._blocks.damaged):
                     name = self._job.result.get("backup")
-                    report_damage(repository, self._blocks, [name] if name else [], now_ms())
+                    names = contents.all_affected(self._blocks, [name], self._listed, self._progress) if name else []
+                    report_damage(repository, self._blocks, names, now_ms())
                 raise
 
     def _newest(self, repository: Repository) -> BackupManifest:
@@ -94,6 +96,7 @@ class Drill:
             raise Corrupt(unreadable[0])
         if not backups:
             raise Missing(f"{repository.name} has no finished backup")
+        self._listed = backups
         return backups[0]
 
     def _restore(self, manifest: BackupManifest) -> None:

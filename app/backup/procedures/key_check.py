@@ -48,7 +48,7 @@ def backups_without_key(
     with TemporaryDirectory(prefix="zapfs-keys-") as work, closing(Catalog(Path(work, "catalog.db"))) as catalog:
         blocks = BlockStore(repository.files, catalog, run, os.urandom)
         blocks.load(Progress(), only_reads=True)
-        with contents.noticing_damage(blocks, lambda: doubtful, on_damage):
+        with contents.noticing_damage(blocks, lambda: doubtful, backups, on_damage):
             problems = key_problems(blocks, doubtful, keys)
     return [backup.name for backup in lacking if backup.name in problems or backup not in doubtful]
 

@@ -22,6 +22,7 @@ from app.backup.rules.history import HISTORY_NOTE
 from app.backup.rules.manifests import BackupManifest
 from app.backup.rules.ports import StoredBackup
 from app.backup.rules.progress import Progress
+from app.backup.stores import contents
 from app.backup.stores.block_lookup import BlockLookup, StoredFile
 from app.backup.stores.blocks import BlockStore
 from app.backup.stores.catalog import Catalog
@@ -46,6 +47,7 @@ from app.services.lookups import has_note
 
 _IDLE_SECONDS: Final = 120.0  # after which a destination is closed
 _CALL_SECONDS: Final = 60.0  # for one block or one page of a listing
+_NAMING_SECONDS: Final = 2.0  # for which a reader awaits the search for damaged backups; well below the lease of a job
 _OPEN_MAX: Final = 4  # idle destinations of a process, and databases of a destination
 
 
@@ -76,7 +78,7 @@ class _OpenDestination:
         self.users = 0
         self.has_failed = False
         self.closer: Any = None
-        self._repository = repository
+        self.repository = repository
         self._lookup = lookup
         self._resources = resources
         self._on_failure = on_failure
@@ -88,7 +90,7 @@ class _OpenDestination:
 
     def _list(self) -> BackupListing[BackupManifest]:
         with self._noting_outage():
-            listing = self._repository.list_backups()
+            listing = self.repository.list_backups()
         if listing.unreadable:  # the destination may have been initialized again, with another key
             self.has_failed = not listing.backups
         if any(each.name not in self._known for each in listing.backups):
@@ -101,7 +103,7 @@ class _OpenDestination:
             raise Missing("the newest backup is unknown because a manifest cannot be read: choose one with --name")
         manifest = self._known.get(name or next(iter(self._known), ""))
         if manifest is None:
-            raise Missing(f"{self._repository.name} has no backup {name or 'yet'}; `zapfs backup list` shows the names")
+            raise Missing(f"{self.repository.name} has no backup {name or 'yet'}; `zapfs backup list` shows the names")
         backup = self._opened.pop(manifest, None) or StoredBackup(manifest, stored_database(manifest, self.block))
         self._opened[manifest] = backup
         if len(self._opened) > _OPEN_MAX:
@@ -153,6 +155,8 @@ class DestinationLibrary:
         self._store = store
         self._access = access
         self._open: dict[BackupDestination, _OpenDestination] = {}
+        self._naming: dict[BackupDestination, Any] = {}  # the greenlets of `_name_damaged`
+        self._has_new_damage: set[BackupDestination] = set()
         self._directory = DataDir(settings.data_dir).run / "backup-reading"
         shutil.rmtree(self._directory, ignore_errors=True)
 
@@ -179,6 +183,7 @@ class DestinationLibrary:
 
     def close(self) -> None:
         """Close the destinations that are not in use."""
+        gevent.killall(list(self._naming.values()))
         for destination, opened in list(self._open.items()):
             self._close(destination, opened)
 
@@ -206,9 +211,10 @@ class DestinationLibrary:
             blocks = BlockStore(repository.files, catalog, run, os.urandom)
             lookup = BlockLookup(blocks, [cache], Progress(partial(self._between_packs, directory)))
             held.callback(lookup.close)
-            return _OpenDestination(repository, lookup, held.pop_all(), partial(self._report, repository, blocks))
+            report = partial(self._report, destination, repository, blocks)
+            return _OpenDestination(repository, lookup, held.pop_all(), report)
 
-    def _report(self, repository: Repository, blocks: BlockStore, key: bytes) -> None:
+    def _report(self, destination: BackupDestination, repository: Repository, blocks: BlockStore, key: bytes) -> None:
         """A block that is absent is no evidence: its backup may have been pruned, or a repair may be searching."""
         if not (blocks.has_new_damage and any(key in keys for keys in blocks.damaged.values())):
             return
@@ -218,6 +224,37 @@ class DestinationLibrary:
                 blocks.has_new_damage = False
                 history.record_loss(repository.name)
                 report_damage(repository, blocks, [], now_ms())
+                self._has_new_damage.add(destination)
+                if not self._naming.get(destination):  # a greenlet is false once it has ended
+                    self._naming[destination] = gevent.spawn(self._name_damaged, destination)
+                    self._naming[destination].join(_NAMING_SECONDS)
+
+    def _name_damaged(self, destination: BackupDestination) -> None:
+        """Add the affected backups to the report. That reads all key lists, which can outlast the job."""
+        while destination in self._has_new_damage:
+            self._has_new_damage.remove(destination)
+            with warn_on_error("the backups were not checked for damage", StoreError), self.open(destination) as opened:
+                # Without a report, a backup has repaired the damage meanwhile.
+                if (names := self._newly_damaged(opened.repository)) and opened.repository.damage_report().document:
+                    opened.repository.report_damage(names, now_ms())
+
+    def _newly_damaged(self, repository: Repository) -> list[str]:
+        """It loads its own catalog, because that of the readers can be older than a backup or a prune."""
+        report, place = repository.damage_report(), self._directory
+        backups = [each for each in repository.list_backups().backups if each.name not in report.names]
+        if not backups:
+            return []
+        with (
+            translating_os_errors(place),
+            translating_sqlite_errors(place),
+            closing(ThreadPool(1)) as offload,
+            TemporaryDirectory(dir=place) as work,
+            closing(Catalog(Path(work, "catalog.db"))) as catalog,
+        ):
+            blocks = BlockStore(repository.files, catalog, offload.call, os.urandom)
+            progress = Progress(partial(self._between_packs, place))
+            blocks.load(progress, only_reads=True, reported=report.packs)
+            return contents.damaged_backups(blocks, backups, progress)
 
     def _between_packs(self, directory: Path, _: Progress) -> None:
         """Half of the reserve may be used, so that the backups of a full server can be listed."""

@@ -6,7 +6,7 @@ needs neither the admin API nor a running node.
 
 import json
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -32,6 +32,7 @@ _RECEIPT: Final = "recovery-receipt.json"
 _NOTE: Final = "backup/recovery-file/"
 """Followed by a destination. Its document is the receipt."""
 _PURPOSE: Final = "recovery receipt"
+_LACKING: Final = "lacking"  # among the fingerprints, where releases up to 0.6.0 ignore it
 _CURRENT: Final = "current"
 _NOT_WRITTEN: Final = "not written"
 
@@ -70,9 +71,11 @@ class RecoverySource(NamedTuple):
         )
 
 
-def leave_receipt(source: RecoverySource, destination: str, file: RecoveryFile) -> None:
-    """Record that a file was written. The node may run as another user, and the receipt reveals no secret."""
-    sealed = source.sealer.box(_PURPOSE).seal(json.dumps([source.sealer.key_ids, file.fingerprints()]).encode())
+def leave_receipt(source: RecoverySource, destination: str, file: RecoveryFile, lacking: Sequence[str]) -> None:
+    """Record that a file was written. `lacking`: the backups that it cannot restore, newest first. The node may run as
+    another user, and the receipt reveals no secret."""
+    written = {**file.fingerprints(), _LACKING: lacking[0] if lacking else ""}
+    sealed = source.sealer.box(_PURPOSE).seal(json.dumps([source.sealer.key_ids, written]).encode())
     document = json.dumps({"destination": destination, "sealed": b64encode(sealed).decode()}).encode()
     write_durably(path := source.settings.data_dir / _RECEIPT, document, mode=0o644)
     path.chmod(0o644)  # regardless of the umask
@@ -124,4 +127,5 @@ class RecoveryFileStatus:
         except Missing:
             return ["the remote, which was removed"]
         file = replace(file, encrypted=is_known_as_encrypted(self._store, destination))
-        return [name for name, value in file.fingerprints().items() if written.get(name, value) != value]
+        changed = [name for name, value in file.fingerprints().items() if written.get(name, value) != value]
+        return [*changed, f"the master key of backup {written[_LACKING]}"] if written.get(_LACKING) else changed

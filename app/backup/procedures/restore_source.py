@@ -53,7 +53,8 @@ class RestoreRequest(NamedTuple):
     `declared_buckets`: those that a node creates at its start; the target may have them if they are empty.
     `login`: with which `repository` was opened, if it is a URL. `disables_keys`: no access key of the backup may work.
     `show` gets lines about new credentials at once. `report` gets lines for the final report. `found_settings` gets the
-    shared settings of a `zapfs node` cluster. `on_damage` is called if the backup turns out to be damaged.
+    shared settings of a `zapfs node` cluster. `on_damage` is called if the backup turns out to be damaged;
+    the other backups in `listed` are then checked too.
     """
 
     repository: Repository
@@ -68,6 +69,7 @@ class RestoreRequest(NamedTuple):
     report: Callable[[Sequence[str]], object] = do_nothing
     found_settings: Callable[[SettingValues], object] = do_nothing
     on_damage: contents.OnDamage = do_nothing
+    listed: Sequence[BackupManifest] = ()
 
 
 class OpenBackup(NamedTuple):
@@ -139,7 +141,7 @@ def open_backup(
     with (
         closing(Catalog(work / "catalog.db")) as catalog,
         closing(BlockStore(request.repository.files, catalog, offload.call, os.urandom)) as blocks,
-        contents.noticing_damage(blocks, lambda: [request.manifest], request.on_damage),
+        contents.noticing_damage(blocks, lambda: [request.manifest], request.listed, request.on_damage),
     ):
         request.progress.begin("reading the destination")
         blocks.load(request.progress, only_reads=True)

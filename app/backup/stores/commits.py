@@ -41,6 +41,10 @@ class Commits(NamedTuple):
     names: Sequence[str] = ()
     pending: Sequence[PendingCommit] = ()
 
+    def pending_at(self, now_ms: int) -> list[PendingCommit]:
+        """Those that can still take effect. Only a commit drops the others, and it may need their space first."""
+        return [each for each in self.pending if abs(now_ms - each.began_ms) < _PENDING_MS]
+
 
 def read_commits(files: BackupFiles) -> Commits:
     """Empty before the first backup of this release. Raises Corrupt."""
@@ -68,9 +72,9 @@ def manifest_names(files: BackupFiles, folder: str) -> list[str]:
     return [*listed, *(name for name in unlisted if exists(files, f"{folder}/{name}.json"))]
 
 
-def pending_names(files: BackupFiles) -> list[str]:
+def pending_names(files: BackupFiles, now_ms: int) -> list[str]:
     """The names of the backups whose commit has not ended."""
-    return [each.name for each in _commits_if_intact(files).pending]
+    return [each.name for each in _commits_if_intact(files).pending_at(now_ms)]
 
 
 def exists(files: BackupFiles, path: str) -> bool:
@@ -90,8 +94,7 @@ def commit_manifest(
     """Write a manifest. It is withdrawn if the lock was lost meanwhile, or if it cannot be read back. `withdrawn`
     replaces it then, at a destination whose key may not delete. After any other error, it may exist."""
     path, now_ms, present = f"{folder}/{name}.json", lock.now_ms(), manifest_names(files, folder)
-    earlier = [each for each in _commits_if_intact(files).pending if abs(now_ms - each.began_ms) < _PENDING_MS]
-    earlier = [each for each in earlier if each.name != name][-_PENDING_MAX:]
+    earlier = [each for each in _commits_if_intact(files).pending_at(now_ms) if each.name != name][-_PENDING_MAX:]
     names = sorted({*present, *(each.name for each in earlier), name})
     lock.confirm()
     _write(files, Commits(names, [*earlier, PendingCommit(name, now_ms, document.decode())]))

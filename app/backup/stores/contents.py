@@ -130,27 +130,49 @@ def lacking_blocks(blocks: BlockStore, backups: Iterable[BackupManifest], progre
     return [each.name for each in backups if _lacks_blocks(blocks, each, progress)]
 
 
+def damaged_backups(blocks: BlockStore, backups: Iterable[BackupManifest], progress: Progress) -> list[str]:
+    """As `lacking_blocks`, but the chunks that an incomplete backup could not copy are no damage."""
+    return [each.name for each in backups if _lacks_blocks(blocks, each, progress, each.counts.missing_chunks)]
+
+
+def all_affected(
+    blocks: BlockStore, names: Sequence[str], listed: Iterable[BackupManifest], progress: Progress
+) -> list[str]:
+    """Add to `names` the backups of `listed` that have damage too, as they share most of their blocks.
+    `listed` must be from before `blocks` were loaded, because a later backup would seem to lack its own."""
+    with warn_on_error("the other backups were not checked for damage", StoreError):
+        return [*names, *damaged_backups(blocks, (each for each in listed if each.name not in names), progress)]
+    return list(names)
+
+
 OnDamage = Callable[[BlockStore, Sequence[str]], object]
 """Gets the blocks of a run that has found damage, and the names of the affected backups."""
 
 
 @contextmanager
 def noticing_damage(
-    blocks: BlockStore, backups: Callable[[], Iterable[BackupManifest]], on_damage: OnDamage
+    blocks: BlockStore,
+    backups: Callable[[], Iterable[BackupManifest]],
+    listed: Iterable[BackupManifest],
+    on_damage: OnDamage,
 ) -> Iterator[None]:
-    """Encloses the reading of `backups()`. A block that could not be read is damage if one of them lists it."""
+    """Encloses the reading of `backups()`. A block that could not be read is damage if one of them has stored it.
+    `listed`: see `all_affected`."""
     try:
         yield
     finally:
         with warn_on_error("the backup was not checked for damage", StoreError):
-            if blocks.has_failed and (names := lacking_blocks(blocks, backups(), Progress())):
-                on_damage(blocks, names)
+            if blocks.has_failed and (names := damaged_backups(blocks, backups(), Progress())):
+                on_damage(blocks, all_affected(blocks, names, listed, Progress()))
 
 
-def _lacks_blocks(blocks: BlockStore, backup: BackupManifest, progress: Progress) -> bool:
+def _lacks_blocks(blocks: BlockStore, backup: BackupManifest, progress: Progress, never_copied: int = 0) -> bool:
+    absent = 0
     try:
         for keys in _all_keys(blocks, backup):
-            if not all(map(blocks.catalog.has, keys)):
+            lacking = [key for key in keys if not blocks.catalog.has(key)]
+            absent += len(lacking)
+            if absent > never_copied or any(map(blocks.catalog.copies, lacking)):
                 return True
             blocks.before_write()  # renews the lock
             progress.advance(0)
@@ -201,7 +223,7 @@ def prune_backups(
         is_known = after and after not in names and not blocks.has_new_damage
         return Corrupt(text) if is_known else DamageFound(text, names)
 
-    unsettled = repository.unsettled_backups()
+    unsettled = repository.unsettled_backups(lock.now_ms())
     backups, unreadable = repository.list_backups()
     if unreadable:
         raise failure(f"nothing was pruned: {unreadable[0]}. Restore the file, or delete it to discard that backup", [])
@@ -216,6 +238,8 @@ def prune_backups(
                 raise Corrupt(problem)
         except Corrupt as error:
             text = f"nothing was pruned: backup {backup.name} is damaged ({error})"
+            if backup != newest:
+                text += f". If the next backup does not repair it, delete {repository.manifest_path(backup)}"
             raise failure(text, lacking_blocks(blocks, backups, progress)) from error
     for backup in unsettled:
         with suppress(Corrupt):  # its blocks were pruned before it was recorded, so its commit went no further

@@ -79,24 +79,23 @@ class DatabaseArchive:
         for _ in self.lines(manifest):
             pass
 
-    def prune(self, verified: DatabaseManifest, retention: Retention, confirm: Callable[[], object]) -> None:
-        """Delete the backups outside `retention`. `verified`: a backup that was just read back; it always stays.
-        `confirm()` raises unless the destination's lock is still held."""
+    def prune(self, verified: DatabaseManifest, retention: Retention, lock: HeldLock) -> None:
+        """Delete the backups outside `retention`. `verified`: a backup that was just read back; it always stays."""
         backups = [verified, *(one for one in list_database_backups(self._files).backups if one.name != verified.name)]
         kept = retained([backup.created_ms for backup in backups], retention)
         for index, backup in enumerate(backups):
             if index not in kept:
-                confirm()
+                lock.confirm()
                 self._files.remove(_manifest_path(backup.name))
-        self.remove_unused_parts(confirm)
+        self.remove_unused_parts(lock)
 
-    def remove_unused_parts(self, confirm: Callable[[], object]) -> None:
+    def remove_unused_parts(self, lock: HeldLock) -> None:
         """Delete the parts of interrupted and deleted backups. Those of an unreadable manifest stay, and those of
         one that may yet appear."""
-        names = {*manifest_names(self._files, "database"), *pending_names(self._files)}
+        names = {*manifest_names(self._files, "database"), *pending_names(self._files, lock.now_ms())}
         for path, _ in list(self._files.scan("parts")):  # deletions would keep a listing from resuming
             if (match := _PART.fullmatch(path)) and match[1] not in names and not self.exists(match[1]):
-                confirm()
+                lock.confirm()
                 self.is_retaining = self._files.remove(path) or self.is_retaining
 
     def exists(self, name: str) -> bool:

@@ -188,10 +188,14 @@ class Repository:
         """Read every manifest. While the destination is locked, they lack their hashes and the names of objects."""
         return read_manifests(self.files, _MANIFESTS, self._decode_manifest, self._written)
 
-    def unsettled_backups(self) -> list[BackupManifest]:
+    def manifest_path(self, manifest: BackupManifest) -> str:
+        """For messages."""
+        return f"{self.name}/{_MANIFESTS}/{manifest.name}.json"
+
+    def unsettled_backups(self, now_ms: int) -> list[BackupManifest]:
         """Those whose commit has not ended: their manifests may yet appear, or be withdrawn. Raises Corrupt unless it
         is known which backups exist."""
-        return [self._decode_manifest(pending.document.encode()) for pending in read_commits(self.files).pending]
+        return [self._decode_manifest(each.document.encode()) for each in read_commits(self.files).pending_at(now_ms)]
 
     def _decode_manifest(self, document: bytes) -> BackupManifest:
         if not self.key_id:

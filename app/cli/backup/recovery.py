@@ -135,11 +135,12 @@ def write(given: argparse.Namespace, settings: Settings) -> int:
         raise CannotStart(f"{path} differs from what was written; use another disk")
     print_line(f"wrote {path}, and verified that it opens {file.destination}")
     print_line("It contains secrets. Keep it in a safe place, apart from this installation and from the backups.")
-    leave_receipt(source, name, file)
+    leave_receipt(source, name, file, lacking)
     if lacking:
         print_error(
             f"the file lacks a previous master key of these older backups: {', '.join(lacking)}. Repeat the command "
-            "with the previous recovery file as FILE, or with that key in ZAPFS_IAM_MASTER_KEYS_DECRYPT_ONLY"
+            "with the previous recovery file as FILE, or with that key in ZAPFS_IAM_MASTER_KEYS_DECRYPT_ONLY. If the "
+            "key is lost, repeat it after these backups were pruned"
         )
     return int(bool(lacking))
 

@@ -52,7 +52,9 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
         if destination.directory:
             act_as_owner(Path(destination.directory, MARKER))  # the server must be able to read records of damage
         chosen = [_named(listing, given.name, given)] if given.name else listing.backups
-        return _verify(opened, chosen, 0 if given.name else len(listing.unreadable), offload)
+        if given.name:  # another manifest that cannot be read is no failure
+            listing = listing._replace(unreadable=[])
+        return _verify(opened, chosen, listing, opened.keys or recovery.own_keys(settings), offload)
 
 
 def _named(listing: BackupListing[BackupManifest], name: str, given: argparse.Namespace) -> BackupManifest:
@@ -106,41 +108,59 @@ def _list(repository: Repository, listing: BackupListing[BackupManifest], *, as_
 
 class _Findings(NamedTuple):
     """The result of a verification, by backup. `problems`: "" for none. `lacking`: why the keys are not sufficient.
-    `report(names)` leaves the damage at the destination."""
+    `report(names)` leaves the damage at the destination. `others`: the backups that were not chosen, and have it."""
 
     problems: dict[str, str]
     lacking: dict[str, str]
     report: Callable[[Sequence[str]], object]
+    others: Sequence[str] = ()
 
 
 def _verify(
-    opened: recovery.OpenedDestination, backups: Sequence[BackupManifest], unreadable: int, offload: ThreadPool
+    opened: recovery.OpenedDestination,
+    backups: Sequence[BackupManifest],
+    listing: BackupListing[BackupManifest],
+    keys: Sequence[bytes],
+    offload: ThreadPool,
 ) -> int:
-    """Verify backups and return the exit status. `unreadable`: the number of manifests that cannot be read."""
-    repository = opened.repository
+    """Verify some backups of a listing, and return the exit status. `keys`: those specified, or else the node's. Only
+    specified keys must suffice, because after a rotation the old key is rightly only in the recovery file."""
+    repository, unreadable = opened.repository, listing.unreadable
     if not backups and not unreadable:
         raise Missing(f"{repository.name} has no finished backup")
-    problems, lacking, report = _examine(opened, backups, offload)
+    problems, lacking, report, others = _examine(opened, backups, listing.backups, keys, offload)
     intact = "intact (checksums only)" if repository.is_locked else "intact"
     external = partial(PublishedHolds(repository).of, now_ms=now_ms())
     for each in backups:
         problem = problems[each.name] or each.database.damage or external(each).problem
         if not problem and each.name in lacking:
-            problem = f"not restorable, because {lacking[each.name]}"
+            reason = lacking[each.name]
+            problem = f"not restorable, because {reason}" if opened.keys else f"intact ({reason})"
         print_line(f"{each.name}: {problem or intact}")
-    if lacking:
+    if lacking and not opened.keys:
+        print_error(
+            f"warning: the master keys of this node cannot restore {', '.join(lacking)}. Check that the recovery file "
+            "can, with `zapfs backup verify --recovery-file FILE`"
+        )
+    elif lacking:
         print_error(
             f"the specified keys cannot restore {', '.join(lacking)}. Update the file with `zapfs backup recovery-file`"
         )
     if unreadable or repository.damaged_markers or any(problems.values()):
-        report([name for name, problem in problems.items() if problem])
+        report([name for name, problem in problems.items() if problem] + list(others))
         return 1
     # Only the newest one counts, because each metadata-only backup releases the data of its predecessor.
     is_lost = external(backups[0]).may_be_lost or any(each.database.damaged_objects for each in backups)
-    return int(is_lost or bool(lacking))
+    return int(is_lost or bool(lacking and opened.keys))
 
 
-def _examine(opened: recovery.OpenedDestination, backups: Sequence[BackupManifest], offload: ThreadPool) -> _Findings:
+def _examine(
+    opened: recovery.OpenedDestination,
+    backups: Sequence[BackupManifest],
+    listed: Sequence[BackupManifest],
+    keys: Sequence[bytes],
+    offload: ThreadPool,
+) -> _Findings:
     repository = opened.repository
     if repository.is_locked:
         problems, packs = keyless.verify_checksums(repository, backups, offload)
@@ -154,10 +174,12 @@ def _examine(opened: recovery.OpenedDestination, backups: Sequence[BackupManifes
             progress.begin("reading the destination")
             blocks.load(progress)
             problems = contents.verify_backups(blocks, backups, progress)
-            lacking = key_problems(blocks, backups, opened.keys) if opened.keys else {}
+            lacking = key_problems(blocks, backups, keys) if keys else {}
+            unread = [each for each in listed if each.name not in problems and any(problems.values())]
+            others = contents.all_affected(blocks, [], unread, progress)
     if opened.shortfall:
         lacking = dict.fromkeys(problems, opened.shortfall) | lacking
-    return _Findings(problems, lacking, partial(damage.report, repository, blocks))
+    return _Findings(problems, lacking, partial(damage.report, repository, blocks), others)
 
 
 def _report_packs(repository: Repository, packs: Sequence[str], names: Sequence[str]) -> None:
@@ -211,7 +233,7 @@ def _restore(
         print_error(f"warning: backup {manifest.name} is {problem}. Run `zapfs fsck` after the restore")
     recovery.report_differences(opened.file, settings, has_new_destination=given.disable_keys)
     request = RestoreRequest(repository, manifest, keys, Progress(), print_error, login=opened.login)
-    request = request._replace(on_damage=partial(damage.report, repository))
+    request = request._replace(on_damage=partial(damage.report, repository), listed=listing.backups)
     code = restore.run(given, settings, request, offload)
     if problem and manifest.database.tiered_objects:  # the restore has checked all other data
         print_error("tiered data may have been deleted since this backup; `zapfs fsck` lists the affected objects")

@@ -7,16 +7,22 @@ from unittest.mock import Mock
 import pytest
 
 from app.adapters.cluster.backups import BackupFormat
+from app.adapters.cluster.local import run_in_this_thread
+from app.adapters.kms.local import key_id_of
 from app.backup.procedures.source import MetadataSource
 from app.backup.stores import combined_indexes, contents, files
-from app.core.errors import Corrupt, DestinationRefusal, Missing
+from app.backup.stores.commits import commit_manifest
+from app.backup.stores.database_archive import DatabaseArchive
+from app.core.errors import Corrupt, DestinationRefusal, Missing, Unavailable
 from app.core.garbage_collection import Pause
+from app.operations.clock import now_ms
 from app.services.background.holds import read_holds
 from app.services.background.pauses import add_pause, end_pause_for_disks
 from tests.support.backup.backups import flip_bit
 from tests.support.backup.faulty_destination import Fault, fail, kill
 from tests.support.backup.operated_backups import OperatedBackups
 from tests.support.in_process_server import InProcessServer, noise
+from tests.support.waiting import until
 
 OLD, NEW = bytes(32), b"n" * 32
 DAMAGED = "nothing", True
@@ -104,6 +110,24 @@ def test_the_recovery_file_is_outdated_after_a_rotation_that_was_turned_back(sit
     assert "outdated" in site.server.writer.safeguards({}).status()["recovery_file"]
 
 
+@pytest.mark.parametrize("site", [{"keep": 5}], indirect=True)
+def test_verify_and_the_status_name_the_backups_whose_key_is_gone(site, tmp_path):
+    old = made(site.back_up())
+    site.set_keys(NEW, OLD)
+    site.reseal()
+    new = made(site.back_up())
+    site.set_keys(NEW)
+    verified = site.here("verify")
+    assert verified.out.splitlines() == [f"{new}: intact", f"{old}: intact (master key {key_id_of(OLD)} is needed)"]
+    assert (verified.code, "--recovery-file" in verified.err) == (0, True)
+    safeguards = site.server.writer.safeguards({})
+    assert site.here("recovery-file", tmp_path / "new.toml").code == 1
+    assert old in safeguards.status()["recovery_file"]
+    assert [each.code for each in safeguards.conditions()] == ["recovery_file_outdated"]
+    assert site.here("recovery-file", site.file).code == 0
+    assert safeguards.status()["recovery_file"] == "current"
+
+
 # --- damage that a backup finds
 
 
@@ -174,6 +198,35 @@ def test_damage_has_the_same_consequences_whichever_command_finds_it(site, finde
     assert name not in site.complete()
     assert not site.restore_problem(made(site.back_up()))
     assert site.status() == PROTECTED
+
+
+@pytest.mark.parametrize("site", [{"keep": 5}], indirect=True)
+@pytest.mark.parametrize("finder", ["drill", "restore", "restore files", "restore job", "verify one"])
+def test_no_backup_that_shares_a_damaged_chunk_stays_complete(site, finder):
+    unaffected = made(site.back_up())
+    site.server.put("new", noise(100_000, 9))
+    older, newest = made(site.back_up()), made(site.back_up())
+    site.damage(*set(site.keys_of(older, "chunk")) - set(site.keys_of(unaffected, "chunk")))
+    site.server.delete("new")  # so that a restore job needs it
+    site.server.delete_snapshots()
+    finders = FINDERS | {
+        "restore job": lambda site: site.server.restore().state != "succeeded",
+        "verify one": lambda site: site.elsewhere("verify", "--name", newest).code,
+    }
+    assert finders[finder](site)
+    until(lambda: site.complete() == [unaffected])
+
+
+@pytest.mark.parametrize("finder", ["restore", "restore files"])
+def test_a_chunk_that_a_backup_never_had_is_no_damage_at_the_destination(site, monkeypatch, finder):
+    first = made(site.back_up())
+    site.server.put("new", noise(100_000, 9))
+    with monkeypatch.context() as patch:
+        patch.setattr("app.backup.procedures.copying.read_chunk", lambda *_: fail())
+        incomplete = site.back_up().result["name"]
+    files = ("--bucket", "bucket", "--to-directory", site.root / "to") if finder == "restore files" else ()
+    assert site.elsewhere("restore", "--name", incomplete, *files).code == 1
+    assert (site.status()[0], site.complete()) == ("everything", [first])
 
 
 def test_damage_that_a_restore_job_finds_makes_a_backup_due(site):
@@ -326,6 +379,48 @@ def test_the_packs_of_a_commit_that_never_ended_are_freed_after_a_day(site):
     assert site.back_up().result["freed_bytes"] < 400_000
     site.faults.wait(24 * 60)
     assert site.back_up().result["freed_bytes"] >= 400_000
+
+
+def test_a_prune_frees_those_packs_although_no_later_backup_succeeds(site):
+    site.back_up()
+    site.server.put("new", noise(500_000, 9))
+    site.faults.fault = Fault("write", "backups/", fail)
+    assert site.back_up().error
+    assert site.prune().result["freed_bytes"] < 500_000
+    site.faults.wait(24 * 60)
+    assert site.prune().result["freed_bytes"] >= 500_000
+    assert_all_restore(site)
+
+
+def test_the_parts_of_a_database_backup_whose_commit_never_ended_are_freed_after_a_day(site):
+    destination, name = files.DirectoryFiles(site.destination, run_in_this_thread), "20270115T080000Z-1"
+    lock = SimpleNamespace(now_ms=now_ms, confirm=int)
+    archive = DatabaseArchive(destination, site.server.source.sealer, run_in_this_thread)
+    destination.write(f"parts/{name}.00000001", b"rows")
+    site.faults.fault = Fault("write", "database/", fail)
+    with pytest.raises(Unavailable):
+        commit_manifest(destination, "database", name, b"{}", lock)
+    for minutes, parts in [(23 * 60, 1), (60, 0)]:
+        site.faults.wait(minutes)
+        archive.remove_unused_parts(lock)
+        assert len(list(destination.scan("parts"))) == parts
+
+
+def test_a_withdrawn_backup_that_an_earlier_release_has_pruned_can_be_discarded(site, monkeypatch):
+    def prune_without_the_record():
+        (site.destination / "commits.json").unlink()
+        pruning_meanwhile(site)()
+
+    first = made(site.back_up())
+    site.server.put("new", noise(100_000, 9))
+    site.faults.fault = Fault("write", "backups/", prune_without_the_record)
+    with monkeypatch.context() as patch:
+        patch.setattr("app.backup.stores.commits.remove_if_permitted", lambda *_: False)
+        assert site.back_up().error
+    (withdrawn,) = (path for path in site.destination.glob("backups/*") if path.stem != first)
+    assert f"delete {withdrawn}" in site.elsewhere("prune").err
+    withdrawn.unlink()
+    assert site.elsewhere("prune").code == 0
 
 
 def test_a_late_renewal_does_not_hide_that_the_lock_was_lost(site, monkeypatch):
