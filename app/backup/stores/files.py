@@ -84,6 +84,8 @@ def prepare_directory(path: Path, own: Iterable[Path], mount_points: Iterable[Pa
             refuse_minio_bucket(path)
             path.mkdir(mode=0o700)
             sync_directory(path.parent)
+        elif create and (problem := why_in_bucket(path)) and all(map(is_litter, os.listdir(path))):
+            raise Conflict(problem)
     return True
 
 

@@ -48,6 +48,9 @@ def test_a_new_backup_destination_in_a_bucket_is_refused_but_an_existing_one_wor
     with pytest.raises(Conflict, match="a drive of MinIO"):
         prepare_directory(drive / "backups", [], [], create=True)
     (drive / "backups").mkdir()
+    with pytest.raises(Conflict, match="a drive of MinIO"):
+        prepare_directory(drive / "backups", [], [], create=True)
+    (drive / "backups/zapfs-backups.json").touch()
     assert prepare_directory(drive / "backups", [], [], create=True)
 
 
