@@ -27,6 +27,7 @@ from app.operations.node.data_dir import MARKER, CannotStart, DataDir, DataDirIn
 from app.operations.node.server_places import FOLDER, Survey, read_own_places, survey_places
 from app.operations.options import NodeOptions
 from app.runtime import disk_space
+from app.runtime.minio_drives import why_in_bucket
 from app.runtime.side_thread import call_within, map_concurrently, require_writable
 
 RECOVERY_PAGE: Final = "docs/reference/recovery.md"
@@ -63,6 +64,7 @@ def choose_database(settings: NodeOptions, without: Path | None = None, current:
             "standby_dirs requires `devices`: objects in the data directory would be lost with its disk"
         )
     survey = survey_places(settings, without)
+    _refuse_new_standby_dirs_in_minio(survey)
     if survey.record is None:
         data_dir.check_creation("data_dir", survey.primary, initialize=settings.initialize)
     else:
@@ -295,3 +297,11 @@ def _refusal(survey: Survey, found: Mapping[Path, Inspection]) -> CannotStart:
         f"{text}. Nothing was changed. Restore the correct disk or file, or recover with `zapfs checkpoint restore`. "
         f"Alternatively, {accept}. See {RECOVERY_PAGE}"
     )
+
+
+def _refuse_new_standby_dirs_in_minio(survey: Survey) -> None:
+    """Only those that have responded to the survey are examined."""
+    recorded = {Path(place.path) for place in survey.record.places.values()} if survey.record else set()
+    for place in survey.evidence.keys() & set(survey.preferred) - recorded:
+        if problem := why_in_bucket(place.parent):
+            raise InvalidSetting(f"standby_dirs {problem}")

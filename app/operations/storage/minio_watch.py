@@ -18,7 +18,7 @@ class MinioWatch:
     """Each directory is checked in a thread of its own, because its disk may hang. `others`: beside the devices."""
 
     def __init__(self, data_dir: Path, others: Iterable[Path], node: str = "") -> None:
-        self._configured = (data_dir, *others)
+        self._configured = [path.absolute() for path in (data_dir, *others)]
         self._devices = KnownDevices(data_dir)
         self._node = node
         self._calls: dict[Path, SideCall[Path | None]] = {}

@@ -1,5 +1,8 @@
 """No directory is created where MinIO would take it for a bucket, and an existing one is reported."""
 
+from dataclasses import replace
+from pathlib import Path
+
 import pytest
 
 from app.backup.procedures.control_backups import ControlTarget
@@ -11,6 +14,7 @@ from app.operations.storage import disk_paths
 from app.operations.storage.known_devices import KnownDevices
 from app.operations.storage.local_devices import check_new_device
 from app.operations.storage.minio_watch import MinioWatch
+from tests.support.stopped_server import Machine
 from tests.support.waiting import wait_until
 
 
@@ -61,6 +65,21 @@ def test_an_existing_node_in_a_bucket_can_create_the_directory_of_a_role(drive, 
     assert create(drive / "zapfs/role") is None
 
 
+def test_a_standby_directory_in_a_bucket_is_refused_only_while_it_is_new(tmp_path, monkeypatch):
+    server = Machine(tmp_path, monkeypatch, "ab")
+    server.settings = replace(server.settings, standby_dirs=(str(tmp_path / "drive/standby"),))
+    (tmp_path / "drive/standby").mkdir(parents=True)
+    (system := tmp_path / "drive/.minio.sys").mkdir()
+    with pytest.raises(data_dir.InvalidSetting, match=r"standby_dirs .* a drive of MinIO"):
+        server.start()
+    system.rmdir()
+    server.start()
+    server.stop()
+    system.mkdir()
+    server.start()
+    server.stop()
+
+
 def test_a_drive_itself_is_refused_as_a_device(drive):
     with pytest.raises(Unavailable, match="a drive of MinIO"):
         check_new_device(str(drive))
@@ -77,11 +96,12 @@ def test_the_candidate_on_a_drive_is_hidden(drive, monkeypatch):
     assert disk_paths.candidates([]) == [drive / ".zapfs"]
 
 
-def test_existing_directories_are_reported_until_minio_is_gone(drive, tmp_path):
+def test_existing_directories_are_reported_until_minio_is_gone(drive, tmp_path, monkeypatch):
+    monkeypatch.chdir(drive)
     for path in (tmp_path / "data", drive / "zapfs", drive / ".zapfs"):
         path.mkdir()
     KnownDevices(tmp_path / "data").write({str(drive / "zapfs"): "1" * 32, str(drive / ".zapfs"): "2" * 32})
-    watch = MinioWatch(tmp_path / "data", [drive / "absent"])
+    watch = MinioWatch(tmp_path / "data", [drive / "absent", Path("zapfs")])
 
     def checked():
         watch.step()
