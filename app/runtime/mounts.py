@@ -75,7 +75,7 @@ def _is_mounted(mount: Mount) -> bool:
 def mounted_disks(table: Path = MOUNTS) -> list[Path]:
     """The mount points of writable block devices, without the system's own."""
     points = [mount.point for mount in read_mounts(table) if mount.source.startswith("/dev/") and "rw" in mount.options]
-    return [point for point in points if point.is_dir() and not point.is_relative_to("/boot") and point != Path("/")]
+    return [one for one in points if os.path.isdir(one) and not one.is_relative_to("/boot") and one != Path("/")]
 
 
 def mount_of(path: Path) -> Mount | None:

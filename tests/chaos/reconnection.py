@@ -64,6 +64,7 @@ class _FileHost(Layout):
         self.credentials = Credentials(plan.access_key, plan.secret_key)
         gateway, manager = (self._cluster.members[name] for name in (GATEWAY, MANAGER))
         self._s3, self._collector, self._control = gateway.bind("s3_bind"), gateway.ready_at, manager.ready_at
+        self._ready_at = {name: member.ready_at for name, member in self._cluster.members.items()}
 
     def install(self):
         self._cluster.start(os.sched_yield)
@@ -195,6 +196,25 @@ def unmount_from_idle_server(directory, file_system, shares):
     wait_until(lambda: clients[0].put("after-the-failover", INLINE))
     _check(clients)
     return "unmounted"
+
+
+def start_beside_failed_disks(directory, kind, file_system):
+    """In a sandbox. A disk has shut down, but stays mounted. On a server, that of the database then does the same."""
+    layout = (_Server if kind == SERVER else _FileHost)(directory, file_system)
+    clients = _started(layout)
+    if kind == SERVER:
+        wait_until(lambda: len(layout.standbys()) == 2)
+    for name in [name for name in layout.processes if kind == SERVER or name.startswith("file")]:
+        layout.stop(name)
+    list(layout.devices)[-1].shut_down()
+    assert layout.start(), layout.last_words()
+    wait_until(lambda: clients[0].put("after-the-start", CHUNKED), describe=layout.last_words)
+    if kind == SERVER:
+        wait_until(lambda: len(layout.standbys()) == 2)
+        layout.mounted[0].shut_down()
+        wait_until(lambda: clients[0].put("after-the-failover", INLINE), describe=layout.last_words)
+    _check(clients)
+    return "served"
 
 
 def main():

@@ -14,8 +14,8 @@ from app.runtime.mounts import MOUNTS, file_system, missing_mount, mounted_disks
 
 def check_new_disks(new: Sequence[Path], known: Sequence[Path], fstab: Path | None = None) -> None:
     """Raises Conflict, with what to do, for a directory that must not become a disk beside the others. Changes
-    nothing."""
-    every = [*known, *new]
+    nothing. A known disk that has failed is no obstacle."""
+    every = [*_working(known), *new]
     for one, other in combinations(every, 2):
         if nearest_existing(one).samefile(nearest_existing(other)) and one.exists() and other.exists():
             raise Conflict(f"{one} and {other} are the same directory: list each disk once")
@@ -43,6 +43,7 @@ def check_new_disks(new: Sequence[Path], known: Sequence[Path], fstab: Path | No
 def candidates(known: Sequence[Path], mounts: Path = MOUNTS) -> list[Path]:
     """A directory on each mounted disk that has none of the known ones, named like those: /disks/e/zapfs beside
     /disks/a/zapfs, or /disks/e/.zapfs on a drive of MinIO."""
+    known = _working(known)
     taken = {disk for path in known for disk in physical_disks.backing_of(path).disks}
     names = {path.name for path in known if not path.is_mount()}
     name = names.pop() if len(names) == 1 else "zapfs"
@@ -51,3 +52,13 @@ def candidates(known: Sequence[Path], mounts: Path = MOUNTS) -> list[Path]:
         with suppress(OSError):  # a disk that fails is not suggested
             found.setdefault(physical_disks.backing_of(point).disks, point / (HIDDEN if drive_around(point) else name))
     return [path for disks, path in found.items() if taken.isdisjoint(disks)]
+
+
+def _working(paths: Sequence[Path]) -> list[Path]:
+    """On an XFS that has shut down, even `stat` fails."""
+    found = []
+    for path in paths:
+        with suppress(OSError):  # the disk's own checks report it
+            file_system(path)
+            found.append(path)
+    return found

@@ -1,5 +1,7 @@
 """Directories that must not become disks of a server."""
 
+import errno
+import os
 from pathlib import Path
 
 import pytest
@@ -82,3 +84,20 @@ def test_mounted_disks_without_one_of_the_servers_are_offered(tmp_path: Path) ->
     )
     assert mounted_disks(mounts) == [tmp_path / "a", tmp_path / "new disk"]
     assert candidates([tmp_path / "a" / "zapfs"], mounts) == [], "all of these are one file system"
+
+
+def test_a_known_disk_that_fails_every_access_is_no_obstacle(tmp_path, monkeypatch):
+    failed, working, new = directories(tmp_path, "failed", "working", "new")
+    (table := tmp_path / "mounts").write_text(f"/dev/sdx {failed} xfs rw 0 0\n")
+    real_stat = os.stat
+
+    def stat(path, **options):
+        if path == failed:
+            raise OSError(errno.EIO, "Input/output error")
+        return real_stat(path, **options)
+
+    monkeypatch.setattr(os, "stat", stat)
+    check_new_disks([new], [failed, working])
+    assert candidates([failed, working], table) == []
+    with pytest.raises(OSError, match="Input/output error"):
+        check_new_disks([failed], [working])
