@@ -254,6 +254,7 @@ class SiteWorld:
         for name in bucket_names(pair.primary):
             if self._chance.random() < 0.5:
                 pair.primary.expire_everything(name)
+                self._ledger.record()
         self._copy_amid_faults()
         pair.network.is_cut = True
         self._write()

@@ -1,5 +1,6 @@
 """Creates missing standbys, applies their logs, and verifies them. See docs/internals/standbys.md."""
 
+import os
 import time
 from collections.abc import Callable
 from contextlib import closing, suppress
@@ -146,7 +147,8 @@ class StandbyUpkeep:
         paths += [target / name for name in (records.RECORD_FILE, *CHECKED)]
         try:
             with suppress(FileNotFoundError):  # the change of its attributes shows that
-                (target / records.RECORD_FILE).open("rb").close()  # unlike `stat`, it fails after ext4 has shut down
+                # Unlike `stat`, this fails after ext4 has shut down. Neither wakes an idle disk.
+                os.close(os.open(target / records.RECORD_FILE, os.O_RDONLY | os.O_CLOEXEC))
             if not activity.step(paths, standby) and not schedule.is_due():
                 schedule.save()
                 return _Outcome()

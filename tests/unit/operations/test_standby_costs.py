@@ -187,11 +187,13 @@ def test_first_commit_after_an_idle_period_waits_for_a_spin_up(machine, monkeypa
 
 def test_idle_disks_are_not_accessed_until_the_daily_burst_or_a_change(machine, monkeypatch):
     monkeypatch.setattr(scrub_schedule, "now_ms", lambda: 0)
-    upkeep, accessed = StandbyUpkeep(machine.in_use, Mock()), set()
+    upkeep, accessed, probe = StandbyUpkeep(machine.in_use, Mock()), set(), os.open
 
     def spy(function):
         def call(path, *arguments, **options):
             name = os.readlink(f"/proc/self/fd/{path}") if isinstance(path, int) else str(path)
+            if function is probe and name.endswith("/server.json") and arguments == (os.O_RDONLY | os.O_CLOEXEC,):
+                return function(path, *arguments, **options)  # like `stat`, it needs only the cached inode
             if name.startswith((f"{machine.root}/a", f"{machine.root}/b")) or function.__name__.endswith("sync"):
                 accessed.add(name)
             return function(path, *arguments, **options)
