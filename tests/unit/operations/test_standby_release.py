@@ -1,6 +1,7 @@
 """No process keeps the disk of a failed standby from being unmounted."""
 
 import errno
+import os
 from contextlib import closing
 from pathlib import Path
 from unittest.mock import Mock
@@ -36,15 +37,15 @@ def test_idle_process_releases_a_standby_that_another_one_has_ended(machine):
 
 def test_resting_standby_on_a_file_system_that_has_shut_down_is_ended(machine, monkeypatch):
     def failing(path, *arguments, **options):
-        if path.is_relative_to(machine.root / "a"):
+        if Path(path).is_relative_to(machine.root / "a"):
             raise OSError(errno.EIO, "Input/output error")
         return open_file(path, *arguments, **options)
 
-    open_file = Path.open
+    open_file = os.open
     monkeypatch.setattr(ScrubSchedule, "is_due", lambda _: False)
     with closing(StandbyUpkeep(machine.in_use, Mock())) as resting:
         for _ in range(2 * ACTIVE_STEPS):
             resting.step(Mock())
-        monkeypatch.setattr(Path, "open", failing)
+        monkeypatch.setattr(os, "open", failing)
         resting.step(Mock())
     assert machine.standbys() == ["b"]
