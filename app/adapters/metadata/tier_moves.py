@@ -57,7 +57,7 @@ def tier_repair(db: SqlSession, version: Version, now_ms: int) -> Version:
 
 
 def task_end(db: SqlSession, queue: str, task: Task, now_ms: int) -> None:
-    """See MetadataStore.tier_task_end. Whoever queues a required task has locked the version's key too."""
+    """See MetadataStore.tier_task_end. Transactions that queue a required task hold the same key lock."""
     todo = TierTask.read(task)
     db.lock_keys(todo.bucket_id, todo.key)
     try:

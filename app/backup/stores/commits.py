@@ -1,7 +1,7 @@
 """Commits manifests, and records their names in a file that is found without a listing. Functions raise StoreError.
 
 A listing may lack a new manifest, and a write may stall until its lock has expired. So a backup first enters itself
-into the record, with a copy of its manifest, and then confirms its lock. Whoever takes the lock later finds the entry.
+into the record, with a copy of its manifest, and then confirms its lock. The next lock holder finds the entry.
 """
 
 import re
