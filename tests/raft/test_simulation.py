@@ -27,7 +27,7 @@ def test_the_library_as_released_diverges_on_a_slow_network():
     assert [line.split()[3] for line in shown.splitlines()] == ["diverges"] * 3
 
 
-@pytest.mark.parametrize("seed", seeds(50, quick=5))
+@pytest.mark.parametrize("seed", seeds(50, quick=8))
 def test_no_acknowledged_command_is_lost_and_no_two_machines_differ(seed):
     world = run(seed)
     assert len(world.judge.acknowledged) > 20

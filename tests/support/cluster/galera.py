@@ -98,10 +98,14 @@ class Galera:
         command = [*ZAPFS, "database", *words, "--config", str(self.config(number))]
         return subprocess.run(command, cwd=ROOT, env=clean_environment(), capture_output=True, text=True, check=False)
 
+    def connect(self, number: int):
+        """A connection to one member as its administrator."""
+        options = str(self.directory(number) / "client.cnf")
+        return pymysql.connect(read_default_file=options, database="zapfs", autocommit=True, ssl_disabled=True)
+
     def sql(self, number: int, *statements: str):
         """Run statements on one member as its administrator; returns the rows of the last."""
-        options = str(self.directory(number) / "client.cnf")
-        with pymysql.connect(read_default_file=options, database="zapfs", autocommit=True, ssl_disabled=True) as link:
+        with self.connect(number) as link:
             cursor = link.cursor()
             for statement in statements:
                 cursor.execute(statement)

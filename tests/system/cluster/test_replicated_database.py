@@ -28,7 +28,7 @@ from app.operations.storage import stores
 from tests.support.cluster.galera import PASSWORD, Galera, running_galera
 from tests.support.database_observation import observe_database
 from tests.support.metadata_values import BUCKET, bucket, inline
-from tests.support.waiting import wait_until
+from tests.support.waiting import until, wait_until
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -172,6 +172,21 @@ def test_a_transaction_on_another_member_than_the_writer_is_refused(galera):
     mysql.drop_connection(session.connection)
     assert is_read_only(refused.value)
     assert not galera.sql(0, "SELECT 1 FROM note WHERE name = 'fenced'")
+
+
+@pytest.mark.cluster
+def test_a_lagging_member_responds_only_when_it_has_the_acknowledged_writes(galera):
+    writer = galera.writer()
+    lagging = (writer + 1) % 3
+    session, blocker = session_on(galera, lagging), galera.connect(lagging)
+    with closing(session.connection), blocker:
+        blocker.cursor().execute("FLUSH TABLES WITH READ LOCK")  # it applies no writes from now on
+        galera.sql(writer, "INSERT INTO note (name, document) VALUES ('acknowledged', '')")
+        read = gevent.spawn(lambda: session.execute("SELECT 1 FROM note WHERE name = 'acknowledged'").fetchall())
+        running = "SELECT 1 FROM information_schema.processlist WHERE info LIKE 'SELECT 1 FROM note%'"
+        until(lambda: read.ready() or blocker.cursor().execute(running))
+        blocker.cursor().execute("UNLOCK TABLES")
+        assert len(read.get()) == 1
 
 
 @pytest.mark.cluster

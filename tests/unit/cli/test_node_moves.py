@@ -110,6 +110,14 @@ def test_survivor_needs_the_names_of_all_lost_machines(plan, member, confirmed):
     assert not plan.directory.alone_file.exists()
 
 
+def test_survivor_is_refused_while_another_voter_responds(plan, member, monkeypatch):
+    monkeypatch.setattr(survivor, "responding_voters", lambda _: plan.roster.machines[1:2])
+    monkeypatch.setattr(running_node, "start", lambda _: pytest.fail("the node was started"))
+    with pytest.raises(CannotStart, match="b responds, so nothing was changed"):
+        survivor.run(argparse.Namespace(never_restart=["b", "c"]), plan)
+    assert not plan.directory.alone_file.exists()
+
+
 def test_survivor_without_its_database_is_refused(plan, member):
     (member.data / "zapfs-member.json").unlink()
     with pytest.raises(CannotStart, match="is empty"):

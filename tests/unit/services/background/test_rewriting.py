@@ -123,6 +123,16 @@ def test_a_damaged_chunk_is_not_written_again_and_the_version_stays_as_it_is(rig
     assert rig.kept(b"k") == {1}
 
 
+def test_a_chunk_that_was_written_wrongly_does_not_replace_the_old_one(rig: Rig, monkeypatch) -> None:
+    data, put = payload_of(1, LENGTH), type(rig.zapfs.chunks).put
+    rig.put(b"k", data)
+    monkeypatch.setattr(type(rig.zapfs.chunks), "put", lambda store, name, _: put(store, name, memoryview(data[::-1])))
+    with pytest.raises(Corrupt):
+        rig.move(b"k")
+    assert rig.kept(b"k") == {1}
+    assert rig.zapfs.get(b"k") == data
+
+
 def test_interrupted_move_resumes_at_its_position(rig: Rig) -> None:
     data = payload_of(1, 2 * limits.CHUNK_BYTES_MAX + 5)
     rig.put(b"k", data)

@@ -120,6 +120,29 @@ def test_rebuilt_fragment_that_is_damaged_is_replaced_before_the_epoch_completes
     assert problems(world) == []
 
 
+def test_moved_fragment_that_arrives_damaged_keeps_its_source():
+    world, _ = filled()
+    source, sent = world.devices[3], []
+
+    def damage_what_has_arrived(what, device, fragment):
+        if what == "put":
+            sent.append((device, fragment))
+        for target, arrived in sent:
+            if target.is_sound(arrived):
+                target.rot(arrived)
+
+    world.watch = damage_what_has_arrived
+    before = set(source.held_by_id)
+    world.set_state(DRAINING, 3)
+    world.tick(SETTLED_S)
+    world.hear()
+    for _ in range(3):
+        heal(world, ("rebalance",))
+        world.tick(SETTLED_S)
+    assert sent
+    assert set(source.held_by_id) == before
+
+
 def test_blob_with_a_damaged_source_is_left_to_the_sweep():
     world, _ = filled()
     for blob in world.live.values():

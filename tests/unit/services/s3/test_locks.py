@@ -1,5 +1,6 @@
 """Object lock's use cases over the real store: changed inside the transaction, obeyed by every removal."""
 
+import json
 import sqlite3
 from collections.abc import Iterator
 from dataclasses import replace
@@ -81,6 +82,26 @@ def test_governance_gives_way_to_a_bypass_and_a_hold_to_none(zapfs: InProcessSer
     assert refused(remove, zapfs, version) == "AccessDenied"
     remove(zapfs, version, bypass=True)
     assert refused(locks.get_retention, zapfs.call(), target) == "NoSuchVersion"
+
+
+def test_governance_is_bypassed_only_with_the_permission(zapfs: InProcessServer, locks: ObjectLocks) -> None:
+    version = put(zapfs)
+    target, lock = ObjectRef("bucket", b"k", version_ref_of(version)), ObjectLock("GOVERNANCE", zapfs.now_ms + 10_000)
+    locks.put_retention(zapfs.call(), target, lock, False)
+    actions, objects = ["s3:DeleteObjectVersion", "s3:PutObjectRetention"], "arn:aws:s3:::bucket/*"
+
+    def allow(*more: str) -> None:
+        statement = {"Effect": "Allow", "Principal": "*", "Action": [*actions, *more], "Resource": objects}
+        configs = {"policy": json.dumps({"Statement": [statement]}).encode()}
+        zapfs.store.bucket_amend(version.bucket_id, lambda bucket: replace(bucket, configs=configs))
+
+    deletion = DeleteRequest(target, bypass=True)
+    allow()
+    assert refused(zapfs.deleting.delete, zapfs.call(OTHER), deletion) == "AccessDenied"
+    assert refused(locks.put_retention, zapfs.call(OTHER), target, rules.NO_LOCK, True) == "AccessDenied"
+    allow("s3:BypassGovernanceRetention")
+    locks.put_retention(zapfs.call(OTHER), target, lock._replace(until_ms=lock.until_ms - 1000), True)
+    assert zapfs.deleting.delete(zapfs.call(OTHER), deletion).removed is not None
 
 
 def test_a_hold_outlives_a_change_of_the_retention(zapfs: InProcessServer, locks: ObjectLocks) -> None:

@@ -10,6 +10,7 @@ import pytest
 from app.core import limits
 from app.core.checksums import NOTHING_DECLARED, digest
 from app.core.encryption import FRAME_BYTES
+from app.core.errors import OutcomeUnknown, Unavailable
 from app.core.model import Checksum
 from app.core.s3.encryption import parse_encryption_headers
 from app.core.s3.headers import NO_WRITE_OPTIONS
@@ -91,3 +92,19 @@ def test_buffer_is_not_recalled_while_its_upload_waits_for_the_digests(zapfs: In
     zapfs.blobs.offload = LateThreads(delay)
     assert_stored_as_sent(zapfs, noise(12 * MIB), {})
     demands[0].get()
+
+
+@pytest.mark.parametrize("size", [MIB, limits.CHUNK_BYTES_MAX + MIB], ids=["one chunk", "two chunks"])
+@pytest.mark.parametrize("error", [OutcomeUnknown, Unavailable, gevent.GreenletExit])
+def test_commit_that_succeeds_without_a_response_keeps_its_chunks(zapfs, monkeypatch, error, size) -> None:
+    commit, data = type(zapfs.store).commit, noise(size)
+
+    def commit_and_fail(*given, **options):
+        commit(*given, **options)
+        raise error("the response was lost")
+
+    monkeypatch.setattr(type(zapfs.store), "commit", commit_and_fail)
+    with pytest.raises(error):
+        zapfs.put(b"key", data)
+    let_others_run(20)
+    assert digest("MD5", zapfs.get(b"key")) == digest("MD5", data)
