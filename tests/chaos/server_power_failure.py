@@ -1,7 +1,7 @@
 """Power failures under a loaded server: `python -m tests.chaos.server_power_failure [--seeds N]`. Needs root.
 
-As the crash test, but the database and two devices with its standbys are on file systems of their own, which lose
-everything that was not synced after each kill.
+As the crash test, but the server's file systems lose everything that was not synced after each kill. With an odd seed,
+the server has one disk. With an even one, it also has two devices with standbys, on file systems of their own.
 """
 
 import sys
@@ -24,7 +24,8 @@ class _OnLoopDisks(Crash):
 
     def _server(self) -> Server:
         data_dir, *devices = (disk.path for disk in self.disks)
-        return sharing_server(data_dir, arguments=["--devices", ",".join(map(str, devices))], environment=SETTINGS)
+        arguments = ["--devices", ",".join(map(str, devices))] if devices else []
+        return sharing_server(data_dir, arguments=arguments, environment=SETTINGS)
 
     def _after_kill(self) -> None:
         for disk in self.disks:
@@ -32,8 +33,9 @@ class _OnLoopDisks(Crash):
 
 
 def _survive(directory: Path, seed: int, rounds: int) -> str:
+    names = ["data"] if seed % 2 else ["data", "a", "b"]
     with ExitStack() as stack:
-        disks = [stack.enter_context(closing(LoopDisk(directory / name, _DISK_BYTES))) for name in ("data", "a", "b")]
+        disks = [stack.enter_context(closing(LoopDisk(directory / name, _DISK_BYTES))) for name in names]
         return _OnLoopDisks(seed, directory, rounds, disks=disks).run()
 
 

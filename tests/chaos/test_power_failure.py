@@ -25,8 +25,9 @@ def test_power_failure_during_deletion_or_compaction_keeps_acknowledged_changes(
     assert run_in_sandbox(survive, tmp_path, [*range(6)], phases, file_system).keys() == set(phases)
 
 
-def test_power_failure_of_a_server_keeps_writes_that_the_committer_acknowledged(tmp_path):
-    assert "all as allowed" in PowerFailure(20261122, tmp_path, rounds=2).run()
+@pytest.mark.parametrize("seed", [20261121, 20261122], ids=["one disk", "standbys"])
+def test_power_failure_of_a_server_keeps_acknowledged_writes(tmp_path, seed):
+    assert "all as allowed" in PowerFailure(seed, tmp_path, rounds=2).run()
 
 
 def recover_on_a_full_disk(directory):
