@@ -88,9 +88,9 @@ repeat: $(QUICK) ## run tests ten times while every core is busy: make repeat TE
 	$(BIN)/python -m tests.support.repeat $(TIMES) $(TESTS)
 
 # Separate targets, so that `make --keep-going lint` reports the findings of all linters.
-LINTERS := lint-format lint-ruff lint-types lint-imports lint-ansible
+LINTERS := lint-format lint-ruff lint-types lint-imports lint-tidy lint-ansible
 .PHONY: $(LINTERS)
-lint: $(LINTERS) ## run ruff, mypy, the import contracts and ansible-lint
+lint: $(LINTERS) ## run ruff, mypy, the import contracts, the rules of tests/tidy and ansible-lint
 lint-format: $(TEST)
 	$(BIN)/ruff format --check .
 lint-ruff: $(TEST)
@@ -99,6 +99,8 @@ lint-types: $(TEST)
 	$(BIN)/mypy
 lint-imports: $(TEST)
 	$(BIN)/lint-imports
+lint-tidy: $(TEST)
+	$(BIN)/python -m pytest -n 0 --suite tidy tests/tidy
 lint-ansible: $(TEST)
 	PATH="$$(cd $(BIN) && pwd):$$PATH"; cd ansible && ansible-lint --offline -q
 

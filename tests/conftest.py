@@ -1,4 +1,4 @@
-"""Settings for all tests: the two suites, a neutral environment, and how tests are spread over processes."""
+"""Settings for all tests: the suites, a neutral environment, and how tests are spread over processes."""
 
 import gc
 import os
@@ -15,6 +15,7 @@ from typing import Any
 import gevent
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 from packaging.utils import canonicalize_name
 
 from app.runtime.telemetry import tolerated
@@ -36,10 +37,15 @@ settings.register_profile(
     "seeded", derandomize=True, database=None, deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )
 settings.load_profile("seeded")
+# Hypothesis would add the literals of all imported modules to its examples, which then depend on the selection of
+# tests. Each process would also parse the whole source for them. This is a private name of the pinned version.
+providers._get_local_constants = lambda: providers._local_constants
 
 _SYSTEM_SECONDS_MAX = 900  # ends a test that hangs; the longest take 270 s beside three others on two cores
 _SYSTEM_FOLDERS = [Path(__file__).parent / name for name in ("chaos", "console", "system")]
 """Every test in these belongs to `make test-system`, as do the tests that are marked `system`."""
+_TIDY_FOLDER = Path(__file__).parent / "tidy"
+"""Its tests read the source instead of running it, and belong to `make lint`."""
 
 _OWN_FILE_SYSTEM = pytest.StashKey[Path]()
 _UNITS_FILE = pytest.StashKey[Path]()
@@ -50,7 +56,9 @@ _EARLIER_LOG_SECONDS = 60  # a shared server may have failed before the test beg
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--suite", choices=["quick", "system"], help="run only the tests of `make test` or `test-system`")
+    parser.addoption(
+        "--suite", choices=["quick", "system", "tidy"], help="run only those of `make test`, `test-system` or `lint`"
+    )
     parser.addoption("--clusters", type=int, default=1, help="the number of test processes that may run a cluster")
     parser.addoption("--part", type=Part.parse, metavar="N/COUNT", help="run one of several parts of equal duration")
 
@@ -152,8 +160,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def _suite_of(item: pytest.Item) -> str:
-    in_folder = any(item.path.is_relative_to(folder) for folder in _SYSTEM_FOLDERS)
-    return "system" if in_folder or item.get_closest_marker("system") else "quick"
+    if item.get_closest_marker("system") or any(map(item.path.is_relative_to, _SYSTEM_FOLDERS)):
+        return "system"
+    return "tidy" if item.path.parent == _TIDY_FOLDER else "quick"
 
 
 @pytest.hookimpl

@@ -10,6 +10,8 @@ from tests.support.server import Server, sdk_client
 from tests.support.waiting import wait_until
 from tests.support.wire.signer import Credentials
 
+pytestmark = pytest.mark.system  # each test starts two servers
+
 ENABLED = {"Status": "Enabled"}
 
 

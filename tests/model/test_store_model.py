@@ -12,7 +12,7 @@ MORE = int(os.environ.get("ZAPFS_MODEL_STEPS", "0"))  # set by tests/model/__mai
 
 TestStoreMachine = SweptMachine.TestCase
 TestStoreMachine.settings = settings(
-    max_examples=MORE // STEPS_PER_EXAMPLE or 60,
+    max_examples=MORE // STEPS_PER_EXAMPLE or 30,
     stateful_step_count=STEPS_PER_EXAMPLE,
     derandomize=not MORE,
     deadline=None,

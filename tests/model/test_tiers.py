@@ -167,7 +167,7 @@ class World:
             self.check()
 
 
-@pytest.mark.parametrize("seed", seeds(300, quick=30))
+@pytest.mark.parametrize("seed", seeds(300, quick=15))
 def test_tasks_and_records_follow_their_version(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     monkeypatch.setattr(limits, "TIER_PART_BYTES", 60_000)
     tiers = Tiers(tmp_path, MemoryRemote("cold", "frozen"))

@@ -1,5 +1,6 @@
 """The disks of a `zapfs server`, started and stopped in this process as its front process does, without workers."""
 
+import hashlib
 import os
 import shutil
 import sqlite3
@@ -8,6 +9,7 @@ from argparse import Namespace
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
+from functools import cache
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -75,6 +77,7 @@ class Machine:
             (root / name).mkdir(parents=True, exist_ok=True)
         monkeypatch.setattr(physical_disks, "backing_of", self._backing_of)
         monkeypatch.setattr(server_places, "_is_mounted", lambda path: not Path(f"{_disk_of(path)}.taken").exists())
+        monkeypatch.setattr(hashlib, "scrypt", cache(hashlib.scrypt))  # or it would take half of each start
         self._monkeypatch = monkeypatch
 
     def _backing_of(self, path: Path) -> Backing:

@@ -3,6 +3,7 @@
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import lru_cache
 from pathlib import Path
 
 from app.adapters.storage import segments
@@ -24,8 +25,12 @@ def name_of(number: int) -> BlobName:
 
 def payload_of(number: int, length: int) -> bytes:
     """Bytes that differ for every number and at every place."""
-    unit = b"%16d" % number
-    return b"".join(unit + b"%16d" % at for at in range(length // 32 + 1))[:length]
+    return _positions(length // 32 + 1).replace(b"#", b"%16d" % number)[:length]
+
+
+@lru_cache(8)
+def _positions(count: int) -> bytes:
+    return (b"#%16d" * count) % tuple(range(count))
 
 
 def device_at(root: Path, **settings: object) -> DeviceFiles:

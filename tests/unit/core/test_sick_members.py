@@ -12,12 +12,17 @@ from app.core.database_members import Action, Data, MemberLineage, Phase, Report
 from app.core.health.database_space import member_space
 from app.core.limits import GIB
 from app.core.sick_members import VOTE_SECONDS_MAX, Link, LinkSample, Reach, Symptom, Vote
+from tests.support.seeds import seeds
 
 Fault = Callable[[float, random.Random], LinkSample | None]
 """The probe that begins at a time."""
 FULL = member_space(0, 100 * GIB)
 LOW = member_space(2 * GIB, 100 * GIB)
 AMPLE = member_space(3 * GIB, 100 * GIB)
+
+
+def slow(*values):
+    return pytest.param(*values, marks=pytest.mark.system)
 
 
 def probe(began_s, seconds, reach=Reach.TRANSFER, round_trip_s=0.001, *, retransmitted=False):
@@ -157,7 +162,7 @@ class Model:
 
 
 @pytest.mark.parametrize("symptom", FAULTS)
-@pytest.mark.parametrize(("names", "sick"), [("abc", "c"), ("abcde", "c"), ("abcde", "de")])
+@pytest.mark.parametrize(("names", "sick"), [("abc", "c"), slow("abcde", "c"), ("abcde", "de")])
 def test_the_majority_excludes_sick_members_and_names_the_symptom(symptom, names, sick):
     model = Model(names)
     model.impair(sick, FAULTS[symptom])
@@ -215,7 +220,7 @@ def test_large_probes_that_time_out_in_a_full_queue_are_no_mtu_mismatch():
 
 
 @pytest.mark.parametrize("fault", [*FAULTS.values(), loss(0.15), loss(0.3), loss(0.5)])
-@pytest.mark.parametrize(("names", "sick"), [("abc", "abc"), ("abc", "bc"), ("abcde", "cde"), ("ab", "b")])
+@pytest.mark.parametrize(("names", "sick"), [slow("abc", "abc"), ("abc", "bc"), slow("abcde", "cde"), ("ab", "b")])
 def test_a_fault_of_most_machines_excludes_none(fault, names, sick):
     model = Model(names)
     model.impair(sick, fault)
@@ -300,7 +305,7 @@ def test_each_return_takes_longer_until_the_member_has_been_well_for_an_hour():
     assert absence() == pytest.approx(first, abs=3)
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", seeds(12, quick=2))
 def test_evictions_at_about_the_same_time_always_leave_a_majority(seed):
     model = Model("abc" if seed % 2 else "abcde", seed)
     dice, names = model.dice, list(model.members)
