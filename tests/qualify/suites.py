@@ -122,6 +122,7 @@ def all_suites(s3_tests: str) -> list[Suite]:
     with_mariadb_11 = f"{PYTHON} -m tests.support.cluster.debian_13"
     return [
         *_system_parts(),
+        _module("faults", "faults"),
         *(Suite(f"python/{each}", f"{PYTHON} -m tests.qualify.clean_clone {each}") for each in PYTHONS),
         Suite("lowest-versions", f"{PYTHON} -m tests.qualify.lowest"),
         *(Suite(f"mysql/{version}", f"make mysql MYSQL={version}") for version in _make_variable("MYSQL")),

@@ -1,0 +1,1 @@
+"""Deliberate faults in the source, each with the test of the gate that must notice it."""
