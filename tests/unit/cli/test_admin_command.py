@@ -19,7 +19,7 @@ from app.cli.admin.commands import ADMIN_COMMANDS, SINGLE_COMMANDS
 from app.cli.admin.overview import TASKS
 from app.cli.command import build_parser
 from app.cli.output import ProgressDisplay, format_fields, format_table
-from tests.support.waiting import wait_until
+from tests.support.waiting import SECONDS_MAX, wait_until
 
 PROFILE = '[home]\nendpoint = "http://127.0.0.1:1"\naccess_key = "AK"\nsecret_key = "s"\n'
 
@@ -280,7 +280,7 @@ def test_ctrl_c_ends_a_command_in_a_line_and_leaves_no_half_backup(tmp_path, lis
         assert connection.recv(1)
         wait_until(lambda: Path(f"/proc/{command.pid}/stat").read_text().rpartition(")")[2].split()[0] == "S")
         command.send_signal(signal.SIGINT)
-        text = command.communicate(timeout=20)[1]
+        text = command.communicate(timeout=SECONDS_MAX)[1]
     assert (command.returncode, len(text.splitlines())) == (130, 1)
     assert list(tmp_path.iterdir()) == []
 
@@ -296,7 +296,7 @@ def test_output_failure_is_not_a_usage_error(listener, out, code, words):
         writer = os.open(out, os.O_WRONLY)
     try:
         with started(listener, "user", "list", stdout=writer) as command:
-            text = command.communicate(timeout=20)[1]
+            text = command.communicate(timeout=SECONDS_MAX)[1]
     finally:
         os.close(writer)
     assert command.returncode == code

@@ -15,6 +15,7 @@ from app.cli.serve.watchdog import Watchdog
 from app.config.values import Bind
 from app.operations.node.data_dir import CannotStart, InvalidSetting
 from app.runtime import service_manager
+from tests.support.waiting import SECONDS_MAX
 
 BACKLOG = 16
 
@@ -70,7 +71,7 @@ def test_a_socket_is_forgotten_once_the_manager_has_closed_its_end_of_the_barrie
         assert fields == ["BARRIER=1"]
         assert process.poll() is None
         os.close(barrier)
-        assert process.communicate(timeout=30)[0] == "free\n"
+        assert process.communicate(timeout=SECONDS_MAX)[0] == "free\n"
 
 
 # --- sockets that are passed on

@@ -23,6 +23,7 @@ from app.runtime.telemetry.audit import (
     search_audit_file,
 )
 from tests.support.server import ROOT
+from tests.support.waiting import SECONDS_MAX
 
 NOW_MS = 1_700_000_000_123
 ENTRY = AuditEntry("admin", NOW_MS, "ID", "admin:X", "arn:aws:zapfs:::x", "arn", "1" * 12, "AK", "127.0.0.1", 200, "")
@@ -148,7 +149,7 @@ def test_lines_of_several_processes_do_not_mix(tmp_path):
     path = tmp_path / "audit.log"
     root = ROOT
     writers = [subprocess.Popen([sys.executable, "-c", WRITER, str(path), name], cwd=root) for name in "abc"]
-    assert [writer.wait(30) for writer in writers] == [0, 0, 0]
+    assert [writer.wait(SECONDS_MAX) for writer in writers] == [0, 0, 0]
     lines = path.read_text().splitlines()
     expected = {f"{name}-{turn}-{number}-" + "x" * 700 for name in "abc" for turn in range(100) for number in range(20)}
     assert len(lines) == 6_000
