@@ -10,7 +10,7 @@ from typing import Final
 import app
 from app.cli.output import print_error
 from app.operations.node.data_dir import CannotStart
-from app.runtime.durable_files import write_durably
+from app.runtime.durable_files import make_directory, write_durably
 
 UNITS: Final = Path("/etc/systemd/system")
 ACTIVE_RELEASE: Final = Path("/opt/zapfs/.venv")
@@ -59,10 +59,10 @@ def install_file(name: str, target: Path, mode: int = 0o644) -> None:
         if present == content:
             return
         copy = Path("/etc/zapfs/replaced", *target.parts[2:])
-        copy.parent.mkdir(parents=True, exist_ok=True)
+        make_directory(copy.parent, parents=True)
         write_durably(copy, present, mode=0o644)
         print_error(f"replacing {target}; its previous version is {copy}")
-    target.parent.mkdir(parents=True, exist_ok=True)
+    make_directory(target.parent, parents=True)
     write_durably(target, content, mode=mode)
 
 

@@ -5,6 +5,7 @@ import errno
 import os
 import threading
 from contextlib import suppress
+from itertools import takewhile
 from pathlib import Path
 from typing import Final
 
@@ -31,6 +32,25 @@ def sync_directory(path: Path) -> None:
         os.fsync(fd)
     finally:
         os.close(fd)
+
+
+def sync_entry(path: Path) -> None:
+    """Make the name of a new file or directory durable, in a parent that an operator has chosen. Raises OSError."""
+    try:
+        sync_directory(path.parent)
+    except PermissionError:  # the parent is writable, but not readable
+        sync_file_system(path)
+    except OSError as error:
+        if error.errno != errno.EINVAL:  # no such sync exists there; `why_unsupported` refuses that place for data
+            raise
+
+
+def make_directory(path: Path, mode: int = 0o777, *, parents: bool = False) -> None:
+    """Create a directory durably, unless it exists. Syncing files in it does not do that. Raises OSError."""
+    missing = list(takewhile(lambda each: not os.path.lexists(each), (path, *path.parents)))
+    path.mkdir(mode, parents=parents, exist_ok=True)
+    for each in missing:
+        sync_entry(each)
 
 
 def sync_file(path: Path) -> None:
@@ -121,6 +141,12 @@ def write_durably(
 def write_shared(path: Path, data: bytes) -> None:
     """As `write_durably`, for a file that several processes or threads may replace at the same time."""
     write_durably(path, data, suffix=f".{threading.get_native_id()}.new")
+
+
+def delete_durably(path: Path) -> None:
+    """Delete a file whose return after a power failure would do harm. Raises OSError."""
+    path.unlink()
+    sync_directory(path.parent)
 
 
 def write_volatile(path: Path, text: str) -> None:

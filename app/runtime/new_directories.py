@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from app.runtime import mounts
-from app.runtime.durable_files import sync_directory, write_whole
+from app.runtime.durable_files import make_directory, sync_directory, write_whole
 from app.runtime.minio_drives import why_in_bucket
 
 _PROBE: Final = ".zapfs-probe-"
@@ -39,7 +39,7 @@ def why_unsuitable(path: Path) -> str:
     """
     if problem := why_misplaced(path):
         return problem
-    path.mkdir(parents=True, exist_ok=True)
+    make_directory(path, parents=True)
     return why_unsupported(path)
 
 

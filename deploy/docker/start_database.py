@@ -30,6 +30,7 @@ def prepare(volume: Path, *, may_convert: bool) -> None:
     if tablespace.is_file():
         _check_conversion(volume, may_convert=may_convert)
         staging.mkdir(parents=True, exist_ok=True)
+        _sync(staging.parent, volume)
         tablespace.rename(staging / SYSTEM_TABLESPACE)
     elif not tablespace.exists() and not staging.exists() and (volume / "mysql").exists():
         raise Refused(f"{volume} contains a MariaDB data directory without {SYSTEM_TABLESPACE}; restore or empty it")

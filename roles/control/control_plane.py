@@ -27,7 +27,7 @@ from app.operations.node.credentials import RootCredentials, command_submitter, 
 from app.operations.node.data_dir import DataDir, InvalidSetting, tolerating_full_disk
 from app.operations.storage import known_devices
 from app.ports.cluster import Cluster, Survivors
-from app.runtime.durable_files import write_durably
+from app.runtime.durable_files import make_directory, sync_directory, write_durably
 from app.services.cluster.backups import BackupCodec, Backups
 from app.services.cluster.disks import found_layout
 from app.services.context import ClockAndIds, CommandSubmitter
@@ -169,7 +169,7 @@ def apply_seed(cluster: Cluster, sealer: Sealer, sources: ClockAndIds, settings:
                 write_durably(done, b"")
         return
     seeded, dry_run = dry_run_seed(cluster.state(), sealer, sources, settings)
-    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    make_directory(directory, 0o700, parents=True)
     write_durably(pending, b"")
     if seeded.keys:
         found = json.loads(kept.read_bytes()) if kept.exists() else {}
@@ -181,6 +181,7 @@ def apply_seed(cluster: Cluster, sealer: Sealer, sources: ClockAndIds, settings:
         if outcome.error:
             raise InvalidSetting(f"iam_seed: {outcome.error}: {outcome.message}")
     pending.replace(done)
+    sync_directory(directory)  # a second run would bring back what was deleted since
     for line in seeded.made:
         say(f"seeded {line}")
     if seeded.keys:

@@ -34,7 +34,7 @@ from app.operations.node.node_directory import NodeDirectory
 from app.ports.cluster import Cluster
 from app.proto import control
 from app.proto import control_pb2 as pb
-from app.runtime.durable_files import write_durably
+from app.runtime.durable_files import delete_durably, make_directory, write_durably
 from app.services.cluster.control_plane import ControlPlane, ManagerMember
 from app.services.cluster.manager_succession import predecessors
 from app.services.kms import KmsKeys
@@ -70,7 +70,7 @@ def raft_config(settings: Settings, member: ManagerMember) -> RaftConfig:
     """How to open the log. When this manager joins, a running one is asked for the others. Raises CannotStart."""
     if not (settings.raft_dir / LOG_NAME).exists():
         _check_listed_managers(settings)
-    settings.raft_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
+    make_directory(settings.raft_dir, 0o700, parents=True)
     start = StartMode.RESUME
     peers: Mapping[str, str] = {}
     if settings.bootstrap:
@@ -181,7 +181,7 @@ class ManagerBootstrap:
         settings = self._config.settings
         if _joining_marker(settings).exists():
             self._join()
-            _joining_marker(settings).unlink()
+            delete_durably(_joining_marker(settings))
         if settings.bootstrap and self._authority.is_leader(self._member.node_id):
             self._found_cluster()
         elif not self._authority.addresses():

@@ -42,6 +42,7 @@ from app.core.limits import (
     STATE_FILE_WRITE_SECONDS_MIN,
 )
 from app.ports.cluster import Cluster
+from app.runtime.durable_files import make_directory
 from app.runtime.telemetry.tolerated import warn_on_error
 
 RunBlocking = Callable[..., Any]
@@ -115,7 +116,7 @@ class StateFileWriter:
         self._turn = threading.Lock()
         self._files = JournaledStateWriter(self._path)
         if create:
-            directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+            make_directory(directory, 0o700, parents=True)
         self._lock = _writer_lock(directory)
         try:
             self._state = self._load_or_create(create)
@@ -214,7 +215,7 @@ class StateFileMirror:
     """Writes the newest state given to `save` to disk, at most once every STATE_FILE_WRITE_SECONDS_MIN."""
 
     def __init__(self, directory: Path, run: RunBlocking = run_in_this_thread) -> None:
-        directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        make_directory(directory, 0o700, parents=True)
         self._path = directory / STATE_FILE
         self._run = run
         self._files = JournaledStateWriter(self._path)

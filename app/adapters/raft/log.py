@@ -25,7 +25,7 @@ from typing import Any, Final, NoReturn, Protocol, overload
 
 from app.adapters.raft.types import NotBootstrapped, RaftCorrupt, StartMode
 from app.core import limits
-from app.runtime.durable_files import write_durably, write_whole
+from app.runtime.durable_files import make_directory, write_durably, write_whole
 
 
 class RaftDisk(Protocol):
@@ -57,7 +57,7 @@ class DirectoryDisk:
     """
 
     def __init__(self, path: Path) -> None:
-        path.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_directory(path, 0o700, parents=True)
         self._directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         self._open: dict[str, int] = {}
 

@@ -33,6 +33,7 @@ from app.adapters.raft.types import (
 )
 from app.core import limits
 from app.core.callbacks import always_zero
+from app.runtime.durable_files import make_directory
 
 EXIT_DISK = 70
 """The process's exit code after an error of the disk or of Raft itself (EX_SOFTWARE)."""
@@ -218,7 +219,7 @@ def _die(reason: str) -> NoReturn:
 
 
 def _lock_directory(config: RaftConfig) -> int:
-    config.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    make_directory(config.directory, 0o700, parents=True)
     fd = os.open(config.directory / "lock", os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)

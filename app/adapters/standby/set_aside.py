@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from app.runtime.abandonment import stop_if_abandoned
-from app.runtime.durable_files import sync_directory
+from app.runtime.durable_files import make_directory, sync_directory
 
 FOLDER: Final = "set-aside"
 
@@ -21,7 +21,7 @@ def set_aside(directory: Path, names: Iterable[str], now_ms: int) -> Path | None
         return None
     target = new_folder(directory, now_ms)
     for name in found:
-        (target / name).parent.mkdir(mode=0o700, exist_ok=True)
+        make_directory((target / name).parent, 0o700)
         stop_if_abandoned()
         (directory / name).rename(target / name)
         sync_directory((target / name).parent)

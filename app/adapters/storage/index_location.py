@@ -20,7 +20,7 @@ from app.adapters.storage.index_walk import RECENT_FILE
 from app.adapters.storage.system_calls import is_full
 from app.core.limits import INDEX_READERS_MAX, MIB, PLACE_SECONDS_MAX
 from app.runtime import disk_space
-from app.runtime.durable_files import sync_directory, sync_file_system
+from app.runtime.durable_files import make_directory, sync_directory, sync_file_system
 from app.runtime.new_directories import why_unsuitable
 from app.runtime.side_thread import call_within
 
@@ -65,7 +65,7 @@ def move_to_overflow(device: DeviceFiles, device_id: str, progress: Progress) ->
     """Free space on a full disk by moving the index to `device.overflow`. False if it has no room there."""
     if device.overflow is None or device.index.is_symlink() or not _has_room(device, device.overflow.parent):
         return False
-    device.overflow.mkdir(mode=0o700, exist_ok=True)
+    make_directory(device.overflow, 0o700)
     target = device.overflow / _own_name(device, device_id)
     _copy_index(device, target, progress)
     _remove_index(device.index, target.name)

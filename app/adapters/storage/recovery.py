@@ -28,7 +28,7 @@ from app.adapters.storage.index_walk import SAVED_FILE, has_recent
 from app.adapters.storage.segment_format import FORMAT
 from app.core.callbacks import do_nothing
 from app.core.errors import Conflict, Corrupt, Full, StoreError, Unavailable
-from app.runtime.durable_files import sync_directory, write_shared
+from app.runtime.durable_files import make_directory, sync_directory, write_shared
 
 MARKER = device_files.MARKER
 
@@ -248,7 +248,7 @@ def _create_directories(device: DeviceFiles) -> None:
     """Create the directory and its marker where they are missing. Raises Corrupt when it is not a ZapFS device."""
     marker = device.root / MARKER
     for directory in (device.root, device.segments):
-        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_directory(directory, 0o700, parents=True)
     if not marker.exists():
         if any(device.segments.iterdir()):
             raise Corrupt(f"{device.root} has segments but no {MARKER}; restore the marker from a backup")

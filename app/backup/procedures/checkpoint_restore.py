@@ -46,7 +46,7 @@ from app.operations.storage import known_devices
 from app.operations.storage.disk_preparation import recover_storage
 from app.operations.storage.known_devices import REMOVED, KnownDevices
 from app.ports.storage import ChunkStore
-from app.runtime.durable_files import sync_directory, sync_file, write_durably
+from app.runtime.durable_files import make_directory, sync_directory, sync_file, write_durably
 from app.runtime.new_directories import is_litter
 from app.runtime.tasks import ThreadPool
 from app.runtime.telemetry.tolerated import warn_on_error
@@ -175,7 +175,7 @@ def _stopped(settings: NodeOptions, current: Path) -> Iterator[DataDir]:
     """Keep the server from starting, and provide an empty staging directory. Raises DataDirInUse."""
     root = settings.data_dir
     data_dir.check_creation("data_dir", root, initialize=True)
-    root.mkdir(parents=True, exist_ok=True)
+    make_directory(root, parents=True)
     names = {path.name for path in root.iterdir() if not is_litter(path.name)} - {data_dir.LOCK}
     if names and not names & {data_dir.MARKER, _STAGE, checkpoints.FOLDER, "metadata", "cluster", "server.json"}:
         raise CannotStart(f"{root} is not empty and not a ZapFS data directory")
@@ -379,15 +379,16 @@ def _install(
         _move(stage.root / name, root / name)
     for objects in (report.lost, report.newer):
         if objects is not None and objects.file is not None:
-            objects.file = objects.file.rename(kept / objects.file.name)
+            objects.file = _move(objects.file, kept / objects.file.name)
     if data_dir.read_owner(root) is None:
         data_dir.create_marker(root, new_id().hex(), now_ms())
     data_dir.create_directories(DataDir(root))
     accept_database(settings, reason, say)
 
 
-def _move(source: Path, target: Path) -> None:
-    target.parent.mkdir(mode=0o700, exist_ok=True)
+def _move(source: Path, target: Path) -> Path:
+    make_directory(target.parent, 0o700)
     source.rename(target)
     sync_directory(target.parent)
     sync_directory(source.parent)
+    return target

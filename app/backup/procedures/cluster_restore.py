@@ -43,7 +43,7 @@ from app.operations.node.data_dir import RESTORING, CannotStart, DataDir
 from app.operations.options import NodeOptions
 from app.ports.cluster import Cluster
 from app.ports.storage import ChunkStore
-from app.runtime.durable_files import write_durably
+from app.runtime.durable_files import make_directory, write_durably
 from app.runtime.tasks import ThreadPool
 from app.services.cluster.state_import import import_refusal, import_state
 
@@ -112,7 +112,7 @@ def restore_into(
 def _workspace(settings: NodeOptions) -> Iterator[Path]:
     """The directory stays after a failure, once it has progress."""
     work = settings.data_dir / RESTORING
-    work.mkdir(mode=0o700, exist_ok=True)
+    make_directory(work, 0o700)
     lock = data_dir.take_lock(work)
     try:
         yield work

@@ -17,6 +17,7 @@ from app.operations.options import StorageOptions
 from app.operations.storage import server_disks, stores
 from app.operations.storage.server_disks import ServerDisks, uses_disks
 from app.ports.storage import ChunkStore
+from app.runtime.durable_files import make_directory, sync_directory, sync_file
 from app.runtime.tasks import ThreadPool
 
 
@@ -31,7 +32,7 @@ class ObjectList:
 
 
 def write_object_list(objects: Iterable[NamedObject], path: Path) -> ObjectList:
-    """Write one JSON object per line; no file if there are no objects. Raises OSError."""
+    """Write one JSON object per line, durably; no file if there are no objects. Raises OSError."""
     found = ObjectList()
     with open(path, "w", encoding="ascii", opener=private_opener) as file:
         for bucket, raw_key, version, size in objects:
@@ -41,14 +42,17 @@ def write_object_list(objects: Iterable[NamedObject], path: Path) -> ObjectList:
             if len(found.first) < OBJECTS_SHOWN_MAX:
                 name = object_name(bucket, raw_key)
                 found.first.append(name if version == "null" else f"{name} ({version})")
-    if not found.count:
+    if found.count:
+        sync_file(path)
+    else:
         path.unlink()
+    sync_directory(path.parent)
     return found
 
 
 def write_control_state(directory: Path, state: ClusterState) -> None:
     """Write a restored control state into a directory that has none, durably. Raises StoreError, OSError."""
-    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    make_directory(directory, 0o700, parents=True)
     with closing(JournaledStateWriter(directory / STATE_FILE)) as files:
         files.replace(with_unconfirmed_deletions(state))
 

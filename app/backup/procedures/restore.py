@@ -44,7 +44,7 @@ from app.operations.node.root_history import RootKeyHistory
 from app.operations.options import NodeOptions
 from app.operations.storage import local_devices
 from app.operations.storage.disk_preparation import prepare_storage
-from app.runtime.durable_files import sync_directory, write_durably
+from app.runtime.durable_files import make_directory, sync_directory, write_durably
 from app.runtime.new_directories import is_litter
 from app.runtime.tasks import ThreadPool
 
@@ -153,7 +153,7 @@ def _claimed(settings: NodeOptions, request: RestoreRequest) -> Iterator[None]:
     data_dir.require_mounted(root, *map(Path, settings.devices))
     _require_empty(settings, request.manifest)
     data_dir.require_suitable(root)
-    (root / RESTORING).mkdir(mode=0o700, parents=True, exist_ok=True)
+    make_directory(root / RESTORING, 0o700, parents=True)
     lock = data_dir.take_lock(root)
     try:
         _require_empty(settings, request.manifest)
@@ -162,6 +162,7 @@ def _claimed(settings: NodeOptions, request: RestoreRequest) -> Iterator[None]:
         data_dir.create_marker(root, new_id().hex(), now_ms())
         give_to_owner(root, [root / data_dir.MARKER])
         shutil.rmtree(root / RESTORING)
+        sync_directory(root)
     except BaseException:
         if not (root / RESTORING / PLAN).exists():  # nothing but `restoring` was written
             shutil.rmtree(root / RESTORING, ignore_errors=True)
@@ -187,7 +188,6 @@ def _prepare_server(
     directory = DataDir(settings.data_dir)
     work = directory.root / RESTORING
     write_durably(work / PLAN, json.dumps(_plan(settings, request.manifest)).encode())
-    sync_directory(directory.root)
     data_dir.create_directories(directory)
     if not master_keys.is_key_configured(settings):
         write_durably(directory.secrets / credentials.MASTER_KEY_FILE, master_keys.key_file_content(keys))

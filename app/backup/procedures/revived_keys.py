@@ -11,6 +11,7 @@ from app.backup.stores.files import private_opener
 from app.core.cluster import AccessKey, Account, ClusterState
 from app.core.limits import OBJECTS_SHOWN_MAX
 from app.operations.node.credentials import RootCredentials
+from app.runtime.durable_files import sync_directory, sync_file
 
 KEYS_FILE: Final = "restored-keys.jsonl"
 
@@ -63,7 +64,7 @@ def active_secrets(state: ClusterState, sealer: Sealer) -> dict[str, str]:
 
 
 def report_keys(backup: ClusterState, restored: ClusterState, path: Path) -> list[str]:
-    """Lines about the keys that were active in a backup. All are written to `path`. Raises OSError."""
+    """Lines about the keys that were active in a backup. All are written to `path`, durably. Raises OSError."""
     working = {(held.key.access_key, held.key.created_ms) for held in active_keys(restored)}
     revived = []
     disabled = 0
@@ -77,6 +78,8 @@ def report_keys(backup: ClusterState, restored: ClusterState, path: Path) -> lis
                 revived.append(f"  {key.access_key} ({held.holder})")
             else:
                 disabled += 1
+    sync_file(path)
+    sync_directory(path.parent)
     if not revived:
         return [f"access keys of the backup that no longer work: {disabled}; {path} lists them"]
     return [

@@ -28,7 +28,7 @@ from app.core.errors import Conflict, Missing, StoreError, Unavailable
 from app.core.foreign_text import shell_word
 from app.operations.clock import now_ms
 from app.operations.node.data_dir import tolerating_full_disk
-from app.runtime.durable_files import write_durably
+from app.runtime.durable_files import make_directory, write_durably
 from app.runtime.outage_retries import OutageRetries
 from app.runtime.tasks import ThreadPool
 from app.services.isolation import ISOLATED, is_isolated
@@ -181,7 +181,7 @@ def lock_holder(data_dir: Path) -> Iterator[str]:
     if not holder.endswith(place):
         holder = socket.gethostname() + place
         with tolerating_full_disk():
-            file.parent.mkdir(mode=0o700, exist_ok=True)
+            make_directory(file.parent, 0o700)
             write_durably(file, holder.encode(errors="replace"))
     try:
         yield holder

@@ -20,6 +20,7 @@ from app.backup.stores.snapshot import file_digest
 from app.core.errors import Corrupt
 from app.core.limits import MIB
 from app.runtime.abandonment import stop_if_abandoned
+from app.runtime.durable_files import sync_directory
 
 FOLDER: Final = "checkpoints"
 MANIFEST: Final = "checkpoint.json"
@@ -132,7 +133,9 @@ def _read_database(directory: Path) -> Iterator[bytes]:
 
 def remove_copy(directory: Path) -> None:
     """Delete one copy. An interruption leaves no directory that looks like a checkpoint."""
-    shutil.rmtree(directory.rename(directory.with_name(directory.name + PARTIAL)))
+    partial = directory.rename(directory.with_name(directory.name + PARTIAL))
+    sync_directory(directory.parent)
+    shutil.rmtree(partial)
 
 
 def expired(own: Sequence[Checkpoint], retention: Retention) -> list[Checkpoint]:

@@ -13,7 +13,7 @@ from typing import Any, Final, Protocol
 
 from app.core.errors import Conflict, Corrupt, DestinationOutage, DestinationRefusal, Full, Missing, Unavailable
 from app.core.limits import MIB
-from app.runtime.durable_files import sync_directory, write_durably
+from app.runtime.durable_files import delete_durably, sync_directory, write_durably
 from app.runtime.minio_drives import why_in_bucket
 from app.runtime.new_directories import is_litter
 from app.runtime.physical_disks import backing_of
@@ -208,8 +208,7 @@ class DirectoryFiles:
     def _remove(self, path: Path) -> None:
         self._require_mounted()
         with suppress(FileNotFoundError):
-            path.unlink()
-            sync_directory(path.parent)
+            delete_durably(path)
 
     def _require_mounted(self) -> None:
         if not os.path.samestat(self._root.stat(), self._identity):

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from app.backup.stores.files import translating_os_errors
+from app.runtime.durable_files import make_directory
 
 _DIRECTORY: Final = os.O_RDONLY | os.O_DIRECTORY
 _NEW_FILE: Final = os.O_WRONLY | os.O_CREAT | os.O_EXCL
@@ -53,7 +54,7 @@ class OutputDirectory:
         self._root = root
         self._unsynced: tuple[Sequence[bytes], int] | None = None  # the directory of the last file
         with translating_os_errors(root):
-            root.mkdir(mode=0o700, parents=True, exist_ok=True)
+            make_directory(root, 0o700, parents=True)
             self._descriptor = os.open(root, _DIRECTORY)
 
     def close(self) -> None:

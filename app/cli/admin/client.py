@@ -53,6 +53,7 @@ from app.core.foreign_text import Verbatim, printable
 from app.core.typed_text import parse_toml
 from app.operations.node import server_places
 from app.operations.node.data_dir import MARKER, CannotStart, DataDir, is_stopped
+from app.runtime.durable_files import sync_entry
 from roles.node import server_address, tls
 from roles.node.server_address import ServerAddress
 
@@ -419,6 +420,7 @@ def _write(file: Any, content: bytes, path: Path) -> None:
         while left:
             left = left[file.write(left) :]
         os.fsync(file.fileno())
+        sync_entry(path)
     except OSError as error:
         raise OSError(error.errno, error.strerror, str(path)) from error
 

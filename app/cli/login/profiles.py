@@ -9,7 +9,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Final
 
-from app.runtime.durable_files import write_durably
+from app.runtime.durable_files import make_directory, write_durably
 
 _NAME: Final = re.compile(r"\w[\w.@+-]{0,63}")
 
@@ -88,7 +88,7 @@ def save_login(profile: str, login: SavedLogin) -> None:
 def locked(profile: str) -> Iterator[None]:
     """Exclude other processes, because an issuer may accept each refresh token only once. Raises OSError."""
     path = _path(profile).with_suffix(".lock")
-    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    make_directory(path.parent, 0o700, parents=True)
     with path.open("a") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         yield

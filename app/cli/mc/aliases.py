@@ -10,7 +10,7 @@ from app.cli.mc.call import LEGACY_ALIAS, POLL_SECONDS, Call, Failed, McCommand,
 from app.cli.output import print_error
 from app.core.errors import Unavailable
 from app.core.foreign_text import Verbatim
-from app.runtime.durable_files import write_durably
+from app.runtime.durable_files import make_directory, write_durably
 
 
 def key_pair(given: list[str]) -> tuple[str, str]:
@@ -20,7 +20,7 @@ def key_pair(given: list[str]) -> tuple[str, str]:
 
 
 def _save(call: Call, aliases: dict[str, dict[str, str]]) -> None:
-    call.config.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    make_directory(call.config.parent, 0o700, parents=True)
     write_durably(call.config, json.dumps({"version": "10", "aliases": aliases}).encode())
 
 

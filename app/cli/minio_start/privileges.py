@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from app.config.settings import SETTINGS, Settings
-from app.runtime.durable_files import sync_directory
+from app.runtime.durable_files import make_directory, sync_directory
 from app.runtime.minio_drives import HIDDEN, MINIO_SYSTEM
 from app.runtime.process import become_user
 
@@ -26,7 +26,7 @@ def drop_privileges(settings: Settings) -> str:
     if not existing and not (settings.initialize and settings.data_dir.name in (HIDDEN, "zapfs-server")):
         return f"{settings.data_dir} does not exist"
     for directory in () if existing else own:
-        directory.parent.mkdir(parents=True, exist_ok=True)
+        make_directory(directory.parent, parents=True)
     status = (existing[0] if existing else settings.data_dir.parent).stat()
     if existing and status.st_uid == 0:
         return f"{existing[0]} belongs to root"

@@ -25,7 +25,7 @@ from app.operations.clock import now_ms
 from app.operations.node import credentials
 from app.operations.node.data_dir import DataDir
 from app.operations.node.node_directory import NodeDirectory, NodeRecord
-from app.runtime.durable_files import sync_directory, write_durably
+from app.runtime.durable_files import delete_durably, make_directory, sync_directory, write_durably
 from roles.node import tls
 
 
@@ -108,7 +108,7 @@ def join_cluster(settings: Settings, token: TokenText, name: str, address: str, 
     write_durably(key_file, private_key)
     grant = client.join(request)
     _save(directory, grant.secrets, grant.roster, _record(settings, public_key, grant.secrets, migrated_by=release))
-    key_file.unlink()  # with it and the token, the secrets could be fetched again
+    delete_durably(key_file)  # with it and the token, the secrets could be fetched again
 
 
 def _record(
@@ -128,7 +128,7 @@ def _record(
 def _create_directory(settings: Settings) -> NodeDirectory:
     if not settings.data_dir.exists():
         mask = os.umask(0o022)  # the service's user must be able to pass through new parents
-        settings.data_dir.parent.mkdir(parents=True, exist_ok=True)
+        make_directory(settings.data_dir.parent, parents=True)
         os.umask(mask)
         settings.data_dir.mkdir(mode=0o700)
         sync_directory(settings.data_dir.parent)

@@ -31,7 +31,7 @@ from app.operations.clock import now_ms
 from app.operations.node import credentials
 from app.operations.node.data_dir import CannotStart, DataDir, InvalidSetting
 from app.operations.node.node_directory import NodeDirectory
-from app.runtime.durable_files import write_durably
+from app.runtime.durable_files import make_directory, write_durably
 from app.runtime.new_directories import is_litter
 from roles.node import tls
 from roles.node.gateway_urls import outward_address
@@ -66,7 +66,7 @@ def enrol(given: argparse.Namespace, settings: Settings) -> None:
     else:
         _join(given, settings)
     if given.verb == "init" and given.tokens_to and directory.tokens_file.exists():
-        given.tokens_to.mkdir(parents=True, exist_ok=True)
+        make_directory(given.tokens_to, parents=True)
         for number, token in enumerate(directory.tokens_file.read_text().split(), 1):
             write_durably(given.tokens_to / f"token-{number}", f"{token}\n".encode())
 

@@ -24,7 +24,7 @@ from app.core.database_members import Data, MemberLineage
 from app.core.errors import Corrupt, Missing, StoreError
 from app.operations.node.data_dir import DataDir
 from app.operations.node.node_directory import NodeDirectory
-from app.runtime.durable_files import sync_directory
+from app.runtime.durable_files import delete_durably
 
 
 def main(root: Path) -> int:
@@ -38,8 +38,7 @@ def main(root: Path) -> int:
         _branch_database(root)
         directory.write_record(replace(record, needs_pause=True))
         directory.write_roster(_rewrite_log(root, own, roster))
-        directory.alone_file.unlink()
-        sync_directory(root)
+        delete_durably(directory.alone_file)
     except (StoreError, RaftError, OSError) as error:
         print_error(str(error))
         return 1

@@ -19,7 +19,7 @@ from app.cli.node.restart import Restart
 from app.cli.output import print_error
 from app.operations.node.data_dir import CannotStart
 from app.runtime import service_manager
-from app.runtime.durable_files import write_durably
+from app.runtime.durable_files import delete_durably, write_durably
 
 _POLL_SECONDS: Final = 1.0
 _FETCH_SECONDS_MAX: Final = 30.0
@@ -68,7 +68,7 @@ def _continue_alone(plan: MachinePlan) -> None:
     request = plan.directory.alone_file
     if request.read_bytes() != _BEGUN:
         if others := responding_voters(plan):
-            request.unlink()
+            delete_durably(request)
             print_error(f"this machine does not continue alone, because {others[0].name} responds again")
             return
         write_durably(request, _BEGUN)

@@ -40,7 +40,7 @@ from app.core.callbacks import do_nothing
 from app.core.limits import MEMBER_PORTS
 from app.operations.node import credentials
 from app.operations.node.data_dir import CannotStart, DataDir
-from app.runtime.durable_files import write_durably
+from app.runtime.durable_files import make_directory, write_durably
 from app.runtime.process import die_with_parent
 
 # --- the plan: directory, secrets, addresses, and a settings file for each node
@@ -143,7 +143,7 @@ def claim_directory(root: Path) -> int:
     """Create the directory, readable by this user only, and lock it. Returns the lock's descriptor. Raises
     CannotStart."""
     try:
-        root.mkdir(parents=True, exist_ok=True, mode=0o700)
+        make_directory(root, 0o700, parents=True)
         others = (
             [path.name for path in root.iterdir() if path.name != "lock"] if not (root / PLAN_FILE).exists() else []
         )

@@ -27,6 +27,7 @@ from app.operations.node import server_places
 from app.operations.node.data_dir import MARKER, DataDir
 from app.operations.node.server_places import Survey
 from app.operations.options import NodeOptions
+from app.runtime.durable_files import make_directory, sync_directory, sync_file
 from app.runtime.side_thread import call_within
 from migrations.run import migrate_sqlite
 
@@ -44,7 +45,7 @@ def accept_database(
     survey = survey or server_places.survey_places(settings, is_accepting=True)
     survey = replace(survey, record=survey.record and absent_disks.without_doubt(survey.record))
     database = directory.database
-    database.parent.mkdir(exist_ok=True)
+    make_directory(database.parent)
     with closing(LogFiles(database.parent)) as logs:
         logs.settle()
     _keep_log(directory, say)
@@ -111,10 +112,11 @@ def _keep_log(directory: DataDir, say: Callable[[str], object]) -> None:
     log = Path(f"{directory.database}-wal")
     if log.exists() and log.stat().st_size:
         kept = aside.new_folder(directory.root, now_ms()) / DATABASE_FOLDER
-        kept.mkdir()
+        make_directory(kept)
         for path in (directory.database, log):
             with suppress(FileNotFoundError):
-                shutil.copy(path, kept)
+                sync_file(Path(shutil.copy(path, kept)))
+        sync_directory(kept)
         say(f"the original database and its log are kept in {kept.parent}")
 
 

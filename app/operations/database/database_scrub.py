@@ -32,7 +32,7 @@ from app.operations.database.state_files import MASTER_KEY
 from app.operations.node.data_dir import DataDir
 from app.operations.options import NodeOptions
 from app.operations.storage.database_status import ScrubReport, write_report
-from app.runtime.durable_files import sync_directory
+from app.runtime.durable_files import make_directory, sync_directory
 from app.runtime.side_thread import SideCall, SideThread
 from app.runtime.telemetry.tolerated import warn, warn_on_error
 
@@ -82,7 +82,7 @@ class HeldFiles:
         for path in set(self.lost()) & set(self._rescued):
             root = self._directory.root
             kept = set_aside.set_aside(root, [str(path.relative_to(root))], now_ms())
-            path.parent.mkdir(exist_ok=True)
+            make_directory(path.parent)
             with open(self._held[path], "rb", closefd=False) as source, path.open("wb") as target:
                 shutil.copyfileobj(source, target)
                 target.flush()

@@ -23,7 +23,7 @@ from app.operations.node.credentials import HISTORY_FILE
 from app.operations.node.data_dir import MARKER, DataDir, InvalidSetting, is_marker
 from app.operations.options import NodeOptions
 from app.operations.storage import known_devices
-from app.runtime.durable_files import write_durably
+from app.runtime.durable_files import make_directory, write_durably
 from app.runtime.telemetry.tolerated import warn_on_error
 
 MASTER_KEY: Final = f"{SECRETS}/{credentials.MASTER_KEY_FILE}"
@@ -147,5 +147,5 @@ def restore_files(directory: Path, files: dict[str, bytes | None]) -> None:
     set_aside(directory, files, now_ms())
     for name, data in files.items():
         if data is not None:
-            (directory / name).parent.mkdir(mode=0o700, exist_ok=True)
+            make_directory((directory / name).parent, 0o700)
             write_durably(directory / name, data)

@@ -17,7 +17,7 @@ from pathlib import Path
 from app.core.foreign_text import shell_word
 from app.core.limits import MIB
 from app.runtime import disk_space
-from app.runtime.durable_files import sync_directory, sync_file_system, write_durably
+from app.runtime.durable_files import make_directory, sync_directory, sync_file_system, write_durably
 from app.runtime.minio_drives import why_in_bucket
 from app.runtime.mounts import missing_mount
 from app.runtime.new_directories import is_litter, why_unsuitable
@@ -382,7 +382,7 @@ def tolerating_full_disk() -> Iterator[None]:
 
 def _check_writable(root: Path) -> None:
     try:
-        root.mkdir(parents=True, exist_ok=True)
+        make_directory(root, parents=True)
     except OSError as error:
         if isinstance(error, PermissionError) and root.name.startswith(".") and os.path.isdir(root.parent):
             raise CannotStart(f"volume {root.parent} is not writable: {_why_not_writable(root.parent)}") from error

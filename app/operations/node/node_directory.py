@@ -12,7 +12,7 @@ from app.core.errors import Corrupt
 from app.core.placement.machine_check import MachineCheck
 from app.core.typed_json import OMITTED_IF_DEFAULT, from_json_reader, to_json
 from app.operations.node.data_dir import DataDir
-from app.runtime.durable_files import sync_directory, write_durably, write_volatile
+from app.runtime.durable_files import delete_durably, write_durably, write_volatile
 
 _Record = TypeVar("_Record")
 _RECEIVED: Final = "roster.json"
@@ -114,8 +114,7 @@ class NodeDirectory:
     def write_roster(self, roster: Roster) -> None:
         write_durably(self.root / "roster.json", _encode(roster).encode())
         if (moves := self.read_moves()) and roster.moved(moves) == roster:
-            (self.root / _MOVES).unlink()
-            sync_directory(self.root)
+            delete_durably(self.root / _MOVES)
 
     def read_moves(self) -> tuple[Move, ...]:
         """The new addresses that the managers have not committed yet, as far as this machine knows."""

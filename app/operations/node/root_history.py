@@ -13,7 +13,7 @@ from app.core.limits import ROOT_CREDENTIALS_REMEMBERED
 from app.operations.node import credentials
 from app.operations.node.credentials import RootCredentials
 from app.operations.node.data_dir import tolerating_full_disk
-from app.runtime.durable_files import write_durably
+from app.runtime.durable_files import make_directory, write_durably
 
 _SAME_MOMENT_MS: Final = 1_000
 
@@ -86,7 +86,7 @@ class RootKeyHistory:
         """Write the file if something changed. Raises OSError."""
         self._pairs.restored = state.restored
         if asdict(self._pairs) != self._read:
-            self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            make_directory(self._path.parent, 0o700, parents=True)
             with tolerating_full_disk():
                 write_durably(self._path, json.dumps(asdict(self._pairs), indent=1).encode() + b"\n")
 

@@ -26,6 +26,7 @@ from app.operations.node.data_dir import CannotStart, DataDir, InvalidSetting
 from app.operations.options import SameOptions, StorageOptions
 from app.runtime import mounts
 from app.runtime.abandonment import stop_if_abandoned
+from app.runtime.durable_files import make_directory
 from app.runtime.side_thread import SideThread, call_all, call_within
 
 FOLDER: Final = "server"
@@ -352,7 +353,7 @@ def claim_place(place: str, record: ServerRecord, database_id: str) -> bool:
     if has_marker and not (path.parent / _DEVICE_MARKER).exists():  # an empty mount point
         return False
     stop_if_abandoned()
-    path.mkdir(exist_ok=True, mode=0o700)
+    make_directory(path, 0o700)
     records.write_record(path, place, record)
     return True
 

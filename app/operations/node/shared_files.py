@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from app.core.cluster.shared_settings import SettingValues
-from app.runtime.durable_files import sync_directory, write_durably
+from app.runtime.durable_files import make_directory, write_durably
 
 FILE_MARK: Final = "@shared/"
 """In a value, it stands for the directory of the files, which differs between machines."""
@@ -22,9 +22,8 @@ def expanded(shared: SettingValues, files: Path) -> dict[str, Any]:
 
 
 def write_files(shared: SettingValues, directory: Path) -> None:
-    if shared.files and not directory.exists():
-        directory.mkdir(mode=0o700)
-        sync_directory(directory.parent)
+    if shared.files:
+        make_directory(directory, 0o700)
     for name, content in shared.files.items():
         path = directory / Path(name).name
         if not path.exists() or path.read_bytes() != content:
@@ -33,7 +32,7 @@ def write_files(shared: SettingValues, directory: Path) -> None:
 
 def export(shared: SettingValues, directory: Path) -> Path:
     """Write a settings file, and the files that it names, into a directory. Returns that file."""
-    directory.mkdir(mode=0o700, exist_ok=True)
+    make_directory(directory, 0o700)
     write_files(shared, directory)
     values = expanded(shared, directory)
     file = directory / "settings.toml"

@@ -13,7 +13,7 @@ from typing import Final
 
 from app.core.health import codes
 from app.core.health.conditions import Condition
-from app.runtime.durable_files import write_shared
+from app.runtime.durable_files import delete_durably, write_shared
 from app.services.census.suspects import Suspect
 
 _FILE: Final = "unreadable.json"
@@ -48,7 +48,7 @@ def hand_over(data_dir: Path, queue: Callable[[Sequence[Suspect]], None]) -> boo
 def acknowledge(data_dir: Path) -> None:
     """Stop reporting the objects that were only counted. Raises OSError."""
     if (data_dir / _FILE).exists():
-        (data_dir / _FILE).unlink()
+        delete_durably(data_dir / _FILE)
 
 
 def conditions(data_dir: Path) -> list[Condition]:
