@@ -5,6 +5,7 @@ and it is written again only when the new copy is durable. `joining.json`, outsi
 before a join, so that an interrupted transfer is recognized even if it has deleted only some of them.
 """
 
+import errno
 import json
 import shutil
 from contextlib import suppress
@@ -14,7 +15,7 @@ from typing import Final
 
 from app.core.database_members import Data, MemberLineage
 from app.core.health.database_space import DatabaseSpace, member_space
-from app.runtime.durable_files import sync_directory, sync_file_system, write_shared
+from app.runtime.durable_files import make_directory, sync_directory, sync_file_system, write_shared
 from app.runtime.mounts import missing_mount
 
 _TABLE_FILES: Final = ("ibdata1", "ib_logfile0", "*/*.ibd", "*/*.frm", "*/*.MA[DI]")
@@ -70,7 +71,7 @@ class MemberDirectory:
         """Record that the data may be replaced from now on."""
         if not self._entries() and (problem := missing_mount(self.data)):
             raise OSError(problem)
-        self.data.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_directory(self.data, 0o700, parents=True)
         tables = [str(path.relative_to(self.data)) for pattern in _TABLE_FILES for path in self.data.glob(pattern)]
         write_shared(self._joining, json.dumps({"directory": str(self.data.resolve()), "files": tables}).encode())
 
@@ -96,9 +97,11 @@ class MemberDirectory:
         self.begin_copy()
         target = self.root / "set-aside" / name
         target.mkdir(mode=0o700, parents=True)
-        for entry in self._entries():
-            shutil.move(entry, target)
+        copied = [entry for entry in self._entries() if not _rename_or_copy(entry, target / entry.name)]
         sync_file_system(target)
+        for entry in copied:
+            shutil.rmtree(entry) if _is_directory(entry) else entry.unlink()
+        sync_directory(self.data)
         return target
 
     def saved_position(self, history: str) -> int:
@@ -126,3 +129,22 @@ class MemberDirectory:
 
     def _entries(self) -> list[Path]:
         return [entry for entry in self.data.iterdir() if entry.name not in _IGNORED] if self.data.exists() else []
+
+
+def _rename_or_copy(source: Path, target: Path) -> bool:
+    """False if it was copied to another file system. The source must then stay until the copy is durable."""
+    try:
+        source.rename(target)
+    except OSError as error:
+        if error.errno != errno.EXDEV:
+            raise
+        if _is_directory(source):
+            shutil.copytree(source, target, symlinks=True)
+        else:
+            shutil.copy2(source, target, follow_symlinks=False)
+        return False
+    return True
+
+
+def _is_directory(path: Path) -> bool:
+    return path.is_dir() and not path.is_symlink()
