@@ -30,7 +30,7 @@ from tests.support.cluster.guard import no_cluster
 from tests.support.scheduling import BySharing, write_units
 from tests.support.work_units import Part, part_of, units_of
 
-pytest_plugins = ["tests.support.descriptors"]
+pytest_plugins = ["tests.support.descriptors", "tests.support.storage.durability"]
 
 # Every run tries the same examples, and a busy machine fails none of them. `--hypothesis-profile=default` tries others.
 settings.register_profile(

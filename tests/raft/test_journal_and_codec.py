@@ -129,20 +129,6 @@ def test_an_error_of_the_disk_ends_the_node_and_is_not_tried_again(written, log_
         log.sync()
 
 
-def test_everything_is_on_the_disk_before_a_call_returns(tmp_path, monkeypatch):
-    calls = []
-    for name in ("write", "fsync", "fdatasync"):
-        real = getattr(os, name)
-        monkeypatch.setattr(os, name, lambda *a, name=name, real=real: calls.append(name) or real(*a))
-    disk = DirectoryDisk(tmp_path)
-    disk.replace("file", b"one")
-    assert calls == ["write", "fsync", "fsync"], "the file, then its directory"
-    calls.clear()
-    disk.append("file", b"two")
-    assert calls == ["write", "fdatasync"]
-    disk.close()
-
-
 def test_entries_in_memory_are_one_write_however_many_they_are(written, log_of, monkeypatch):
     log = log_of(written)
     calls = []
