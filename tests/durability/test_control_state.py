@@ -64,10 +64,11 @@ def test_copy_of_the_managers_state_is_durable(durable, writer, tmp_path):
     assert read_recovered_state(tmp_path / "gateway/cluster") == writer.state()
 
 
-def test_seed_is_applied_only_once(durable, writer, tmp_path):
-    (seed := tmp_path / "iam.toml").write_text(
-        '[[account]]\nname = "first"\naccess_key = "FIRSTKEY"\nsecret_key = "first-secret"\n'
-    )
+@pytest.mark.parametrize(
+    "keys", ["", 'access_key = "FIRSTKEY"\nsecret_key = "first-secret"'], ids=["generated", "given"]
+)
+def test_seed_is_applied_only_once(durable, writer, tmp_path, keys):
+    (seed := tmp_path / "iam.toml").write_text(f'[[account]]\nname = "first"\n{keys}')
     settings = Settings(data_dir=tmp_path, iam_seed=seed)
 
     def submit(command):
