@@ -11,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from app.config import values as form
 from app.core.limits import SECRET_FILE_BYTES_MAX
 from app.core.typed_text import decode_text, parse_secret
 
@@ -33,7 +34,7 @@ def read_secret_files(layer: SettingsLayer, secrets: Iterable[str], mistakes: li
             mistakes.append(f"{source}: {found[name][0]} is also set; remove one of them")
             continue
         try:
-            found[name] = source, read_secret_file(Path(str(path)).expanduser(), private=True, name=name)
+            found[name] = source, read_secret_file(form.path(str(path)), private=True, name=name)
         except FileNotFoundError:
             mistakes.append(f"{source}: {path} does not exist")
         except ValueError as error:

@@ -5,8 +5,8 @@ message must not quote the value: it may be a secret.
 """
 
 import base64
-import binascii
 import ipaddress
+import os
 import re
 from collections.abc import Callable
 from contextlib import suppress
@@ -56,9 +56,29 @@ def text(value: object) -> str:
 
 
 def path(value: object) -> Path:
-    if not text(value):
+    given = _trimmed_path(value)
+    if not given:
         raise ValueError("must not be empty")
-    return Path(text(value)).expanduser().absolute()
+    if "\0" in given:
+        raise ValueError("must not contain a null character")
+    try:
+        return Path(given).expanduser().absolute()
+    except RuntimeError:
+        raise ValueError("begins with ~, but that user has no home directory; use an absolute path") from None
+
+
+def _trimmed_path(value: object) -> str:
+    """Without white space around it, unless that path exists: releases up to 0.6.0 may have stored data there."""
+    given = text(value)
+    return given if given != given.strip() and os.path.lexists(os.path.expanduser(given)) else given.strip()
+
+
+def _entries(value: object, expected: str, separator: str = ",") -> tuple[str, ...]:
+    """The trimmed entries of a list of strings, or of text that the pattern `separator` splits, without empty ones."""
+    items = re.split(separator, value) if isinstance(value, str) else value
+    if not isinstance(items, list | tuple) or not all(isinstance(item, str) for item in items):
+        raise ValueError(f"must be a list of {expected}")
+    return tuple(item.strip() for item in items if item.strip())
 
 
 def bind(value: object) -> Bind:
@@ -147,10 +167,7 @@ def some_of(*choices: str) -> Callable[[object], tuple[str, ...]]:
     """Parses a list of some of the choices, or text with commas between them; letter case does not matter."""
 
     def parse(value: object) -> tuple[str, ...]:
-        items = value.split(",") if isinstance(value, str) else value
-        if not isinstance(items, list | tuple) or not all(isinstance(item, str) for item in items):
-            raise ValueError(f"must be a list of {', '.join(choices)}")
-        names = dict.fromkeys(item.strip().lower() for item in items if item.strip())
+        names = dict.fromkeys(item.lower() for item in _entries(value, ", ".join(choices)))
         if not names or not names.keys() <= set(choices):
             raise ValueError(f"must contain one or more of {', '.join(choices)}")
         return tuple(names)
@@ -160,10 +177,7 @@ def some_of(*choices: str) -> Callable[[object], tuple[str, ...]]:
 
 def host_names(value: object) -> tuple[str, ...]:
     """A list of host or region names, or text with commas between them."""
-    items = value.split(",") if isinstance(value, str) else value
-    if not isinstance(items, list | tuple) or not all(isinstance(item, str) for item in items):
-        raise ValueError("must be a list of names")
-    names = tuple(item.strip().lower() for item in items if item.strip())
+    names = tuple(item.lower() for item in _entries(value, "names"))
     if not all(re.fullmatch(r"[a-z0-9]([a-z0-9._-]{0,251}[a-z0-9])?", name) for name in names):
         raise ValueError("contains an entry that is not a host or region name")
     return names
@@ -171,10 +185,7 @@ def host_names(value: object) -> tuple[str, ...]:
 
 def bucket_names(value: object) -> tuple[str, ...]:
     """A list of names for new buckets, or text with commas or white space between them."""
-    items = re.split(r"[,\s]+", value) if isinstance(value, str) else value
-    if not isinstance(items, list | tuple) or not all(isinstance(item, str) for item in items):
-        raise ValueError("must be a list of bucket names")
-    names = tuple(dict.fromkeys(item.strip() for item in items if item.strip()))
+    names = tuple(dict.fromkeys(_entries(value, "bucket names", r"[,\s]+")))
     for name in names:
         from app.core.s3.buckets import check_bucket_name  # loads the XML grammars, which most commands do not need
 
@@ -208,11 +219,9 @@ def origin_patterns(value: object) -> tuple[str, ...]:
 
 def networks(value: object) -> tuple[str, ...]:
     """A list of networks, or text with commas between them."""
-    items = value.split(",") if isinstance(value, str) else value
-    if not isinstance(items, list | tuple) or not all(isinstance(item, str) for item in items):
-        raise ValueError("must be a list of networks")
+    items = _entries(value, "networks")
     try:
-        return tuple(str(ipaddress.ip_network(item.strip())) for item in items if item.strip())
+        return tuple(str(ipaddress.ip_network(item)) for item in items)
     except ValueError:
         raise ValueError("contains an entry that is not a network such as 10.0.0.0/8") from None
 
@@ -230,10 +239,8 @@ def storage_classes(value: object) -> tuple[str, ...]:
 
 def notification_targets(value: object) -> tuple[str, ...]:
     """A list of "ARN URL" or "ARN URL TOKEN_FILE", or text with commas between them."""
-    items = re.split(r",(?=\s*(?:arn:|,|$))", value) if isinstance(value, str) else value
-    if not isinstance(items, list | tuple) or not all(isinstance(item, str) for item in items):
-        raise ValueError("must be a list of targets")
-    targets = tuple(" ".join(item.split()) for item in items if item.strip())
+    items = _entries(value, "targets", r",(?=\s*(?:arn:|,|$))")
+    targets = tuple(" ".join(item.split()) for item in items)
     for target in targets:
         if not re.fullmatch(r"arn:[^ ]+:[^ ]+ [A-Za-z]+://[^ /]+[^ ]*( [^ ]+)?", target):
             raise ValueError("contains an entry that is not ARN URL [TOKEN_FILE]")
@@ -258,20 +265,16 @@ def _check_broker(arn: str, url: str, *, has_file: bool) -> None:
 
 def account_restrictions(value: object) -> tuple[str, ...]:
     """A list of "RESOURCE ACCOUNT...", or text with commas between them."""
-    items = value.split(",") if isinstance(value, str) else value
-    if not isinstance(items, list | tuple) or not all(isinstance(item, str) for item in items):
-        raise ValueError("must be a list of restrictions")
+    items = _entries(value, "restrictions")
     if any(len(item.split()) == 1 for item in items):
         raise ValueError("contains an entry without an account; separate the accounts of one entry with spaces")
-    return tuple(" ".join(item.split()) for item in items if item.strip())
+    return tuple(" ".join(item.split()) for item in items)
 
 
 def kms_services(value: object) -> tuple[str, ...]:
     """A list of "NAME URL TOKEN_FILE", or text with commas between them."""
-    items = value.split(",") if isinstance(value, str) else value
-    if not isinstance(items, list | tuple) or not all(isinstance(item, str) for item in items):
-        raise ValueError("must be a list of services")
-    services = tuple(" ".join(item.split()) for item in items if item.strip())
+    items = _entries(value, "services")
+    services = tuple(" ".join(item.split()) for item in items)
     for service in services:
         if not re.fullmatch(r"[a-z0-9][a-z0-9-]{0,63} [^ ]+ [^ ]+", service):
             raise ValueError("contains an entry that is not NAME URL TOKEN_FILE")
@@ -338,7 +341,7 @@ def key32(value: object) -> bytes:
         return value
     try:
         key = base64.b64decode(text(value), validate=True)
-    except binascii.Error:
+    except ValueError:
         key = b""
     if len(key) != 32:
         raise ValueError("must be 32 bytes in base64")
@@ -368,7 +371,7 @@ def bucket_url(value: object) -> str:
 
 def backup_destination(value: object) -> str:
     """A directory or a bucket for server backups, normalized."""
-    return str(parse_destination(text(value), str(Path.cwd())))
+    return str(parse_destination(_trimmed_path(value), str(Path.cwd())))
 
 
 def node_id(value: object) -> str:
@@ -398,18 +401,12 @@ def address(value: object) -> str:
 
 def addresses(value: object) -> tuple[str, ...]:
     """A list of HOST:PORT, or text with commas between them."""
-    items = value.split(",") if isinstance(value, str) else value
-    if not isinstance(items, list | tuple):
-        raise ValueError("must be a list of HOST:PORT")
-    return tuple(dict.fromkeys(address(item.strip()) for item in items if item.strip()))
+    return tuple(dict.fromkeys(map(address, _entries(value, "HOST:PORT"))))
 
 
 def database_members(value: object) -> tuple[str, ...]:
     """A list of HOST[:PORT], or text with commas between them. The port defaults to MariaDB's."""
-    items = value.split(",") if isinstance(value, str) else value
-    if not isinstance(items, list | tuple) or not all(isinstance(item, str) for item in items):
-        raise ValueError("must be a list of HOST:PORT")
-    named = [item.strip().lower() for item in items if item.strip()]
+    named = [item.lower() for item in _entries(value, "HOST:PORT")]
     members = tuple(address(item if re.search(r":\d+$", item) else f"{item}:3306") for item in named)
     ports = sorted((host, int(port)) for host, _, port in (member.rpartition(":") for member in members))
     if any(port + limits.MEMBER_PORTS > 65_536 for _, port in ports) or any(
@@ -431,18 +428,12 @@ def listen_host(value: object) -> str:
 
 def paths(value: object) -> tuple[str, ...]:
     """A list of directories, or text with commas between them. The result is absolute."""
-    items = value.split(",") if isinstance(value, str) else value
-    if not isinstance(items, list | tuple):
-        raise ValueError("must be a list of paths")
-    return tuple(dict.fromkeys(str(path(item.strip())) for item in items if item.strip()))
+    return tuple(dict.fromkeys(files(value)))
 
 
 def files(value: object) -> tuple[str, ...]:
     """A list of files, or text with commas between them. The result is absolute; a file may be named twice."""
-    items = value.split(",") if isinstance(value, str) else value
-    if not isinstance(items, list | tuple):
-        raise ValueError("must be a list of paths")
-    return tuple(str(path(text(item).strip())) for item in items if text(item).strip())
+    return tuple(str(path(item)) for item in _entries(value, "paths"))
 
 
 _SQL_SERVER: Final = r"([^:@/?#,\s\[\]]+|\[[0-9a-fA-F:.]+\])(:\d{1,5})?"
@@ -469,9 +460,10 @@ def ldap_url(value: object) -> str:
     """URL of an LDAP directory."""
     if not re.fullmatch(r"ldaps?://[A-Za-z0-9.:\[\]-]{1,260}", text(value)):
         raise ValueError("must be ldap://HOST:PORT or ldaps://HOST:PORT")
-    if not urlsplit(text(value)).hostname:
-        raise ValueError("must include a host")
-    return text(value)
+    with suppress(ValueError):  # unmatched brackets
+        if urlsplit(text(value)).hostname:
+            return text(value)
+    raise ValueError("must include a host")
 
 
 def origin_url(value: object) -> str:
@@ -506,10 +498,7 @@ def issuer_url(value: object) -> str:
 
 def role_arns(value: object) -> tuple[str, ...]:
     """A list of roles."""
-    items = value.split(",") if isinstance(value, str) else value
-    if not isinstance(items, list | tuple) or not all(isinstance(item, str) for item in items):
-        raise ValueError("must be a list of roles")
-    found = tuple(item.strip() for item in items if item.strip())
+    found = _entries(value, "roles")
     if not all(re.fullmatch(r"arn:aws:iam::[0-9]{12}:role/\S+", item) for item in found):
         raise ValueError("contains an entry that is not the ARN of a role")
     return found
@@ -517,10 +506,8 @@ def role_arns(value: object) -> tuple[str, ...]:
 
 def ldap_roles(value: object) -> tuple[str, ...]:
     """A list of "DN ROLE_ARN", or text with semicolons between them: DNs have commas."""
-    items = value.split(";") if isinstance(value, str) else value
-    if not isinstance(items, list | tuple) or not all(isinstance(item, str) for item in items):
-        raise ValueError("must be a list of DN ROLE_ARN")
-    found = tuple(" ".join(item.split()) for item in items if item.strip())
+    items = _entries(value, "DN ROLE_ARN", ";")
+    found = tuple(" ".join(item.split()) for item in items)
     if not all(re.fullmatch(r"[^=]+=.+ arn:aws:iam::[0-9]{12}:role/\S+", item) for item in found):
         raise ValueError("contains an entry that is not DN ROLE_ARN")
     return found
