@@ -12,7 +12,10 @@ import struct
 import time
 from collections.abc import Collection
 from contextlib import ExitStack
+from functools import cache
 from typing import Final
+
+from app.runtime.telemetry.tolerated import warn
 
 Target = tuple[str, int]
 """An IP address and a port."""
@@ -30,7 +33,12 @@ _POLL_SECONDS: Final = 0.02
 
 def blocked_ports(targets: Collection[Target], *, are_listening: bool, seconds: float = PROBE_SECONDS) -> set[Target]:
     """The targets that are silent, or that respond with an ICMP error. A reset shows that packets pass, and counts only
-    if the targets `are_listening`. Raises OSError if this machine cannot open a socket."""
+    if the targets `are_listening`. Raises OSError if this machine cannot open a socket.
+
+    Where the kernel cannot probe a port without connecting to it, no such port counts as blocked.
+    """
+    if not targets or not (are_listening or _can_count_drops()):
+        return set()
     listed = list(targets)
     batches = (listed[first : first + _BATCH] for first in range(0, len(listed), _BATCH))
     return {target for batch in batches for target in _probe(batch, are_listening, seconds)}
@@ -39,6 +47,20 @@ def blocked_ports(targets: Collection[Target], *, are_listening: bool, seconds: 
 def confirmed_blocked_ports(targets: Collection[Target], *, are_listening: bool) -> set[Target]:
     """The targets that are blocked in two rounds, because a busy link can lose the packets of one. Raises OSError."""
     return blocked_ports(blocked_ports(targets, are_listening=are_listening), are_listening=are_listening)
+
+
+@cache
+def _can_count_drops() -> bool:
+    with socket.socket() as probe:
+        try:
+            _drop_responses(probe)
+            _has_dropped(probe)
+        except OSError as error:
+            if error.errno not in (errno.ENOPROTOOPT, errno.EOPNOTSUPP):
+                raise
+            warn("the ports of other machines are not checked, because that needs Linux 4.12", error)
+            return False
+    return True
 
 
 def _probe(targets: list[Target], are_listening: bool, seconds: float) -> set[Target]:

@@ -2,9 +2,12 @@
 
 import select
 import socket
+from functools import cache
 
 import pytest
 
+from app.cli.node.port_check import connection_problems
+from app.core.cluster.joins import JoinPeer
 from app.runtime import port_probe
 from app.runtime.port_probe import blocked_ports
 
@@ -42,3 +45,17 @@ def test_a_port_that_drops_packets_is_blocked(listener):
     target = listener.getsockname()
     with socket.create_connection(target):  # fills the listener's queue
         assert blocked_ports([target], are_listening=False, seconds=0.1) == {target}
+
+
+def test_kernel_that_cannot_count_drops_reports_nothing_blocked_and_warns_once(listener, monkeypatch):
+    warnings = []
+    monkeypatch.setattr(port_probe, "_SO_MEMINFO", 9999)  # unknown, as the real one is before Linux 4.12
+    monkeypatch.setattr(port_probe, "_can_count_drops", cache(port_probe._can_count_drops.__wrapped__))
+    monkeypatch.setattr(port_probe, "warn", lambda event, error: warnings.append(event))
+    address, port = listener.getsockname()
+    for _ in range(2):
+        assert list(connection_problems(address, [JoinPeer("b", address, (port,), ())])) == []
+    assert warnings == ["the ports of other machines are not checked, because that needs Linux 4.12"]
+    with socket.socket() as bound:  # the ports of a joining machine are still checked
+        bound.bind((address, 0))
+        assert blocked_ports([bound.getsockname()], are_listening=True) == {bound.getsockname()}
