@@ -5,20 +5,21 @@ import os
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
+from time import monotonic
 from unittest.mock import Mock, patch
 
 import gevent
 import pytest
 from gevent.event import Event
 
-from app.adapters.storage import system_calls
+from app.adapters.storage import recovery, system_calls
 from app.adapters.storage.device import IsolatedDevice
 from app.core import limits
 from app.core.errors import Unavailable, result_or_error
 from app.core.model import FileSpan
 from app.ports.storage import DeviceTimeout
-from tests.support.storage.chunk_stores import bytes_of, name_of, payload_of
-from tests.support.storage.file_host import guarded_at
+from tests.support.storage.chunk_stores import bytes_of, device_at, name_of, payload_of
+from tests.support.storage.file_host import CLUSTER, guarded_at
 from tests.support.waiting import until
 
 DATA = payload_of(1, limits.MIB)
@@ -132,6 +133,21 @@ def test_device_is_closed_after_a_call_that_hangs(device: IsolatedDevice, has_ti
     until(lambda: device._offload._closed)
     assert store._closed
     assert open_segments(device) == 0
+
+
+def test_close_waits_for_a_check_that_is_opening_the_device(tmp_path: Path) -> None:
+    files = device_at(tmp_path / "device")
+    device = IsolatedDevice(recovery.prepare_device(files, CLUSTER, "n1").device_id, files, (CLUSTER, "n1"), monotonic)
+    stall = Stall(device)
+    checking = gevent.spawn(device.check_health)
+    stall.begun.wait()
+    closing = gevent.spawn(device.close)
+    until(lambda: closing.ready() or len(device._calls.under_way()) > 1)
+    gevent.idle()
+    stall.end()
+    checking.get()
+    closing.get()
+    assert (device.times_opened, device._opened, open_segments(device)) == (1, None, 0)
 
 
 def test_closed_device_is_not_opened_by_a_late_check(device: IsolatedDevice) -> None:
