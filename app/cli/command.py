@@ -467,7 +467,12 @@ def _add_member_verbs(verbs: "argparse._SubParsersAction[_Parser]") -> None:
         help="start the replicated database although members cannot return",
         description="Start a stopped replicated database without some members. Writes that only they had are lost.",
     )
-    without.add_argument("members", nargs="+", metavar="MEMBER", help="HOST or HOST:PORT, as in database_members")
+    without.add_argument(
+        "members",
+        nargs="+",
+        metavar="MEMBER",
+        help="name of a voting node, or HOST or HOST:PORT as in database_members",
+    )
     without.add_argument("--yes", action="store_true", help="confirm that these members are stopped, and continue")
     without.add_argument(
         "--new-database", action="store_true", help="create an empty database if no remaining member has a copy"

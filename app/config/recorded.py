@@ -36,7 +36,7 @@ _SHARED: Final = (
     *_SCHEDULE,
     *("anonymous_access", "block_public_access", "cors_origins", "encrypt_by_default", "object_ownership"),
     *("audit_s3", "audit_webhook", "node_out_after_s", "public_s3_url", "sse_c_over_http", "trusted_proxies"),
-    *("minio_upload_expiry_s", "upload_expiry_s"),
+    *("metrics_token", "minio_upload_expiry_s", "upload_expiry_s"),
 )
 
 

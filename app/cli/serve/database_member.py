@@ -10,7 +10,7 @@ import socket
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -42,7 +42,7 @@ from app.runtime import process, service_manager
 from app.runtime.durable_files import write_durably
 from app.runtime.new_directories import is_litter
 from app.runtime.telemetry.log import Log
-from app.runtime.telemetry.tolerated import send_warnings_to
+from app.runtime.telemetry.tolerated import send_warnings_to, warn_on_error
 
 _POLL_SECONDS: Final = 1.0
 _CONTINUE_SECONDS_MAX: Final = 600.0
@@ -326,7 +326,8 @@ def _exclusion_detail(name: str, reports: Reports) -> str:
 
 def _continue_without(given: argparse.Namespace, settings: Settings, identity: TlsIdentity) -> int:
     names = settings.database_members
-    without = [_member_named(word, names) for word in given.members]
+    machines = _machine_names(settings)
+    without = [_member_named(word, names, machines) for word in given.members]
     peers = Peers(names, identity)
     reports = peers.collect()
     _print_members(names, reports, peers)
@@ -352,11 +353,23 @@ def _continue_without(given: argparse.Namespace, settings: Settings, identity: T
     return 0
 
 
-def _member_named(word: str, names: Sequence[str]) -> str:
+def _machine_names(settings: Settings) -> dict[str, str]:
+    """Under `zapfs node`, the name of each member's machine. Addresses must also work if the roster is damaged."""
+    if settings.node_dir is not None:
+        with warn_on_error("the names of the machines are unknown", OSError, StoreError):
+            return {voter.database: voter.name for voter in NodeDirectory(settings.node_dir).read_roster().voters}
+    return {}
+
+
+def _member_named(word: str, names: Sequence[str], machines: Mapping[str, str]) -> str:
     """A host is enough if it has one member."""
-    found = [name for name in names if word.strip().lower() in (name, MemberAddress.of(name).host)]
+    wanted = word.strip().lower()
+    found = [name for name in names if wanted in (name, MemberAddress.of(name).host, machines.get(name))]
     if len(found) != 1:
-        raise InvalidSetting(f"{word} does not name one of database_members: {', '.join(names)}")
+        listed = ", ".join(f"{machines[name]} ({name})" if name in machines else name for name in names)
+        raise InvalidSetting(
+            f"{word} does not name one of {'the voting nodes' if machines else 'database_members'}: {listed}"
+        )
     return found[0]
 
 

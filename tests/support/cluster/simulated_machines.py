@@ -73,6 +73,7 @@ class SimulatedMachine:
     turn_number: int = 0
     restarts: int = 0
     settings: dict | None = None
+    release: str = RELEASE
     problem: str = ""
     mariadb: str = "10.11.19"
     pending_restart: str = ""
@@ -248,7 +249,7 @@ class SimulatedCluster(ZonedState):
             self._run_file_host(machine, record)
         members = self.roster.members, machine.gateway_members
         report = MachineReport(
-            record.number, RELEASE, *members, machine.turn_done, machine.settings or {}, machine.problem
+            record.number, machine.release, *members, machine.turn_done, machine.settings or {}, machine.problem
         )
         report = replace(report, settings_version=machine.shared.version, settings_base=machine.shared.base)
         self.apply(PutMachineReport, record.name, report)

@@ -12,6 +12,7 @@ import pytest
 
 from app.adapters.galera import programs
 from app.adapters.galera.directory import MemberDirectory
+from app.adapters.galera.peers import Peers
 from app.cli import main
 from app.cli.backup import recovery
 from app.cli.node import arguments, checks, enrolment, setup
@@ -60,6 +61,36 @@ def test_roles_get_valid_settings_with_tls_and_the_file_host_gets_no_other_secre
     host = roles[FILE_HOST]
     assert not any((host.iam_master_key_file, host.iam_master_key, host.metadata_url, host.database_secret))
     assert plan.setting_digests().keys() == {"region"}
+
+
+def test_metrics_token_is_compared_by_a_digest(plan):
+    digests = [
+        replace(plan, settings=replace(plan.settings, metrics_token=token)).setting_digests()["metrics_token"]
+        for token in ("first-token", "other-token", "first-token")
+    ]
+    assert digests[0] == digests[2] != digests[1]
+    assert "token" not in "".join(digests)
+
+
+def test_continue_without_accepts_and_lists_the_names_of_voting_nodes(plan, monkeypatch, capsys):
+    others = (Machine(name, f"127.0.0.{number}", "", name, vote=VOTING) for number, name in enumerate("bc", 2))
+    plan.directory.write_roster(plan.roster.with_machines(*others))
+    plan = read_plan(plan.settings)
+    written(plan)
+    members, lineage = plan.roster.members, MemberLineage("db", "first")
+    waiting = {name: Report(name, members, Phase.WAITING, Data.INTACT, lineage, 5, "token") for name in members[:2]}
+
+    def collect(self, without=()):
+        self.failures = {members[2]: "refused"}
+        return waiting
+
+    monkeypatch.setattr(Peers, "collect", collect)
+    command = ["database", "continue-without", "--data-dir", str(plan.directory.root)]
+    for word in ("c", " C", "127.0.0.3"):
+        assert main([*command, word]) == 1
+        assert f"Writes that only {members[2]} had will be lost" in capsys.readouterr().out
+    assert main([*command, "d"]) == 2
+    assert f"voting nodes: a ({members[0]}), b ({members[1]}), c ({members[2]})" in capsys.readouterr().err
 
 
 def test_only_an_unfinished_init_may_create_a_cluster_or_its_database(plan):

@@ -337,6 +337,14 @@ def test_differing_setting_is_reported_with_its_machines(three):
     )
 
 
+def test_setting_that_only_a_later_release_reports_is_compared_after_the_upgrade(three):
+    for name, digest in ("a", "0123"), ("b", "0123"), ("c", "4567"):
+        assert three.status.listing()["differing_settings"] == {}
+        three.machines[name].release, three.machines[name].settings = "9.0.0", {"metrics_token": digest}
+        three.run(1)
+    assert three.status.listing()["differing_settings"] == {"metrics_token": [["a", "b"], ["c"]]}
+
+
 def test_console_shows_each_machine_with_its_zone_roles_and_disks(tmp_path):
     cluster = ConsoleCluster(tmp_path, hosts=1, disks=2)
     client = cluster.flask.test_client()
