@@ -19,6 +19,7 @@ import gunicorn.util
 from app.core import limits
 from app.runtime import process
 from app.runtime.installation import Installation
+from app.runtime.processor import can_run_c_parser
 from app.runtime.telemetry import log, metrics
 from roles.node import inherited_config, tls
 
@@ -31,6 +32,7 @@ bind = f"fd://{_config.listener}"  # the front process bound it, so no other pro
 proc_name = f"zapfs-{_config.role}"
 workers = _settings.workers if _config.role in inherited_config.MULTI_WORKER_ROLES else 1
 worker_class = "app.runtime.http1.worker.LeanWorker" if _settings.worker_class == "lean" else "gevent"
+http_parser = "auto" if can_run_c_parser() else "python"  # of gunicorn's own worker
 worker_connections = process.connections_max(process.raise_open_file_limit())
 backlog = _settings.backlog
 reuse_port = False

@@ -89,6 +89,10 @@ SYSTEM_TESTS: Final[Mapping[str, Callable[[], bool]]] = {
     "redis-tools": _program("redis-check-rdb"),
     "nats-server": _program("nats-server"),
     "slapd": _program("slapd"),  # sign-in with LDAP
+    "qemu-user": _program("qemu-x86_64"),  # a processor without SSE4.2
+    # The documented renewal of certificates, and an authority for it.
+    "certbot": _program("certbot"),
+    "pebble": _program("pebble"),
     # Tests the alert rules.
     "prometheus": _program("promtool"),
 }
@@ -154,6 +158,7 @@ SERVICES: Final[Mapping[str, tuple[str, ...]]] = {
     "nginx": (),
     "haproxy": ("liblua5.3-0", "libopentracing-c-wrapper0"),
     "caddy": (),
+    "certbot": ("python3-certbot",),
     "prometheus": (),
     "nats-server": (),
     "samba": ("python3-dnspython", "tdb-tools"),

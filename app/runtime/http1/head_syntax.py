@@ -1,7 +1,7 @@
 """Splits a request head into its request line and header fields (RFC 9112 sections 3 and 5).
 
-gunicorn's parser in C is used if it is installed. It has no wheels, so there is also one in Python. Together with the
-checks of request.py, both accept exactly the same requests.
+gunicorn's parser in C is used if it is installed and the processor can run it. Otherwise there is one in Python.
+Together with the checks of request.py, both accept exactly the same requests.
 """
 
 import re
@@ -10,8 +10,11 @@ from typing import Final
 
 from app.runtime.http1.connection import WireLimits
 from app.runtime.http1.response import BadRequest
+from app.runtime.processor import can_run_c_parser
 
 try:
+    if not can_run_c_parser():
+        raise ImportError("gunicorn_h1c needs SSE4.2")
     import gunicorn_h1c
     from gunicorn_h1c._parser_fast import IncompleteError  # gunicorn_h1c.IncompleteError belongs to its other parser
 except ImportError:
