@@ -4,6 +4,8 @@ import ssl
 from pathlib import Path
 from typing import Final
 
+from app.runtime import pem_files
+
 _NO_CHECK_TIME: Final = 0x200000  # OpenSSL's X509_V_FLAG_NO_CHECK_TIME
 
 
@@ -11,9 +13,13 @@ def default_context(ca_file: Path | None = None) -> ssl.SSLContext:
     """A client's context that trusts the system's authorities, or those in a file, alike on every Python version.
 
     3.13 began to reject authorities without a key usage, such as those of a plain `openssl req -x509`, and to accept
-    an intermediate authority as the root of trust. Both are accepted here. Raises OSError, ssl.SSLError.
+    an intermediate authority as the root of trust. Both are accepted here. Raises OSError, PemError.
     """
-    context = ssl.create_default_context(cafile=ca_file)
+    if ca_file is None:
+        context = ssl.create_default_context()
+    else:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        pem_files.trust(context, pem_files.read_file(ca_file, pem_files.parse_authorities))
     context.verify_flags = (context.verify_flags | ssl.VERIFY_X509_PARTIAL_CHAIN) & ~ssl.VERIFY_X509_STRICT
     return context
 

@@ -16,7 +16,7 @@ from gevent.event import AsyncResult
 
 from app.adapters.certificate_trust import default_context
 from app.core.errors import Unavailable
-from app.core.typed_text import decode_text
+from app.runtime import pem_files
 
 CertificateStamp = tuple[tuple[str, int, int], ...]
 """The paths of the system's certificates, each with modification time in ns and size."""
@@ -38,8 +38,7 @@ def context_with(authorities: str) -> ssl.SSLContext:
     """A context of its own that trusts these certificate authorities (PEM, "" for none) besides the system's. Raises
     ssl.SSLError."""
     context = _load().get() if _has_greenlets() else default_context()
-    if authorities:
-        context.load_verify_locations(cadata=authorities)
+    pem_files.trust(context, authorities)
     return context
 
 
@@ -48,14 +47,14 @@ def provider_context(ca_file: Path | None) -> ssl.SSLContext:
     if ca_file is None:
         return client_context()
     try:
-        return _provider_context(decode_text(ca_file.read_bytes()).encode("ascii", "ignore").decode(), _stamp())
+        return pem_files.read_file(ca_file, lambda content: _provider_context(content, _stamp()))
     except (OSError, ValueError) as error:
-        raise Unavailable(f"identity_ca_file cannot be read as PEM certificates: {error}") from None
+        raise Unavailable(f"identity_ca_file: {error}") from None
 
 
 @lru_cache(1)
-def _provider_context(authorities: str, _system: CertificateStamp) -> ssl.SSLContext:
-    return context_with(authorities)
+def _provider_context(content: bytes, _system: CertificateStamp) -> ssl.SSLContext:
+    return context_with(pem_files.parse_further_authorities(content))
 
 
 def connection_failure(error: BaseException) -> str:

@@ -3,6 +3,8 @@ many of uv."""
 
 import ctypes
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from app.runtime.durable_files import write_whole
@@ -26,11 +28,20 @@ def create_memory_file(name: str) -> int:
     return fd
 
 
-def load_key_and_certificate(context: "ssl.SSLContext", pem: bytes) -> None:
-    """The ssl module loads keys only from files. This uses one in memory. Raises OSError."""
-    fd = create_memory_file("zapfs-key")
+@contextmanager
+def memory_path(content: bytes) -> Iterator[str]:
+    """For libraries that only read files: a path that is valid in this process, within the block. The content reaches
+    no disk, and no other user can open it. Raises OSError."""
+    fd = create_memory_file("zapfs-pem")
     try:
-        write_whole(fd, pem)
-        context.load_cert_chain(f"/proc/self/fd/{fd}")
+        os.fchmod(fd, 0o600)
+        write_whole(fd, content)
+        yield f"/proc/self/fd/{fd}"
     finally:
         os.close(fd)
+
+
+def load_key_and_certificate(context: "ssl.SSLContext", pem: bytes) -> None:
+    """The ssl module loads keys only from files. This uses one in memory. Raises OSError."""
+    with memory_path(pem) as path:
+        context.load_cert_chain(path)

@@ -1,7 +1,6 @@
 """Operator commands that add, test, change and remove remotes: other S3 servers that this one copies from and to."""
 
 import re
-import ssl
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
@@ -13,6 +12,7 @@ from app.core.errors import CommandRefused, Unavailable
 from app.core.limits import REMOTE_CERTIFICATES_CHARS_MAX, REMOTE_REQUESTS_MAX
 from app.core.model import parse_http_date
 from app.ports.remotes import RemoteRefusal, Remotes, RemoteStore
+from app.runtime.pem_files import parse_further_authorities
 from app.services.context import CommandSubmitter, ValueRule, value_rules
 
 _RULES: Final[Mapping[str, ValueRule]] = value_rules(
@@ -137,7 +137,7 @@ class RemoteSettings:
                     "InvalidInput",
                     "a rate must not be negative and requires a time range within a day, such as 08:00-18:00",
                 )
-        _check_authorities(options.authorities)
+        authorities = _rewritten_authorities(options.authorities)
         sealed = known.sealed_secret
         if options.secret_key:
             _RULES["secret_key"].check("secret_key", options.secret_key)
@@ -148,7 +148,7 @@ class RemoteSettings:
             region=options.region,
             access_key=options.access_key,
             sealed_secret=sealed,
-            authorities=options.authorities,
+            authorities=authorities,
             rates=tuple(sorted(options.rates, key=lambda rate: rate[:2] == _ALL_DAY)),  # the rest of the day comes last
             requests=options.requests,
         )
@@ -164,17 +164,15 @@ def require_formats(commands: CommandSubmitter) -> None:
         raise CommandRefused("InvalidInput", text)
 
 
-def _check_authorities(pem: str) -> None:
+def _rewritten_authorities(pem: str) -> str:
     if len(pem) > REMOTE_CERTIFICATES_CHARS_MAX:
         raise CommandRefused(
             "InvalidInput", f"authorities must have at most {REMOTE_CERTIFICATES_CHARS_MAX} characters"
         )
-    if not pem:
-        return
     try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem)
-    except (ssl.SSLError, ValueError) as error:
-        raise CommandRefused("InvalidInput", "authorities must contain certificates in PEM format") from error
+        return parse_further_authorities(pem)
+    except ValueError as error:
+        raise CommandRefused("InvalidInput", f"authorities {error}") from error
 
 
 # Rates as text: "50MiB" for the whole day, "08:00-18:00=5MiB" for a part of it.

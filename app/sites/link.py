@@ -9,7 +9,6 @@ from urllib.parse import urlsplit
 
 from urllib3.exceptions import HTTPError
 
-from app.adapters.client_tls import context_with
 from app.core.callbacks import always_zero
 from app.core.cluster.site import SiteAddress
 from app.core.errors import CommandRefused, Corrupt, Missing, Unavailable
@@ -17,6 +16,7 @@ from app.core.foreign_text import inert
 from app.core.limits import MIB
 from app.core.site_changes import LINK_HEADER
 from app.ports.nodes import NodeAddress, NodeHttp
+from app.runtime.pem_files import parse_further_authorities
 from app.sites import messages
 from app.sites.messages import Ask, Hello
 
@@ -51,10 +51,9 @@ def checked_address(url: str, authorities: str) -> SiteAddress:
         )
         raise CommandRefused("InvalidInput", text)
     try:
-        context_with(authorities)
-    except (ssl.SSLError, TypeError):
-        raise CommandRefused("InvalidInput", "The CA file contains no certificates in PEM format.") from None
-    return SiteAddress(f"{parts.scheme}://{parts.netloc}", authorities)
+        return SiteAddress(f"{parts.scheme}://{parts.netloc}", parse_further_authorities(authorities))
+    except ValueError as error:
+        raise CommandRefused("InvalidInput", f"The CA file {error}.") from None
 
 
 def _is_loopback(host: str) -> bool:

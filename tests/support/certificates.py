@@ -1,5 +1,6 @@
 """Certificates for tests: of an authority, or of a server that this process trusts as if the system did."""
 
+import copy
 import ipaddress
 import ssl
 from datetime import UTC, datetime, timedelta
@@ -35,6 +36,15 @@ class Authority:
         certificate = self._sign(subject, key, days, extension)
         sealing = BestAvailableEncryption(password) if password else NoEncryption()
         return certificate.public_bytes(Encoding.PEM), key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, sealing)
+
+    def intermediate(self) -> "Authority":
+        """An authority that this one has certified. Its `path` and `context` remain those of the root."""
+        other = copy.copy(self)
+        other._key = ec.generate_private_key(ec.SECP256R1())
+        other._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "intermediate authority")])
+        signed = self._sign(other._name, other._key, (-1, 30), x509.BasicConstraints(ca=True, path_length=0))
+        other.pem = signed.public_bytes(Encoding.PEM)
+        return other
 
     def write(self, directory: Path, name: str, *names: str, days: tuple[float, float] = (-1, 30)) -> tuple[Path, Path]:
         """Files with a new certificate and its key, replaced one after the other as a renewal does."""

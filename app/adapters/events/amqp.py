@@ -6,6 +6,7 @@ from typing import Any, Final
 import amqp
 from amqp.exceptions import AMQPError, MessageNacked
 
+from app.adapters.events.broker_tls import rewritten_files
 from app.core import limits
 from app.core.errors import Unavailable
 from app.core.s3.event_targets import BrokerAddress, BrokerHost
@@ -57,20 +58,22 @@ class AmqpExchange:
         about: dict[str, Any] = {"virtual_host": address.path or "/", "login_method": "PLAIN"}
         if address.user:
             about |= {"userid": address.user, "password": self._password}
-        for host in address.hosts[:-1]:
-            try:
-                return _Link(address, host, about)
-            except (AMQPError, OSError):  # the next host is tried, and the error of the last one is raised
-                continue
-        return _Link(address, address.hosts[-1], about)
+        with rewritten_files(address) as (ca, cert):
+            certificates = {"ca_certs": ca, "certfile": cert, "keyfile": cert}
+            for host in address.hosts[:-1]:
+                try:
+                    return _Link(address, host, about, certificates)
+                except (AMQPError, OSError):  # the next host is tried, and the error of the last one is raised
+                    continue
+            return _Link(address, address.hosts[-1], about, certificates)
 
 
 class _Link:
     """A connection with one channel."""
 
-    def __init__(self, address: BrokerAddress, host: BrokerHost, about: dict[str, Any]) -> None:
-        cert = address.options.get("cert")
-        certificates = {"ca_certs": address.options.get("ca"), "certfile": cert, "keyfile": cert}
+    def __init__(
+        self, address: BrokerAddress, host: BrokerHost, about: dict[str, Any], certificates: dict[str, Any]
+    ) -> None:
         self._connection = amqp.Connection(
             str(host),
             ssl={"server_hostname": host.name, "cert_reqs": ssl.CERT_REQUIRED, **certificates}

@@ -1,26 +1,43 @@
 """TLS to message brokers: as to all external servers, with the certificates that a target's URL names."""
 
 import ssl
-from pathlib import Path
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 
 from app.adapters.client_tls import client_context, context_with
 from app.core.errors import Unavailable
 from app.core.s3.event_targets import BrokerAddress
-from app.core.typed_text import decode_text
+from app.runtime import pem_files
+from app.runtime.memory_file import load_key_and_certificate, memory_path
 
 
 def tls_context(address: BrokerAddress) -> ssl.SSLContext | None:
     """None without TLS. Certificate and host name of the broker are verified. Raises Unavailable for a file that cannot
-    be read."""
+    be used."""
     if not address.tls:
         return None
     ca, cert = address.options.get("ca"), address.options.get("cert")
     if not ca and not cert:
         return client_context()
     try:
-        context = context_with(decode_text(Path(ca).read_bytes()) if ca else "")
+        context = context_with(pem_files.read_file(ca, pem_files.parse_further_authorities) if ca else "")
         if cert:
-            context.load_cert_chain(cert)
+            load_key_and_certificate(context, pem_files.read_file(cert, pem_files.parse_identity).encode())
     except (OSError, ValueError) as error:
         raise Unavailable(f"certificates of the target: {error}") from error
     return context
+
+
+@contextmanager
+def rewritten_files(address: BrokerAddress) -> Iterator[tuple[str | None, str | None]]:
+    """For clients that only accept paths: those of `ca` and `cert` in memory, valid within the block. Raises
+    Unavailable for a file that cannot be used."""
+    with ExitStack() as files:
+        paths = {}
+        for option, parse in (("ca", pem_files.parse_authorities), ("cert", pem_files.parse_identity)):
+            if path := address.options.get(option):
+                try:
+                    paths[option] = files.enter_context(memory_path(pem_files.read_file(path, parse).encode()))
+                except (OSError, ValueError) as error:
+                    raise Unavailable(f"certificates of the target: {error}") from error
+        yield paths.get("ca"), paths.get("cert")

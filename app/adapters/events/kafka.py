@@ -11,6 +11,7 @@ from typing import Any, Final
 from confluent_kafka import KafkaError, KafkaException, Producer
 from gevent.event import AsyncResult
 
+from app.adapters.events.broker_tls import rewritten_files
 from app.core import limits
 from app.core.errors import Unavailable
 from app.core.s3.event_targets import SASL_MECHANISMS, BrokerAddress
@@ -28,7 +29,10 @@ class KafkaTopic:
         self._topic = address.path
         self._trouble = ""
         try:
-            self._producer = Producer(_configuration(address, password) | {"error_cb": self._note_trouble})
+            with rewritten_files(address) as (ca, cert):  # librdkafka reads them at once
+                self._producer = Producer(
+                    _configuration(address, password, ca, cert) | {"error_cb": self._note_trouble}
+                )
         except KafkaException as error:
             raise Unavailable(f"Kafka: {error}") from error
 
@@ -55,7 +59,7 @@ class KafkaTopic:
         self._trouble = f" ({error.str()})"
 
 
-def _configuration(address: BrokerAddress, password: str) -> dict[str, Any]:
+def _configuration(address: BrokerAddress, password: str, ca: str | None, cert: str | None) -> dict[str, Any]:
     found: dict[str, Any] = {
         "bootstrap.servers": ",".join(str(host) for host in address.hosts),
         "client.id": "zapfs",
@@ -67,8 +71,8 @@ def _configuration(address: BrokerAddress, password: str) -> dict[str, Any]:
         "log_level": 0,  # its lines are not in the form of our log; the reason of a failure is in the error
     }
     if address.tls:
-        found["ssl.ca.location"] = address.options.get("ca") or _system_authorities()
-        if cert := address.options.get("cert"):
+        found["ssl.ca.location"] = ca or _system_authorities()
+        if cert:
             found |= {"ssl.certificate.location": cert, "ssl.key.location": cert}
     if address.user:
         mechanism = address.options.get("sasl", SASL_MECHANISMS[0])

@@ -1,18 +1,33 @@
 """Events in a list, a stream or a channel of Redis or Valkey."""
 
-import ssl
+import socket
 from typing import Any, Final
 
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
+from app.adapters.events.broker_tls import tls_context
 from app.core import limits
 from app.core.errors import Unavailable
 from app.core.s3.event_targets import BrokerAddress
 
 _FIELD: Final = "event"  # of a stream's entry
 _WAIT_S: Final = limits.DELIVERY_SECONDS_MAX / 2  # so that its error is the one that is reported
+
+
+class _TlsConnection(redis.Connection):
+    """The client's own class would read the certificate files itself."""
+
+    def __init__(self, address: BrokerAddress, **options: Any) -> None:
+        super().__init__(**options)  # type: ignore[no-untyped-call]
+        self._address = address
+
+    def _connect(self) -> socket.socket:
+        with super()._connect() as plain:  # type: ignore[no-untyped-call]
+            context = tls_context(self._address)
+            assert context is not None
+            return context.wrap_socket(plain, server_hostname=self.host)  # takes over the descriptor
 
 
 class RedisKey:
@@ -23,11 +38,7 @@ class RedisKey:
         ((host, port),) = address.hosts
         about: dict[str, Any] = {"username": address.user or None, "password": password or None}
         if address.tls:
-            cert = address.options.get("cert")
-            about |= {"connection_class": redis.SSLConnection, "ssl_ca_certs": address.options.get("ca")}
-            about |= {"ssl_certfile": cert, "ssl_keyfile": cert}
-            about |= {"ssl_include_verify_flags": [ssl.VERIFY_X509_PARTIAL_CHAIN]}  # as in client_tls.default_context
-            about |= {"ssl_exclude_verify_flags": [ssl.VERIFY_X509_STRICT]}
+            about |= {"connection_class": _TlsConnection, "address": address}
         self._pool: Any = redis.BlockingConnectionPool(  # type: ignore[no-untyped-call]
             max_connections=limits.DELIVERIES_AT_ONCE,
             timeout=limits.DELIVERY_SECONDS_MAX,

@@ -8,7 +8,8 @@ from typing import Any
 from app.adapters.client_tls import client_context, context_with
 from app.core import limits
 from app.core.errors import Unavailable
-from app.core.typed_text import decode_text, parse_secret
+from app.core.typed_text import parse_secret
+from app.runtime.pem_files import parse_further_authorities, read_file
 
 
 class ServiceHttp:
@@ -28,7 +29,7 @@ class ServiceHttp:
                 raise Unavailable(f"{self._url}: the value for {name} has more than one line; correct the token file")
         try:
             if self._pool is None:
-                context = context_with(decode_text(Path(self._ca).read_bytes())) if self._ca else client_context()
+                context = context_with(read_file(self._ca, parse_further_authorities)) if self._ca else client_context()
                 self._pool = urllib3.PoolManager(ssl_context=context, maxsize=4)
             response = self._pool.urlopen(
                 "GET" if body is None else "POST",

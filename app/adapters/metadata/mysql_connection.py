@@ -34,6 +34,7 @@ from app.core.limits import (
     SQL_PACKET_BYTES_MIN,
     SQL_RESPONSE_SECONDS_MAX,
 )
+from app.runtime import pem_files
 from app.runtime.memory_file import load_key_and_certificate
 from app.runtime.transfer_activity import report_activity
 
@@ -151,7 +152,7 @@ def open_connection(address: MysqlAddress, response_s: int) -> Connection:
         )
         _encrypt(connection, address)
         connection.connect(_open_socket(address))
-    except (pymysql.MySQLError, OSError) as error:
+    except (pymysql.MySQLError, OSError, pem_files.PemError) as error:
         raise connect_error(address, error) from error
     return connection
 
@@ -307,13 +308,13 @@ def _encrypt(connection: Connection, address: MysqlAddress) -> None:
 
 @cache
 def _context(ca: str, authority: str, identity: str) -> ssl.SSLContext:
-    """A TLS context for gevent sockets. Raises OSError when `ca` cannot be read."""
+    """A TLS context for gevent sockets. Raises OSError, and PemError when `ca` cannot be used."""
     context: ssl.SSLContext = green_ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     if authority:
         context.check_hostname = False
         context.load_verify_locations(cadata=authority)
     elif ca:
-        context.load_verify_locations(ca)
+        pem_files.trust(context, pem_files.read_file(ca, pem_files.parse_authorities))
     else:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE

@@ -54,6 +54,7 @@ from app.core.typed_text import parse_toml
 from app.operations.node import server_places
 from app.operations.node.data_dir import MARKER, CannotStart, DataDir, is_stopped
 from app.runtime.durable_files import sync_entry
+from app.runtime.pem_files import PemError
 from roles.node import server_address, tls
 from roles.node.server_address import ServerAddress
 
@@ -549,10 +550,8 @@ def _trust_file(path: str) -> ssl.SSLContext:
     """Raises CannotStart for a file that cannot be used."""
     try:
         return default_context(Path(path).expanduser())
-    except ssl.SSLError as error:
-        raise CannotStart(f"{path} contains no certificates in PEM format") from error
-    except OSError as error:
-        raise CannotStart(f"cannot read the CA file {path}: {error.strerror}") from error
+    except (OSError, PemError) as error:
+        raise CannotStart(f"the CA file {error}") from error
 
 
 def _unless_empty(identity: AdminCredentials) -> AdminCredentials | None:

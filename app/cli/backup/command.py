@@ -15,6 +15,7 @@ from app.config.settings import Settings
 from app.core.errors import CommandRefused, StoreError
 from app.operations.node import data_dir
 from app.operations.node.data_dir import CannotStart
+from app.runtime.pem_files import PemError
 from migrations.run import MigrationError
 
 
@@ -29,7 +30,7 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
         return 1
     try:
         return _run_verb(given, settings)
-    except (CannotStart, StoreError, CommandRefused, MigrationError, sqlite3.Error) as error:
+    except (CannotStart, StoreError, CommandRefused, MigrationError, PemError, sqlite3.Error) as error:
         print_error(str(error))
     except OSError as error:
         print_error(f"{error.filename or settings.data_dir}: {error.strerror or error}")

@@ -39,13 +39,13 @@ from app.config.settings import Settings
 from app.core.backup_destination import BackupDestination, parse_destination
 from app.core.errors import Corrupt, Missing, StoreError
 from app.core.limits import BACKUP_LOCK_SECONDS
-from app.core.typed_text import decode_text
 from app.operations.clock import now_ms
 from app.operations.database import gateway_database
 from app.operations.node import credentials, data_dir
 from app.operations.node.data_dir import CannotStart, DataDir
 from app.operations.remotes import CLOCKS
 from app.operations.storage import stores
+from app.runtime import pem_files
 from app.runtime.process import act_as_owner
 from app.runtime.tasks import ThreadPool
 from app.services.database_harm import older_database_harm
@@ -63,7 +63,7 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
     try:
         with closing(ThreadPool(1)) as offload:
             return verb(given, settings, destination, offload)
-    except (CannotStart, MigrationError, StoreError) as error:
+    except (CannotStart, MigrationError, StoreError, pem_files.PemError) as error:
         print_error(str(error))
     except OSError as error:
         print_error(f"{error.filename or settings.data_dir}: {error.strerror or error}")
@@ -185,7 +185,7 @@ def _open(
             )
         return RemoteClients(lambda: state, _sealer(settings).unseal, CLOCKS)
 
-    authorities = decode_text(Path(given.ca_file).read_bytes()) if given.ca_file else ""
+    authorities = pem_files.read_file(given.ca_file, pem_files.parse_further_authorities) if given.ca_file else ""
     repository = destinations.open_repository(destination, settings, remotes, offload.call, authorities, print_error)
     listing = list_database_backups(repository.files)
     if not listing.backups and not listing.unreadable and repository.owner() is None:

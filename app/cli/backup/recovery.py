@@ -29,12 +29,13 @@ from app.core.backup_destination import BackupDestination, parse_destination
 from app.core.errors import Corrupt, DestinationOutage, Missing, Unavailable
 from app.core.limits import MIB
 from app.core.model import iso_time
-from app.core.typed_text import decode_text, parse_time_ms
+from app.core.typed_text import parse_time_ms
 from app.operations.node import credentials
 from app.operations.node.data_dir import CannotStart, DataDir
 from app.operations.node.node_directory import NodeDirectory
 from app.operations.remotes import remote_clients
 from app.ports.remotes import Remotes
+from app.runtime import pem_files
 from app.runtime.durable_files import write_durably
 from app.runtime.tasks import ThreadPool
 
@@ -60,7 +61,7 @@ def open_destination(given: argparse.Namespace, settings: Settings, offload: Thr
     destination = _destination(given, file.destination if file else settings.server_backup_to)
     access = replace(file or RecoveryFile(""), destination=str(destination))
     if given.ca_file:
-        access = replace(access, authorities=decode_text(Path(given.ca_file).read_bytes()))
+        access = replace(access, authorities=pem_files.read_file(given.ca_file, pem_files.parse_further_authorities))
     # The key in the file is the server's, which may lack the permission to delete.
     if getattr(given, "backup_access_key", None) or (given.verb == "prune" and settings.backup_access_key):
         access = replace(access, access_key="")

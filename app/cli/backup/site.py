@@ -4,7 +4,6 @@ import argparse
 import time
 from base64 import b64encode
 from collections.abc import Callable, Mapping
-from pathlib import Path
 from typing import Any, Final
 
 from app.cli.admin.client import AdminClient, RequestRefused, ServerUnavailable
@@ -23,7 +22,7 @@ from app.core.cluster.site import FOLLOWER, FORMER, HANDOVER
 from app.core.harm import Harm, consent_flag, parse_kinds
 from app.core.model import iso_time
 from app.core.sizes import parse_size
-from app.core.typed_text import decode_text
+from app.runtime import pem_files
 
 _PATH: Final = "/v1/site"
 _POLL_SECONDS: Final = 0.5
@@ -152,7 +151,8 @@ def _start(client: AdminClient, given: argparse.Namespace, bytes_per_s: int) -> 
 
 
 def _common_fields(given: argparse.Namespace) -> dict[str, Any]:
-    authorities = decode_text(Path(given.site_ca_file).read_bytes()) if given.site_ca_file else ""
+    path = given.site_ca_file
+    authorities = pem_files.read_file(path, pem_files.parse_further_authorities) if path else ""
     return {"authorities": authorities, "allow": list(parse_kinds(given.allow or ()))}
 
 

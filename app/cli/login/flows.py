@@ -25,6 +25,7 @@ from app.cli.output import print_error
 from app.core.auth.oidc_discovery import discovery_url, read_configuration, read_object
 from app.core.foreign_text import shell_word
 from app.core.limits import OIDC_DOCUMENT_BYTES_MAX
+from app.runtime import pem_files
 
 _SECONDS_MAX: Final = 30
 _POLL_SECONDS: Final = 5  # the default and the increment of RFC 8628
@@ -69,9 +70,9 @@ def _trust(ca_file: str) -> ssl.SSLContext:
     context = default_context()
     try:
         if ca_file:
-            context.load_verify_locations(ca_file)
-    except OSError as error:
-        raise LoginFailed(f"{ca_file} cannot be read as PEM certificates: {error.strerror}") from None
+            pem_files.trust(context, pem_files.read_file(ca_file, pem_files.parse_authorities))
+    except (OSError, pem_files.PemError) as error:
+        raise LoginFailed(f"the CA file {error}") from None
     return context
 
 

@@ -21,6 +21,7 @@ from app.cli.output import print_lines
 from app.config.minio_credentials import minio_root_keys
 from app.core.auth import sigv4
 from app.ports.nodes import NodeAddress
+from app.runtime.pem_files import PemError, read_authority_folder
 
 POLL_SECONDS: Final = 0.2
 ANY: Final = 1_000_000
@@ -65,8 +66,10 @@ class Server:
             return NodeAddress(self.url)
         if self._call.has("insecure") or os.environ.get("MC_INSECURE", "").lower() in ("1", "true"):
             return NodeAddress(self.url, ssl.get_server_certificate(peer, timeout=START_SECONDS_MAX))
-        files = filter(Path.is_file, self._call.config.parent.glob("certs/CAs/*"))
-        return NodeAddress(self.url, authorities="\n".join(file.read_text() for file in files))
+        try:
+            return NodeAddress(self.url, authorities=read_authority_folder(self._call.config.parent / "certs/CAs"))
+        except PemError as error:
+            raise Failed(str(error)) from None
 
     @cached_property
     def s3(self) -> Any:

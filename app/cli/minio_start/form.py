@@ -21,6 +21,7 @@ from app.config.values import Bind
 from app.config.volume import choose_data_dir, find_data_dir
 from app.core.limits import DEVICES_MAX
 from app.runtime.minio_drives import HIDDEN, MINIO_SYSTEM
+from app.runtime.pem_files import read_authority_folder
 
 S3_PORT: Final = 9000
 CONSOLE_PORT: Final = 9001
@@ -304,7 +305,7 @@ def _certificates(values: Mapping[str, str], found: MinioForm, *, is_earlier: bo
     elif len(folders) > 1:
         found.notices.append(f"warning: {directory} has no public.crt, so it does not turn on TLS")
     if folders and any(name.startswith("IDENTITY_") for name in values):
-        authorities = "\n".join(file.read_text() for file in sorted(directory.glob("CAs/*")) if file.is_file())
+        authorities = read_authority_folder(directory / "CAs")
         found.settings |= {"identity_ca_file": found.add_file(authorities)} if authorities else {}
 
 

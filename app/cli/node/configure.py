@@ -14,10 +14,12 @@ from app.cli.node import checks, publication, running_node, start_check
 from app.cli.node.plan import MachinePlan, why_not_shared
 from app.cli.output import print_error, print_line, print_lines
 from app.config.settings import OLD_NAMES, SETTINGS, SettingsError, parse_given, plain_value, resolve_settings
+from app.core import pem
 from app.core.cluster.shared_settings import SettingValues, SharedSettings
 from app.core.limits import KIB
 from app.operations.node import shared_files
 from app.operations.node.data_dir import CannotStart, InvalidSetting
+from app.runtime import pem_files
 
 _FILES: Final = ("tls_certificates", "tls_keys", "identity_ca_file")
 _WITH_TOKEN_FILES: Final = ("audit_webhook", "kms_services", "notification_targets")
@@ -90,7 +92,9 @@ def changed_values(before: SettingValues, values: Mapping[str, Any], removed: Se
         text = json.dumps(plain_value(value))
         for number, path in enumerate(_named_files(name, value), 1):  # so that a renewal changes no value
             copy = f"{name}-{number}"
-            files[copy] = _read_file(name, path)
+            content = _read_file(name, path)
+            # An unchanged file that an earlier release has copied must not cause a restart.
+            files[copy] = content if content == before.files.get(copy) else _rewritten(name, path, content)
             text = re.sub(
                 rf'(?<=[" ]){re.escape(json.dumps(path)[1:])}', f'{shared_files.FILE_MARK}{copy}"', text, count=1
             )
@@ -115,6 +119,18 @@ def _read_file(name: str, path: str) -> bytes:
     if len(content) > _FILE_BYTES_MAX:
         raise InvalidSetting(f"{name}: {path} is larger than {_FILE_BYTES_MAX} bytes; set it in each node.toml instead")
     return content
+
+
+def _rewritten(name: str, path: str, content: bytes) -> bytes:
+    """Certificates and keys in the form that machines of every release can read."""
+    if name not in _FILES:
+        return content
+    try:
+        if name == "identity_ca_file":
+            return pem_files.parse_further_authorities(content).encode()
+        return pem.write_blocks(block.without_uses() for block in pem.read_blocks(content)).encode()
+    except ValueError as error:
+        raise InvalidSetting(f"{name}: {path} {error}. Nothing was changed") from error
 
 
 def _has_old_key(plan: MachinePlan) -> bool:

@@ -14,17 +14,17 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_private_key
 from gevent.ssl import SSLContext
 
+from app.core import pem
 from app.core.limits import CERTIFICATE_FILE_BYTES_MAX, CERTIFICATE_WARNING_SECONDS
+from app.runtime import pem_files
+from app.runtime.memory_file import load_key_and_certificate
 
 ALPN_PROTOCOLS: Final = ("http/1.1",)
-_BYTE_ORDER_MARKS: Final = (b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff")
-_PKCS12: Final = (".pfx", ".p12")
-"""Files of certificate and key together, as Windows exports them."""
-_PRIVATE: Final = b"PRIVATE KEY-----"
 
 
 class CertificateError(Exception):
@@ -32,7 +32,7 @@ class CertificateError(Exception):
 
 
 class CertificateFiles(NamedTuple):
-    """The paths of a certificate and its private key. `key` is the same file when it holds both. Both are PEM."""
+    """The paths of a certificate and its private key. `key` is the same file when it holds both."""
 
     certificate: Path
     key: Path
@@ -156,10 +156,11 @@ def read_certificate(files: CertificateFiles) -> Certificate:
     """Read and check a certificate with its key. Raises CertificateError."""
     chain = _read_chain(files.certificate)
     leaf = chain[0]
-    _check_key(_read_key(files), chain, files)
+    key, key_text = _read_key(files)
+    _check_key(key, chain, files)
     context = new_context()
     try:
-        context.load_cert_chain(files.certificate, files.key, password=_no_password)
+        load_key_and_certificate(context, b"".join([*(one.public_bytes(Encoding.PEM) for one in chain), key_text]))
     except (ssl.SSLError, OSError, ValueError) as error:
         raise CertificateError(f"{files.certificate} cannot be used: {error}") from error
     return Certificate(
@@ -186,37 +187,40 @@ def _stamps(files: CertificateFiles) -> tuple[_Stamp | None, ...]:
 
 
 def _read_chain(path: Path) -> list[x509.Certificate]:
-    content = _read(path)
-    if b"-----BEGIN CERTIFICATE-----" not in content:
-        if _PRIVATE in content:
-            raise CertificateError(f"{path} contains a private key but no certificate; list key files in tls_keys")
-        raise CertificateError(
-            f"{path} has no certificate in PEM format (-----BEGIN CERTIFICATE-----); to convert a DER file, run: "
-            f"openssl {'pkcs12 -nodes' if path.suffix in _PKCS12 else 'x509 -inform der'} -in {path} -out NEW"
-        )
+    blocks = _read(path)
+    if blocks and all(block.is_key for block in blocks):
+        raise CertificateError(f"{path} contains a private key but no certificate; list key files in tls_keys")
     try:
-        return x509.load_pem_x509_certificates(content)
+        return [_load_certificate(block) for block in pem_files.certificates(blocks)]
     except ValueError as error:
-        raise CertificateError(f"{path} has a damaged or truncated certificate: copy it again") from error
+        raise CertificateError(f"{path} {error}") from error
 
 
-def _read_key(files: CertificateFiles) -> PrivateKeyTypes:
+def _load_certificate(block: pem.Block) -> x509.Certificate:
+    try:
+        return x509.load_der_x509_certificate(block.without_uses().der)
+    except (ValueError, x509.InvalidVersion) as error:
+        raise ValueError(f"has an invalid certificate at line {block.line}; request a new one") from error
+
+
+def _read_key(files: CertificateFiles) -> tuple[PrivateKeyTypes, bytes]:
+    """The key, and its rewritten text."""
     path = files.key
-    content = _read(path)
-    if _PRIVATE not in content:
-        where = "and tls_keys lists no key file for it" if path == files.certificate else "in PEM format"
-        raise CertificateError(f"{path} has no private key (-----BEGIN PRIVATE KEY-----) {where}")
     try:
-        return load_pem_private_key(content, None)
-    except TypeError as error:
-        raise CertificateError(
-            f"{path} has an encrypted key, which is not supported; to decrypt it, run: openssl pkey -in {path} -out NEW"
-        ) from error
+        block = pem_files.private_key(_read(path))
     except ValueError as error:
-        raise CertificateError(f"{path} has a damaged or unknown private key") from error
+        raise CertificateError(f"{path} {error}") from error
+    if block is None:
+        where = "and tls_keys lists no key file for it" if path == files.certificate else "in PEM or DER format"
+        raise CertificateError(f"{path} has no private key (-----BEGIN PRIVATE KEY-----) {where}")
+    text = pem.write_blocks([block]).encode()
+    try:
+        return load_pem_private_key(text, None), text
+    except (ValueError, TypeError, UnsupportedAlgorithm) as error:
+        raise CertificateError(f"{path} has a damaged or unknown private key at line {block.line}") from error
 
 
-def _read(path: Path) -> bytes:
+def _read(path: Path) -> list[pem.Block]:
     try:
         with path.open("rb") as file:
             content = file.read(CERTIFICATE_FILE_BYTES_MAX + 1)
@@ -229,11 +233,13 @@ def _read(path: Path) -> bytes:
         raise CertificateError(f"{path} cannot be read: {error.strerror}") from error
     if len(content) > CERTIFICATE_FILE_BYTES_MAX:
         raise CertificateError(f"{path} is larger than {CERTIFICATE_FILE_BYTES_MAX} bytes")
-    if content.startswith(_BYTE_ORDER_MARKS):
-        raise CertificateError(f"{path} starts with a byte-order mark: save it as plain ASCII")
-    if _PRIVATE in content and mode & stat.S_IRWXO:
+    try:
+        blocks = pem.read_blocks(content)
+    except ValueError as error:
+        raise CertificateError(f"{path} {error}") from error
+    if any(block.is_key for block in blocks) and mode & stat.S_IRWXO:
         raise CertificateError(f"{path} has a private key and can be read by other users: chmod o= {path}")
-    return content
+    return blocks
 
 
 def _check_key(key: PrivateKeyTypes, chain: list[x509.Certificate], files: CertificateFiles) -> None:
@@ -254,11 +260,6 @@ def _names(leaf: x509.Certificate) -> tuple[str, ...]:
         return ()
     addresses = [str(address) for address in names.get_values_for_type(x509.IPAddress)]
     return tuple(name.lower() for name in [*names.get_values_for_type(x509.DNSName), *addresses])
-
-
-def _no_password() -> str:
-    """Without this, OpenSSL would ask for a password at the terminal."""
-    return ""
 
 
 def _utc(seconds: float) -> str:

@@ -5,12 +5,10 @@ from pathlib import Path
 import pytest
 
 from app.adapters.metadata import site_marks, sqlite
-from app.core.callbacks import do_nothing
 from app.core.cluster.site import FOLLOWER, PRIMARY
 from app.core.cluster.site_status import FollowRequest, PromoteRequest, SitePreview
 from app.core.harm import DELETED
 from app.core.limits import MIB
-from app.sites import link
 from tests.support.sites.network import SiteNetwork
 from tests.support.sites.s3_view import s3_view
 from tests.support.sites.site_server import SharedClock, SiteServer
@@ -25,7 +23,6 @@ class SitePair:
         self.clock = SharedClock()
         self.network = SiteNetwork()
         patch.setattr(site_marks, "time_ns", lambda: self.clock.now_ms * 1_000_000)
-        patch.setattr(link, "context_with", do_nothing)  # there is no TLS, and loading the system's CAs is slow
         patch.setattr(sqlite, "WAL_BYTES_MAX", MIB)  # it is allocated when a database is opened
         self.primary = SiteServer(root / "first", self.clock, self.network, urls[0])
         self.follower = SiteServer(root / "second", self.clock, self.network, urls[1])

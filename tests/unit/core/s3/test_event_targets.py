@@ -100,5 +100,5 @@ def test_a_broker_whose_files_are_missing_ends_the_start(url, reason):
 @pytest.mark.system
 def test_a_kafka_client_that_cannot_be_created_is_a_failed_delivery(tmp_path):
     (tmp_path / "ca.pem").write_text("no certificate")
-    with pytest.raises(Unavailable, match="Kafka"):
+    with pytest.raises(Unavailable, match=r"ca\.pem has no certificate"):
         EventSender().send(EventTarget(f"kafkas://127.0.0.1:{free_port()}/t?ca={tmp_path / 'ca.pem'}"), b"{}")

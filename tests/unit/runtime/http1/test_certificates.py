@@ -91,26 +91,24 @@ class TestRefusals:
     @pytest.mark.parametrize(
         ("content", "reason"),
         [
-            (b"", "server.crt has no certificate in PEM format"),
-            (b"\x30\x82\x01\x8c", "server.crt has no certificate in PEM format"),
+            (b"", "server.crt has no certificate in PEM or DER format"),
+            (b"\x30\x82\x01\x8c", "server.crt has no certificate in PEM or DER format"),
             (
                 b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",
                 "server.crt has a damaged or truncated certificate",
             ),
-            (b"-----BEGIN PRIVATE KEY-----\n", "server.crt contains a private key but no certificate"),
-            (b"\xef\xbb\xbf-----BEGIN CERTIFICATE-----", "server.crt starts with a byte-order mark"),
-            ("-----BEGIN CERTIFICATE-----".encode("utf-16"), "server.crt starts with a byte-order mark"),
+            (
+                b"-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----",
+                "server.crt contains a private key but no certificate",
+            ),
+            (b"\n-----BEGIN CERTIFICATE-----", "server.crt lacks the END line of the block at line 2"),
+            (b"\x30\x82\x09\x00\x02\x01\x03\x30", "server.crt is a PKCS #12 file; to convert it, run: openssl pkcs12"),
             (b"x" * 300_000, "server.crt is larger than"),
         ],
     )
     def test_invalid_certificate_file_is_rejected(self, files, content, reason):
         files.certificate.write_bytes(content)
         assert self.refusal(files).startswith(reason)
-
-    @pytest.mark.parametrize(("name", "command"), [("s3.pfx", "openssl pkcs12 -nodes"), ("s3.cer", "openssl x509")])
-    def test_a_file_in_another_form_names_the_command_that_converts_it(self, tmp_path, name, command):
-        (tmp_path / name).write_bytes(b"\x30\x82")
-        assert command in self.refusal(CertificateFiles(tmp_path / name, tmp_path / name))
 
     def test_a_certificate_without_its_key(self, files):
         files = CertificateFiles(files.certificate, files.certificate)
