@@ -3,6 +3,7 @@
 import argparse
 import json
 import os
+import shlex
 from base64 import b64decode
 from dataclasses import replace
 
@@ -10,17 +11,25 @@ import pytest
 
 from app.adapters.cluster.backups import BackupFormat
 from app.adapters.cluster.sealed_settings import seal_settings
+from app.cli import main
 from app.cli.node import configure, enrolment, publication, rotation, running_node, shared, start_check
 from app.cli.node.plan import read_plan
 from app.cli.serve.role_plan import DATABASE, FILE_HOST, GATEWAY
 from app.config.settings import SettingsError, parse_given
 from app.core.cluster import ClusterState
 from app.core.cluster.machines import NO_ROSTER, VOTING, Machine, SealedSettings
-from app.core.cluster.shared_settings import ClusterSecrets, SharedSettings, begin_rotation, continue_rotation
+from app.core.cluster.shared_settings import (
+    ClusterSecrets,
+    SettingValues,
+    SharedSettings,
+    begin_rotation,
+    continue_rotation,
+)
 from app.core.errors import Corrupt
 from app.operations.node import shared_files
 from app.operations.node.credentials import sealer_of
 from app.operations.node.data_dir import CannotStart, InvalidSetting
+from tests.support.certbot import certbot_command
 from tests.support.certificates import Authority
 
 
@@ -102,6 +111,39 @@ def test_certificates_are_copied_and_a_renewal_needs_no_restart(machine, tmp_pat
     machine.config.write_text(f'tls_certificates = ["{tmp_path}/own.pem"]')
     assert machine.plan.settings.tls_keys == ()
     assert not list(machine.configure(unset=["tls_certificates"]).directory.shared_files.iterdir())
+
+
+def test_certificates_are_published_in_the_form_that_earlier_releases_read(machine, tmp_path):
+    authority = Authority(tmp_path)
+    files = (*authority.write(tmp_path, "s3", "s3.example"), authority.path)
+    originals = [file.read_bytes() for file in files]
+    for file in files:
+        file.write_text(f"# Müller\n {file.read_text()}", "utf-16")
+    names = "tls_certificates", "tls_keys", "identity_ca_file"
+    plan = machine.configure(*(f"{name}={file}" for name, file in zip(names, files, strict=True)))
+    assert [plan.record.shared.current.files[f"{name}-1"] for name in names] == originals
+
+
+def test_unchanged_file_that_an_earlier_release_has_published_is_not_rewritten(tmp_path):
+    path = Authority(tmp_path).path
+    path.write_text(f"# ours\n{path.read_text()}")
+    before = SettingValues(
+        {"identity_ca_file": '"@shared/identity_ca_file-1"'}, {"identity_ca_file-1": path.read_bytes()}
+    )
+    assert configure.changed_values(before, {"identity_ca_file": path}, ()) == before
+
+
+def test_documented_hook_of_certbot_publishes_only_the_certificate_and_its_key(machine, tmp_path):
+    command = certbot_command("nodes.md")
+    assert command[:2] == ["certbot", "certonly"]  # `renew` saves no hook unless a renewal is due
+    hook = shlex.split(command[command.index("--deploy-hook") + 1].replace("$RENEWED_LINEAGE", str(tmp_path)))
+    assert hook[:3] == ["zapfs", "node", "configure"]
+    machine.configure("region=eu-2")
+    for name, content in zip(("fullchain", "privkey"), Authority(tmp_path).issue("s3.example"), strict=True):
+        (tmp_path / f"{name}.pem").write_bytes(content)
+    assert main([*hook[1:], "--data-dir", str(tmp_path / "node"), "--config", str(machine.config)]) == 0
+    values = machine.adopt().record.shared.current.values
+    assert (set(values), values["region"]) == ({"region", "tls_certificates", "tls_keys"}, '"eu-2"')
 
 
 def test_key_of_another_certificate_is_refused(machine, tmp_path):
