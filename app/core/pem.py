@@ -42,7 +42,7 @@ _SERVER_USES: Final = frozenset(map(bytes.fromhex, ("06082b06010505070301", "060
 
 
 @dataclass(frozen=True, slots=True)
-class Block:
+class PemBlock:
     """A certificate or a private key. `line`: where it begins in the input."""
 
     label: str
@@ -53,7 +53,7 @@ class Block:
     def is_key(self) -> bool:
         return self.label.endswith(_KEY)
 
-    def without_uses(self) -> "Block":
+    def without_uses(self) -> "PemBlock":
         """A TRUSTED CERTIFICATE as an ordinary one."""
         if self.label != TRUSTED_CERTIFICATE:
             return self
@@ -68,7 +68,7 @@ class Block:
         return named.get(_FIRST_OPTION, False) or not named.get(_SEQUENCE, True)  # the rejected and the trusted uses
 
 
-def read_blocks(content: bytes | str) -> list[Block]:
+def read_blocks(content: bytes | str) -> list[PemBlock]:
     """The certificates and private keys, in their order; empty if there are none."""
     if isinstance(content, str):
         return list(_pem_blocks(content))
@@ -78,7 +78,7 @@ def read_blocks(content: bytes | str) -> list[Block]:
     return _der_blocks(content) or list(_pem_blocks(content.replace(b"\0", b"").decode(errors="replace")))
 
 
-def write_blocks(blocks: Iterable[Block]) -> str:
+def write_blocks(blocks: Iterable[PemBlock]) -> str:
     """PEM in the strict form, which every library accepts."""
     lines = []
     for block in blocks:
@@ -114,7 +114,7 @@ def _is_wanted(label: str) -> bool:
     return label in _CERTIFICATE_LABELS or label.endswith(_KEY)
 
 
-def _pem_blocks(text: str) -> Iterator[Block]:
+def _pem_blocks(text: str) -> Iterator[PemBlock]:
     begin: _Piece | None = None
     body: list[_Piece] = []
     for piece in _pieces(text):
@@ -137,24 +137,26 @@ def _pem_blocks(text: str) -> Iterator[Block]:
         raise ValueError(f"lacks the END line of the block at line {begin.line}; copy the whole block again")
 
 
-def _decode(begin: _Piece, body: list[_Piece]) -> list[Block]:
+def _decode(begin: _Piece, body: list[_Piece]) -> list[PemBlock]:
     if any(piece.text.startswith("Proc-Type:4,ENCRYPTED") for piece in body):
-        return [Block(ENCRYPTED_KEY, b"", begin.line)]
+        return [PemBlock(ENCRYPTED_KEY, b"", begin.line)]
     for piece in body:
         if re.search(r"[^A-Za-z0-9+/=]", piece.text):
             raise ValueError(f"has a character that is not Base64 in line {piece.line}; copy the whole block again")
     try:
-        return _unpack(Block(begin.text, b64decode("".join(piece.text for piece in body), validate=True), begin.line))
+        return _unpack(
+            PemBlock(begin.text, b64decode("".join(piece.text for piece in body), validate=True), begin.line)
+        )
     except (ValueError, IndexError):
         raise ValueError(f"has a damaged or truncated block at line {begin.line}; copy it again") from None
 
 
-def _unpack(block: Block) -> list[Block]:
+def _unpack(block: PemBlock) -> list[PemBlock]:
     """Only the structure that this module relies on is checked here. Raises ValueError, IndexError."""
     if block.label == _BUNDLE:  # RFC 2315 section 9.1
         (signed,) = _elements(_elements(_elements(block.der)[0].content)[1].content)
         lists = (one.content for one in _elements(signed.content) if one.tag == _FIRST_OPTION)
-        return [Block(CERTIFICATE, one.whole, block.line) for content in lists for one in _elements(content)]
+        return [PemBlock(CERTIFICATE, one.whole, block.line) for content in lists for one in _elements(content)]
     if block.label == TRUSTED_CERTIFICATE:
         block.without_uses()
         block.is_distrusted()
@@ -162,14 +164,14 @@ def _unpack(block: Block) -> list[Block]:
     return [block if block.is_key else replace(block, label=CERTIFICATE)]
 
 
-def _der_blocks(content: bytes) -> list[Block]:
+def _der_blocks(content: bytes) -> list[PemBlock]:
     """Empty unless all of it consists of certificates and keys in DER."""
     blocks = []
     with suppress(ValueError, IndexError, StopIteration):  # it is text
         for element in _elements(content):
             tags = bytes(one.tag for one in _elements(element.content)) if element.tag == _SEQUENCE else b""
             label = next(label for start, label in _DER_LABELS.items() if tags.startswith(start))
-            blocks += _unpack(Block(label, element.whole, 1))
+            blocks += _unpack(PemBlock(label, element.whole, 1))
         return blocks
     return []
 

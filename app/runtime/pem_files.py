@@ -33,7 +33,7 @@ def read_file(path: Path | str, parse: Callable[[bytes], T]) -> T:
         raise PemError(f"{path} {error}") from None
 
 
-def certificates(blocks: Iterable[pem.Block]) -> list[pem.Block]:
+def certificates(blocks: Iterable[pem.PemBlock]) -> list[pem.PemBlock]:
     """Those of the blocks that are certificates: at least one, and all valid for OpenSSL. Raises ValueError."""
     found = [block for block in blocks if not block.is_key]
     if not found:
@@ -47,7 +47,7 @@ def certificates(blocks: Iterable[pem.Block]) -> list[pem.Block]:
     return found
 
 
-def private_key(blocks: Iterable[pem.Block]) -> pem.Block | None:
+def private_key(blocks: Iterable[pem.PemBlock]) -> pem.PemBlock | None:
     """The first one, as with OpenSSL. Raises ValueError."""
     key = next((block for block in blocks if block.is_key), None)
     if key is not None and key.label == pem.ENCRYPTED_KEY:

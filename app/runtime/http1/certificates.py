@@ -196,7 +196,7 @@ def _read_chain(path: Path) -> list[x509.Certificate]:
         raise CertificateError(f"{path} {error}") from error
 
 
-def _load_certificate(block: pem.Block) -> x509.Certificate:
+def _load_certificate(block: pem.PemBlock) -> x509.Certificate:
     try:
         return x509.load_der_x509_certificate(block.without_uses().der)
     except (ValueError, x509.InvalidVersion) as error:
@@ -220,7 +220,7 @@ def _read_key(files: CertificateFiles) -> tuple[PrivateKeyTypes, bytes]:
         raise CertificateError(f"{path} has a damaged or unknown private key at line {block.line}") from error
 
 
-def _read(path: Path) -> list[pem.Block]:
+def _read(path: Path) -> list[pem.PemBlock]:
     try:
         with path.open("rb") as file:
             content = file.read(CERTIFICATE_FILE_BYTES_MAX + 1)
