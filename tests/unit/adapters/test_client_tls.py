@@ -4,6 +4,7 @@ import subprocess
 import sys
 
 TOGETHER = """
+from tests.support.waiting import SECONDS_MAX
 from app.adapters import client_tls  # before gevent's patch, as in some processes
 from gevent import monkey
 monkey.patch_all()
@@ -17,4 +18,4 @@ assert asked[3].get()
 
 
 def test_greenlets_that_ask_at_once_share_a_context() -> None:
-    subprocess.run([sys.executable, "-c", TOGETHER], check=True, timeout=30)
+    subprocess.run([sys.executable, "-c", TOGETHER], check=True, timeout=SECONDS_MAX)
