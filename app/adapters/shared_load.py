@@ -1,20 +1,20 @@
 """The load of a node's workers, in a file of worker_columns.py.
 
-Format: the first word is the limiting resource. The owner's words are the fields of Window, Overload and Inflow; the
-places of refused uploads, each a hash and a time; and then for all workers: each field of WorkerLoad, their received
-bytes, their refusals, and their waiting requests of each other kind. A reader may see some fields before and some after
-a change, which can delay or admit one more upload.
+Format: the first word is the limiting resource. The owner's words are the fields of Window and Overload; `busy_at_ms`;
+the places of refused uploads, each a hash and a time; and then for all workers: each field of WorkerLoad, their
+refusals, and their waiting requests of each other kind. A reader may see some fields before and some after a change,
+which can delay or admit one more upload.
 """
 
 from pathlib import Path
 from typing import Final
 
 from app.adapters.worker_columns import USED, WorkerColumns
-from app.ports.admission import FIXED_LIMITS, RESOURCES, Inflow, Overload, Window, WorkerLoad
+from app.ports.admission import FIXED_LIMITS, RESOURCES, Overload, Window, WorkerLoad
 
 _RESOURCE: Final = 0
 _PLACES: Final = 16_384
-_NODE_WORDS: Final = len(Window._fields) + len(Overload._fields) + len(Inflow._fields) + 2 * _PLACES
+_NODE_WORDS: Final = len(Window._fields) + len(Overload._fields) + 1 + 2 * _PLACES
 
 
 class MappedLoad:
@@ -22,21 +22,19 @@ class MappedLoad:
 
     def __init__(self, path: Path, columns: int, *, is_worker: bool = True) -> None:
         """As WorkerColumns."""
-        words = _NODE_WORDS + (len(WorkerLoad._fields) + 2 + len(FIXED_LIMITS)) * columns
+        words = _NODE_WORDS + (len(WorkerLoad._fields) + 1 + len(FIXED_LIMITS)) * columns
         self._file = WorkerColumns(path, columns, words, is_worker=is_worker)
         self._words = self._file.words
         self._column = self._file.column or 0
         self._window = self._file.first
         self._overload = self._window + len(Window._fields)
-        self._inflow = self._overload + len(Overload._fields)
-        self._places = self._inflow + len(Inflow._fields)
+        self._busy_at = self._overload + len(Overload._fields)
+        self._places = self._busy_at + 1
         self._fields = [self._window + _NODE_WORDS + field * columns for field in range(len(WorkerLoad._fields))]
         self._times = self._fields[WorkerLoad._fields.index("at_ms")]
         self._loads = self._fields[WorkerLoad._fields.index("load")]
         self._waiting = self._fields[WorkerLoad._fields.index("waiting")]
-        self._receiving = self._fields[WorkerLoad._fields.index("receiving")]
-        self._received = self._fields[-1] + columns
-        self._refusals = self._received + columns
+        self._refusals = self._fields[-1] + columns
         self._kinds = {kind: self._refusals + number * columns for number, kind in enumerate(FIXED_LIMITS, 1)}
         if is_worker:
             self.publish(WorkerLoad(0, 0))  # the previous owner of the column may have been killed
@@ -58,14 +56,13 @@ class MappedLoad:
         self._words[self._window + 1] = window.full_at_ms
 
     @property
-    def inflow(self) -> Inflow:
+    def busy_at_ms(self) -> int:
         """See SharedLoad."""
-        return Inflow._make(self._words[self._inflow : self._places])
+        return self._words[self._busy_at]
 
-    @inflow.setter
-    def inflow(self, inflow: Inflow) -> None:
-        for word, value in enumerate(inflow, self._inflow):
-            self._words[word] = value
+    @busy_at_ms.setter
+    def busy_at_ms(self, at_ms: int) -> None:
+        self._words[self._busy_at] = at_ms
 
     @property
     def overload(self) -> Overload:
@@ -86,19 +83,10 @@ class MappedLoad:
     def resource(self, resource: str) -> None:
         self._words[_RESOURCE] = RESOURCES.index(resource)
 
-    def set_load(self, at_ms: int, load: int, receiving: int) -> None:
+    def set_load(self, at_ms: int, load: int) -> None:
         """See SharedLoad."""
         self._words[self._times + self._column] = at_ms
         self._words[self._loads + self._column] = load
-        self._words[self._receiving + self._column] = receiving
-
-    def count_received(self, size: int) -> None:
-        """See SharedLoad."""
-        self._words[self._received + self._column] += size
-
-    def received(self) -> int:
-        """See SharedLoad."""
-        return self._sum(self._received)
 
     def keep_place(self, upload: int, since_ms: int) -> None:
         """See SharedLoad."""
@@ -140,10 +128,6 @@ class MappedLoad:
         words = self._words
         used = words[USED]
         return sum(words[self._loads : self._loads + used]), sum(words[self._waiting : self._waiting + used])
-
-    def receiving(self) -> int:
-        """See SharedLoad."""
-        return self._sum(self._receiving)
 
     def others(self) -> list[WorkerLoad]:
         """See SharedLoad."""

@@ -80,10 +80,6 @@ class InputBody:
         """See app.core.model.RawBody. These workers do not show their socket."""
         return False
 
-    def arrived_bytes(self) -> int:
-        """See app.core.model.RawBody."""
-        return self.received
-
     def receive(self, view: memoryview) -> int:
         """See app.core.model.Body. Raises IncompleteBody."""
         done = 0

@@ -487,10 +487,6 @@ class RawBody(Body, Protocol):
         """Whether the client is known to have closed its side of the connection. Never waits."""
         ...
 
-    def arrived_bytes(self) -> int:
-        """A count that grows with each byte from the client, if possible before it is read. Never waits."""
-        ...
-
 
 # Times in S3's headers and documents.
 

@@ -27,7 +27,6 @@ class WorkerLoad(NamedTuple):
     waiting: int = 0  # uploads
     claim: int = NO_CLAIM  # the load of the flow that it would serve next
     claim_since_ms: int = 0  # since when that flow has waited without being served
-    receiving: int = 0  # bytes of the large chunks that it is receiving
 
 
 class Window(NamedTuple):
@@ -35,16 +34,6 @@ class Window(NamedTuple):
 
     size: int  # bytes; 0 before the first upload
     full_at_ms: int  # when uploads last waited for it
-
-
-class Inflow(NamedTuple):
-    """The latest measurement of what the workers receive together. All fields are 0 before the first."""
-
-    at_ms: int
-    received: int  # bytes until then
-    rate: int  # bytes per second with which the next measurement is compared
-    limit: int  # bytes of large chunks that may be received at once
-    probe_at_ms: int  # when the limit is next raised on trial; 0 during such a probe
 
 
 class Overload(NamedTuple):
@@ -58,18 +47,12 @@ class SharedLoad(Protocol):
     """Each worker publishes its own load. Any worker may replace the other values, and the last one wins."""
 
     window: Window
-    inflow: Inflow
     overload: Overload
+    busy_at_ms: int  # since then, uploads have waited although no worker was storing or short of processor time
     resource: str  # the one of RESOURCES on which admitted uploads have lately spent most of their time
 
-    def set_load(self, at_ms: int, load: int, receiving: int) -> None:
+    def set_load(self, at_ms: int, load: int) -> None:
         """Replace these fields of this worker."""
-
-    def count_received(self, size: int) -> None:
-        """Count bytes of large uploads that this worker has received."""
-
-    def received(self) -> int:
-        """Of all workers, since the node was started."""
 
     def keep_place(self, upload: int, since_ms: int) -> None:
         """Remember since when a refused upload has waited. `upload`: a positive hash. It may displace another."""
@@ -94,9 +77,6 @@ class SharedLoad(Protocol):
 
     def totals(self) -> tuple[int, int]:
         """The sums of `load` and of `waiting`. Fast, but it includes what a killed worker has left behind."""
-
-    def receiving(self) -> int:
-        """The sum of `receiving`, as in `totals`."""
 
     def others(self) -> list[WorkerLoad]:
         """What every other worker has published, however long ago."""

@@ -11,7 +11,7 @@ from time import perf_counter
 from typing import Any, Final, NamedTuple
 
 from app.core import limits
-from app.core.callbacks import always_false, always_zero, empty_dict
+from app.core.callbacks import always_false, empty_dict
 from app.core.checksums import DeclaredChecksums
 from app.core.cluster import Command
 from app.core.cluster.people import Person
@@ -201,7 +201,7 @@ class _Stage:
 
 class RequestContext(NamedTuple):
     """One request. `now_ms`: the time of the request; a version is dated again at its commit. `minio`: the
-    setting `minio_compatibility` applies to it. `has_client_left`, `arrived_bytes`: see RawBody.
+    setting `minio_compatibility` applies to it. `has_client_left`: see RawBody.
     `target`: the path and query, by which a retry is recognized."""
 
     caller: Caller
@@ -212,7 +212,6 @@ class RequestContext(NamedTuple):
     minio: bool = False
     guarded_date: TrustedDate | None = None
     has_client_left: Callable[[], bool] = always_false
-    arrived_bytes: Callable[[], int] = always_zero
     target: str = ""
 
     @property

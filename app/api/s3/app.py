@@ -351,7 +351,6 @@ class S3Application:
             state.stages,
             facts,
             has_client_left=effective.body.has_client_left,
-            arrived_bytes=effective.body.arrived_bytes,
             target=effective.target,
         )
 

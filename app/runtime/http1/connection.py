@@ -7,7 +7,6 @@ connection has no buffer.
 import os
 import select
 import socket
-import struct
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -56,7 +55,6 @@ SO_RCVLOWAT: Final = 18
 
 READ, WRITE = 1, 2
 GIVE_WAY_SECONDS_MAX: Final = 0.05  # when the client does not read, so that its socket is not writable
-_BYTES_RECEIVED: Final = struct.Struct("=128xQ")  # of Linux's `struct tcp_info`
 _monotonic = time.monotonic
 _native_poll = monkey.get_original("select", "poll")  # gevent's lacks POLLRDHUP
 
@@ -184,14 +182,6 @@ class ClientConnection:
         events = _native_poll()
         events.register(self._raw.fileno(), select.POLLRDHUP)
         return bool(events.poll(0))
-
-    def arrived_bytes(self) -> int | None:
-        """What the kernel has received on the connection, read or not. None if it does not count that."""
-        try:
-            info = self._raw.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BYTES_RECEIVED.size)
-        except OSError:  # not TCP
-            return None
-        return int(_BYTES_RECEIVED.unpack(info)[0]) if len(info) == _BYTES_RECEIVED.size else None
 
     def begin_exchange(self) -> None:
         """Reset the stall timers and the count of sent bytes for a new request."""

@@ -253,10 +253,6 @@ class EmptyBody:
         """See app.core.model.RawBody. All requests share this body, so it knows no connection."""
         return False
 
-    def arrived_bytes(self) -> int:
-        """Always 0."""
-        return 0
-
 
 EMPTY_BODY: Final = EmptyBody()
 
@@ -276,10 +272,6 @@ class _FramedBody:
     def has_client_left(self) -> bool:
         """See app.core.model.RawBody."""
         return self._wire.has_client_left()
-
-    def arrived_bytes(self) -> int:
-        """See app.core.model.RawBody."""
-        return self._wire.arrived_bytes() or self.received
 
     def _begin(self) -> None:
         """Called before every read: sends 100 Continue once, when the client waits for it; raises an earlier

@@ -36,15 +36,22 @@ class Bottleneck:
         self.is_memory_short = is_memory_short
         self._is_network_slower = is_network_slower
         self._seconds = dict.fromkeys(RESOURCES, 0.0)
+        self._late_s = 0.0
 
     def sample(self, elapsed_s: float, interval_s: float) -> str:
         """Count the time since the last sample, which should have been `interval_s`. Returns the resource."""
         kept = math.exp(-elapsed_s / _HISTORY_SECONDS)
         self._seconds = {resource: seconds * kept for resource, seconds in self._seconds.items()}
         late_s = elapsed_s - interval_s if elapsed_s - interval_s > _LATE_SECONDS_MIN else 0.0
+        self._late_s += late_s
         self._seconds[PROCESSORS] += late_s
         self._seconds[self._awaited()] += elapsed_s - late_s
         return max(RESOURCES, key=self._seconds.__getitem__)
+
+    def take_late_seconds(self) -> float:
+        """How long the samples since the last call have waited for a processor."""
+        late_s, self._late_s = self._late_s, 0.0
+        return late_s
 
     def _awaited(self) -> str:
         if not self.storing:

@@ -45,13 +45,12 @@ class Waiter:
 class Flow:
     """Exists while it has chunks that wait or have a turn."""
 
-    __slots__ = ("chunks", "continuing", "load", "name", "new", "newest_first_until_s", "receiving", "served_s")
+    __slots__ = ("chunks", "continuing", "load", "name", "new", "newest_first_until_s", "served_s")
 
     def __init__(self, name: FlowName, now_s: float) -> None:
         self.name = name
         self.chunks = 0  # waiting or with a turn
         self.load = 0  # bytes of the window
-        self.receiving = 0  # bytes of its large chunks that are being received
         self.served_s = now_s
         self.new: deque[Waiter] = deque()
         self.continuing: deque[Waiter] = deque()  # further chunks of admitted uploads

@@ -21,7 +21,6 @@ class Turn:
     """It must be ended."""
 
     __slots__ = (
-        "_arrived",
         "_body",
         "_is_ended",
         "_issuer",
@@ -41,7 +40,6 @@ class Turn:
         self._is_ended = False
         self._body = body
         self._left = body.length or 0
-        self._arrived = call.arrived_bytes() if flow.name.is_large else 0
         self._measured_s = now_s
         self.call = call
         self.flow = flow
@@ -69,12 +67,6 @@ class Turn:
     def wait_for_next(self, size: int) -> "Turn":
         """The turn of the next chunk of the same body, of `size` bytes. Waits without a limit."""
         return self._issuer.admit_next(self.call, self._body, size)
-
-    def take_arrived(self) -> int:
-        """The bytes of a large upload that have arrived from its client since the last call."""
-        before = self._arrived
-        self._arrived = self.call.arrived_bytes()
-        return max(0, self._arrived - before)
 
     def measure_rate(self, now_s: float) -> float:
         """Update and return `rate`."""

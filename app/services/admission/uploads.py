@@ -5,7 +5,8 @@ a small object until it is committed. Without room, an upload waits before its b
 Only the first chunk can be refused, so an admitted upload finishes.
 
 A slow client must not keep the window from others. So a chunk that is being received counts only with what its client
-sends in a few seconds. Clients that are slow because they share a full link are limited separately (inflow.py).
+sends in a few seconds, and the window grows while the node only waits for its clients. Why they are slow is not known
+here: a full link looks the same.
 
 Manual: docs/internals/admission.md.
 """
@@ -27,7 +28,7 @@ from app.core.limits import MIB
 from app.core.model import Body
 from app.ports.admission import NO_CLAIM, PROCESSORS, SharedLoad, Window, WorkerLoad
 from app.runtime.tasks import wait_or_set
-from app.services.admission import inflow, window
+from app.services.admission import window
 from app.services.admission.bottleneck import Bottleneck
 from app.services.admission.flows import Flow, FlowName, Waiter
 from app.services.admission.overload import LOAD_FRESH_MS, extended_overload
@@ -44,7 +45,8 @@ _CLAIM_FRESH_MS: Final = 250  # a worker that is silent for longer is not waited
 _CLAIM_SLACK_MS: Final = 100  # so that workers need not take turns for each small request
 
 _GRACE_SECONDS: Final = 0.3  # for a client to show its rate
-_TRICKLE_BYTES_PER_S: Final = 2 * MIB  # clients that send less together complete hardly any chunk
+_HORIZON_SECONDS: Final = 4.0  # a chunk that is being received counts with what its client sends in this time
+_IDLE_MS: Final = 300  # in which a node with a full window has only waited for clients; then the window grows
 _PATIENT_SECONDS: Final = 1.0  # after a longer wait, the client may have left
 # Clients often leave together. Their responses and log lines are spread out, so that they do not delay other requests.
 _DROP_SECONDS: Final = 0.02  # for each upload that still waits
@@ -77,7 +79,6 @@ class UploadAdmission:
         self._flows: dict[FlowName, Flow] = {}
         self._receiving: set[Turn] = set()
         self._load = 0
-        self._receiving_bytes = 0  # of large chunks
         self._waiting = 0
         self._has_waiters = Event()
         self._is_watching = False
@@ -90,7 +91,7 @@ class UploadAdmission:
         may_pass = not name.is_large and name not in self._flows and len(self._flows) < _QUIET_FLOWS_MAX
         flow = self._join(name, now_s)
         if self._has_room(flow, now_s) or may_pass:
-            self._reserve(flow, cost, now_s)
+            self._charge(flow, cost, now_s)
             return self._begin(flow, cost, call, body, now_s)
         if len(flow.new) >= _WAITING_MAX - self._waiting:
             self._leave(flow)
@@ -118,7 +119,7 @@ class UploadAdmission:
         cost = window.cost_of(size)
         flow = self._join(FlowName(call.caller.long_term_key, is_large=True), now_s)
         if self._has_room(flow, now_s):
-            self._reserve(flow, cost, now_s)
+            self._charge(flow, cost, now_s)
         else:
             with call.stages.timed("admission"):
                 self._wait(flow, flow.continuing, Waiter(cost, now_s), None)
@@ -127,17 +128,17 @@ class UploadAdmission:
     def begin_storing(self, turn: Turn) -> None:
         """See Turn."""
         self._require_client(turn)
-        self._end_receiving(turn)
+        self._receiving.remove(turn)
         self.bottleneck.storing += 1
         turn.begun_s = self._now_s()
-        if turn.charge != turn.cost or turn.flow.name.is_large:
+        if turn.charge != turn.cost:
             self._recharge(turn, turn.cost, turn.begun_s)
 
     def end(self, turn: Turn) -> None:
         """See Turn."""
         now_s = self._now_s()
         if turn in self._receiving:
-            self._end_receiving(turn)
+            self._receiving.remove(turn)
         else:
             self.bottleneck.storing -= 1
             self._steer(turn, now_s - turn.begun_s)
@@ -164,35 +165,14 @@ class UploadAdmission:
             del self._flows[flow.name]
 
     def _begin(self, flow: Flow, cost: int, call: RequestContext, body: Body, now_s: float) -> Turn:
-        try:
-            turn = Turn(self, flow, cost, call, body, now_s)
-        except BaseException:
-            self._reserve(flow, -cost, now_s)
-            self._leave(flow)
-            raise
+        turn = Turn(self, flow, cost, call, body, now_s)
         self._receiving.add(turn)
         return turn
-
-    def _end_receiving(self, turn: Turn) -> None:
-        self._receiving.remove(turn)
-        if turn.flow.name.is_large:
-            self._shared.count_received(turn.take_arrived())
-            self._count_receiving(turn.flow, -turn.cost)
-
-    def _reserve(self, flow: Flow, cost: int, now_s: float) -> None:
-        """Count a chunk whose turn is about to begin; with a negative cost, one whose turn will not."""
-        if flow.name.is_large:
-            self._count_receiving(flow, cost)
-        self._charge(flow, cost, now_s)
-
-    def _count_receiving(self, flow: Flow, more: int) -> None:
-        flow.receiving += more
-        self._receiving_bytes += more
 
     def _charge(self, flow: Flow, more: int, now_s: float) -> None:
         flow.load += more
         self._load += more
-        self._shared.set_load(int(now_s * 1000), self._load, self._receiving_bytes)
+        self._shared.set_load(int(now_s * 1000), self._load)
 
     def _recharge(self, turn: Turn, charge: int, now_s: float) -> None:
         self._charge(turn.flow, charge - turn.charge, now_s)
@@ -211,14 +191,8 @@ class UploadAdmission:
         return load < size and not waiting and not self._is_held(flow)
 
     def _is_held(self, flow: Flow) -> bool:
-        """Whether the flow's next chunk lacks memory or a share of the link.
-
-        Each flow may receive one chunk in any case, because its clients may use another link than the full one.
-        """
-        if not flow.name.is_large:
-            return False
-        is_link_full = flow.receiving > 0 and inflow.is_link_full(self._shared.inflow, self._shared.receiving())
-        return is_link_full or self.bottleneck.is_memory_short()
+        """Whether the flow's next chunk lacks memory."""
+        return flow.name.is_large and self.bottleneck.is_memory_short()
 
     def _first_attempt_s(self, upload: int, now_s: float) -> float:
         """A retry keeps its place. Otherwise some uploads of a long queue would be refused until their clients fail."""
@@ -227,6 +201,8 @@ class UploadAdmission:
 
     def _wait(self, flow: Flow, queue: deque[Waiter], waiter: Waiter, seconds: float | None) -> bool:
         """Wait until the waiter's cost is charged to the flow. Otherwise the chunk has left the flow."""
+        if not self._shared.totals()[1]:
+            self._shared.busy_at_ms = int(self._now_s() * 1000)
         insort(queue, waiter, key=_SINCE)
         self._waiting += 1
         self._has_waiters.set()
@@ -243,7 +219,7 @@ class UploadAdmission:
 
     def _withdraw(self, flow: Flow, queue: deque[Waiter], waiter: Waiter) -> None:
         if waiter.is_granted:
-            self._reserve(flow, -waiter.cost, self._now_s())
+            self._charge(flow, -waiter.cost, self._now_s())
         else:
             queue.remove(waiter)
             self._waiting -= 1
@@ -261,10 +237,10 @@ class UploadAdmission:
             waiter = flow.take_next(now_s)
             flow.served_s = now_s
             self._waiting -= 1
-            self._reserve(flow, waiter.cost, now_s)
+            self._charge(flow, waiter.cost, now_s)
             waiter.grant()
             flow = self._next_flow()
-        own = WorkerLoad(now_ms, self._load, self._waiting, receiving=self._receiving_bytes)
+        own = WorkerLoad(now_ms, self._load, self._waiting)
         if flow is not None:
             own = own._replace(claim=flow.load, claim_since_ms=int(flow.served_s * 1000))
         self._shared.publish(own)
@@ -326,9 +302,9 @@ class UploadAdmission:
                     self._shared.resource = self.bottleneck.sample(now_s - sampled_s, interval_s)
                 sampled_s = now_s
                 if now_s - reviewed_s >= _REVIEW_SECONDS:
+                    self._grow_if_idle(int(now_s * 1000), now_s - reviewed_s)
                     reviewed_s = now_s
                     self._review_clients(now_s)
-                    self._review_inflow(int(now_s * 1000))
                     self._record_waits(now_s)
                     self._refuse_if_stopping(now_s)
                 self._grant(now_s)
@@ -345,33 +321,22 @@ class UploadAdmission:
         return _REVIEW_SECONDS
 
     def _review_clients(self, now_s: float) -> None:
-        """Charge the chunks that are being received by the rates of their clients.
+        """Charge the chunks that are being received by the rates of their clients."""
+        for turn in self._receiving:
+            if now_s - turn.begun_s >= _GRACE_SECONDS:
+                self._recharge(turn, min(turn.cost, int(turn.measure_rate(now_s) * _HORIZON_SECONDS)), now_s)
 
-        Clients that send next to nothing prove no limit, and complete no chunk that would enlarge the window. What they
-        give back therefore enlarges it, or a crowd of them would be admitted only a few at a time.
+    def _grow_if_idle(self, now_ms: int, elapsed_s: float) -> None:
+        """Slow clients can fill the window long before they complete a chunk that would enlarge it.
+
+        Busy processors also make chunks arrive slowly, but further chunks would then only add to the work.
         """
         load, waiting = self._shared.totals()
-        rates = 0.0
-        unused = 0
-        for turn in self._receiving:
-            if turn.flow.name.is_large:
-                self._shared.count_received(turn.take_arrived())
-            if now_s - turn.begun_s >= _GRACE_SECONDS:
-                is_new = turn.rate is None
-                rate = turn.measure_rate(now_s)
-                self._recharge(turn, min(turn.cost, int(rate * inflow.HORIZON_SECONDS)), now_s)
-                rates += rate
-                unused += turn.cost - turn.charge if is_new else 0
-        if unused and waiting and rates < _TRICKLE_BYTES_PER_S and not self.bottleneck.storing:
-            self._resize(window.enlarged(self._shared.window.size, load, unused))
-
-    def _review_inflow(self, now_ms: int) -> None:
-        known = self._shared.inflow
-        if now_ms - known.at_ms >= inflow.ROUND_MS:
-            is_behind = self.bottleneck.storing > 0 and self._shared.window.size <= window.BYTES_MIN
-            self._shared.inflow = inflow.after_round(
-                known, now_ms, self._shared.received(), self._shared.receiving(), is_behind=is_behind
-            )
+        if 2 * self.bottleneck.take_late_seconds() >= elapsed_s or self.bottleneck.storing:
+            self._shared.busy_at_ms = now_ms
+        elif waiting and now_ms - self._shared.busy_at_ms >= _IDLE_MS:
+            self._shared.busy_at_ms = now_ms
+            self._resize(window.after_idle_time(self._shared.window.size, load))
 
     def _record_waits(self, now_s: float) -> None:
         queues = [queue for flow in self._flows.values() for queue in (flow.new, flow.continuing) if queue]

@@ -42,12 +42,13 @@ def after_slow_chunk(window: int, load: int, cost: int, seconds: float, *, is_bu
 def after_fast_chunk(window: int, load: int, cost: int, seconds: float) -> int:
     """The window after a chunk took less than TARGET_SECONDS, while others were waiting."""
     factor = min(_GROWTH_MAX, TARGET_SECONDS / seconds - 1) if seconds > 0 else _GROWTH_MAX
-    return enlarged(window, load, int(cost * factor))
+    is_used = 2 * load >= window  # otherwise nothing shows that the node could bear more
+    return window + int(cost * factor) if is_used else window
 
 
-def enlarged(window: int, load: int, more: int) -> int:
-    """A window that is mostly unused does not grow: nothing shows that the node could bear it."""
-    return window + more if 2 * load >= window else window
+def after_idle_time(window: int, load: int) -> int:
+    """The window after uploads have waited although nothing was being stored."""
+    return max(window, 2 * load)
 
 
 def after_rest(window: int, load: int) -> int:

@@ -10,7 +10,7 @@ from app.adapters.shared_load import MappedLoad
 from app.core import limits
 from app.core.errors import S3Error
 from app.core.limits import CHUNK_BYTES_MAX, KIB, MIB
-from app.services.admission import inflow, uploads, window
+from app.services.admission import bottleneck, uploads, window
 from app.services.admission.bottleneck import Bottleneck
 from app.services.admission.overload import OverloadReport, extended_overload
 from app.services.admission.uploads import UploadAdmission
@@ -25,11 +25,10 @@ class Upload:
 
     def __init__(self, worker, key, size, target):
         self.length = size
-        self.arrived = 0
         self.has_left = False
         caller = Caller("", "", "", key)
         self.call = RequestContext(caller, "", 0, RequestTrace())._replace(
-            has_client_left=lambda: self.has_left, arrived_bytes=lambda: self.arrived, target=target
+            has_client_left=lambda: self.has_left, target=target
         )
         self.admitting = gevent.spawn(self._admit, worker)
 
@@ -55,9 +54,9 @@ class Node:
         for pid in (1, 1 << 30):  # the first is alive, so the second takes another column
             with patch("os.getpid", return_value=pid):
                 shared = stack.enter_context(closing(MappedLoad(path, 4)))
-            bottleneck = Bottleneck(lambda: self.is_memory_short, lambda: False)
+            limit = Bottleneck(lambda: self.is_memory_short, lambda: False)
             self.workers.append(
-                UploadAdmission(shared, bottleneck, lambda: self.now_s, self.refused.append, lambda: self.is_stopping)
+                UploadAdmission(shared, limit, lambda: self.now_s, self.refused.append, lambda: self.is_stopping)
             )
         self.shared = stack.enter_context(closing(MappedLoad(path, 4, is_worker=False)))
         self.report = OverloadReport(self.shared, lambda: self.now_s)
@@ -113,7 +112,6 @@ def node(tmp_path, monkeypatch):
             upload.turn.end()
         node.settle()
         assert node.shared.totals() == (0, 0)
-        assert node.shared.receiving() == 0
         assert not any(worker._flows or worker.bottleneck.storing for worker in node.workers)
 
 
@@ -126,8 +124,7 @@ def test_the_workers_of_a_node_share_one_window(node):
     assert len(admitted(second)) == 2
 
 
-def test_the_window_grows_while_chunks_are_stored_quickly_and_shrinks_when_they_are_not(node, monkeypatch):
-    monkeypatch.setattr(inflow, "is_link_full", lambda *_: False)
+def test_the_window_grows_while_chunks_are_stored_quickly_and_shrinks_when_they_are_not(node):
     sent = node.send(60)
     node.store(sent[:FIRST], 0.2)
     running = admitted(sent)[FIRST:]
@@ -184,13 +181,6 @@ def test_a_stopping_worker_serves_its_queue_for_a_while_and_then_refuses_the_res
     assert ["is stopping" in upload.admitting.get().reason for upload in others] == [True] * 9
 
 
-def test_a_failure_at_the_beginning_of_a_turn_leaves_the_window_free(node):
-    (upload,) = node.send(1)
-    with pytest.raises(ZeroDivisionError):
-        node.workers[0].admit(upload.call._replace(arrived_bytes=lambda: 1 // 0), upload, MIB)
-    assert node.shared.totals()[0] == upload.turn.cost
-
-
 def test_a_further_chunk_overtakes_new_uploads_after_a_while(node):
     running = node.send(FIRST)
     older = node.send(5)
@@ -234,52 +224,64 @@ def test_a_client_that_leaves_while_its_body_is_read_after_a_wait_has_nothing_st
         gone.turn.begin_storing()
 
 
-def test_a_crowd_of_slow_clients_is_admitted_in_a_few_rounds_and_blocks_no_other(node):
-    slow = node.send(300)
-    for _ in range(20):
-        node.advance(0.4)
-    assert len(admitted(slow)) == 300
-    assert admitted(node.send(1))
+@pytest.fixture
+def idle_processors(monkeypatch):
+    """Otherwise each step of the clock looks like a late timer."""
+    monkeypatch.setattr(bottleneck, "_LATE_SECONDS_MIN", float("inf"))
 
 
-def test_clients_that_share_a_link_fill_the_initial_window(node):
-    sent = node.send(48)
-    for _ in range(10):
-        for upload in admitted(sent):
-            upload.length -= 12_500_000 // 5 // len(admitted(sent))
+def receive_for(node, sent, seconds, rate_of_each):
+    """Deliver the admitted bodies at `rate_of_each(count)`. None may be complete by then."""
+    for _ in range(round(seconds / 0.2)):
+        running = admitted(sent)
+        for upload in running:
+            upload.length -= int(rate_of_each(len(running)) * 0.2)
+            assert upload.length > 0
         node.advance(0.2)
+
+
+@pytest.mark.usefixtures("idle_processors")
+@pytest.mark.parametrize(
+    ("count", "rate_of_each"),
+    [
+        pytest.param(300, lambda _: 0, id="silent"),
+        pytest.param(100, lambda _: 200 * KIB, id="phones"),
+        pytest.param(FIRST, lambda _: 2200 * KIB, id="a few at moderate rates"),
+        pytest.param(16, lambda count: 750_000 / count, id="parts on one uplink"),
+        pytest.param(48, lambda count: 12_500_000 / count, id="a full link"),
+    ],
+)
+def test_slow_clients_of_an_idle_node_all_begin_within_three_seconds_and_block_no_other(node, count, rate_of_each):
+    slow = node.send(count // 2) + node.send(count // 2, worker=1)
+    receive_for(node, slow, 2.8, rate_of_each)
+    assert len(admitted(slow)) == count
+    fast = node.send(1) + node.send(1, worker=1, key="b")
+    receive_for(node, slow, 0.6, rate_of_each)
+    assert admitted(fast) == fast
+
+
+@pytest.mark.usefixtures("idle_processors")
+def test_slow_clients_leave_the_window_to_others_while_the_disks_are_busy(node):
+    (storing,) = node.send(1)
+    storing.turn.begin_storing()
+    slow = node.send(6)
+    receive_for(node, slow, 1.0, lambda _: 20 * KIB)
+    assert len(admitted(slow + node.send(1))) == 7
+
+
+@pytest.mark.usefixtures("idle_processors")
+def test_the_window_does_not_grow_while_another_worker_is_storing(node):
+    (storing,) = node.send(1, worker=1)
+    storing.turn.begin_storing()
+    sent = node.send(20)
+    receive_for(node, sent, 1.0, lambda _: 4 * MIB)
+    assert len(admitted(sent)) == FIRST - 1
+
+
+def test_the_window_does_not_grow_while_chunks_arrive_slowly_at_busy_processors(node):
+    sent = node.send(20)
+    receive_for(node, sent, 1.0, lambda _: 4 * MIB)
     assert len(admitted(sent)) == FIRST
-
-
-def receive_for(node, steps, step_s, rate_of_each):
-    """Deliver bodies at `rate_of_each(count)`, and store them at once. Returns the last count."""
-    for _ in range(steps):
-        running = [upload for upload in admitted(node.uploads) if upload.length]
-        for upload in running:
-            size = int(rate_of_each(len(running)) * step_s)
-            upload.arrived += size
-            upload.length = max(0, upload.length - size)
-        node.now_s += step_s
-        for upload in running:
-            if not upload.length:
-                upload.turn.begin_storing()
-                upload.turn.end()
-        node.settle()
-    return len(running)
-
-
-def test_a_node_that_stores_faster_than_its_link_delivers_receives_few_uploads_at_once(node):
-    node.send(50)
-    node.send(50, worker=1)
-    assert receive_for(node, 60, 0.1, lambda count: 12_500_000 / count) <= 12
-    assert sum(not upload.length for upload in node.uploads) >= FIRST
-    assert admitted(node.send(1, key="b"))
-
-
-def test_clients_with_links_of_their_own_are_all_received(node):
-    sent = node.send(200)
-    receive_for(node, 40, 0.5, lambda count: MIB)
-    assert admitted(sent) == sent
 
 
 def test_a_retry_of_a_refused_upload_keeps_its_place_in_any_worker(node, monkeypatch):
