@@ -10,10 +10,11 @@ from pathlib import Path
 from typing import Final
 
 from app.adapters.worker_columns import USED, WorkerColumns
-from app.ports.admission import FIXED_LIMITS, RESOURCES, Overload, Window, WorkerLoad
+from app.ports.admission import FIXED_LIMITS, NEW_UPLOAD, RESOURCES, Overload, Window, WorkerLoad
 
 _RESOURCE: Final = 0
 _PLACES: Final = 16_384
+_KINDS: Final = (*FIXED_LIMITS, NEW_UPLOAD)
 _NODE_WORDS: Final = len(Window._fields) + len(Overload._fields) + 1 + 2 * _PLACES
 
 
@@ -22,7 +23,7 @@ class MappedLoad:
 
     def __init__(self, path: Path, columns: int, *, is_worker: bool = True) -> None:
         """As WorkerColumns."""
-        words = _NODE_WORDS + (len(WorkerLoad._fields) + 1 + len(FIXED_LIMITS)) * columns
+        words = _NODE_WORDS + (len(WorkerLoad._fields) + 1 + len(_KINDS)) * columns
         self._file = WorkerColumns(path, columns, words, is_worker=is_worker)
         self._words = self._file.words
         self._column = self._file.column or 0
@@ -35,10 +36,10 @@ class MappedLoad:
         self._loads = self._fields[WorkerLoad._fields.index("load")]
         self._waiting = self._fields[WorkerLoad._fields.index("waiting")]
         self._refusals = self._fields[-1] + columns
-        self._kinds = {kind: self._refusals + number * columns for number, kind in enumerate(FIXED_LIMITS, 1)}
+        self._kinds = {kind: self._refusals + number * columns for number, kind in enumerate(_KINDS, 1)}
         if is_worker:
             self.publish(WorkerLoad(0, 0))  # the previous owner of the column may have been killed
-            for kind in FIXED_LIMITS:
+            for kind in _KINDS:
                 self.set_waiting(kind, 0)
 
     def close(self) -> None:

@@ -74,6 +74,7 @@ class InputBody:
         self.length = length
         self.received = 0
         self.is_authenticated = False
+        self.waited_s = 0.0
         self._source = source
 
     def has_client_left(self) -> bool:

@@ -477,6 +477,8 @@ class RawBody(Body, Protocol):
 
     is_authenticated: bool
     """Set by the application. If it responds early, the server then lets the client finish sending."""
+    waited_s: float
+    """How long the server has let the request wait before it called the application."""
 
     @property
     def received(self) -> int:

@@ -16,6 +16,9 @@ DELETION: Final = "deletion"
 FIXED_LIMITS: Final = {DOWNLOAD: MEMORY, DELETION: DATABASE}
 """The other kinds of requests that can wait, and the resource that each waits for."""
 
+NEW_UPLOAD: Final = "new upload"
+"""An upload that waits for the processors before it is authenticated. Operators see it as an UPLOAD."""
+
 NO_CLAIM: Final = -1
 
 
@@ -64,7 +67,7 @@ class SharedLoad(Protocol):
         """Replace all fields of this worker."""
 
     def set_waiting(self, kind: str, count: int) -> None:
-        """Replace this worker's number of waiting requests of a kind in FIXED_LIMITS."""
+        """Replace this worker's number of waiting requests of a kind in FIXED_LIMITS, or of NEW_UPLOAD."""
 
     def count_waiting(self, kind: str) -> int:
         """The sum of those numbers."""

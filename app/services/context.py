@@ -201,7 +201,7 @@ class _Stage:
 
 class RequestContext(NamedTuple):
     """One request. `now_ms`: the time of the request; a version is dated again at its commit. `minio`: the
-    setting `minio_compatibility` applies to it. `has_client_left`: see RawBody.
+    setting `minio_compatibility` applies to it. `has_client_left`, `waited_s`: see RawBody.
     `target`: the path and query, by which a retry is recognized."""
 
     caller: Caller
@@ -212,6 +212,7 @@ class RequestContext(NamedTuple):
     minio: bool = False
     guarded_date: TrustedDate | None = None
     has_client_left: Callable[[], bool] = always_false
+    waited_s: float = 0.0
     target: str = ""
 
     @property

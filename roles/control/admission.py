@@ -6,10 +6,11 @@ from time import monotonic
 
 from app.adapters.shared_load import MappedLoad
 from app.operations.node.data_dir import DataDir
-from app.ports.admission import DELETION, DOWNLOAD, FIXED_LIMITS, RESOURCES, UPLOAD, SharedLoad
+from app.ports.admission import DELETION, DOWNLOAD, FIXED_LIMITS, NEW_UPLOAD, RESOURCES, UPLOAD, SharedLoad
 from app.runtime.buffers import BufferPool
 from app.runtime.download_budget import DOWNLOADS
 from app.runtime.fair_budget import FairBudget
+from app.runtime.http1.new_uploads import NEW_UPLOADS
 from app.runtime.telemetry import metrics
 from app.services.admission.bottleneck import Bottleneck
 from app.services.admission.overload import OverloadReport
@@ -26,6 +27,7 @@ def build_admission(
     shared = _open_load(running, is_worker=True)
     _export(shared, DOWNLOAD, DOWNLOADS.places)
     _export(shared, DELETION, BULK_DELETIONS.large, BULK_DELETIONS.small)
+    NEW_UPLOADS.on_waiting = lambda: shared.set_waiting(NEW_UPLOAD, NEW_UPLOADS.waiting)
     return UploadAdmission(
         shared, bottleneck, monotonic, metrics.refusal_counter(UPLOAD, RESOURCES), lambda: running.is_stopping()
     )

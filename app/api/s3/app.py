@@ -351,6 +351,7 @@ class S3Application:
             state.stages,
             facts,
             has_client_left=effective.body.has_client_left,
+            waited_s=effective.body.waited_s,
             target=effective.target,
         )
 

@@ -243,6 +243,7 @@ class EmptyBody:
     expects = False
     failure: S3Error | None = None
     is_authenticated = False
+    waited_s = 0.0
     ended = True
 
     def receive(self, view: memoryview) -> int:
@@ -260,7 +261,7 @@ EMPTY_BODY: Final = EmptyBody()
 class _FramedBody:
     """The common part of both kinds of bodies: 100 Continue, and errors of the connection as S3 errors."""
 
-    __slots__ = ("_wire", "expects", "failure", "is_authenticated", "received")
+    __slots__ = ("_wire", "expects", "failure", "is_authenticated", "received", "waited_s")
 
     def __init__(self, wire: ClientConnection, *, expects: bool) -> None:
         self._wire = wire
@@ -268,6 +269,7 @@ class _FramedBody:
         self.expects = expects
         self.failure: S3Error | None = None
         self.is_authenticated = False
+        self.waited_s = 0.0
 
     def has_client_left(self) -> bool:
         """See app.core.model.RawBody."""

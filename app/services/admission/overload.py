@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 
 from app.core.health import codes
 from app.core.health.conditions import Condition
-from app.ports.admission import Overload, SharedLoad
+from app.ports.admission import NEW_UPLOAD, PROCESSORS, Overload, SharedLoad
 
 LOAD_FRESH_MS: Final = 3_000  # a worker with uploads publishes ten times a second, unless it was killed or stopped
 _LONG_WAIT_SECONDS: Final = 10.0  # a shorter wait is the normal queue of a client with many parallel uploads
@@ -40,7 +40,9 @@ class OverloadReport:
         """Never waits."""
         now_ms = self._now_s() * 1000
         uploads = sum(each.waiting for each in self._shared.others() if now_ms - each.at_ms < LOAD_FRESH_MS)
-        return Waiting(uploads, self._shared.resource if uploads else "", self._shared.refusals())
+        new = self._shared.count_waiting(NEW_UPLOAD)
+        resource = PROCESSORS if new > uploads else self._shared.resource if uploads else ""
+        return Waiting(uploads + new, resource, self._shared.refusals())
 
     def conditions(self) -> Iterator[Condition]:
         """Never waits."""

@@ -84,7 +84,10 @@ class UploadAdmission:
         self._is_watching = False
 
     def admit(self, call: RequestContext, body: Body, size: int) -> Turn:
-        """The turn of the first chunk of a body of `size` bytes. Raises SlowDown after ADMISSION_SECONDS_MAX."""
+        """The turn of the first chunk of a body of `size` bytes.
+
+        Raises SlowDown after ADMISSION_SECONDS_MAX, which include the wait of a new connection.
+        """
         now_s = self._now_s()
         name = FlowName(call.caller.long_term_key, size >= _LARGE_BYTES)
         cost = window.cost_of(size)
@@ -97,9 +100,9 @@ class UploadAdmission:
             self._leave(flow)
             raise self._refusal("too many uploads are waiting")
         upload = _hash_of(call)
-        waiter = Waiter(cost, self._first_attempt_s(upload, now_s))
+        waiter = Waiter(cost, self._first_attempt_s(upload, now_s - call.waited_s))
         with call.stages.timed("admission"):
-            is_granted = self._wait(flow, flow.new, waiter, limits.ADMISSION_SECONDS_MAX)
+            is_granted = self._wait(flow, flow.new, waiter, max(0.0, limits.ADMISSION_SECONDS_MAX - call.waited_s))
         if not is_granted:
             self._has_left(call, flow)
             self._shared.keep_place(upload, int(waiter.since_s * 1000))

@@ -8,6 +8,7 @@ import gevent
 import pytest
 from gevent.event import Event
 
+from app.core import limits
 from app.runtime.http1 import listener, new_uploads
 from app.runtime.http1.connection import ClientConnection, WireLimits
 from app.runtime.http1.worker import HttpSession, WorkerState
@@ -20,6 +21,7 @@ class Worker:
 
     def __init__(self, stack):
         self.begun = []
+        self.waited_s = []
         self._stack = stack
         self._changed = Event()
         raw = stack.enter_context(listener.native_socket())
@@ -39,6 +41,7 @@ class Worker:
 
     def _application(self, environ, start_response):
         self.begun.append(environ["RAW_URI"])
+        self.waited_s.append(environ["zapfs.body"].waited_s)
         self._changed.set()
         start_response("200 OK", [("Content-Length", "0")])
         return []
@@ -84,3 +87,34 @@ def test_an_upload_whose_client_has_left_does_not_reach_the_application(worker, 
         gevent.socket.wait_read(client.fileno(), 30)
         assert b"<Code>SlowDown</Code>" in client.recv(4096)
     assert len(worker.begun) == UPLOADS - 10
+
+
+def rounds_of_a_crowd(worker):
+    """How many uploads still wait after each round."""
+    waiting = worker.state.new_uploads
+    counts = []
+    waiting.on_waiting = lambda: counts.append(waiting.waiting)
+    gevent.joinall([gevent.spawn(waiting.wait, number % 3, bool) for number in range(UPLOADS)], raise_error=True)
+    assert counts[:UPLOADS] == list(range(1, UPLOADS + 1))
+    return counts[UPLOADS:]
+
+
+def test_waiting_uploads_are_counted_and_begin_a_few_at_a_time(worker):
+    assert rounds_of_a_crowd(worker) == list(range(UPLOADS - 4, -1, -4))
+
+
+def test_uploads_are_not_paced_beyond_the_longest_wait(worker, monkeypatch):
+    monkeypatch.setattr(limits, "ADMISSION_SECONDS_MAX", 0)
+    assert rounds_of_a_crowd(worker) == [68, 36, 4, 0]
+
+
+def test_uploads_are_not_paced_during_a_stop(worker):
+    worker.state.new_uploads.is_stopping = True
+    assert rounds_of_a_crowd(worker) == [68, 36, 4, 0]
+
+
+def test_the_application_learns_how_long_an_upload_has_waited(worker):
+    for number in range(UPLOADS):
+        worker.send(f"/{number}")
+    worker.run_until(UPLOADS)
+    assert worker.waited_s[-1]

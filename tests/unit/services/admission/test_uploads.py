@@ -10,6 +10,7 @@ from app.adapters.shared_load import MappedLoad
 from app.core import limits
 from app.core.errors import S3Error
 from app.core.limits import CHUNK_BYTES_MAX, KIB, MIB
+from app.ports.admission import NEW_UPLOAD
 from app.services.admission import bottleneck, uploads, window
 from app.services.admission.bottleneck import Bottleneck
 from app.services.admission.overload import OverloadReport, extended_overload
@@ -169,6 +170,20 @@ def test_an_upload_is_refused_after_the_stated_wait_but_a_further_chunk_is_not(n
     assert not further.ready()
     node.store(running)
     further.get().end()
+
+
+def test_the_wait_of_a_new_connection_counts_towards_the_stated_wait(node):
+    running = node.send(FIRST)
+    call = running[0].call._replace(waited_s=limits.ADMISSION_SECONDS_MAX)
+    with gevent.Timeout(limits.ADMISSION_SECONDS_MAX / 2), pytest.raises(S3Error, match="SlowDown"):
+        node.workers[0].admit(call, running[0], CHUNK_BYTES_MAX)
+    assert len(node.refused) == 1
+
+
+def test_new_connections_count_as_uploads_that_wait_for_the_processors(node):
+    node.workers[0]._shared.set_waiting(NEW_UPLOAD, 3)
+    node.workers[1]._shared.set_waiting(NEW_UPLOAD, 4)
+    assert node.report.waiting() == (7, "processors", 0)
 
 
 def test_a_stopping_worker_serves_its_queue_for_a_while_and_then_refuses_the_rest(node):
