@@ -67,6 +67,7 @@ IDLE_SECONDS_MAX: Final = 75  # a kept connection without a request
 RESPONSE_SILENCE_SECONDS_MAX: Final = 20.0  # during a long copy; Java's SDK gives up after 30
 BODY_STALL_SECONDS_MAX: Final = 30  # without a byte of a body received, or of a response accepted
 STALL_BYTES_MIN: Final = 1 * KIB  # fewer bytes within BODY_STALL_SECONDS_MAX count as none
+DOWNLOAD_PAUSE_SECONDS_MAX: Final = 300  # instead of BODY_STALL_SECONDS_MAX, while no other client needs the place
 DRAIN_BYTES_MAX: Final = 1 * MIB  # unread body discarded to keep a connection
 DRAIN_SECONDS_MAX: Final = 5
 DISCARD_BYTES_MAX: Final = 6 * GIB  # unread body of an authenticated request: the largest PUT, with its framing

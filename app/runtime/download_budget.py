@@ -146,6 +146,14 @@ class DownloadBudget:
         download.has_waited = has_waited
         return download
 
+    def may_pause(self, seconds: float) -> bool:
+        """Whether a client that has accepted nothing for this long keeps its place.
+
+        One with a rate limit reads megabytes at once, and then pauses until its average has fallen to the limit.
+        """
+        is_place_free = not self.places.waiting and self.places.used + PLACE_BYTES <= self.places.size
+        return is_place_free and seconds < limits.DOWNLOAD_PAUSE_SECONDS_MAX
+
     def share_of(self, group: _Group) -> int:
         """The bytes that one more member of a group can get now."""
         total = self.shared_bytes - self.slow.held if group is self.fast else self.shared_bytes // 2

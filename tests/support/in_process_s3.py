@@ -88,7 +88,7 @@ class InProcessS3:
             handlers = {**table.handlers, LISTEN: WatchHandlers(watching).listen}
             table = HandlerTable(MinioDialect(server.store).around(handlers), None, MINIO_RULES)
         access = Authenticator(CredentialStore(server, lambda *_: _SECRET), zapfs.offload)
-        self._application = S3Application(table, access, zapfs.sources, lambda _: None, _raise)
+        self.application = S3Application(table, access, zapfs.sources, lambda _: None, _raise)
 
     def send(
         self, access_key: str, method: str, target: str, headers: Mapping[str, str] | None = None, body: bytes = b""
@@ -107,7 +107,7 @@ class InProcessS3:
             "zapfs.body": InputBody(BytesIO(body), None if is_chunked else len(body)),
         }
         heads = []
-        pieces = self._application(environ, lambda status, found: heads.append((int(status[:3]), dict(found))))
+        pieces = self.application(environ, lambda status, found: heads.append((int(status[:3]), dict(found))))
         try:
             is_endless = heads[0][1].get("Content-Type") == "text/event-stream"
             return Reply(*heads[0], b"" if is_endless else b"".join(map(bytes, pieces)))

@@ -58,6 +58,7 @@ from app.core.s3.parameters import refuse_unimplemented, without_empty_headers
 from app.core.s3.xml import control_error_document, error_document
 from app.core.site_changes import LINK_HEADER
 from app.core.snapshot_rules import ALIAS_SUFFIX
+from app.runtime.download_budget import DOWNLOADS
 from app.services.auth.acls import BucketAccess, BucketPolicies, ObjectAcls
 from app.services.auth.authentication import VERIFIED_ANONYMOUS, AccountDirectory, Authenticator, VerifiedCaller
 from app.services.auth.authorization import Authorizer, read_only_error
@@ -479,6 +480,10 @@ class _StreamedResponse:
         except BaseException as error:
             self._error = error
             raise
+
+    def may_pause(self, seconds: float) -> bool:
+        """See HttpSession. Responses of unknown length are not downloads."""
+        return self._response.length != wsgi.UNKNOWN_LENGTH and DOWNLOADS.may_pause(seconds)
 
     def close(self) -> None:
         """The worker always calls this. Releases the response's resources and records the request."""

@@ -75,20 +75,24 @@ class _StallTimer:
     """Waits for one direction of the socket, and measures the client's progress by the time spent waiting for it.
 
     Time that the application takes does not count. A client that sends a few bytes now and then, which would reset a
-    plain timeout, counts as stalled. `moved`: bytes, which the owner counts.
+    plain timeout, counts as stalled. `moved`: bytes, which the owner counts. `may_pause`: see
+    ClientConnection.allow_pauses.
     """
 
-    __slots__ = ("_event", "_seconds", "_wait", "_waited", "moved")
+    __slots__ = ("_event", "_paused", "_seconds", "_wait", "_waited", "may_pause", "moved")
 
     def __init__(self, wait: Callable[[int, float], bool], event: int, seconds: float) -> None:
         self._wait = wait
         self._event = event
         self._seconds = seconds
         self._waited = 0.0
+        self._paused = 0.0  # the periods in a row with too few bytes, in seconds
+        self.may_pause: Callable[[float], bool] | None = None
         self.moved = 0
 
     def restart(self) -> None:
         self._waited = 0.0
+        self._paused = 0.0
         self.moved = 0
 
     def wait(self, bytes_min: int) -> bool:
@@ -98,9 +102,11 @@ class _StallTimer:
         ready = self._wait(self._event, max(0.001, self._seconds - self._waited))
         self._waited += _monotonic() - begin
         if self._waited >= self._seconds:
-            if self.moved < bytes_min:
+            paused = self._paused + self._waited if self.moved < bytes_min else 0.0
+            if paused and not (self.may_pause and self.may_pause(paused)):
                 raise ClientStalled
             self.restart()
+            self._paused = paused
         return ready
 
 
@@ -187,8 +193,14 @@ class ClientConnection:
         """Reset the stall timers and the count of sent bytes for a new request."""
         self._inward.restart()
         self._outward.restart()
+        self._outward.may_pause = None
         self._sent_until_full = 0
         self.sent = 0
+
+    def allow_pauses(self, may_pause: Callable[[float], bool]) -> None:
+        """For the current response. After each `stall_seconds_max` in which the client has accepted too little,
+        `may_pause(seconds so far)` decides whether to keep waiting."""
+        self._outward.may_pause = may_pause
 
     def close(self, *, reset: bool = False) -> None:
         """Close the socket. `reset`: with a TCP reset, so that the client does not take the response for complete."""

@@ -20,7 +20,7 @@ import gevent
 from gevent.event import AsyncResult
 
 from app.core import limits
-from app.core.callbacks import do_nothing
+from app.core.callbacks import always_false, do_nothing
 
 _PER_ROUND: Final = 4
 _ENDED_PER_ROUND: Final = 32  # dropping or refusing an upload costs less than storing it
@@ -44,7 +44,7 @@ class NewUploads:
 
     def __init__(self) -> None:
         self.is_active = False
-        self.is_stopping = False
+        self.is_stopping: Callable[[], bool] = always_false
         self.on_waiting: Callable[[], object] = do_nothing
         self._by_age: OrderedDict[_Upload, None] = OrderedDict()
         self._queues: dict[Hashable, deque[_Upload]] = {}
@@ -84,7 +84,7 @@ class NewUploads:
         ended = 0
         while self._queues and begun < _PER_ROUND and ended < _ENDED_PER_ROUND:
             oldest = next(iter(self._by_age))
-            if self.is_stopping or time.monotonic() - oldest.since_s >= limits.ADMISSION_SECONDS_MAX:
+            if self.is_stopping() or time.monotonic() - oldest.since_s >= limits.ADMISSION_SECONDS_MAX:
                 self._release_one(oldest.sender, takes_newest=False)
                 ended += 1
             elif self._release_one(sender := next(iter(self._queues)), takes_newest=sender in self._impatient):

@@ -109,7 +109,7 @@ def test_uploads_are_not_paced_beyond_the_longest_wait(worker, monkeypatch):
 
 
 def test_uploads_are_not_paced_during_a_stop(worker):
-    worker.state.new_uploads.is_stopping = True
+    worker.state.alive = False
     assert rounds_of_a_crowd(worker) == [68, 36, 4, 0]
 
 
