@@ -33,9 +33,12 @@ def prepare_start(source: shared.SettingsSource, show_status: Callable[[str], ob
     service_manager.notify("READY=1")  # the roles may wait for other machines, which may boot later
     plan = _wait_for_address(source, show_status)
     if plan.directory.alone_file.exists():
+        show_status("preparing to continue as the only voting node")
         _continue_alone(plan)
     elif not plan.record.is_founding and plan.roster.voters != [plan.machine]:
+        show_status(f"asking the other machines for changes to the cluster, for at most {_FETCH_SECONDS_MAX:g} s")
         _fetch_roster(plan)
+    show_status("starting")
     plan = _wait_for_address(source, show_status)
     if plan.pending_version and Restart(plan.directory.root, source.config).is_possible(plan.pending_version):
         try:
