@@ -25,6 +25,7 @@ REFUSAL: Final = (
     "managers."
 )
 _READINGS_MAX: Final = 256  # more than are taken within CONTROL_LAG_SECONDS_MAX
+_STARTING_POLL_SECONDS: Final = 0.1
 
 
 class _Reading(NamedTuple):
@@ -37,7 +38,7 @@ class _Reading(NamedTuple):
 class StateGuard:
     """Knows whether the control state of one process is outdated. A database that does not respond changes nothing.
 
-    `wait_for_version` waits briefly for a version to arrive."""
+    `wait_for_version` waits briefly for a version to arrive. `starting_seconds`: see `admit`."""
 
     def __init__(
         self,
@@ -45,11 +46,13 @@ class StateGuard:
         state: Callable[[], ClusterState],
         wait_for_version: Callable[[int], object],
         monotonic: Callable[[], float],
+        starting_seconds: float = 0.0,
     ) -> None:
         self._database = database
         self._state = state
         self._wait_for_version = wait_for_version
         self._monotonic = monotonic
+        self._starting_until_s = monotonic() + starting_seconds
         self._readings: deque[_Reading] = deque(maxlen=_READINGS_MAX)
         self._check: Any = None  # the greenlet that `admit` started last
         self._check_began_s = float("-inf")
@@ -73,13 +76,16 @@ class StateGuard:
     def admit(self) -> None:
         """Call it before each request. Raises S3Error while the state is outdated.
 
-        An idle process does not query the database, so its first requests wait for the check."""
+        An idle process does not query the database, so its first requests wait for the check. A restarted worker
+        is ready before its agent has fetched the changes that it missed, so requests wait for `starting_seconds`."""
         now_s = self._monotonic()
         if now_s - self._check_began_s >= limits.CONTROL_LAG_CHECK_SECONDS and not self._check:
             self._check_began_s = now_s
             self._check = gevent.spawn(self._try_check)
         if self._check and not self._was_current_recently():
             self._check.join(max(0.0, self._check_began_s + limits.CONTROL_LAG_WAIT_SECONDS_MAX - now_s))
+        while self.is_outdated() and self._monotonic() < self._starting_until_s:
+            gevent.sleep(_STARTING_POLL_SECONDS)
         if self.is_outdated():
             raise S3Error("ServiceUnavailable", REFUSAL, reason=codes.CONTROL_STATE_OUTDATED.code)
 

@@ -18,6 +18,7 @@ from app.core.errors import S3Error, Unavailable
 from app.core.garbage_collection import Pause
 from app.services.cluster.outdated_state import StateGuard, record_version
 from migrations.run import migrate_sqlite
+from tests.support.waiting import until
 
 LAG_SECONDS = int(limits.CONTROL_LAG_SECONDS_MAX)
 
@@ -56,8 +57,10 @@ class Gateway:
         self.guard = self.new_guard()
         self.database.restrict(self.guard.require_current)
 
-    def new_guard(self) -> StateGuard:
-        return StateGuard(self.database, self.state, lambda _: self.read_barrier(), lambda: self.world.now_s)
+    def new_guard(self, starting_seconds: float = 0.0) -> StateGuard:
+        return StateGuard(
+            self.database, self.state, lambda _: self.read_barrier(), lambda: self.world.now_s, starting_seconds
+        )
 
     def state(self) -> ClusterState:
         return self.own
@@ -197,6 +200,26 @@ def test_idle_or_restarted_worker_refuses_its_first_requests(world):
     worker = world.second.new_guard()
     requests = [gevent.spawn(pytest.raises, S3Error, worker.admit) for _ in range(3)]
     assert [request.get().value.status for request in requests] == [503] * 3
+
+
+def test_requests_to_a_starting_worker_wait_until_its_agent_has_the_missed_changes(world):
+    cut_off_second(world)
+    worker = world.second.new_guard(starting_seconds=15)
+    request = gevent.spawn(worker.admit)
+    until(worker.is_outdated)
+    gevent.idle()
+    assert not request.ready()
+    world.second.own = world.state
+    request.get()
+
+
+def test_starting_worker_that_stays_outdated_refuses_the_requests_that_have_waited(world):
+    cut_off_second(world)
+    worker = world.second.new_guard(starting_seconds=15)
+    request = gevent.spawn(pytest.raises, S3Error, worker.admit)
+    until(worker.is_outdated)
+    world.now_s += 15
+    assert request.get(timeout=30).value.status == 503
 
 
 def test_idle_worker_waits_for_a_change_that_is_on_its_way(world):
