@@ -1,4 +1,4 @@
-"""A burst of uploads on a server whose four disks are slow. Needs root."""
+"""A burst of uploads on a server whose four disks are slow, and slow clients with and without it. Needs root."""
 
 import re
 from collections import Counter
@@ -7,11 +7,15 @@ from contextlib import ExitStack, closing
 
 from tests.support.payloads import MIB, noise
 from tests.support.server import Server
+from tests.support.slow_uploads import SlowUploads
 from tests.support.storage.loop_disk import LoopDisk
 from tests.support.throttles import write_limit
+from tests.support.waiting import wait_until
 
 PARTS = 24
 DISK_BYTES_PER_S = 4_000_000
+SLOW_CLIENTS = 6
+CROWD = 80  # their chunks exceed the buffers of both workers, and their rates the initial window
 
 
 def test_a_burst_on_slow_disks_waits_and_fails_nothing(tmp_path):
@@ -28,6 +32,9 @@ def test_a_burst_on_slow_disks_waits_and_fails_nothing(tmp_path):
                 return client.on(connection, "PUT", f"/burst/{number}", bytes([number]) + pattern).status
 
         stack.enter_context(write_limit(server.pids(), disks, DISK_BYTES_PER_S))
+        slow = stack.enter_context(SlowUploads(client, "/burst/slow"))
+        for _ in range(SLOW_CLIENTS):
+            slow.begin(2 * MIB, 20 * 1024)
         pool = stack.enter_context(ThreadPoolExecutor(PARTS))
         uploads = [pool.submit(put, number) for number in range(PARTS)]
         seen, limits = Counter(), set()
@@ -41,7 +48,24 @@ def test_a_burst_on_slow_disks_waits_and_fails_nothing(tmp_path):
             )
 
         assert [upload.result() for upload in uploads] == [200] * PARTS
+        assert slow.finish() == {200: SLOW_CLIENTS}
         assert set(seen) == {("read", True), ("small upload", True), ("ready", True)}, seen
         assert limits, "no upload was seen waiting"
         assert not re.search("standby dropped|did not return|failing over", server.log_path.read_text())
         assert client.call("GET", f"/burst/{PARTS - 1}").body == bytes([PARTS - 1]) + pattern
+
+
+def test_slow_clients_of_an_idle_server_all_begin_and_fast_ones_pass_them(tmp_path):
+    """A slow chunk needs more than a minute, so whatever waits for one is refused."""
+    with Server(tmp_path / "data", dev=True) as server, SlowUploads(server.raw(), "/mixed/slow") as slow:
+        client = server.raw()
+        assert client.call("PUT", "/mixed").status == 200
+        for _ in range(CROWD):
+            slow.begin(8 * MIB, 120 * 1024)
+        wait_until(lambda: len(slow.waits_s) == CROWD or slow.results)
+        assert not slow.results
+
+        for number in range(8):
+            with client.connect(120.0) as connection:
+                assert client.on(connection, "PUT", f"/mixed/{number}", noise(9 * MIB, number)).status == 200
+        assert not slow.results

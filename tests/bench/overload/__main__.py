@@ -5,7 +5,9 @@
 The layouts are a server with four disks, and three machines of `zapfs node`. One resource of each machine is limited
 at a time. The capacity is what a few clients complete under that limit. A full run takes several hours; the options
 select a part. At the highest factor, the exit code is 1 if a request or the health check of ZapFS fails, and 3 if it
-only misses a goal of speed.
+only misses a goal of speed. A full link has no goal of speed, because ZapFS does not limit uploads for it.
+
+`up-mixed` adds slow clients to a burst. `--more slow` runs slow and fast clients without any limit.
 """
 
 import argparse
@@ -19,12 +21,13 @@ from pathlib import Path
 from tests.bench import sandbox
 from tests.bench.layouts.servers import minio_program
 from tests.bench.machine import load_average, processor
-from tests.bench.overload import burst, stores, tools
+from tests.bench.overload import burst, slow, stores, tools
 from tests.bench.overload.burst import MIB, Outcome, Traffic
 from tests.bench.overload.stores import Limit, Store
 from tests.bench.overload_downloads import FORMS, LIMIT_MIB, measure_slow_downloads
 from tests.chaos.upgrade.releases import unpack
 from tests.scale.goals import report
+from tests.support.slow_uploads import SlowUploads
 
 MACHINES = {"server": 1, "nodes": 3}
 PART_BYTES = 8 * MIB
@@ -35,7 +38,10 @@ COPY_FILES_MAX = 2_000
 RATE_SHARE_MIN = 0.8
 SENT_RATIO_MAX = 1.2
 RECOVERY_SECONDS_MAX = 5
-SPEED_GOALS = (": rate", ": recovery")
+SLOW_SECONDS = 20
+MIXED_SLOW_CLIENTS = 40
+MIXED_BYTES_PER_S = 20 * 1024
+SPEED_GOALS = (": rate", ": recovery", ": wait")
 
 
 def parse_options() -> argparse.Namespace:
@@ -46,8 +52,8 @@ def parse_options() -> argparse.Namespace:
 
     choice("--layouts", *MACHINES)
     choice("--limits", "disks", "cpu", "link")
-    choice("--traffic", "up-spread", "up-one", "down-spread", "down-one")
-    choice("--more", "s5cmd", "deletions", "downloads")
+    choice("--traffic", "up-spread", "up-one", "up-mixed", "down-spread", "down-one")
+    choice("--more", "slow", "s5cmd", "deletions", "downloads")
     parser.add_argument("--stores", nargs="+", default=["zapfs", "minio"], help="also commits of ZapFS")
     parser.add_argument("--workers", nargs="+", type=int, default=[2, 8], help="of a server with limited disks")
     parser.add_argument("--factors", nargs="+", type=float, default=[1, 3, 10])
@@ -68,6 +74,8 @@ def traffic_of(options: argparse.Namespace, store: Store, limit: Limit) -> dict[
     """Downloads are left out where only writes are limited."""
     size, clients = SMALL_BYTES if limit.resource == "cpu" else PART_BYTES, store.clients()
     kinds = {"up-one": Traffic("PUT", size, clients[:1])}
+    if limit.resource == "disks":
+        kinds["up-mixed"] = kinds["up-one"]
     if len(clients) > 1:
         kinds["up-spread"] = Traffic("PUT", size, clients)
     if len(clients) > 1 and limit.resource != "disks":
@@ -76,15 +84,26 @@ def traffic_of(options: argparse.Namespace, store: Store, limit: Limit) -> dict[
     return {name: traffic for name, traffic in kinds.items() if name in options.traffic}
 
 
-def misses_of(traffic: Traffic, outcome: Outcome, best_rate: float, alarms: int) -> Iterator[str]:
+def misses_of(limit: Limit, traffic: Traffic, outcome: Outcome, best_rate: float, alarms: int) -> Iterator[str]:
+    is_link = limit.resource == "link"
     goals = {
-        "rate": traffic.method == "GET" or outcome.rate >= RATE_SHARE_MIN * best_rate,
+        "rate": is_link or traffic.method == "GET" or outcome.rate >= RATE_SHARE_MIN * best_rate,
         "failed requests": set(outcome.results) <= {"200", "503 SlowDown"},
         "failed reads": not outcome.reads[False],
         "health": not (alarms or outcome.unready or outcome.critical),
-        "recovery": outcome.recovery_s <= RECOVERY_SECONDS_MAX,
+        "recovery": is_link or outcome.recovery_s <= RECOVERY_SECONDS_MAX,
     }
     return (goal for goal, is_met in goals.items() if not is_met)
+
+
+def offer(store: Store, traffic: Traffic, rate: float, seconds: float, *, is_mixed: bool) -> Outcome:
+    """`is_mixed`: slow uploads begin first, and outlast the burst."""
+    with SlowUploads(traffic.clients[0], f"{burst.BUCKET}/slow") as beside:
+        for _ in range(MIXED_SLOW_CLIENTS if is_mixed else 0):
+            beside.begin(2 * PART_BYTES, MIXED_BYTES_PER_S)
+        outcome = asyncio.run(burst.offer(store, traffic, rate, seconds))
+        outcome.results.update(f"slow client: {result}" for result in beside.results if result != 200)
+        return outcome
 
 
 def run_limit(options: argparse.Namespace, root: Path, store: Store, limit: Limit) -> Iterator[str]:
@@ -96,7 +115,7 @@ def run_limit(options: argparse.Namespace, root: Path, store: Store, limit: Limi
         print(f"  {limit}, {name}: capacity {capacity:.2f}/s", flush=True)
         for factor in options.factors:
             known = len(store.alarms())
-            outcome = asyncio.run(burst.offer(store, traffic, factor * capacity, options.seconds))
+            outcome = offer(store, traffic, factor * capacity, options.seconds, is_mixed=name == "up-mixed")
             alarms = store.alarms()[known:]
             rates.append(outcome.rate)
             print(
@@ -106,7 +125,8 @@ def run_limit(options: argparse.Namespace, root: Path, store: Store, limit: Limi
                 flush=True,
             )
             if factor == max(options.factors):
-                yield from (f"{limit}, {name}: {goal}" for goal in misses_of(traffic, outcome, max(rates), len(alarms)))
+                misses = misses_of(limit, traffic, outcome, max(rates), len(alarms))
+                yield from (f"{limit}, {name}: {goal}" for goal in misses)
         if name == "up-one" and "s5cmd" in options.more:
             count = min(COPY_FILES_MAX, round(COPY_SECONDS * capacity))
             copied = tools.copy_with_s5cmd(store, root / "files", count, traffic.size)
@@ -136,6 +156,11 @@ def run_store(options: argparse.Namespace, root: Path, name: str, layout: str, w
             (root / "program").mkdir()
             store = stores.zapfs(links, machines, workers, unpack(name, root / "program"))
         burst.prepare(store, PART_BYTES)
+        if "slow" in options.more and workers == options.workers[0]:
+            for title, scenario in slow.SCENARIOS.items():
+                outcome = slow.run(store, scenario, SLOW_SECONDS)
+                print(f"  {title}: {outcome}", flush=True)
+                yield from (f"{title}: {goal}" for goal in outcome.misses())
         for limit in limits_of(options, layout, workers):
             with store.limited(limit):
                 yield from run_limit(options, root, store, limit)

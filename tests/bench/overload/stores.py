@@ -24,6 +24,7 @@ from tests.support.waiting import wait_until
 from tests.support.wire.connection import Closed, RawClient
 from tests.support.wire.signer import Credentials
 
+CLIENT_ADDRESS = "10.79.0.1"
 S3_PORT = 8082
 OPS_PORT = 8085
 START_SECONDS_MAX = 900
@@ -125,7 +126,7 @@ def site(root: Path, machine_count: int) -> Iterator[tuple[RoutedLinks, list[Mac
     """One machine with four disks, or three with one each."""
     with ExitStack() as stack:
         links = stack.enter_context(closing(RoutedLinks()))
-        links.add_caller("10.79.0.1")
+        links.add_caller(CLIENT_ADDRESS)
         machines = []
         for number in range(1, machine_count + 1):
             directory = root / f"machine{number}"
