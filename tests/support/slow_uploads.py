@@ -16,8 +16,11 @@ _SEND_BUFFER_BYTES = 32 * 1024
 
 
 class SlowUploads:
-    """`waits_s`: for each upload that may send its body, how long it has waited for 100 Continue. `results`: the
-    status or kind of failure of each that has ended. Leaving the block abandons the others."""
+    """Runs each upload in a thread. Leaving the block abandons those that have not ended.
+
+    `waits_s`: for each upload that may send its body, how long it has waited for 100 Continue. `results`: the status or
+    kind of failure of each that has ended.
+    """
 
     def __init__(self, client: RawClient, prefix: str) -> None:
         self.waits_s: list[float] = []

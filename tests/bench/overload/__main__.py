@@ -97,7 +97,7 @@ def misses_of(limit: Limit, traffic: Traffic, outcome: Outcome, best_rate: float
 
 
 def offer(store: Store, traffic: Traffic, rate: float, seconds: float, *, is_mixed: bool) -> Outcome:
-    """`is_mixed`: slow uploads begin first, and outlast the burst."""
+    """One burst. If it `is_mixed`, slow uploads begin first, and outlast it."""
     with SlowUploads(traffic.clients[0], f"{burst.BUCKET}/slow") as beside:
         for _ in range(MIXED_SLOW_CLIENTS if is_mixed else 0):
             beside.begin(2 * PART_BYTES, MIXED_BYTES_PER_S)

@@ -20,7 +20,7 @@ _FAST_BYTES = 2 * MIB
 
 
 class Scenario(NamedTuple):
-    """`at_once` slow uploads begin first, and `each_second` later. `uplink`: if they share one, its rate for tc(8)."""
+    """Slow uploads: `at_once` first, and `each_second` later. `uplink`: if they share one, its rate for tc(8)."""
 
     at_once: int
     each_second: int
@@ -30,10 +30,10 @@ class Scenario(NamedTuple):
 
 
 SCENARIOS = {
+    "one uplink": Scenario(16, 0, 10 * MIB, [MIB], "6mbit"),
     "phones": Scenario(0, 2, 4 * MIB, range(100 * _KIB, 300 * _KIB)),
     "crowd": Scenario(100, 0, 16 * MIB, [200 * _KIB]),
     "mixed rates": Scenario(12, 1, 16 * MIB, [20 * _KIB, 200 * _KIB, MIB, 2 * MIB]),
-    "one uplink": Scenario(16, 0, 10 * MIB, [MIB], "6mbit"),
 }
 
 
