@@ -281,6 +281,12 @@ class BufferPool:
         """Bytes of returned buffers that are still mapped."""
         return self._idle_bytes
 
+    @property
+    def is_recalling(self) -> bool:
+        """Whether slow clients have had to give up memory. A piece that is being received stays in memory, so further
+        clients should then begin with small ones."""
+        return bool(self.recalled)
+
     def has_waiters(self) -> bool:
         """Whether a greenlet is waiting for memory."""
         return bool(self._queue)

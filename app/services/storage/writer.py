@@ -214,7 +214,8 @@ class PlainBodyReader:
         end, stop = start, min(start + limits.SLICE_BYTES, length)
         with call.stages.timed("receive"):
             while end < stop and (buffer.is_in_memory or end == start):
-                piece = min(limits.BODY_PIECE_BYTES if buffer.is_in_memory else limits.BODY_PIECE_BYTES_MIN, stop - end)
+                is_scarce = not buffer.is_in_memory or self._pool.is_recalling
+                piece = min(limits.BODY_PIECE_BYTES_MIN if is_scarce else limits.BODY_PIECE_BYTES, stop - end)
                 buffer.ensure_in_memory(end, end + piece)
                 with buffer.recallable_during_fill(end, end, end + piece):
                     self._source.receive_exactly(buffer.view[end : end + piece])
@@ -239,6 +240,7 @@ class EncryptingBodyReader:
         self._frames = frames
         self._left = size
         self._next = 0  # index of the next frame
+        self._is_scarce = False  # for a whole chunk: after single frames, a slice may not fit its staging place
 
     def inline(self, hashing: ParallelHasher) -> bytes:
         plain = memoryview(bytearray(self._left))
@@ -253,6 +255,7 @@ class EncryptingBodyReader:
         with call.stages.timed("receive"):
             self._source.wait_for_first_bytes(self._left)
         buffer = self._pool.take(_round_up_to_pages(length) + min(self._left, 2 * _SEALED_SLICE_BYTES))
+        self._is_scarce = self._pool.is_recalling
         try:
             filled, first_staging = 0, _round_up_to_pages(length)
             staging = first_staging
@@ -275,7 +278,7 @@ class EncryptingBodyReader:
         While memory is short one frame is received at a time, directly behind its place.
         """
         left_in_chunk = _SEALED_CHUNK_BYTES - self._next % limits.ENCRYPTED_CHUNK_FRAMES * FRAME_BYTES
-        is_single = not buffer.is_in_memory
+        is_single = self._is_scarce or not buffer.is_in_memory
         size = min(FRAME_BYTES if is_single else _SEALED_SLICE_BYTES, left_in_chunk, self._left)
         if is_single:
             staging = _round_up_to_pages(filled + stored_size(size))

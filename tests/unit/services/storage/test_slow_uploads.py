@@ -18,8 +18,7 @@ from app.runtime.spill import SpillDirectory
 from app.services.context import ObjectRef, UploadBody
 from app.services.s3.buckets import NewBucket
 from tests.support.in_process_server import InProcessServer, noise
-
-pytestmark = pytest.mark.system
+from tests.support.waiting import until
 
 KIB, MIB = limits.KIB, limits.MIB
 BUDGET = 16 * MIB  # two chunks
@@ -67,6 +66,7 @@ def upload(zapfs: InProcessServer, key: bytes, body: SlowBody, sealed: bool) -> 
 @pytest.mark.parametrize(
     "stop", [0, 1, 20 * KIB, 300 * KIB + 1, 3 * MIB + 7, 8 * MIB - 1, 8 * MIB, 9 * MIB, 12 * MIB - 1]
 )
+@pytest.mark.system
 def test_stalled_uploads_leave_room_for_others(zapfs: InProcessServer, sealed: bool, stop: int) -> None:
     data = noise(12 * MIB)
     slow = [SlowBody(data, [stop]) for _ in range(5)]
@@ -84,6 +84,7 @@ def test_stalled_uploads_leave_room_for_others(zapfs: InProcessServer, sealed: b
 
 
 @pytest.mark.parametrize("seed", range(4))
+@pytest.mark.system
 def test_however_slow_its_client_an_upload_arrives_whole(zapfs: InProcessServer, seed: int) -> None:
     chance = random.Random(seed)
     sizes = [chance.choice((100 * KIB, 900 * KIB, 7 * MIB, 8 * MIB + 1, 17 * MIB)) for _ in range(7)]
@@ -97,6 +98,7 @@ def test_however_slow_its_client_an_upload_arrives_whole(zapfs: InProcessServer,
     assert zapfs.pool.lent_bytes == 0
 
 
+@pytest.mark.system
 def test_without_spill_file_only_received_bytes_stay_in_memory(zapfs: InProcessServer) -> None:
     zapfs.pool.spill_directory = None
     data = noise(8 * MIB)
@@ -111,6 +113,7 @@ def test_without_spill_file_only_received_bytes_stay_in_memory(zapfs: InProcessS
     assert zapfs.get(b"4") == data
 
 
+@pytest.mark.system
 def test_client_disconnect_releases_all_resources(zapfs: InProcessServer) -> None:
     slow = [SlowBody(noise(12 * MIB), [9 * MIB]) for _ in range(4)]
     uploads = [gevent.spawn(upload, zapfs, b"%d" % number, body, number % 2 == 0) for number, body in enumerate(slow)]
@@ -124,6 +127,7 @@ def test_client_disconnect_releases_all_resources(zapfs: InProcessServer) -> Non
     zapfs.put(b"other", noise(16 * MIB))
 
 
+@pytest.mark.system
 def test_rejection_for_lack_of_memory_gives_reason(zapfs: InProcessServer) -> None:
     zapfs.pool._wait_seconds_max = 0.1
     with zapfs.pool.take(8 * MIB), zapfs.pool.take(8 * MIB), pytest.raises(S3Error) as refused:
@@ -132,6 +136,7 @@ def test_rejection_for_lack_of_memory_gives_reason(zapfs: InProcessServer) -> No
     assert "memory" in refused.value.message
 
 
+@pytest.mark.system
 def test_an_upload_of_one_chunk_may_take_longer_than_an_attempt(zapfs: InProcessServer) -> None:
     body = SlowBody(noise(MIB), [100])
     sent = gevent.spawn(upload, zapfs, b"key", body, False)
@@ -140,3 +145,19 @@ def test_an_upload_of_one_chunk_may_take_longer_than_an_attempt(zapfs: InProcess
     body.go.set()
     sent.get(timeout=10)
     assert zapfs.get(b"key") == noise(MIB)
+
+
+@pytest.mark.parametrize("sealed", [False, True], ids=["plain", "sealed"])
+def test_a_crowd_of_stalled_uploads_keeps_only_small_pieces(zapfs: InProcessServer, sealed: bool) -> None:
+    """Pieces of full size would exceed the budget."""
+    data = noise(3 * MIB)
+    slow = [SlowBody(data, [20 * KIB]) for _ in range(40)]
+    uploads = [gevent.spawn(upload, zapfs, b"%d" % number, body, sealed) for number, body in enumerate(slow)]
+    try:
+        until(lambda: len(zapfs.pool.recallable) == len(slow) or any(each.ready() for each in uploads))
+        for size in (300 * KIB, 700 * KIB, 9 * MIB):
+            upload(zapfs, b"other", SlowBody(noise(size), []), sealed)
+            assert zapfs.get(b"other") == noise(size)
+        assert not any(each.ready() for each in uploads)
+    finally:
+        gevent.killall(uploads)
