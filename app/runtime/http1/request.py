@@ -226,6 +226,7 @@ class RequestBody(Protocol):
     expects: bool
     failure: S3Error | None
     is_authenticated: bool
+    waited_s: float
 
     @property
     def ended(self) -> bool:
