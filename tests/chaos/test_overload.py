@@ -15,6 +15,7 @@ from tests.support.waiting import wait_until
 PARTS = 24
 DISK_BYTES_PER_S = 4_000_000
 SLOW_CLIENTS = 6
+TRICKLING = 40  # too slow to add noticeably to what three other clients send
 CROWD = 80  # their chunks exceed the buffers of both workers, and their rates the initial window
 
 
@@ -56,14 +57,16 @@ def test_a_burst_on_slow_disks_waits_and_fails_nothing(tmp_path):
 
 
 def test_slow_clients_of_an_idle_server_all_begin_and_fast_ones_pass_them(tmp_path):
-    """A slow chunk needs more than a minute, so whatever waits for one is refused."""
+    """A chunk of the slow clients needs more than a minute, so whatever waits for one is refused."""
     with Server(tmp_path / "data", dev=True) as server, SlowUploads(server.raw(), "/mixed/slow") as slow:
         client = server.raw()
         assert client.call("PUT", "/mixed").status == 200
-        for _ in range(CROWD):
-            slow.begin(8 * MIB, 120 * 1024)
-        wait_until(lambda: len(slow.waits_s) == CROWD or slow.results)
-        assert not slow.results
+        for count, rate in ((3, 120 * 1024), (TRICKLING, 1024), (CROWD, 120 * 1024)):
+            expected = len(slow.waits_s) + count
+            for _ in range(count):
+                slow.begin(16 * MIB, rate)
+            wait_until(lambda expected=expected: len(slow.waits_s) == expected or slow.results)
+            assert not slow.results
 
         for number in range(8):
             with client.connect(120.0) as connection:
