@@ -3,8 +3,9 @@
 import subprocess
 import sys
 
-TOGETHER = """
 from tests.support.waiting import SECONDS_MAX
+
+TOGETHER = """
 from app.adapters import client_tls  # before gevent's patch, as in some processes
 from gevent import monkey
 monkey.patch_all()
