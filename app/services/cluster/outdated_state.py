@@ -25,6 +25,7 @@ REFUSAL: Final = (
     "managers."
 )
 _READINGS_MAX: Final = 256  # more than are taken within CONTROL_LAG_SECONDS_MAX
+_STARTING_SECONDS: Final = 15.0  # for the agent to start and reach the managers; Java's SDK gives up after 30
 _STARTING_POLL_SECONDS: Final = 0.1
 
 
@@ -46,7 +47,7 @@ class StateGuard:
         state: Callable[[], ClusterState],
         wait_for_version: Callable[[int], object],
         monotonic: Callable[[], float],
-        starting_seconds: float = 0.0,
+        starting_seconds: float = _STARTING_SECONDS,
     ) -> None:
         self._database = database
         self._state = state

@@ -57,10 +57,9 @@ class Gateway:
         self.guard = self.new_guard()
         self.database.restrict(self.guard.require_current)
 
-    def new_guard(self, starting_seconds: float = 0.0) -> StateGuard:
-        return StateGuard(
-            self.database, self.state, lambda _: self.read_barrier(), lambda: self.world.now_s, starting_seconds
-        )
+    def new_guard(self, *, is_starting: bool = False) -> StateGuard:
+        options = {} if is_starting else {"starting_seconds": 0.0}
+        return StateGuard(self.database, self.state, lambda _: self.read_barrier(), lambda: self.world.now_s, **options)
 
     def state(self) -> ClusterState:
         return self.own
@@ -204,7 +203,7 @@ def test_idle_or_restarted_worker_refuses_its_first_requests(world):
 
 def test_requests_to_a_starting_worker_wait_until_its_agent_has_the_missed_changes(world):
     cut_off_second(world)
-    worker = world.second.new_guard(starting_seconds=15)
+    worker = world.second.new_guard(is_starting=True)
     request = gevent.spawn(worker.admit)
     until(worker.is_outdated)
     gevent.idle()
@@ -215,7 +214,7 @@ def test_requests_to_a_starting_worker_wait_until_its_agent_has_the_missed_chang
 
 def test_starting_worker_that_stays_outdated_refuses_the_requests_that_have_waited(world):
     cut_off_second(world)
-    worker = world.second.new_guard(starting_seconds=15)
+    worker = world.second.new_guard(is_starting=True)
     request = gevent.spawn(pytest.raises, S3Error, worker.admit)
     until(worker.is_outdated)
     world.now_s += 15
