@@ -370,8 +370,8 @@ def bucket_url(value: object) -> str:
 
 
 def backup_destination(value: object) -> str:
-    """A directory or a bucket for server backups, normalized."""
-    return str(parse_destination(_trimmed_path(value), str(Path.cwd())))
+    """A directory or a bucket for server backups, normalized. White space, the default of the Compose files, is none."""
+    return "" if text(value).isspace() else str(parse_destination(_trimmed_path(value), str(Path.cwd())))
 
 
 def node_id(value: object) -> str:

@@ -86,6 +86,7 @@ def test_services_start_with_commands_and_settings_that_exist(
     environment = image_environment() | {name: with_defaults(value) for name, value in variables.items()}
     flags = {name: value for name, value in given.items() if name in ACCEPTED_NAMES and value is not None}
     settings = resolve_settings(flags, environment | {"CREDENTIALS_DIRECTORY": str(own)})
+    assert settings.server_backup_to == ""
     if given["command"] in ROLES and given["command"] != "server":
         assert settings.node_id == name
         assert given["command"] != "metadata" or environment["ZAPFS_NODE_ID"] == name, "a restore needs it"
