@@ -5,6 +5,7 @@ import os
 from collections.abc import Callable, Iterator
 from contextvars import copy_context
 from itertools import islice
+from pathlib import Path
 from time import monotonic
 
 import gevent
@@ -23,6 +24,7 @@ from app.operations.node.data_dir import DataDir
 from app.ports.metadata import MetadataStore
 from app.runtime.local_http import connect_locally
 from app.runtime.progress_timer import ProgressTimer, reporting_progress
+from app.runtime.stalls import BlockCounters
 from app.services.health import Publisher
 from roles.node import tls
 from roles.node.inherited_config import InheritedConfig
@@ -48,6 +50,8 @@ class Readiness:
         self._holder = config.settings.node_id or "manager"
         self._preconditions = preconditions
         self._directory = None if config.settings.metadata_url else config.settings.data_dir.absolute()
+        places = (self._directory, *config.settings.standby_dirs, *config.settings.devices) if self._directory else ()
+        self._disks = [BlockCounters.of(Path(place)) for place in places]  # those that a commit may have to sync
         self._floor = sqlite_floor(config.settings.disk_reserve_bytes)
         self._asked = -limits.READY_CACHE_SECONDS
         self._found: list[Condition] = []
@@ -87,15 +91,19 @@ class Readiness:
     def _write(self, shard: Shard, store: MetadataStore) -> str:
         name = f"ready/{self._holder}" + (f"/{shard.name}" if shard.first else "")
         try:
-            with reporting_progress(self._last_commit):
+            with reporting_progress(self._commit_progress):
                 store.lease_take(name, self._holder, now_ms(), 1_000)
         except StoreError as error:
             return f"the metadata store cannot be written: {type(error).__name__}{self._cause(error)}"
         return ""
 
-    def _last_commit(self) -> int:
-        """With SQLite, the write waits for the commits of other processes, which change the log. Raises OSError."""
-        return 0 if self._directory is None else os.stat(f"{DataDir(self._directory).database}-wal").st_mtime_ns
+    def _commit_progress(self) -> object:
+        """With SQLite, the write waits for the commits of other processes, which change the log, and for its syncs,
+        which queue behind the chunks on each disk. A disk that hangs is failed by its own limit. Raises OSError."""
+        if self._directory is None:
+            return None
+        log = os.stat(f"{DataDir(self._directory).database}-wal")
+        return log.st_mtime_ns, [disk.read().writes for disk in self._disks]
 
     def _cause(self, error: StoreError) -> str:
         """Only for SQLite: /ready is public, and the errors of a database server name its address and user."""

@@ -2,6 +2,8 @@
 
 import itertools
 import os
+from collections import Counter
+from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -13,6 +15,7 @@ from app.core import limits
 from app.core.partitions import UNSHARDED
 from app.operations.node.data_dir import DataDir
 from app.runtime import progress_timer
+from app.runtime.stalls import BlockCounters, Completions
 from app.runtime.transfer_activity import on_activity
 from roles.admin import readiness
 from roles.admin.readiness import Readiness
@@ -36,19 +39,25 @@ def test_workers_that_respond_late_are_available_only_if_they_are_busy(node, act
     assert ("workers_unavailable" not in [condition.code for condition in found]) == is_ready
 
 
-def test_a_write_that_waits_for_the_commits_of_other_processes_advances(node, tmp_path):
-    log = DataDir(tmp_path).database.with_name(f"{DataDir(tmp_path).database.name}-wal")
-    log.parent.mkdir(parents=True, exist_ok=True)
+@pytest.mark.parametrize("cause", ["commits", "data", "standby", "device", "nothing"])
+def test_a_write_advances_only_with_other_commits_or_the_writes_of_its_disks(node, tmp_path, monkeypatch, cause):
+    places = {name: tmp_path / name for name in ("data", "standby", "device")}
+    node.config.settings = Settings(
+        data_dir=places["data"], standby_dirs=(str(places["standby"]),), devices=(str(places["device"]),)
+    )
+    log = Path(f"{DataDir(places['data']).database}-wal")
+    log.parent.mkdir(parents=True)
     log.touch()
-    advanced = Event()
+    steps, advanced = Counter(), Event()
+    monkeypatch.setattr(BlockCounters, "of", lambda place: Mock(read=lambda: Completions(writes=steps[place.name])))
 
     def lease_take(*_):
-        for second in range(1000):
-            os.utime(log, (second, second))
-            if advanced.wait(0.01):
-                return
+        while not advanced.wait(0.01) and steps["nothing"] < 10:
+            steps[cause] += 1
+            if cause == "commits":
+                os.utime(log, (steps[cause], steps[cause]))
 
     node.store.lease_take = lease_take
     with on_activity(advanced.set):
         Readiness(node.config, node.store, list).conditions()
-    assert advanced.is_set()
+    assert advanced.is_set() == (cause != "nothing")
