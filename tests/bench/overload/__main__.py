@@ -86,9 +86,11 @@ def traffic_of(options: argparse.Namespace, store: Store, limit: Limit) -> dict[
 
 def misses_of(limit: Limit, traffic: Traffic, outcome: Outcome, best_rate: float, alarms: int) -> Iterator[str]:
     is_link = limit.resource == "link"
+    # Of hundreds of connections on a full link, TCP can starve one until it counts as stalled.
+    expected = {"200", "503 SlowDown", *(["400 RequestTimeout"] if is_link else [])}
     goals = {
         "rate": is_link or traffic.method == "GET" or outcome.rate >= RATE_SHARE_MIN * best_rate,
-        "failed requests": set(outcome.results) <= {"200", "503 SlowDown"},
+        "failed requests": set(outcome.results) <= expected,
         "failed reads": not outcome.reads[False],
         "health": not (alarms or outcome.unready or outcome.critical),
         "recovery": is_link or outcome.recovery_s <= RECOVERY_SECONDS_MAX,
