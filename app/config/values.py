@@ -370,7 +370,7 @@ def bucket_url(value: object) -> str:
 
 
 def backup_destination(value: object) -> str:
-    """A directory or a bucket for server backups, normalized. White space, the default of the Compose files, is none."""
+    """A directory or a bucket for server backups, normalized. A space, which the Compose files pass, is none."""
     return "" if text(value).isspace() else str(parse_destination(_trimmed_path(value), str(Path.cwd())))
 
 

@@ -162,7 +162,7 @@ class Model:
 
 
 @pytest.mark.parametrize("symptom", FAULTS)
-@pytest.mark.parametrize(("names", "sick"), [("abc", "c"), slow("abcde", "c"), ("abcde", "de")])
+@pytest.mark.parametrize(("names", "sick"), [("abc", "c"), slow("abcde", "c"), slow("abcde", "de")])
 def test_the_majority_excludes_sick_members_and_names_the_symptom(symptom, names, sick):
     model = Model(names)
     model.impair(sick, FAULTS[symptom])
