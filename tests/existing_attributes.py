@@ -33,6 +33,8 @@ def install(*helpers_with_assertions: str) -> None:
         is_own = path.is_relative_to(_TESTS)
         if is_own:
             _add_checks(tree)
+        if "site-packages" in path.parts:  # plugins such as Hypothesis, whose rewriting takes seconds in each process
+            return
         if not is_own or path.name.startswith(("test_", "conftest")) or path in helpers:
             rewrite_asserts(tree, source, module_path, config)
 
