@@ -133,7 +133,7 @@ def write_durably(
         _discard(temporary, dir_fd)
         raise
     if dir_fd is None:
-        sync_directory(path.parent)
+        sync_entry(path)
     else:
         os.fsync(dir_fd)
 

@@ -12,6 +12,8 @@ from app.adapters.kms.local import Sealer
 from app.adapters.minio_volume.drive import MinioDrive
 from app.adapters.minio_volume.index import VolumeIndex
 from app.adapters.minio_volume.removal import BEING_DELETED, remove_minio_files
+from app.adapters.storage import recovery
+from app.backup.stores.files import prepare_directory
 from app.cli import install, system_files
 from app.cli.admin import client
 from app.cli.login import profiles
@@ -31,6 +33,7 @@ from app.runtime.new_directories import why_unsuitable
 from roles.control.control_plane import prepare_control_state
 from tests.support.minio.volume_files import record, sealed, write_volume
 from tests.support.remotes.migrated_bucket import NAME
+from tests.support.storage.chunk_stores import device_at
 
 
 def test_small_files_are_durable(durable, tmp_path):
@@ -51,10 +54,25 @@ def test_new_directories_are_durable(durable, tmp_path):
         assert not why_unsuitable(tmp_path / "d/e")
 
 
-def test_new_directory_in_an_unreadable_parent_is_durable(durable, tmp_path, monkeypatch):
-    monkeypatch.setattr(durable_files, "sync_directory", Mock(side_effect=PermissionError))
-    with durable("durable_files.sync_file_system"):
-        durable_files.make_directory(tmp_path / "new")
+@pytest.mark.parametrize(
+    "create",
+    [
+        make_directory,
+        lambda path: write_durably(path, b"data"),
+        lambda path: prepare_directory(path, (), (), create=True),
+        lambda path: recovery._create_directories(device_at(path)),
+    ],
+    ids=["directory", "file", "backup destination", "device"],
+)
+def test_new_name_in_an_unreadable_parent_is_durable(durable, tmp_path, monkeypatch, create):
+    def open_unless_parent(path, *given, real=os.open, **options):
+        if path == tmp_path:
+            raise PermissionError(errno.EACCES, "root may read every directory")
+        return real(path, *given, **options)
+
+    with durable("durable_files.sync_file_system"), monkeypatch.context() as unreadable:
+        unreadable.setattr(os, "open", open_unless_parent)
+        create(tmp_path / "new")
 
 
 def test_failed_sync_of_a_new_directory_is_raised_unless_the_file_system_has_none(tmp_path, monkeypatch):

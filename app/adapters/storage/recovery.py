@@ -28,7 +28,7 @@ from app.adapters.storage.index_walk import SAVED_FILE, has_recent
 from app.adapters.storage.segment_format import FORMAT
 from app.core.callbacks import do_nothing
 from app.core.errors import Conflict, Corrupt, Full, StoreError, Unavailable
-from app.runtime.durable_files import make_directory, sync_directory, write_shared
+from app.runtime.durable_files import make_directory, sync_entry, write_shared
 
 MARKER = device_files.MARKER
 
@@ -254,7 +254,7 @@ def _create_directories(device: DeviceFiles) -> None:
             raise Corrupt(f"{device.root} has segments but no {MARKER}; restore the marker from a backup")
         identity = str(uuid.UUID(bytes=device.entropy(16), version=4))
         write_shared(marker, json.dumps({"format": FORMAT, "uuid": identity}).encode())
-        sync_directory(device.root.parent)
+        sync_entry(device.root)
     try:
         version = json.loads(marker.read_bytes())["format"]
     except (ValueError, KeyError, TypeError) as error:

@@ -13,7 +13,7 @@ from typing import Any, Final, Protocol
 
 from app.core.errors import Conflict, Corrupt, DestinationOutage, DestinationRefusal, Full, Missing, Unavailable
 from app.core.limits import MIB
-from app.runtime.durable_files import delete_durably, sync_directory, write_durably
+from app.runtime.durable_files import delete_durably, make_directory, sync_directory, write_durably
 from app.runtime.minio_drives import why_in_bucket
 from app.runtime.new_directories import is_litter
 from app.runtime.physical_disks import backing_of
@@ -82,8 +82,7 @@ def prepare_directory(path: Path, own: Iterable[Path], mount_points: Iterable[Pa
             if not path.parent.is_dir():
                 raise Unavailable(f"{path.parent} does not exist: mount its disk, or create the directory")
             refuse_minio_bucket(path)
-            path.mkdir(mode=0o700)
-            sync_directory(path.parent)
+            make_directory(path, 0o700)
         elif create and (problem := why_in_bucket(path)) and all(map(is_litter, os.listdir(path))):
             raise Conflict(problem)
     return True

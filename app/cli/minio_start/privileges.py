@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from app.config.settings import SETTINGS, Settings
-from app.runtime.durable_files import make_directory, sync_directory
+from app.runtime.durable_files import make_directory, sync_entry
 from app.runtime.minio_drives import HIDDEN, MINIO_SYSTEM
 from app.runtime.process import become_user
 
@@ -38,7 +38,7 @@ def drop_privileges(settings: Settings) -> str:
         return reason
     for directory in () if existing else own:
         directory.mkdir(0o700)
-        sync_directory(directory.parent)
+        sync_entry(directory)
         if not _give(directory, user):
             return f"the owner of {directory} cannot be changed"
     become_user(*user)

@@ -25,7 +25,7 @@ from app.operations.clock import now_ms
 from app.operations.node import credentials
 from app.operations.node.data_dir import DataDir
 from app.operations.node.node_directory import NodeDirectory, NodeRecord
-from app.runtime.durable_files import delete_durably, make_directory, sync_directory, write_durably
+from app.runtime.durable_files import delete_durably, make_directory, write_durably
 from roles.node import tls
 
 
@@ -130,8 +130,7 @@ def _create_directory(settings: Settings) -> NodeDirectory:
         mask = os.umask(0o022)  # the service's user must be able to pass through new parents
         make_directory(settings.data_dir.parent, parents=True)
         os.umask(mask)
-        settings.data_dir.mkdir(mode=0o700)
-        sync_directory(settings.data_dir.parent)
+        make_directory(settings.data_dir, 0o700)
     return NodeDirectory(settings.data_dir)
 
 
