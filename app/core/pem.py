@@ -2,7 +2,7 @@
 
 Libraries accept different forms, and OpenSSL skips a block that it does not recognize, such as an indented one. So the
 blocks are extracted here, and libraries receive only their rewritten text. Text between the blocks is a comment, as is
-a line that begins with `#`, and a block that holds neither certificates nor a private key.
+a line that begins with `#`, a block that begins with `;` or `//`, and one without certificates or a private key.
 
 Every function raises ValueError with a message that follows the name of the input, and never quotes the input.
 """
@@ -25,6 +25,7 @@ _DISABLED: Final = "#"  # the label of a block that is commented out
 _MARKER: Final = re.compile(r"[-\u2010-\u2015]{2,5} ?(BEGIN|END) ([A-Z0-9][A-Z0-9 ]{0,40}?) ?[-\u2010-\u2015]{2,5}")
 _SPACE: Final = re.compile(r"[\s\ufeff\ufffd\u200b\x1a]+|\\[nr]")  # also the line ends of a JSON string
 _BODY: Final = re.compile(r"MI[G-I][A-Za-z0-9+/]{57}")  # the beginning of a certificate or key in Base64
+_OTHER_COMMENT: Final = re.compile(r";+|//+")  # only before BEGIN, because a line of Base64 may begin with slashes
 _LINE_CHARS: Final = 64
 
 _INTEGER, _BITS, _OCTETS, _IDENTIFIER, _SEQUENCE, _FIRST_OPTION = 0x02, 0x03, 0x04, 0x06, 0x30, 0xA0
@@ -103,6 +104,9 @@ def _pieces(text: str) -> Iterator[_Piece]:
         if start.startswith("#"):
             if rest and not start.strip("#-"):
                 yield _Piece(number, rest[0], _DISABLED)
+            continue
+        if rest[:1] == ["BEGIN"] and _OTHER_COMMENT.fullmatch(start):
+            yield _Piece(number, "BEGIN", _DISABLED)
             continue
         yield _Piece(number, "", start)
         for marker, label, after in zip(rest[::3], rest[1::3], rest[2::3], strict=True):

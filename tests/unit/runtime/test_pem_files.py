@@ -233,6 +233,7 @@ def test_block_that_is_commented_out_is_not_trusted(identity, root):
         textwrap.indent(other, "# "),
         f"#{other}",
         other.replace("-----", "#-----", 1).replace("\n-", "\n#-"),
+        *(form for mark in (";", "; ", "//", "// ") for form in (mark + other, textwrap.indent(other, mark))),
     ):
         assert pem_files.parse_authorities(disabled + root.pem.decode()) == root.pem.decode()
 
@@ -282,7 +283,7 @@ def test_damaged_second_block_is_refused_with_its_line(identity, write, damage, 
 @given(st.data())
 def test_no_edit_loses_a_block_silently_or_raises_another_error(identity, data):
     start = data.draw(st.integers(0, len(identity)))
-    inserted = data.draw(st.binary(max_size=3).filter(lambda part: b"#" not in part))
+    inserted = data.draw(st.binary(max_size=3).filter(lambda part: not set(part) & set(b"#;/")))
     content = identity[:start].encode() + inserted + identity[start + data.draw(st.integers(0, 70)) :].encode()
     with suppress(ValueError):
         assert len(pem.read_blocks(content)) == 3
