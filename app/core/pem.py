@@ -22,7 +22,7 @@ _BUNDLE: Final = "PKCS7"
 _CERTIFICATE_LABELS: Final = (CERTIFICATE, TRUSTED_CERTIFICATE, "X509 CERTIFICATE", _BUNDLE)
 _DISABLED: Final = "#"  # the label of a block that is commented out
 
-_MARKER: Final = re.compile(r"[-\u2010-\u2015]{2,5} ?(BEGIN|END) ([A-Z0-9][A-Z0-9 ]{0,40}?) ?[-\u2010-\u2015]{2,5}")
+_MARKER: Final = re.compile(r"[-\u2010-\u2015]{2,5} ?(BEGIN|END) ([A-Z0-9][A-Z0-9. ]{0,40}?) ?[-\u2010-\u2015]{2,5}")
 _SPACE: Final = re.compile(r"[\s\ufeff\ufffd\u200b\x1a]+|\\[nr]")  # also the line ends of a JSON string
 _BODY: Final = re.compile(r"MI[G-I][A-Za-z0-9+/]{57}")  # the beginning of a certificate or key in Base64
 _OTHER_COMMENT: Final = re.compile(r";+|//+")  # only before BEGIN, because a line of Base64 may begin with slashes

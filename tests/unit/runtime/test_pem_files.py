@@ -83,6 +83,9 @@ FORMS = {
     "comment in Latin-1": lambda text: f"subject=O=Müller GmbH\n----- BEGIN OF LIST -----\n{text}".encode("latin-1"),
     "comment with markers": lambda text: f"# from -----BEGIN CERTIFICATE----- on\n{text}".encode(),
     "EC PARAMETERS": lambda text: (_PARAMETERS + text).encode(),
+    "X9.42 DH PARAMETERS": lambda text: (
+        text + blocks_of(text)[0].replace("CERTIFICATE", "X9.42 DH PARAMETERS")
+    ).encode(),
     "old label": lambda text: text.replace(" CERTIFICATE", " X509 CERTIFICATE").encode(),
     "DER": lambda text: b"".join(map(der_of, blocks_of(text))),
 }
