@@ -23,6 +23,7 @@ _CERTIFICATE_LABELS: Final = (CERTIFICATE, TRUSTED_CERTIFICATE, "X509 CERTIFICAT
 _DISABLED: Final = "#"  # the label of a block that is commented out
 
 _MARKER: Final = re.compile(r"[-\u2010-\u2015]{2,5} ?(BEGIN|END) ([A-Z0-9][A-Z0-9. ]{0,40}?) ?[-\u2010-\u2015]{2,5}")
+_LINE_END: Final = re.compile(r"(?<!\r)\r*\n|\r")  # a run of CR is searched for its LF only once
 _SPACE: Final = re.compile(r"[\s\ufeff\ufffd\u200b\x1a]+|\\[nr]")  # also the line ends of a JSON string
 _BODY: Final = re.compile(r"MI[G-I][A-Za-z0-9+/]{57}")  # the beginning of a certificate or key in Base64
 _OTHER_COMMENT: Final = re.compile(r";+|//+")  # only before BEGIN, because a line of Base64 may begin with slashes
@@ -98,7 +99,7 @@ class _Piece(NamedTuple):
 
 
 def _pieces(text: str) -> Iterator[_Piece]:
-    for number, line in enumerate(re.split(r"\r*\n|\r", text), 1):
+    for number, line in enumerate(_LINE_END.split(text), 1):
         before, *rest = _MARKER.split(line)
         start = _SPACE.sub("", before)
         if start.startswith("#"):

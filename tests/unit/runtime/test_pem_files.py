@@ -5,6 +5,8 @@ import re
 import socket
 import ssl
 import stat
+import subprocess
+import sys
 import textwrap
 from base64 import b64decode, b64encode
 from concurrent.futures import ThreadPoolExecutor
@@ -47,6 +49,7 @@ from app.sites.link import checked_address
 from tests.support.certificates import Authority
 from tests.support.ports import free_port
 from tests.support.server import ROOT
+from tests.support.waiting import SECONDS_MAX
 
 _PARAMETERS = "-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n"
 _SERVERS, _MAIL = "06082b06010505070301", "06082b06010505070304"
@@ -290,6 +293,13 @@ def test_no_edit_loses_a_block_silently_or_raises_another_error(identity, data):
     content = identity[:start].encode() + inserted + identity[start + data.draw(st.integers(0, 70)) :].encode()
     with suppress(ValueError):
         assert len(pem.read_blocks(content)) == 3
+
+
+def test_long_run_of_line_ends_is_split_in_linear_time():
+    """In quadratic time it would take an hour, and only a separate process could be interrupted."""
+    script = r"from app.core import pem; pem.read_blocks('\r\r\n\r-----END CERTIFICATE-----' + '\r' * 2_000_000)"
+    done = subprocess.run([sys.executable, "-c", script], cwd=ROOT, capture_output=True, text=True, timeout=SECONDS_MAX)
+    assert "lacks a valid BEGIN line before line 3;" in done.stderr
 
 
 def test_empty_file_is_refused_where_it_would_replace_the_systems_authorities(write):
