@@ -1,12 +1,13 @@
 """TLS to message brokers: as to all external servers, with the certificates that a target's URL names."""
 
+import os
 import ssl
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
 from app.adapters.client_tls import client_context, context_with
 from app.core.errors import Unavailable
-from app.core.s3.event_targets import BrokerAddress
+from app.core.s3.event_targets import KAFKA, BrokerAddress
 from app.runtime import pem_files
 from app.runtime.memory_file import load_key_and_certificate, memory_path
 
@@ -35,7 +36,10 @@ def rewritten_files(address: BrokerAddress) -> Iterator[tuple[str | None, str | 
     with ExitStack() as files:
         paths = {}
         for option, parse in (("ca", pem_files.parse_authorities), ("cert", pem_files.parse_identity)):
-            if path := address.options.get(option):
+            path = address.options.get(option)
+            if path and (address.kind, option) == (KAFKA, "ca") and os.path.isdir(path):
+                paths[option] = path  # librdkafka looks up authorities in a directory, such as /etc/ssl/certs
+            elif path:
                 try:
                     paths[option] = files.enter_context(memory_path(pem_files.read_file(path, parse).encode()))
                 except (OSError, ValueError) as error:

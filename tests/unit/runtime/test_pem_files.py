@@ -320,6 +320,11 @@ def test_key_for_a_library_is_private_and_only_in_memory(identity, write):
     assert not os.path.exists(path)
 
 
+def test_kafka_still_accepts_a_directory_of_authorities(tmp_path):
+    with rewritten_files(parse_broker_url(f"kafkas://h/t?ca={tmp_path}")) as (ca, _):
+        assert ca == str(tmp_path)
+
+
 def test_key_in_der_that_other_users_can_read_is_refused(identity, write):
     path = write(FORMS["DER"](identity))
     path.chmod(0o644)
