@@ -23,6 +23,7 @@ _CERTIFICATE_LABELS: Final = (CERTIFICATE, TRUSTED_CERTIFICATE, "X509 CERTIFICAT
 _DISABLED: Final = "#"  # the label of a block that is commented out
 
 _MARKER: Final = re.compile(r"[-\u2010-\u2015]{2,5} ?(BEGIN|END) ([A-Z0-9][A-Z0-9. ]{0,40}?) ?[-\u2010-\u2015]{2,5}")
+_CUT_MARKER: Final = re.compile(r"-----B(E(G(I(N[A-Z0-9]{0,40}-?)?)?)?)?")  # without spaces
 _LINE_END: Final = re.compile(r"(?<!\r)\r*\n|\r")  # a run of CR is searched for its LF only once
 _SPACE: Final = re.compile(r"[\s\ufeff\ufffd\u200b\x1a]+|\\[nr]")  # also the line ends of a JSON string
 _BODY: Final = re.compile(r"MI[G-I][A-Za-z0-9+/]{57}")  # the beginning of a certificate or key in Base64
@@ -40,6 +41,7 @@ _DER_LABELS: Final = {
 }
 """By the tags with which the outer sequence begins."""
 _PKCS12: Final = re.compile(rb"\x30(\x80|\x82..)\x02\x01\x03\x30", re.DOTALL)
+_DER_CERTIFICATE: Final = re.compile(rb"\x30\x82..\x30(\x81.|\x82..)\xa0\x03\x02\x01", re.DOTALL)  # its beginning
 _SERVER_USES: Final = frozenset(map(bytes.fromhex, ("06082b06010505070301", "0604551d2500")))  # serverAuth, any use
 
 
@@ -76,8 +78,12 @@ def read_blocks(content: bytes | str) -> list[PemBlock]:
         return list(_pem_blocks(content))
     if _PKCS12.match(content):
         raise ValueError("is a PKCS #12 file; to convert it, run: openssl pkcs12 -nodes -in FILE -out NEW")
+    if blocks := _der_blocks(content):
+        return blocks
+    if _DER_CERTIFICATE.search(content):
+        raise ValueError("mixes DER with other data; to convert a certificate, run: openssl x509 -inform der -in FILE")
     # Only ASCII matters. Without zero bytes, it is the same in UTF-16 and any code page, also in a mixture of them.
-    return _der_blocks(content) or list(_pem_blocks(content.replace(b"\0", b"").decode(errors="replace")))
+    return list(_pem_blocks(content.replace(b"\0", b"").decode(errors="replace")))
 
 
 def write_blocks(blocks: Iterable[PemBlock]) -> str:
@@ -109,6 +115,10 @@ def _pieces(text: str) -> Iterator[_Piece]:
         if rest[:1] == ["BEGIN"] and _OTHER_COMMENT.fullmatch(start):
             yield _Piece(number, "BEGIN", _DISABLED)
             continue
+        if rest[:1] == ["BEGIN"] and _is_wanted(rest[1]) and start.strip("\"'"):  # it may be meant to disable the block
+            raise ValueError(f"has text before BEGIN in line {number}; delete it, or put # there to disable the block")
+        if not rest and _CUT_MARKER.fullmatch(start):
+            raise ValueError(f"has an incomplete BEGIN line in line {number}; copy the whole block again")
         yield _Piece(number, "", start)
         for marker, label, after in zip(rest[::3], rest[1::3], rest[2::3], strict=True):
             yield _Piece(number, marker, label)

@@ -140,6 +140,22 @@ def test_every_form_gives_the_same_blocks_and_the_whole_chain_is_served(form, id
     shake_hands(root.context(), write(content))
 
 
+@pytest.mark.parametrize(
+    ("second", "cause"),
+    [
+        (lambda block: f"DISABLED {block}".encode(), "has text before BEGIN in line"),
+        (lambda block: block[:9].encode(), "has an incomplete BEGIN line"),
+        (lambda block: block[:20].encode(), "has an incomplete BEGIN line"),
+        (der_of, "mixes DER with other data"),
+    ],
+    ids=["prefix", "cut in BEGIN", "cut in the label", "DER"],
+)
+def test_doubtful_second_certificate_is_neither_trusted_nor_dropped(identity, second, cause):
+    leaf, middle, _ = blocks_of(identity)
+    with pytest.raises(ValueError, match=cause):
+        pem.read_blocks(leaf.encode() + second(middle))
+
+
 def broker(path):
     return parse_broker_url(f"rediss://localhost?list=l&ca={path}")
 
@@ -271,7 +287,8 @@ def test_every_kind_of_key_is_read_and_an_encrypted_one_is_refused(encoding):
         (lambda lines: lines[1:-1], "lacks a valid BEGIN line before line", 0),
         (lambda lines: ["# ours" + lines[0], *lines[1:]], "lacks a valid BEGIN line before line", 1),
         (lambda lines: lines[:-1], "lacks the END line of the block at line", 0),
-        (lambda lines: [f"> {line}" for line in lines], "has a character that is not Base64 in line", 1),
+        (lambda lines: [f"> {line}" for line in lines], "has text before BEGIN in line", 0),
+        (lambda lines: [lines[0], f"> {lines[1]}", *lines[2:]], "has a character that is not Base64 in line", 1),
         (lambda lines: [*lines[:2], lines[2][1:], *lines[3:]], "has a damaged or truncated block at line", 0),
         (lambda lines: [*lines[:2], *lines[3:]], "has a damaged or truncated certificate at line", 0),
     ],
