@@ -329,6 +329,16 @@ def test_a_stop_lets_a_request_under_way_finish_and_exits_with_code_0(own_server
     assert server.client().get_object(Bucket="drained", Key="key")["Body"].read() == body
 
 
+def test_a_download_that_a_stop_cuts_off_is_logged(tmp_path):
+    with Server(tmp_path / "data", dev=True, environment={"ZAPFS_SHUTDOWN_TIMEOUT_S": "2"}) as server:
+        client = server.client()
+        client.create_bucket(Bucket="bucket")
+        client.put_object(Bucket="bucket", Key="key", Body=bytes(40 << 20))
+        with contextlib.closing(client.get_object(Bucket="bucket", Key="key")["Body"]):
+            server.stop()
+        assert '"operation":"GetObject"' in server.log_path.read_text()
+
+
 def test_a_second_signal_does_not_wait_for_requests(own_server):
     server = own_server()
     server.client().create_bucket(Bucket="hurried")
