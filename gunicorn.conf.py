@@ -56,7 +56,7 @@ def ssl_context(config, default_ssl_context_factory):
 
 # Timeouts.
 timeout = limits.WORKER_SILENT_SECONDS_MAX
-graceful_timeout = max(1, _settings.shutdown_timeout_s)
+graceful_timeout = max(1, _settings.shutdown_timeout_s) + limits.WORKER_CUT_SECONDS
 keepalive = limits.IDLE_SECONDS_MAX
 
 # Limits of request headers for gunicorn's own worker; the lean worker has the same.

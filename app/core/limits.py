@@ -435,6 +435,7 @@ CERTIFICATE_FILE_BYTES_MAX: Final = 256 * KIB  # a certificate with its chain an
 CERTIFICATE_CHECK_SECONDS: Final = 2.0  # between two checks of the certificate files for changes
 CERTIFICATE_WARNING_SECONDS: Final = 14 * 86_400  # before the end; ACME clients renew 30 days before it
 CERTIFICATE_WARNING_INTERVAL_SECONDS: Final = 86_400  # between two warnings in the log
+WORKER_CUT_SECONDS: Final = 2  # for a worker to end and log its requests after shutdown_timeout_s, before it is killed
 WORKER_SILENT_SECONDS_MAX: Final = 60  # a worker whose event loop is blocked for longer is replaced
 LONG_PAGE_ENTRIES: Final = 100  # longer listings yield to other requests (half a millisecond)
 SWITCH_SECONDS: Final = 0.001  # the interpreter's switch interval between native threads
