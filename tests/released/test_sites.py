@@ -1,6 +1,7 @@
 """Two sites of a release continue where they stopped: a follower that lags, and a pair after a forced promotion."""
 
 import re
+import time
 
 import pytest
 from botocore.exceptions import ClientError
@@ -71,10 +72,8 @@ def test_follower_keeps_its_copy_and_receives_the_queued_changes(stored, tmp_pat
         with primary:
             confirm_date(primary)
             assert_same_fields([admin_get(primary, "/v1/site")], [expected["status"]])
-            wait_until(
-                lambda: admin_get(follower, "/v1/site")["complete_ms"] > before["complete_ms"],
-                describe=follower.log_tail,
-            )
+            started_ms = time.time() * 1000  # an earlier time covers only some of the queued changes
+            wait_until(lambda: admin_get(follower, "/v1/site")["complete_ms"] > started_ms, describe=follower.log_tail)
             assert_has_exactly(client, expected["objects"] | expected["more_objects"])
             assert "later" in follower.admin("account", "list")
             assert admin_get(follower, "/v1/site")["differences"] == 0
