@@ -50,8 +50,9 @@ class Readiness:
         self._holder = config.settings.node_id or "manager"
         self._preconditions = preconditions
         self._directory = None if config.settings.metadata_url else config.settings.data_dir.absolute()
-        places = (self._directory, *config.settings.standby_dirs, *config.settings.devices) if self._directory else ()
-        self._disks = [BlockCounters.of(Path(place)) for place in places]  # those that a commit may have to sync
+        places = [str(config.settings.data_dir), *config.settings.standby_dirs, *config.settings.devices]
+        # The disks that a commit of SQLite may have to sync.
+        self._disks = [BlockCounters.of(Path(place)) for place in places] if self._directory else []
         self._floor = sqlite_floor(config.settings.disk_reserve_bytes)
         self._asked = -limits.READY_CACHE_SECONDS
         self._found: list[Condition] = []
