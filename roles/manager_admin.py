@@ -22,7 +22,7 @@ from app.api.admin.user_search import user_search_endpoints
 from app.config.settings import Settings
 from app.config.values import Bind
 from app.core import limits
-from app.core.cluster.state import FORMATS
+from app.core.cluster.state import ROLLBACK_FORMATS
 from app.core.errors import Unavailable
 from app.core.health import codes
 from app.core.health.conditions import Condition
@@ -93,7 +93,9 @@ def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer, j
     rollout = Rollout(cluster, cluster, cluster, submitter, monotonic)
     was_leader = partial(cluster.was_leader, settings.node_id)  # as of the last heartbeats that were fetched
     running.run_every(
-        "rollout", limits.HEARTBEAT_SECONDS, lambda: rollout.step(cluster.state().formats < FORMATS and leads())
+        "rollout",
+        limits.HEARTBEAT_SECONDS,
+        lambda: rollout.step(cluster.state().formats < ROLLBACK_FORMATS and leads()),
     )
     nodes = ObservedNodes(cluster)
     running.run_every("health", limits.HEARTBEAT_SECONDS, nodes.refresh).run_now()

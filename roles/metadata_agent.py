@@ -20,6 +20,7 @@ from app.backup.procedures.source import BackupProcess, MetadataSource
 from app.backup.services.scheduler import BackupScheduler
 from app.core import limits
 from app.core.cluster import ClusterState
+from app.core.cluster.state import FINALIZED
 from app.core.errors import Corrupt
 from app.core.health import codes
 from app.core.health.conditions import Condition
@@ -36,6 +37,7 @@ from app.services.cluster.admin import ClusterStatus
 from app.services.cluster.availability import quorum_conditions
 from app.services.cluster.database_binding import DatabaseBinding
 from app.services.cluster.outdated_state import StateGuard
+from app.services.cluster.rollout import Releases, nodes_below
 from app.services.healing.redundancy import BucketRedundancyChecker, ClusterView
 from app.services.isolation import IsolatedRemotes, is_isolated
 from app.services.key_harm import scan_key_harm
@@ -47,7 +49,7 @@ from roles.control.cluster_client import follow_managers
 from roles.control.key_services import background_encryption, build_key_services
 from roles.control.replaced_states import ReplacedStates
 from roles.control.sealing import build_sealer, viewer_seal
-from roles.jobs import agent_components, background, backup_schedules, declared_endpoints, uploads
+from roles.jobs import agent_components, background, backup_schedules, declared_endpoints, upgrade, uploads
 from roles.jobs.replication import remotes_and_own_store
 from roles.jobs.transfers import BackgroundDeps
 from roles.node.components import Component, endpoints_of
@@ -114,6 +116,7 @@ def build(config: InheritedConfig) -> Application:
         live.usage_component(usage),
         backup_schedules.start_backups(running, backups, source, deps),
         *agent_components.start(running, deps, sealer, meter, partial(is_isolated, store)),
+        _start_upgrade(running, store, cluster),
     ]
     endpoints = [
         *endpoints_of(components),
@@ -178,6 +181,14 @@ def _control_state(cluster: RemoteCluster) -> Component:
         yield from quorum_conditions(cluster.state().placement, cluster_client.current_health(cluster), is_cluster=True)
 
     return Component(DEVICES, (), partial(cluster_client.control_state_gauges, cluster), conditions)
+
+
+def _start_upgrade(running: WorkerProcess, store: SqlStore, cluster: RemoteCluster) -> Component:
+    def older_nodes() -> Releases:
+        health = cluster_client.fetch_health(cluster)
+        return nodes_below(FINALIZED, cluster.state().placement, health, cluster.manager_releases())
+
+    return upgrade.start(running, command_submitter(cluster, CLOCK_AND_IDS), store, older_nodes, cluster.read_barrier)
 
 
 def _start_census(

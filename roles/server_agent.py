@@ -8,7 +8,7 @@ from app.adapters.cluster.local import StateFileWriter
 from app.adapters.kms.local import Sealer
 from app.adapters.metadata.store import ServerAgentStore, SqlStore
 from app.adapters.read_sockets import NodeReadTracker
-from app.adapters.standby.files import CONTROL_STATE
+from app.adapters.standby.files import CONTROL_STATE, ROOT
 from app.api.admin import permissions, system
 from app.api.admin.app import AdminApi, admin_application
 from app.api.admin.endpoints import Endpoint
@@ -40,7 +40,7 @@ from roles.admin.readiness import Readiness
 from roles.control import control_plane
 from roles.control.key_services import background_encryption, build_key_services
 from roles.control.sealing import build_sealer
-from roles.jobs import agent_components, background, backup_schedules, declared_endpoints, uploads
+from roles.jobs import agent_components, background, backup_schedules, declared_endpoints, upgrade, uploads
 from roles.jobs.replication import remotes_and_own_store
 from roles.jobs.transfers import BackgroundDeps
 from roles.node import state_files
@@ -95,6 +95,7 @@ def build(config: InheritedConfig) -> Application:
     shards = binding.shards.reports if binding else empty_tuple
     sources = manager_disks.StatusSources(health.verdict, meter.current, space_meter.current, census, shards)
     disks, devices = manager_disks.start(running, submitter, store, storage, sources)
+    mark_finalized = state_files.start_marking(running, cluster, copied_files(settings, ROOT))
     components = [
         disks,
         *([absent_disks.start(running, store)] if storage.disks and not binding else ()),
@@ -108,6 +109,7 @@ def build(config: InheritedConfig) -> Application:
         backup_schedules.start_backups(running, ServerBackups(source, storage.chunks, remotes), source, deps),
         admin_api.start_backups(running, submitter, sealer, lambda: not is_isolated(store), store),
         *census.components(),
+        upgrade.start(running, submitter, store, empty_dict, mark_finalized),
         Component("health", health_endpoints(health.verdict, Silences(submitter, CLOCK_AND_IDS.now_ms))),
         Component("KMS keys", conditions=lambda: key_deletion_conditions(cluster.state(), CLOCK_AND_IDS.now_ms())),
     ]

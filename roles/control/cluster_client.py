@@ -82,6 +82,7 @@ def follow_managers(running: WorkerProcess, *first: str, mirror: StateFileMirror
     )
     running.run_every("manager agreement", CHECK_SECONDS, lambda: agreement.recheck(cluster.state().cluster_id))
     state_files.start_verification(running, mirror.repair)
+    state_files.start_marking(running, cluster)
     if settings.node_dir:
         from roles.control.machine_link import MachineLink  # other installations do not load it
 

@@ -24,12 +24,13 @@ from app.core.harm import UNRESTRICTED
 from app.core.placement.local_disks import NODE_ID
 from app.operations.database.state_files import read_state
 from app.operations.node.credentials import RootCredentials, command_submitter, generator, root_account
-from app.operations.node.data_dir import DataDir, InvalidSetting, tolerating_full_disk
+from app.operations.node.data_dir import DataDir, InvalidSetting, is_marked_finalized, tolerating_full_disk
 from app.operations.storage import known_devices
 from app.ports.cluster import Cluster, Survivors
 from app.runtime.durable_files import make_directory, sync_directory, write_durably
 from app.services.cluster.backups import BackupCodec, Backups
 from app.services.cluster.disks import found_layout
+from app.services.cluster.rollout import finalize
 from app.services.context import ClockAndIds, CommandSubmitter
 from app.services.iam.iam import DryRunCluster, EntityFields, Iam, InvalidSeed, Seeder, SeedResult
 from app.services.kms import KmsKeys, MasterKeyRotation, SealFunctions
@@ -57,6 +58,8 @@ def prepare_control_state(
             raise InvalidSetting(
                 f"{directory.cluster} has no accounts, because a restore did not finish: start again with restore_from"
             )
+        if (backup is None and not cluster.state().accounts) or is_marked_finalized(directory.root):
+            finalize(command_submitter(cluster, sources))  # a new server, or an older state in a finalized one
         if backup is not None and not cluster.state().accounts:
             _restore(command_submitter(cluster, sources), sealer, backup, settings, say)
         root = RootKeys(settings, directory, sealer, sources).install(cluster, say)

@@ -406,8 +406,10 @@ class JournaledStateWriter:
         except StoreError:
             self._close_journal()
             raise
+        assert self._state is not None
+        has_new_formats = state.formats > self._state.formats  # older releases check only the level of the document
         self._state, self._has_new_entries = state, True
-        if journal.end >= self._compact_at:
+        if journal.end >= self._compact_at or has_new_formats:
             self._compact()
         self._erase_destroyed_keys()
 

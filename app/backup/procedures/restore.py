@@ -200,7 +200,7 @@ def _prepare_server(
             database_position=0,
             partition_positions=(),
             placement=EMPTY_PLACEMENT,
-            formats=0,
+            formats=original.formats if original.is_finalized else 0,
         )
         if request.disables_keys and not settings.root_keys:
             root = credentials.generate_root(directory, sealer_of(keys))

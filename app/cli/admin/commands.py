@@ -38,6 +38,7 @@ from app.cli.admin.spec import (
 )
 from app.cli.admin.state_restore import RESTORE
 from app.cli.admin.tier_commands import TIER_COMMANDS
+from app.cli.admin.upgrade_command import UPGRADE
 
 OLD_VERBS: Final[Mapping[str, Mapping[str, str]]] = {
     "user": {"put-boundary": "boundary", "delete-boundary": "unbound"},
@@ -83,6 +84,7 @@ ADMIN_COMMANDS: Final[Mapping[str, Mapping[str, AdminCommand]]] = {
 SINGLE_COMMANDS: Final[Mapping[str, AdminCommand]] = {
     "check": CHECK,
     "status": STATUS,
+    "upgrade": UPGRADE,
     "backup": BACKUP,
     "backups": BACKUPS,
     "restore": RESTORE,

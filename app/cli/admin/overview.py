@@ -47,7 +47,7 @@ TASKS: Final = (
     HelpGroup("Declare buckets and users in a file", ("apply", "export"), ("apply zapfs-state.toml --dry-run",)),
     HelpGroup(
         "Manage disks and clusters",
-        ("disk", "node", "cluster", "gc"),
+        ("disk", "node", "cluster", "upgrade", "gc"),
         ("disk add /disks/e/zapfs", "cluster status"),
     ),
     HelpGroup(

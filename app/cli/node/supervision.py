@@ -38,7 +38,7 @@ from app.config.settings import SettingsError, resolve_settings
 from app.core.cluster.machines import DATABASE_PORT, VOTING_NODES, MachineReport, Roster
 from app.core.errors import Corrupt
 from app.core.placement.machine_check import MachineCheck
-from app.operations.node.data_dir import CannotStart, take_lock, tolerating_full_disk, why_lost
+from app.operations.node.data_dir import CannotStart, is_marked_finalized, take_lock, tolerating_full_disk, why_lost
 from app.operations.node.node_directory import read_received_roster, received_roster_file
 from app.runtime import process, service_manager
 from app.runtime.durable_files import write_volatile
@@ -200,6 +200,7 @@ class NodeSupervisor:
         try:
             self._collect_exits()
             self._follow_roster()
+            self._follow_finalization()
             self._start_due()
             self._publish()
             self._publish_software()
@@ -217,6 +218,14 @@ class NodeSupervisor:
                 if self._received.get(path) != (found.st_ino, found.st_mtime_ns):
                     self._take_roster(read_received_roster(path))
                     self._received[path] = found.st_ino, found.st_mtime_ns
+
+    def _follow_finalization(self) -> None:
+        """The previous release must not start any role, nor be accepted for a restart."""
+        plan = self._plan
+        if not plan.record.is_finalized and any(is_marked_finalized(plan.data_dir(kind)) for kind in _ROSTER_SOURCES):
+            record = replace(plan.record, is_finalized=True)
+            plan.directory.write_record(record)
+            self._plan = replace(plan, record=record)
 
     def _take_roster(self, roster: Roster) -> None:
         plan = self._plan

@@ -286,7 +286,7 @@ def _spread_over_zones(state: ClusterState, command: SpreadOverZones) -> Cluster
 def _zoning_of(state: ClusterState) -> str:
     """Placement.zoning for the next maps. A weak layout of an earlier release is corrected only on request, because
     that can move much of the data, and the smaller zones may lack the space."""
-    if state.formats < ZONES or state.placement.zoning == ZONES_FIRST:
+    if state.layout_formats < ZONES or state.placement.zoning == ZONES_FIRST:
         return state.placement.zoning
     return ZONES_KEPT if weak_profiles(state.placement) else ZONES_FIRST
 

@@ -527,10 +527,14 @@ SHARED_SETTINGS: Final = 9
 """Level of formats: the shared settings in the roster and in the machines' reports. Managers follow new addresses."""
 SECOND_SITE: Final = 10
 """Level of formats: the field `site` and its commands, marks of buckets, and the queue of changes."""
+FINALIZED: Final = 11
+"""Level of formats: all that release 0.6.0 cannot read. Only the finalization of an upgrade sets it; see upgrade.py."""
+ROLLBACK_FORMATS: Final = SECOND_SITE
+"""The level that the previous release reads. It is written as soon as all nodes read it."""
 SERVER_FORMATS: Final = 7
-"""The level that a server with devices records; a higher one would prevent a rollback at the first start. It selects
-the rules of the layout, but limits no feature: see `ClusterState.all_nodes_read`."""
-FORMATS: Final = SECOND_SITE
+"""The level that a server with devices records until it is finalized. It selects the rules of a server's layout, also
+afterwards, but limits no feature: see `ClusterState.all_nodes_read`."""
+FORMATS: Final = FINALIZED
 """The newest level of formats that this release reads. A form that the release before cannot read gets the next level,
 and is written only if `ClusterState.all_nodes_read` it. 0: what commit 4eb2e79 reads."""
 
@@ -598,7 +602,18 @@ class ClusterState:
     @property
     def written_formats(self) -> int:
         """The highest level that may be written, for display. All processes of a server run the same release."""
-        return FORMATS if self.is_single_server else min(self.formats, FORMATS)
+        level = min(self.formats, FORMATS)
+        return max(level, ROLLBACK_FORMATS) if self.is_single_server else level
+
+    @property
+    def is_finalized(self) -> bool:
+        """Whether the previous release is excluded for good."""
+        return self.all_nodes_read(FINALIZED)
+
+    @property
+    def layout_formats(self) -> int:
+        """The level whose rules the layout follows. Finalization does not change those of a server."""
+        return SERVER_FORMATS if self.is_single_server and self.is_finalized else self.formats
 
     @property
     def operator(self) -> Account | None:

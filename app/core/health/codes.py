@@ -835,6 +835,12 @@ RESTART_PENDING: Final = ConditionKind(
     "a machine still runs software that was replaced",
     "run `zapfs admin node restart --all --wait`",
 )
+UPGRADE_NOT_FINALIZED: Final = ConditionKind(
+    "upgrade_not_finalized",
+    INFO,
+    "the upgrade can still be undone, and features with new formats wait",
+    "none is required; `zapfs admin upgrade` shows what waits, and has the options --finalize and --hold",
+)
 NO_BACKUP: Final = ConditionKind(
     "no_backup",
     INFO,

@@ -14,6 +14,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from app.core.cluster.state import FINALIZED
 from app.core.foreign_text import shell_word
 from app.core.limits import MIB
 from app.runtime import disk_space
@@ -26,6 +27,7 @@ MARKER = "zapfs.json"
 LOCK = "lock"
 RESTORING = "restoring"  # the folder of an unfinished `zapfs backup restore`
 FORMAT_VERSION = 2  # 1: the first release; it reads neither this one's control state nor its metadata
+FINALIZED_VERSION = 3  # the same layout; the number makes 0.6.0 refuse the directory before it changes anything
 _LEFTOVER_SECONDS = 5.0  # a killed server's last process may still be finishing a write to the disk
 _START_BYTES = 32 * MIB
 _LEFTOVER_TRIES = 100
@@ -152,6 +154,11 @@ class DataDir:
     def reads(self) -> Path:
         """Each worker's socket for questions about its reads, and the start time of its oldest read."""
         return self.run / "reads"
+
+    @property
+    def same_release(self) -> Path:
+        """Exists unless an earlier release has run here unnoticed: each of its starts empties `run`."""
+        return self.run / f"format-level-{FINALIZED}"
 
     @property
     def hung_calls(self) -> Path:
@@ -345,9 +352,13 @@ def is_stopped(root: Path) -> bool:
 def create_directories(directory: DataDir) -> None:
     """Create the directories, and empty `run`. Raises CannotStart."""
     try:
+        is_same_release = directory.same_release.exists() or not directory.run.exists()
         shutil.rmtree(directory.run, ignore_errors=True)
         directory.run.mkdir(parents=True, exist_ok=True)
         disk_space.disable_copy_on_write(directory.run)
+        if is_same_release:
+            with tolerating_full_disk():
+                directory.same_release.touch()
         for path in (
             directory.database.parent,
             directory.device.parent,
@@ -431,10 +442,10 @@ def _check_marker(root: Path) -> bool:
     if not isinstance(content, dict) or content.get("format") != "zapfs":
         raise InvalidSetting(f"{root} is not a ZapFS data directory: {marker} belongs to another program")
     version = content.get("version")
-    if not isinstance(version, int) or version > FORMAT_VERSION:
+    if not isinstance(version, int) or version > FINALIZED_VERSION:
         raise InvalidSetting(
             f"data directory {root} was written by a later release of ZapFS (format {version}; this release reads up "
-            f"to {FORMAT_VERSION}). Start that release, or restore the backup from before the upgrade"
+            f"to {FINALIZED_VERSION}). Start that release, or restore the backup from before the upgrade"
         )
     return False
 
@@ -492,8 +503,22 @@ def _upgrade_marker(root: Path) -> None:
         _write_marker(root, content)
 
 
-def _write_marker(root: Path, content: Mapping[str, object]) -> None:
-    marked = {**content, "version": FORMAT_VERSION}
+def is_marked_finalized(root: Path) -> bool:
+    """Whether a readable marker keeps the previous release out of the directory."""
+    try:
+        return bool(json.loads((root / MARKER).read_bytes())["version"] >= FINALIZED_VERSION)
+    except (OSError, ValueError, LookupError, TypeError):  # the start of a role reports a damaged marker
+        return False
+
+
+def mark_finalized(root: Path) -> None:
+    """Keep the previous release out of the directory, durably. Raises CannotStart, OSError, ValueError."""
+    if not is_marked_finalized(root):
+        _write_marker(root, json.loads((root / MARKER).read_bytes()), FINALIZED_VERSION)
+
+
+def _write_marker(root: Path, content: Mapping[str, object], version: int = FORMAT_VERSION) -> None:
+    marked = {**content, "version": version}
     try:
         write_durably(root / MARKER, json.dumps(marked, indent=1).encode() + b"\n", mode=0o644)
     except OSError as error:

@@ -35,6 +35,7 @@ class NodeRecord:
     needs_pause: bool = field(
         default=False, metadata=OMITTED_IF_DEFAULT
     )  # of garbage collection, before a gateway starts
+    is_finalized: bool = field(default=False, metadata=OMITTED_IF_DEFAULT)  # 0.6.0 refuses a record with this field
 
 
 @dataclass(frozen=True, slots=True)

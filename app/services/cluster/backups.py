@@ -26,12 +26,14 @@ from app.core.cluster.key_deletion import with_unconfirmed_deletions
 from app.core.cluster.origin import NO_ORIGIN, awaited_devices
 from app.core.cluster.restore_transitions import why_not_empty
 from app.core.cluster.state import DATABASE_POSITIONS, ENTITY_FIELDS, INCARNATIONS, SPREAD_BUCKETS
+from app.core.cluster.upgrade import require_finalized
 from app.core.errors import CommandRefused, Corrupt
 from app.core.harm import Harm, require_consent, summarize
 from app.core.limits import BACKUP_BYTES_MAX, CONTROL_COMMAND_BYTES_MAX, RESTORE_PIECE_BYTES
 from app.core.placement.cluster_map import Layout, Placement
 from app.ports.cluster import Survivors
 from app.services.cluster.restore_plan import newest_survivors, plan_restore
+from app.services.cluster.rollout import finalize
 from app.services.context import CommandSubmitter
 
 _SINGLE: Final = "a single server"
@@ -176,6 +178,10 @@ def submit_restore(
     is_import: bool = False,
 ) -> None:
     """Submit all commands of a restore. Raises CommandRefused, Unavailable, Full."""
+    if contents.is_finalized:  # its data may have the newest formats
+        if commands.cluster.state().managers:
+            require_finalized(commands.cluster.state(), "A backup of a finalized installation")
+        finalize(commands)
     pieces = stage_restore(commands, contents, size_of, restore_id, is_import=is_import)
     commands.submit(lambda command_id: EndRestore(command_id, restore_id, pieces))
 

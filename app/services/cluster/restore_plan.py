@@ -51,7 +51,8 @@ def plan_restore(
     base = backup or newest
     version = max(base.version, newest.version)
     origin = Origin(False, (), base.version, base.placement.current.epoch, version, now_ms)
-    contents = with_survivor(replace(base, origin=origin, version=version), newest)
+    formats = max(base.formats, newest.formats)
+    contents = with_survivor(replace(base, origin=origin, version=version, formats=formats), newest)
     harm = [
         Harm(UNREADABLE, "keys and profiles that the backup defines differently", examples=(name,))
         for name in conflicts(base, newest, sealing_key_of)

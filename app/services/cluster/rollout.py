@@ -1,7 +1,8 @@
 """The progress of a rolling upgrade: the release of each node, and whether all nodes read the newest formats.
 
 While a node cannot read a new format, no node writes it. The managers' leader then raises the level in the control
-state, permanently; nodes that are too old for it are refused. See docs/reference/upgrading.md.
+state, permanently; nodes that are too old for it are refused. It stops at the level of the previous release, and
+background/upgrade.py takes the last step. See docs/reference/upgrading.md.
 """
 
 from collections.abc import Callable, Mapping
@@ -9,7 +10,7 @@ from typing import Final
 
 from app.core.cluster import ClusterState
 from app.core.cluster.commands import RaiseFormats
-from app.core.cluster.state import FORMATS
+from app.core.cluster.state import FINALIZED, ROLLBACK_FORMATS
 from app.core.limits import FORMATS_SETTLE_SECONDS, HEARTBEAT_SECONDS, HEARTBEAT_SECONDS_MAX
 from app.core.placement.cluster_map import NodeHealth, NodeRelease, Placement
 from app.ports.cluster import Cluster, HeartbeatClient, ManagerRegistry
@@ -35,6 +36,17 @@ def node_releases(placement: Placement, health: Mapping[str, NodeHealth], manage
     return dict(sorted({**managers, **nodes}.items()))
 
 
+def nodes_below(level: int, placement: Placement, health: Mapping[str, NodeHealth], managers: Releases) -> Releases:
+    """The nodes that are not known to read a level of formats. Gateways that are down do not count: only their
+    heartbeats are known, and they may never return."""
+    gone = {one.node_id for one in health.values() if not one.up} - placement.nodes.keys()
+    return {
+        node_id: release
+        for node_id, release in node_releases(placement, health, managers).items()
+        if node_id not in gone and (release is None or release.formats < level)
+    }
+
+
 def describe_mixed(releases: Releases) -> str:
     """One line while nodes run different releases, "" otherwise. The release of the fewest nodes is listed by name."""
     by_release: dict[str, list[str]] = {}
@@ -46,6 +58,12 @@ def describe_mixed(releases: Releases) -> str:
     most, *others = sorted(by_release, key=lambda text: -len(by_release[text]))
     rest = "; ".join(f"{text} on {', '.join(by_release[text])}" for text in others)
     return f"nodes run different releases: {most} on {len(by_release[most])}, {rest}"
+
+
+def finalize(commands: CommandSubmitter) -> None:
+    """Record the newest level of formats; durable on return. The caller knows that all nodes read it."""
+    if not commands.cluster.state().is_finalized:
+        commands.submit(lambda command_id: RaiseFormats(command_id, FINALIZED))
 
 
 class Rollout:
@@ -81,29 +99,22 @@ class Rollout:
         if not self._is_settled(state) or self._monotonic() - self._asked_s >= _SETTLED_SECONDS:
             self._asked_s = self._monotonic()
             self._managers = self._registry.manager_releases()
-        if not leads or not state.cluster_id or state.formats >= FORMATS or not self._all_read_formats():
+        if not leads or not state.cluster_id or state.formats >= ROLLBACK_FORMATS or self._has_older_nodes():
             self._complete_since = None
             return
         now = self._monotonic()
         if self._complete_since is None:
             self._complete_since = now
         if now - self._complete_since >= FORMATS_SETTLE_SECONDS:
-            self._commands.submit(lambda command_id: RaiseFormats(command_id, FORMATS))
+            self._commands.submit(lambda command_id: RaiseFormats(command_id, ROLLBACK_FORMATS))
 
     def _is_settled(self, state: ClusterState) -> bool:
         """Whether no upgrade is in progress, and every node was up when it was last heard of."""
         releases = self._managers.values()
         is_complete = self._managers.keys() == state.managers.keys() and None not in releases
-        is_upgraded = state.formats >= FORMATS and not describe_mixed(self._managers)
+        is_upgraded = state.formats >= ROLLBACK_FORMATS and not describe_mixed(self._managers)
         return is_complete and is_upgraded and all(node.up for node in self._heartbeats.health().values())
 
-    def _all_read_formats(self) -> bool:
-        """Gateways that are down do not count: only their heartbeats are known, and they may never return."""
+    def _has_older_nodes(self) -> bool:
         placement, health = self._cluster.state().placement, self._heartbeats.health()
-        releases = node_releases(placement, health, self._managers)
-        gone = {one.node_id for one in health.values() if not one.up} - placement.nodes.keys()
-        return all(
-            release is not None and release.formats >= FORMATS
-            for node_id, release in releases.items()
-            if node_id not in gone
-        )
+        return bool(nodes_below(ROLLBACK_FORMATS, placement, health, self._managers))

@@ -1,0 +1,34 @@
+"""The finalization of an upgrade. Until then, nothing is written that the previous release cannot read.
+
+A feature with a new format asks `ClusterState.is_finalized`, or calls `require_finalized`, and is listed in
+WAITING_FEATURES. Manual: docs/reference/upgrading.md, and docs/internals/formats.md.
+"""
+
+from typing import Final, NamedTuple
+
+from app.core.cluster.state import ClusterState
+from app.core.errors import CommandRefused
+
+ROLLBACK_RELEASE: Final = "0.6.0"
+ROLLBACK_DAYS: Final = 7
+WAITING_FEATURES: Final[tuple[str, ...]] = ()
+"""What the status names as unavailable until the finalization."""
+
+
+class UpgradeStatus(NamedTuple):
+    """`obstacles`: why the upgrade cannot be finalized now. `finalizes_ms`: when it happens by itself, if it does."""
+
+    finalized: bool
+    held: bool = False
+    finalizes_ms: int | None = None
+    obstacles: tuple[str, ...] = ()
+
+
+def require_finalized(state: ClusterState, feature: str) -> None:
+    """Raise CommandRefused until the upgrade is finalized. `feature` begins the message."""
+    if not state.is_finalized:
+        raise CommandRefused(
+            "UpgradeInProgress",
+            f"{feature} needs formats that release {ROLLBACK_RELEASE} cannot read. Run `zapfs admin upgrade "
+            "--finalize` first; you cannot go back to that release afterwards.",
+        )

@@ -1,0 +1,133 @@
+"""Finalizes an upgrade: on request, or once all nodes have run this release for ROLLBACK_DAYS without a hold.
+
+The hold and the beginning of those days are notes in the database, because the previous release must be able to read
+the control state, and ignores unknown notes. It does not remove the beginning either, so every sign of it, and every
+restore, begins the days again. Manual: docs/reference/upgrading.md.
+"""
+
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from app.core.cluster.state import FINALIZED
+from app.core.cluster.upgrade import ROLLBACK_DAYS, ROLLBACK_RELEASE, UpgradeStatus
+from app.core.errors import CommandRefused
+from app.core.garbage_collection import RESTORE_PAUSE, RESTORED_DATABASE
+from app.core.health import codes
+from app.core.health.conditions import Condition
+from app.core.model import iso_extended
+from app.core.s3.lifecycle import DAY_MS
+from app.core.trusted_date import TrustedDate
+from app.ports.metadata import MetadataStore
+from app.services.background.pauses import read_pause
+from app.services.cluster.rollout import Releases, finalize, release_text
+from app.services.context import CommandSubmitter
+from app.services.lookups import has_note, read_note
+
+_HOLD_NOTE: Final = f"upgrade/{FINALIZED}/hold"
+_SINCE_NOTE: Final = f"upgrade/{FINALIZED}/since"
+
+
+class Upgrade:
+    """For the agent of a server, or of any number of gateways. Methods raise StoreError.
+
+    `older_nodes()`: those that are not known to run this release, as of now."""
+
+    def __init__(
+        self,
+        commands: CommandSubmitter,
+        store: MetadataStore,
+        older_nodes: Callable[[], Releases],
+        date: Callable[[], TrustedDate],
+    ) -> None:
+        self._commands = commands
+        self._store = store
+        self._older_nodes = older_nodes
+        self._date = date
+        self._last: UpgradeStatus | None = None
+
+    @property
+    def is_finalized(self) -> bool:
+        return self._commands.cluster.state().is_finalized
+
+    def begin_again(self) -> None:
+        """The previous release may have run since the days began."""
+        self._store.note_put(_SINCE_NOTE, None)
+
+    def status(self) -> UpgradeStatus:
+        """Also begins the days, or ends them while an older node runs."""
+        if self.is_finalized:
+            return UpgradeStatus(finalized=True)
+        older, is_held = self._older_nodes(), has_note(self._store, _HOLD_NOTE)
+        if any(older.values()) and has_note(self._store, _SINCE_NOTE):
+            self.begin_again()
+        due_ms = None if older else self._due_ms()
+        obstacles = tuple(
+            f"{name} runs release {release_text(release)}" if release else f"{name} has not reported its release"
+            for name, release in older.items()
+        )
+        self._last = UpgradeStatus(False, is_held, None if is_held else due_ms, obstacles)
+        return self._last
+
+    def step(self) -> None:
+        """Finalize if that is due. To be called every few seconds."""
+        due_ms = self.status().finalizes_ms
+        if due_ms is not None and due_ms <= self._date().trusted_ms:
+            finalize(self._commands)
+
+    def finalize(self) -> None:
+        """Also during a hold. Raises CommandRefused while there are obstacles."""
+        if obstacles := self.status().obstacles:
+            raise CommandRefused(
+                "UpgradeInProgress",
+                f"The upgrade cannot be finalized, because {'; '.join(obstacles)}. Upgrade and start every node, or "
+                "remove those that are lost.",
+            )
+        finalize(self._commands)
+
+    def hold(self) -> None:
+        """Prevent the automatic finalization. Raises CommandRefused if it is too late."""
+        if not self.is_finalized:
+            self._store.note_put(_HOLD_NOTE, b"held")
+        if self.is_finalized:
+            text = f"The upgrade is finalized, so only a restore leads back to release {ROLLBACK_RELEASE}."
+            raise CommandRefused("InvalidInput", text)
+
+    def resume(self) -> None:
+        """End the hold. The days begin again, so that this never finalizes at once."""
+        if has_note(self._store, _HOLD_NOTE):
+            self.begin_again()
+            self._store.note_put(_HOLD_NOTE, None)
+
+    def conditions(self) -> Iterator[Condition]:
+        """As of the last status. Uses only memory."""
+        if not self.is_finalized and self._last is not None:
+            yield codes.UPGRADE_NOT_FINALIZED(f"you can go back to release {ROLLBACK_RELEASE} {_until(self._last)}")
+
+    def _due_ms(self) -> int | None:
+        """Only measured time counts, so neither downtime nor a wrong clock finalizes. None while that is in doubt."""
+        date = self._date()
+        if not date.is_trusted:
+            return None
+        since_ms = read_note(self._store, _SINCE_NOTE, _parse_time, 0)
+        if not self._restored_ms(date.now_ms) < since_ms <= date.now_ms + DAY_MS:
+            since_ms = date.now_ms
+            self._store.note_put(_SINCE_NOTE, b"%d" % since_ms)
+        return since_ms + ROLLBACK_DAYS * DAY_MS + date.now_ms - date.reached_since(since_ms)
+
+    def _restored_ms(self, now_ms: int) -> int:
+        """When the database was restored, until the operator has reviewed that; otherwise 0."""
+        pause = read_pause(self._store)
+        return min(pause.since_ms, now_ms - 1) if pause and pause.reason in (RESTORE_PAUSE, RESTORED_DATABASE) else 0
+
+
+def _parse_time(document: bytes) -> int:
+    """The days begin again after damage."""
+    return int(document) if document.isdigit() else 0
+
+
+def _until(status: UpgradeStatus) -> str:
+    if status.held:
+        return "until you finalize the upgrade, which is on hold"
+    if status.finalizes_ms is None:
+        return "until the upgrade is finalized, which waits for a node or for a trusted date"
+    return f"until the upgrade is finalized, which happens by itself at {iso_extended(status.finalizes_ms // 1000)}"
