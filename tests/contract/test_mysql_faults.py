@@ -43,7 +43,7 @@ class Line:
     """A wire to the server that is cut when a word of the client's passes: before the server hears it, or after."""
 
     def __init__(self, path: Path, behind: str) -> None:
-        self.word, self.heard, self.cuts = b"", False, 0
+        self.word, self.next_word, self.heard, self.cuts = b"", b"", False, 0
         self._behind = behind
         listener = green.socket(green.AF_UNIX, green.SOCK_STREAM)
         listener.bind(str(path))
@@ -52,8 +52,8 @@ class Line:
         self._server.start()
         self.url = sql_server.shared().url(socket=path)
 
-    def cut_at(self, word: bytes, *, heard: bool) -> None:
-        self.word, self.heard = word, heard
+    def cut_at(self, word: bytes, *, heard: bool, then: bytes = b"") -> None:
+        self.word, self.heard, self.next_word = word, heard, then
 
     def _serve(self, client: Any, _: object) -> None:
         behind = green.socket(green.AF_UNIX, green.SOCK_STREAM)
@@ -61,7 +61,7 @@ class Line:
         back = gevent.spawn(self._copy, behind, client)
         while data := client.recv(1 << 20):
             if self.word and self.word in data:
-                self.word, self.cuts = b"", self.cuts + 1
+                self.word, self.next_word, self.cuts = self.next_word, b"", self.cuts + 1
                 back.kill()
                 if self.heard:
                     behind.sendall(data)
@@ -116,6 +116,16 @@ def test_a_connection_lost_before_the_commit_is_not_noticed(store: MysqlStore, l
     line.cut_at(b"obj_head", heard=False)
     assert through.current(BUCKET, b"k") == made
     assert line.cuts == 3
+    through.close()
+
+
+@pytest.mark.parametrize("word", [b"SET NAMES", b"idle_transaction_timeout", b"@@hostname"])
+def test_a_connection_lost_during_its_login_is_not_noticed(store: MysqlStore, line: Line, word: bytes) -> None:
+    through = MysqlStore(line.url, 1)
+    made = through.commit(inline(b"k"))
+    line.cut_at(b"obj_head", heard=False, then=word)
+    assert through.current(BUCKET, b"k") == made
+    assert line.cuts == 2
     through.close()
 
 
@@ -226,17 +236,21 @@ def test_a_transaction_that_lost_its_certification_is_done_again(store: MysqlSto
 
 
 def test_connections_the_server_ended_are_replaced_before_they_are_used(store: MysqlStore) -> None:
-    gevent.joinall([gevent.spawn(store.bucket_usage, BUCKET) for _ in range(20)], raise_error=True)
     observer = sql_server.shared().connect()
     cursor = observer.cursor()
-    cursor.execute("SELECT id FROM information_schema.processlist WHERE id <> connection_id() AND db = 'zapfs'")
+
+    def has_several() -> bool:
+        gevent.joinall([gevent.spawn(store.bucket_usage, BUCKET) for _ in range(20)], raise_error=True)
+        others = "SELECT id FROM information_schema.processlist WHERE id <> connection_id() AND db = 'zapfs'"
+        return cursor.execute(others) > 1
+
+    until(has_several)
     ended = [number for (number,) in cursor.fetchall()]
     for number in ended:
         cursor.execute(f"KILL {number}")
     # The pool may have been opening one more connection, which stays.
     until(lambda: not cursor.execute("SELECT id FROM information_schema.processlist WHERE id IN %s", (ended,)))
     mysql.drop_connection(observer)
-    assert len(ended) > 1
     store.intent_open(b"i" * 16, 5)
     assert store.gc_counts().intents == 1
 

@@ -11,6 +11,7 @@ from time import monotonic
 from typing import Any, Final, cast
 
 import gevent
+import pymysql
 from gevent import monkey
 from gevent.event import AsyncResult, Event
 
@@ -25,6 +26,7 @@ from app.adapters.metadata.mysql_connection import (
 from app.adapters.metadata.mysql_errors import (
     ReadOnlyServer,
     UnsupportedServer,
+    is_connection_lost,
 )
 from app.adapters.metadata.mysql_writer import WriterLocator
 from app.core.errors import Overloaded, Unavailable
@@ -330,6 +332,8 @@ class ConnectionPool:
         if self._to_primary and self._responded_at > self._tried_at - SQL_OVERDUE_SECONDS:
             warn("database connection not opened; the open ones are used", error)
             return
+        if self._failures == 1 and _was_ended_by_server(error) and monotonic() - self._tried_at < SQL_PROBE_SECONDS_MAX:
+            return  # like an open connection that the server has ended, it is replaced
         if isinstance(error, ReadOnlyServer) and not self._lacks_primary:
             self._lacks_primary = True
             self._lacks_primary_since = monotonic()
@@ -372,6 +376,11 @@ def _is_closed_by_server(connection: Connection) -> bool:
     poll = _poll()
     poll.register(connection._sock.fileno(), select.POLLIN)  # type: ignore[attr-defined]
     return bool(poll.poll(0))
+
+
+def _was_ended_by_server(error: Exception) -> bool:
+    """Whether a login failed after the server had accepted its connection."""
+    return isinstance(error.__cause__, pymysql.MySQLError) and is_connection_lost(error.__cause__)
 
 
 def _join_briefly(check: "gevent.Greenlet[..., None] | None") -> None:
