@@ -2,7 +2,7 @@
 
 import operator
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
@@ -62,10 +62,14 @@ def begun_takeover(store: MetadataStore) -> Migration | None:
 
 def begin(settings: Settings, deps: TakeoverDeps, survey: VolumeSurvey, index: Path) -> Migration:
     """Create the identities, quotas and buckets. Can be repeated after a crash. Raises CommandRefused, StoreError."""
+    with closing(_source(settings, index)) as source:
+        return _begin(settings, deps, survey, source)
+
+
+def _begin(settings: Settings, deps: TakeoverDeps, survey: VolumeSurvey, source: VolumeSource) -> Migration:
     store, cluster, sealer, root_user = deps
     root = root_account(cluster.state())
     assert root is not None
-    source = _source(settings, index)
     remotes = MigrationSources(lambda: remote_clients(cluster, sealer), lambda: source)
     adopter = build_adopter(settings, cluster, lambda _: False, [*event_targets(settings)])
     migrations = Migrations(MigrationParts(store, cluster.state, remotes, adopter, None, CLOCK_AND_IDS, ""))
@@ -127,13 +131,13 @@ def changes_in_minio(store: MetadataStore, survey: VolumeSurvey) -> MinioChanges
 def follow_versioning(settings: Settings, store: MetadataStore, takeover: Migration, index: Path) -> None:
     """Enable versioning in the unfinished buckets that got it during a rollback. Until then, clients would see MinIO's
     newest version as the null version, and changing it would affect another one. Raises StoreError."""
-    source = _source(settings, index)
-    for name in takeover.buckets if takeover.needs_source else ():
-        with suppress(Missing):  # deleted locally
-            bucket = store.bucket_get(name)
-            moving = moving_bucket(bucket)
-            if moving is not None and moving.remote == VOLUME_REMOTE and not moving.closed:
-                follow_source(store, bucket, moving, source)
+    with closing(_source(settings, index)) as source:
+        for name in takeover.buckets if takeover.needs_source else ():
+            with suppress(Missing):  # deleted locally
+                bucket = store.bucket_get(name)
+                moving = moving_bucket(bucket)
+                if moving is not None and moving.remote == VOLUME_REMOTE and not moving.closed:
+                    follow_source(store, bucket, moving, source)
 
 
 def _source(settings: Settings, index: Path) -> VolumeSource:

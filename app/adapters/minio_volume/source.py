@@ -77,6 +77,11 @@ class VolumeSource:
     def _index(self) -> VolumeIndex:
         return VolumeIndex(self._index_path)
 
+    def close(self) -> None:
+        """Close the index, if it was opened. Idempotent."""
+        if "_index" in vars(self):
+            self._index.close()
+
     def call(self, operation: str, headers: Mapping[str, str] = NO_HEADERS, /, **given: Any) -> dict[str, Any]:
         """See RemoteStore."""
         with _translating_errors():
