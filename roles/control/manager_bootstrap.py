@@ -23,7 +23,7 @@ from app.config.settings import Settings
 from app.core.cluster import ClusterState, Command, Outcome
 from app.core.cluster.commands import FoundCluster, RaiseFormats
 from app.core.cluster.machines import RAFT_PORT
-from app.core.cluster.state import FORMATS
+from app.core.cluster.state import FORMATS, ZONES
 from app.core.errors import Corrupt, Missing, Unavailable
 from app.core.limits import CONTROL_TRY_SECONDS_MAX
 from app.core.placement.cluster_map import DEFAULT_GROUP_COUNT
@@ -225,7 +225,8 @@ class ManagerBootstrap:
         cluster = _LeaderCluster(self._authority)
         if not cluster.state().cluster_id:
             cluster.submit(FoundCluster(new_id().hex(), os.urandom(16).hex(), DEFAULT_GROUP_COUNT))
-            cluster.submit(RaiseFormats(new_id().hex(), FORMATS))  # there is no older node yet
+            for level in (ZONES, FORMATS):  # there is no older node; the first level selects a cluster's layout
+                cluster.submit(RaiseFormats(new_id().hex(), level))
         self._authority.add(self._member)
         settings = self._config.settings
         self._install_root_keys(cluster)

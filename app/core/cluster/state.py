@@ -613,7 +613,8 @@ class ClusterState:
     @property
     def layout_formats(self) -> int:
         """The level whose rules the layout follows. Finalization does not change those of a server."""
-        return SERVER_FORMATS if self.is_single_server and self.is_finalized else self.formats
+        is_server = not self.managers and self.placement.nodes.keys() <= {NODE_ID}  # also before its first disk
+        return SERVER_FORMATS if is_server and self.is_finalized else self.formats
 
     @property
     def operator(self) -> Account | None:

@@ -200,6 +200,11 @@ def oidc_provider_has_options(store: Store) -> None:
     assert "email_verified" in json.dumps(store.admin("oidc-provider show id.example.com"))
 
 
+@covers("FINALIZED")
+def new_installation_is_finalized(store: Store) -> None:
+    assert store.admin("upgrade")["finalized"]
+
+
 @covers("LAYOUT_CHANGES", "ZONES")
 def layout_is_changed(store: Store) -> None:
     if store.layout != "one disk":  # which has no layout

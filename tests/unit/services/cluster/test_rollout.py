@@ -6,7 +6,7 @@ import pytest
 
 from app.core.cluster import ClusterState, apply
 from app.core.cluster.commands import FoundCluster, PutManagerAddress, RegisterNode
-from app.core.cluster.state import FORMATS
+from app.core.cluster.state import FORMATS, ROLLBACK_FORMATS
 from app.core.limits import FORMATS_SETTLE_SECONDS, HEARTBEAT_SECONDS, HEARTBEAT_SECONDS_MAX
 from app.core.placement.cluster_map import FIRST_RELEASE, NodeHealth, NodeRelease, NodeReport
 from app.services.cluster.rollout import Rollout, describe_mixed
@@ -61,7 +61,7 @@ def test_the_leader_raises_the_formats_after_a_time_in_which_all_nodes_were_new(
     env.rollout.step(True)
     assert env.known.written_formats == 0
     assert env.pass_time(leads=False) == 0
-    assert env.pass_time() == FORMATS
+    assert env.pass_time() == ROLLBACK_FORMATS
 
 
 @pytest.mark.parametrize("old", ["manager-1", "file-1", "gateway-1"])
@@ -81,12 +81,12 @@ def test_rollout_waits_for_unreachable_managers_and_file_hosts_but_not_gateways(
     host = env.nodes.pop("file-1")
     assert env.pass_time() == 0
     env.nodes["file-1"] = replace(host, up=False)
-    assert env.pass_time() == FORMATS
+    assert env.pass_time() == ROLLBACK_FORMATS
 
 
 def settled(env):
     env.known, _ = apply(env.known, PutManagerAddress("d", "manager-1", "10.0.0.1:2"))
-    assert env.pass_time() == FORMATS
+    assert env.pass_time() == ROLLBACK_FORMATS
     env.rollout.step(True)
     env.asked_s.clear()
 
@@ -121,7 +121,7 @@ def test_the_managers_are_asked_in_every_step_while_the_cluster_changes(env, cha
 
 
 def test_a_single_machine_writes_the_newest_formats_at_once():
-    assert ClusterState().written_formats == FORMATS
+    assert ClusterState().written_formats == ROLLBACK_FORMATS
 
 
 def test_a_mixed_cluster_is_described_by_the_nodes_that_differ():
