@@ -74,10 +74,9 @@ def back_up(shell: ServerTerminal) -> None:
 def upgrade(shell: ServerTerminal) -> None:
     chapter = Chapter("upgrade.md")
     shell.await_verdict("healthy")
-    for name in ("before", "backup", "verify"):
+    for name in ("before", "backup", "verify", "finalize"):
         chapter.run(name, shell)
-    shell("zapfs backup verify --recovery-file before-upgrade.toml")
-    chapter.assert_all_ran(except_for=("server", "packages", "restart"))
+    chapter.assert_all_ran(except_for=("server", "packages", "restart", "back"))
 
 
 def test_server_is_backed_up_and_restored_onto_other_disks(tmp_path, backup_disk, devices):
