@@ -99,6 +99,7 @@ def _no_leaked_descriptors(pytestconfig: pytest.Config) -> Iterator[None]:
     yield
     if pytestconfig.getoption("suite") != "quick":  # the other tests need root, and keep namespaces open
         return
+    gc.unfreeze()  # a test that has frozen its own objects has frozen the garbage of earlier tests too
     gc.collect()
     eventually(lambda: not _leaks(), _CLOSING_SECONDS)
     if leaks := _leaks():
