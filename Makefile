@@ -172,9 +172,9 @@ s3-tests: $(TEST) ## run ceph/s3-tests against a temporary server: make s3-tests
 
 .PHONY: qualify dist
 # Packages are installed first, because two suites cannot run apt at the same time.
-qualify: needs $(SPHINX) $(TEST) ## run the system tests and all longer suites, resumably, and print one table: make qualify FULL=1 ONLY=mysql
-	@[ $$(id -u) != 0 ] || $(BIN)/python deploy/needs.py rollout kubernetes brokers providers zfs
-	$(BIN)/python -m tests.qualify --s3-tests $(SUITE) $(if $(FULL),--full) $(ONLY)
+qualify: $(if $(DRY_RUN),,needs $(SPHINX)) $(TEST) ## run each suite whose files changed since its last result, and print one table: make qualify DRY_RUN=1 FULL=1 ONLY=mysql
+	@[ $$(id -u) != 0 ] || [ -n "$(DRY_RUN)" ] || $(BIN)/python deploy/needs.py rollout kubernetes brokers providers zfs
+	$(BIN)/python -m tests.qualify --s3-tests $(SUITE) $(if $(FULL),--full) $(if $(DRY_RUN),--dry-run) $(ONLY)
 
 dist: $(TEST) ## build the Debian packages, wheel, source archive, chart and images in build/dist; needs Docker or Podman
 	@$(BIN)/python deploy/needs.py deb deb-cross

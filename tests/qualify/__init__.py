@@ -1,1 +1,1 @@
-"""The qualification of a commit by all suites that CI does not run."""
+"""The qualification of a commit for a release: the gate, the system suite and all longer suites."""

@@ -1,4 +1,4 @@
-"""The suites that `.ci/run` does not run, and what each of them requires."""
+"""The suites of a qualification, and what each of them requires."""
 
 import os
 import re
@@ -13,6 +13,8 @@ from typing import NamedTuple
 from deploy.needs import PATH, PYTHONS
 from tests.chaos.nodes import SCENARIOS
 from tests.chaos.upgrade import releases
+from tests.integration.s3_tests import commit_of
+from tests.qualify.coverage import covered_paths
 from tests.support.server import ROOT
 
 PYTHON = shlex.quote(sys.executable)
@@ -39,9 +41,19 @@ class Suite(NamedTuple):
         return self.name.partition("/")[0]
 
     @property
+    def covers(self) -> tuple[str, ...]:
+        """The paths whose change voids a result, besides the shared files."""
+        return covered_paths(self.name)
+
+    @property
+    def measures(self) -> bool:
+        """Whether it is a benchmark, or checks a bound of memory or another cost."""
+        return self.has_goals or self.family in ("memory", "soak")
+
+    @property
     def runs_alone(self) -> bool:
         """Whether its result depends on times that it measures, or it keeps two cores busy by itself."""
-        return self.has_goals or self.family in ("soak", "kubernetes", "test-system")
+        return self.measures or self.family in ("gate", "kubernetes", "test-system")
 
     @property
     def has_containers(self) -> bool:
@@ -72,10 +84,29 @@ def _system_parts() -> Iterator[Suite]:
         yield Suite(f"test-system/{number}", f"SKIPS_FAIL=1 make test-system PART={number}/{count}", needs_root=True)
 
 
+def _rollout(part: str, module: str, selection: str = "") -> Suite:
+    """The tests would install the wheels of an earlier commit if they found them."""
+    only = f"PYTEST_ADDOPTS=\"-k '{selection}'\" " if selection else ""
+    command = f"rm -rf build/wheelhouse && {only}make rollout TESTS=tests/rollout/test_{module}.py"
+    return Suite(f"rollout/{part}", command, needs_root=True)
+
+
 def _rollouts() -> Iterator[Suite]:
     for file in sorted(ROOT.glob("tests/rollout/test_*.py")):
         if (part := file.stem.removeprefix("test_")) != "minio_image":  # the suite `setups`
-            yield Suite(f"rollout/{part}", f"make rollout TESTS={file.relative_to(ROOT)}", needs_root=True)
+            yield _rollout(part, part)
+
+
+def _conformance(checkout: str) -> Iterator[Suite]:
+    """The tests that wait for the server's timers are a part of their own, so that a fix of a handler is quick."""
+    waiting = "lifecycle or logging"
+    # As part of the command, another revision voids the result.
+    revision = commit_of(Path(checkout)) if Path(checkout, "s3tests.conf.SAMPLE").exists() else "unknown"
+    for part, selection in (("requests", f"not ({waiting})"), ("timers", waiting)):
+        # The default output is a page of the manual, and a changed checkout would end the qualification.
+        arguments = f"{shlex.quote(checkout)} --output build/s3-tests-{part}.md # revision {revision}"
+        command = f"PYTEST_ADDOPTS=\"-k '{selection}'\" {PYTHON} -m tests.integration.s3_tests {arguments}"
+        yield Suite(f"s3-tests/{part}", command, paths=(checkout,))
 
 
 def _scales() -> Iterator[Suite]:
@@ -91,7 +122,7 @@ def _module(name: str, arguments: str) -> Suite:
 
 
 def all_suites(s3_tests: str) -> list[Suite]:
-    """The suites in their order. `s3_tests`: the path of a checkout of ceph/s3-tests."""
+    """The full set. `s3_tests`: the path of a checkout of ceph/s3-tests."""
     modules = {
         **{
             f"upgrade/{shape}-{version}": f"chaos.upgrade --release {commit}{options}"
@@ -117,10 +148,13 @@ def all_suites(s3_tests: str) -> list[Suite]:
         "soak/disks": "soak disks",
         "soak/cluster": "soak hosts",
     }
-    # The default output is a page of the manual, and a changed checkout would end the qualification.
-    conformance = f"{PYTHON} -m tests.integration.s3_tests {shlex.quote(s3_tests)} --output build/s3-tests.md"
     with_mariadb_11 = f"{PYTHON} -m tests.support.cluster.debian_13"
     return [
+        _module("bench/versions", f"bench.versions --commit {releases.LATEST}"),
+        _module("bench/reads", f"bench.reads --release {releases.LATEST}"),
+        _module("memory/uploads", "bench.budget --size 24"),
+        _module("memory/downloads", "bench.overload_downloads"),
+        Suite("gate", ".ci/run", needs_root=True),
         *_system_parts(),
         _module("faults", "faults"),
         *(Suite(f"python/{each}", f"{PYTHON} -m tests.qualify.clean_clone {each}") for each in PYTHONS),
@@ -130,7 +164,7 @@ def all_suites(s3_tests: str) -> list[Suite]:
         Suite("vitess", "make vitess", programs=("go",)),
         Suite("sdks", "make sdks", programs=("npm", "go", "javac", "mvn")),
         Suite("docs", "make docs"),
-        Suite("s3-tests", conformance, paths=(s3_tests,)),
+        *_conformance(s3_tests),
         Suite("mariadb-11", f"SKIPS_FAIL=1 {with_mariadb_11} {PYTHON} -m pytest -n 0 {_MEMBER_TESTS}", needs_root=True),
         Suite("chaos", "make chaos SEEDS=5"),
         *(Suite(target, f"make {target}", needs_root=True) for target in ("brokers", "providers", "setups")),
@@ -154,6 +188,7 @@ def default_suites(s3_tests: str) -> list[Suite]:
         "rollout/package",
         "rollout/publish",
         "rollout/server_package",
+        "rollout/site",
         "rollout/systemd",
         "scale/healing",
         "scale/jobs",
@@ -164,13 +199,12 @@ def default_suites(s3_tests: str) -> list[Suite]:
         "churn/disks-xfs",
     }
     vitess = f"ZAPFS_TESTS_ON=vitess {PYTHON} -m pytest -n 0 tests/contract/test_vitess*.py"
-    nodes = "make rollout TESTS=tests/rollout/test_nodes.py"
     burst = "bench.overload --stores zapfs --limits disks --workers 2 --traffic up-one --factors 10 --more deletions"
     shortened = [
         Suite("kubernetes/upgrade", "PYTEST_ADDOPTS=\"-k 'test_chart or from_the_previous_release'\" make kubernetes"),
         Suite("lowest-versions/integration", f"{PYTHON} -m tests.qualify.lowest -k 'not unit'"),
         Suite("vitess/contract", vitess, programs=("go",)),
-        Suite("rollout/nodes-systemd", f"PYTEST_ADDOPTS=\"-k 'not compose'\" {nodes}", needs_root=True),
+        _rollout("nodes-systemd", "nodes", "not compose"),
         *(_module(f"chaos/{part}-1", f"chaos.{part} --seed 1 --seeds 1") for part in ("cluster", "sick")),
         _module("chaos/lost-zone", "chaos.cluster.lost_zone"),
         *(_module(f"chaos/nodes-{name}", f"chaos.nodes --victim none --scenario {name}") for name in SCENARIOS),

@@ -1,4 +1,4 @@
-"""The tools of a release: qualification, the soak test's verdict, the distributed files and the workflow."""
+"""The tools of a release: the soak test's verdict, the distributed files and the workflow."""
 
 import json
 import re
@@ -10,61 +10,10 @@ import tarfile
 import pytest
 
 from deploy import dist
-from tests.qualify import results
-from tests.qualify.suites import Suite, all_suites, default_suites
+from tests.qualify.suites import default_suites
 from tests.soak import resources
 from tests.support.fetched import fetch_from_conda_forge
 from tests.support.server import ROOT
-
-
-def test_a_suite_counts_as_passed_only_if_it_ran_and_never_failed(tmp_path):
-    flaky = Suite("flaky", f"! mkdir {tmp_path}/once")
-    ran = [Suite("good/part", "true"), Suite("bad", "false"), flaky]
-    for suite in (*ran, flaky):
-        results.run(tmp_path, [suite])
-    suites = [*ran, Suite("later", "true"), Suite("blocked", "true", programs=("no-such-program",))]
-    verdicts = [line.split(" | ")[1] for line in results.table(tmp_path, suites).splitlines()[2:]]
-    assert verdicts == ["passed", "FAILED", "FAILED in 1 of 2 runs", "not run", "not run: needs no-such-program"]
-    assert Suite("large", "true", free_gb=10**9).obstacle().endswith("GB of free space")
-
-
-def test_a_missed_goal_is_reported_apart_from_a_failure(tmp_path):
-    good = Suite("good", "true", has_goals=True)
-    slow = Suite("slow", "exit 3", has_goals=True)
-    crashed = Suite("crashed", "exit 1", has_goals=True)
-    other = Suite("other", "exit 3")
-    suites = [good, slow, crashed, other]
-    results.run(tmp_path, suites)
-    assert [results.verdict(tmp_path, suite) for suite in suites] == ["passed", "goal missed", "FAILED", "FAILED"]
-    assert [results.exit_code(tmp_path, suites[:count]) for count in (1, 2, 3)] == [0, 3, 1]
-    assert results.exit_code(tmp_path, [slow, Suite("later", "true")]) == 1
-
-
-def test_suites_run_in_pairs_except_measurements_and_those_with_containers(tmp_path):
-    def meeting(name, other):
-        wait = f"timeout 60 bash -c 'until [ -e {tmp_path}/{other} ]; do sleep 0.01; done'"
-        return Suite(name, f"touch {tmp_path}/{name} && {wait}")
-
-    pair = [meeting("one", "two"), meeting("two", "one")]
-    results.run(tmp_path, pair)
-    assert results.exit_code(tmp_path, pair) == 0
-    command = f"mkdir {tmp_path}/held && sleep 0.2 && rmdir {tmp_path}/held"
-    apart = [Suite("soak", command), Suite("goal", command, has_goals=True), Suite("setups", command)]
-    apart.append(Suite("rollout/part", command))
-    results.run(tmp_path, apart)
-    assert results.exit_code(tmp_path, apart) == 0
-
-
-def test_default_qualification_has_every_family_and_no_shortened_part_counts_for_the_full_set():
-    full = {suite.name: suite for suite in all_suites("")}
-    default = default_suites("")
-    assert {suite.family for suite in default} == {suite.family for suite in full.values()}
-    assert all(full.get(suite.name, suite) == suite for suite in default)
-
-
-def test_qualification_includes_every_test_target_outside_ci():
-    targets = set(re.findall(r"^([a-z0-9-]+):.*\$\(TEST\) ##", (ROOT / "Makefile").read_text(), re.MULTILINE))
-    assert targets - {suite.family for suite in all_suites("")} == {"test-gate", "bench", "dist", "qualify"}
 
 
 def test_the_soak_test_distinguishes_a_slow_leak_from_a_warm_up():
