@@ -1,5 +1,6 @@
 """Reads files of certificates and keys with app.core.pem, and hands their rewritten text to OpenSSL."""
 
+import os
 import ssl
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -18,15 +19,30 @@ class PemError(ValueError):
     """A file cannot be used. The text names the file, the cause and the next step."""
 
 
-def read_file(path: Path | str, parse: Callable[[bytes], T]) -> T:
-    """What a function of this module or of app.core.pem makes of a file. Raises PemError."""
+class FileForbidden(PemError):
+    """The process may not read the file."""
+
+
+class FileTooLarge(PemError):
+    """The file exceeds the caller's limit."""
+
+
+def read_bounded(path: Path | str, bytes_max: int) -> tuple[bytes, int]:
+    """The content of a file, and the mode of that same file. Raises PemError."""
     try:
         with open(path, "rb") as file:
-            content = file.read(_FILE_BYTES_MAX + 1)
+            content, mode = file.read(bytes_max + 1), os.fstat(file.fileno()).st_mode
     except OSError as error:
-        raise PemError(f"{path} cannot be read: {error.strerror}") from None
-    if len(content) > _FILE_BYTES_MAX:
-        raise PemError(f"{path} is larger than {_FILE_BYTES_MAX} bytes")
+        kind = FileForbidden if isinstance(error, PermissionError) else PemError
+        raise kind(f"{path} cannot be read: {error.strerror}") from None
+    if len(content) > bytes_max:
+        raise FileTooLarge(f"{path} is larger than {bytes_max} bytes")
+    return content, mode
+
+
+def read_file(path: Path | str, parse: Callable[[bytes], T]) -> T:
+    """What a function of this module or of app.core.pem makes of a file. Raises PemError."""
+    content, _ = read_bounded(path, _FILE_BYTES_MAX)
     try:
         return parse(content)
     except ValueError as error:

@@ -112,13 +112,11 @@ def _named_files(name: str, value: Any) -> list[str]:
 
 def _read_file(name: str, path: str) -> bytes:
     try:
-        with open(path, "rb") as file:
-            content = file.read(_FILE_BYTES_MAX + 1)
-    except OSError as error:
-        raise InvalidSetting(f"{name}: {path}: {error.strerror}") from error
-    if len(content) > _FILE_BYTES_MAX:
-        raise InvalidSetting(f"{name}: {path} is larger than {_FILE_BYTES_MAX} bytes; set it in each node.toml instead")
-    return content
+        return pem_files.read_bounded(path, _FILE_BYTES_MAX)[0]
+    except pem_files.FileTooLarge as error:
+        raise InvalidSetting(f"{name}: {error}; set it in each node.toml instead") from error
+    except pem_files.PemError as error:
+        raise InvalidSetting(f"{name}: {error}") from error
 
 
 def _rewritten(name: str, path: str, content: bytes) -> bytes:

@@ -4,7 +4,6 @@ A renewal replaces certificate and key one after the other. Files that do not fi
 before stay in use until they do.
 """
 
-import os
 import ssl
 import stat
 from collections.abc import Iterator, Sequence
@@ -222,17 +221,13 @@ def _read_key(files: CertificateFiles) -> tuple[PrivateKeyTypes, bytes]:
 
 def _read(path: Path) -> list[pem.PemBlock]:
     try:
-        with path.open("rb") as file:
-            content = file.read(CERTIFICATE_FILE_BYTES_MAX + 1)
-            mode = os.fstat(file.fileno()).st_mode
-    except PermissionError as error:
+        content, mode = pem_files.read_bounded(path, CERTIFICATE_FILE_BYTES_MAX)
+    except pem_files.FileForbidden as error:
         raise CertificateError(
             f"{path} cannot be read by the server's user: change its group to that user's group, and chmod 640 it"
         ) from error
-    except OSError as error:
-        raise CertificateError(f"{path} cannot be read: {error.strerror}") from error
-    if len(content) > CERTIFICATE_FILE_BYTES_MAX:
-        raise CertificateError(f"{path} is larger than {CERTIFICATE_FILE_BYTES_MAX} bytes")
+    except pem_files.PemError as error:
+        raise CertificateError(str(error)) from error
     try:
         blocks = pem.read_blocks(content)
     except ValueError as error:

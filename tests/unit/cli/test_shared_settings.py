@@ -124,6 +124,15 @@ def test_certificates_are_published_in_the_form_that_earlier_releases_read(machi
     assert [plan.record.shared.current.files[f"{name}-1"] for name in names] == originals
 
 
+def test_file_that_is_missing_or_too_large_to_share_is_named(tmp_path):
+    path = tmp_path / "ca.pem"
+    with pytest.raises(InvalidSetting, match=r"identity_ca_file: .*ca\.pem cannot be read: No such file"):
+        configure.changed_values(SharedSettings().current, {"identity_ca_file": path}, ())
+    path.write_bytes(bytes(65537))
+    with pytest.raises(InvalidSetting, match=r"ca\.pem is larger than 65536 bytes; set it in each node\.toml instead"):
+        configure.changed_values(SharedSettings().current, {"identity_ca_file": path}, ())
+
+
 def test_unchanged_file_that_an_earlier_release_has_published_is_not_rewritten(tmp_path):
     path = Authority(tmp_path).path
     path.write_text(f"# ours\n{path.read_text()}")

@@ -2,6 +2,7 @@
 
 import os
 import time
+from unittest import mock
 
 import pytest
 
@@ -67,6 +68,11 @@ class TestRefusals:
         assert self.refusal(files) == "server.key cannot be read: No such file or directory"
         files.certificate.unlink()
         assert self.refusal(files) == "server.crt cannot be read: No such file or directory"
+
+    def test_a_file_that_the_server_may_not_read(self, files):
+        with mock.patch("builtins.open", side_effect=PermissionError):  # root may read every file
+            refusal = self.refusal(files)
+        assert refusal.startswith("server.crt cannot be read by the server's user: change its group")
 
     def test_a_key_that_other_users_can_read(self, files):
         files.key.chmod(0o644)
