@@ -8,7 +8,7 @@ from typing import Any, Final
 from app.cli.admin.spec import AdminCommand, Arguments, RequestBody, given_fields, number_field, read_file
 from app.cli.output import parse_size
 from app.core.typed_text import parse_secret
-from app.runtime.pem_files import parse_further_authorities
+from app.runtime.pem_files import parse_authorities, parse_further_authorities
 
 _REMOTES: Final = "/v1/remotes"
 _REMOTE: Final = _REMOTES + "/{name}"
@@ -22,7 +22,8 @@ def remote_fields(given: Arguments) -> RequestBody:
         raise ValueError("--access-key is missing")
     content: dict[str, Any] = dict(given_fields("url", "access_key", "region", "untried")(given))
     if given.get("authorities"):
-        content["authorities"] = read_file(given["authorities"], parse_further_authorities)
+        authorities = read_file(given["authorities"], parse_authorities)  # which refuses an empty file
+        content["authorities"] = parse_further_authorities(authorities)
     content["rates"] = [_rate(text) for text in given.get("rate") or ()]
     return {**content, **number_field(given, "requests", "requests"), "secret_key": _secret_key(given)}
 

@@ -319,6 +319,12 @@ def test_long_run_of_line_ends_is_split_in_linear_time():
     assert "lacks a valid BEGIN line before line 3;" in done.stderr
 
 
+@pytest.mark.parametrize("content", ["", "\n"])
+def test_empty_file_of_the_option_authorities_is_refused(write, content):
+    with pytest.raises(ValueError, match="has no certificate"):
+        from_remote_command(write(content))
+
+
 def test_empty_file_is_refused_where_it_would_replace_the_systems_authorities(write):
     assert pem_files.parse_further_authorities(b"\n") == ""
     with pytest.raises(pem_files.PemError, match="has no certificate"):
