@@ -21,7 +21,14 @@ from app.cli.backup import arguments as backup_arguments
 from app.cli.login import arguments as login_arguments
 from app.cli.minio_start import environment as minio_environment
 from app.cli.node import arguments as node_arguments
-from app.cli.output import EXIT_INTERRUPTED, EXIT_PIPE_CLOSED, OutputFailed, print_error, print_lines
+from app.cli.output import (
+    EXIT_INTERRUPTED,
+    EXIT_PIPE_CLOSED,
+    OutputFailed,
+    print_error,
+    print_lines,
+    replace_closed_streams,
+)
 from app.cli.serve.role_start import serve_role
 from app.config import reference, volume
 from app.config.declaration import DATABASE_MEMBER
@@ -61,6 +68,7 @@ _SHELLS: Final = ("bash", "zsh", "fish")
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command; returns its exit code."""
+    replace_closed_streams()
     if os.getpid() == 1:  # of a container: the kernel drops signals that have no handler, so a stop would do nothing
         signal.signal(signal.SIGTERM, signal.default_int_handler)
     words = sys.argv[1:] if arguments is None else list(arguments)

@@ -40,6 +40,18 @@ class WorkFailed(Exception):
     """The work that a command waited for has ended without success."""
 
 
+def replace_closed_streams() -> None:
+    """Python has no object for a standard stream that was closed at the start, and the next file would get its number.
+
+    Input is then empty, and errors are discarded. Writing output still fails, so that the command reports the loss.
+    """
+    for name, mode, flags in (("stdin", "r", os.O_RDONLY), ("stdout", "w", os.O_RDONLY), ("stderr", "w", os.O_WRONLY)):
+        if getattr(sys, name) is None:
+            descriptor = os.open(os.devnull, flags)
+            os.set_inheritable(descriptor, True)
+            setattr(sys, name, os.fdopen(descriptor, mode, errors="backslashreplace"))
+
+
 def print_line(line: str) -> None:
     """Print a line on standard output. Unless it is Verbatim, no text in it can begin a line or control a terminal."""
     sys.stdout.write(printable(line) + "\n")

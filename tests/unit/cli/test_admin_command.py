@@ -285,6 +285,21 @@ def test_ctrl_c_ends_a_command_in_a_line_and_leaves_no_half_backup(tmp_path, lis
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.parametrize(
+    ("closed", "code", "text"),
+    [
+        (">&-", 1, "zapfs: the command succeeded, but the output cannot be written: Bad file descriptor\n"),
+        ("<&- >&- 2>&-", 1, ""),
+        ("<&- 2>&-", 0, ""),
+    ],
+)
+def test_closed_standard_streams_cause_no_traceback(listener, closed, code, text):
+    answering(listener, http("200 OK", '{"users": []}'))
+    script = f'ZAPFS_TOKEN=any exec "$0" -m app.cli admin user list --endpoint {address(listener)} {closed}'
+    done = subprocess.run(["sh", "-c", script, sys.executable], capture_output=True, text=True, timeout=SECONDS_MAX)
+    assert (done.returncode, done.stderr) == (code, text)
+
+
 @pytest.mark.parametrize(("out", "code", "words"), [("/dev/full", 1, "the command succeeded, but"), ("pipe", 141, "")])
 def test_output_failure_is_not_a_usage_error(listener, out, code, words):
     answering(listener, http("200 OK", '{"users": []}'))
