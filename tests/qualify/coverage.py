@@ -32,10 +32,12 @@ _BY_FAMILY_OR_NAME = {
     "scale": (*_BENCH, *areas.INSTALLATION, *areas.TRANSFERS, "tests/scale/", "tests/model/"),
     "soak": (*_BENCH, *_REQUESTS, *areas.INSTALLATION, "tests/soak/"),
     # Faults and upgrades
-    **dict.fromkeys(("accidents", "chaos", "churn", "operators", "secrets", "upgrade"), _CHAOS),
+    **dict.fromkeys(("accidents", "chaos", "churn", "operators"), _CHAOS),
+    "secrets": (*_CHAOS, *areas.HTTP),
+    "upgrade": (*_CHAOS, *areas.S3, *areas.IDENTITY, *areas.BROKERS, *areas.SITES),
     "failovers": (*areas.METADATA, *areas.CLUSTER, "tests/chaos/"),
     # Platforms
-    "python": (*areas.PRODUCT, *areas.QUICK_TESTS, "tests/qualify/clean_clone.py"),
+    "python": (*areas.PRODUCT, *areas.QUICK_TESTS, *areas.PACKAGES, "tests/qualify/clean_clone.py"),
     "lowest-versions": (*_USING_LIBRARIES, *areas.QUICK_TESTS, "tests/qualify/lowest.py"),
     "lowest-versions/integration": (
         *(*_USING_LIBRARIES, "tests/qualify/lowest.py"),
@@ -50,7 +52,7 @@ _BY_FAMILY_OR_NAME = {
     "rollout/installation": (*_ROLLOUT, *areas.INSTALLATION),
     "kubernetes": (*_HOSTS, *areas.CHART, *areas.IMAGES, *areas.BACKUP, "tests/kubernetes/"),
     # Other programs
-    "brokers": (*areas.BROKERS, "app/core/s3/event_targets.py", "roles/jobs/notification_targets.py", "tests/brokers/"),
+    "brokers": (*areas.BROKERS, *areas.S3, "roles/jobs/", "tests/brokers/"),
     "providers": (*areas.IDENTITY, *areas.CONSOLE, "roles/admin/", "tests/providers/", "tests/console/"),
     "s3-tests/requests": (*_CONFORMANCE, *areas.HANDLERS, *areas.HTTP, *areas.METADATA),
     "s3-tests/timers": (*_CONFORMANCE, *areas.BACKGROUND, "app/services/tiering/"),

@@ -54,7 +54,8 @@ class Qualification:
         return log
 
     def _end(self, suite: Suite, verdict: str, seconds: int) -> None:
-        self._require_same_files(f"during {suite.name}, so its result was discarded")
+        if verdict != results.FAILED:  # otherwise an earlier success would stand
+            self._require_same_files(f"during {suite.name}, so its result was discarded")
         self._results.append(results.Result(suite.name, suite.command, self._checkout.commit, verdict, seconds))
         results.append(self._file, self._results[-1])
         print(f"make: {suite.name}: {verdict}", flush=True)

@@ -13,6 +13,18 @@ from tests.scale.goals import GOAL_MISSED
 
 _AT_ONCE = 2
 _POLL_SECONDS = 0.1
+_NARROWING = (
+    "PYTEST_ADDOPTS",
+    "ZAPFS_TESTS_ON",
+    "ZAPFS_TESTS_SHARDED",
+    "SUBJECT",
+    "PART",
+    "TESTS",
+    "SEED",
+    "SEEDS",
+    "MYSQL",
+)
+"""With these variables a suite would run other tests, and its result would be kept nevertheless."""
 
 
 def in_order(suites: Iterable[Suite]) -> list[Suite]:
@@ -27,7 +39,8 @@ class _Attempt:
     def __init__(self, suite: Suite, log: Path) -> None:
         self.suite = suite
         self.begun_s = time.monotonic()
-        environment = os.environ | {"PATH": PATH, "SKIPS_FAIL": "1", "MAKEFLAGS": ""}
+        inherited = {name: value for name, value in os.environ.items() if name not in _NARROWING}
+        environment = inherited | {"PATH": PATH, "SKIPS_FAIL": "1", "MAKEFLAGS": ""}
         log.parent.mkdir(parents=True, exist_ok=True)
         with log.open("ab") as file:
             command = ["bash", "-c", suite.command]

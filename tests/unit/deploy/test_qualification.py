@@ -199,6 +199,11 @@ def test_a_damaged_line_of_the_results_is_reported(tmp_path):
         results.read(path)
 
 
+def test_a_variable_that_selects_tests_does_not_reach_a_suite(tmp_path, monkeypatch):
+    monkeypatch.setenv("PYTEST_ADDOPTS", "-k one")
+    assert run(tmp_path, [Suite("all", 'test -z "$PYTEST_ADDOPTS"')]) == {"all": PASSED}
+
+
 def test_a_missed_goal_is_reported_apart_from_a_failure(tmp_path):
     good = Suite("good", "true", has_goals=True)
     slow = Suite("slow", "exit 3", has_goals=True)
