@@ -333,7 +333,8 @@ class ConnectionPool:
             warn("database connection not opened; the open ones are used", error)
             return
         if self._failures == 1 and _was_ended_by_server(error) and monotonic() - self._tried_at < SQL_PROBE_SECONDS_MAX:
-            return  # like an open connection that the server has ended, it is replaced
+            warn("database connection ended during its login; another one is opened", error)
+            return
         if isinstance(error, ReadOnlyServer) and not self._lacks_primary:
             self._lacks_primary = True
             self._lacks_primary_since = monotonic()
