@@ -225,6 +225,7 @@ class ManagerBootstrap:
         cluster = _LeaderCluster(self._authority)
         if not cluster.state().cluster_id:
             cluster.submit(FoundCluster(new_id().hex(), os.urandom(16).hex(), DEFAULT_GROUP_COUNT))
+        if not cluster.state().accounts:
             for level in (ZONES, FORMATS):  # there is no older node; the first level selects a cluster's layout
                 cluster.submit(RaiseFormats(new_id().hex(), level))
         self._authority.add(self._member)

@@ -395,8 +395,12 @@ class JournaledStateWriter:
 
         Raises Full, Unavailable; the old state remains valid then.
         """
+        assert self._state is not None
+        if state.is_finalized and not self._state.is_finalized:  # older releases check only the level of the document
+            self.replace(state)
+            self._compact()  # so that the previous document and the journal give the whole state again
+            return
         if self._journal is None:
-            assert self._state is not None
             self._write(self._state, breaks=False)
         journal = self._journal
         assert journal is not None
@@ -406,10 +410,8 @@ class JournaledStateWriter:
         except StoreError:
             self._close_journal()
             raise
-        assert self._state is not None
-        has_new_formats = state.formats > self._state.formats  # older releases check only the level of the document
         self._state, self._has_new_entries = state, True
-        if journal.end >= self._compact_at or has_new_formats:
+        if journal.end >= self._compact_at:
             self._compact()
         self._erase_destroyed_keys()
 

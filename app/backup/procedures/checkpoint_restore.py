@@ -255,6 +255,7 @@ def _stage_control_state(
         )
         if surviving and (newest := surviving[0][0]).version > state.version:
             state = replace(state, version=newest.version + 1, cluster_id=newest.cluster_id, placement=newest.placement)
+        state = replace(state, formats=max(each.formats for each in (state, *(found for found, _ in surviving))))
         request.say(
             "control state: restoring it from the checkpoint; later changes to accounts, keys and policies are lost"
         )

@@ -36,7 +36,8 @@ def _when(response: Row) -> str:
     if response["held"]:
         return "on hold, until `zapfs admin upgrade --resume`"
     if response["finalizes_ms"] is not None:
-        return format_time(response["finalizes_ms"])
+        later = ", or once every node has reported its release" if response["obstacles"] else ""
+        return format_time(response["finalizes_ms"]) + later
     if response["obstacles"]:
         return f"{ROLLBACK_DAYS} days after the last node is upgraded"
     return "suspended while the date is in doubt; see `zapfs admin check`"

@@ -200,10 +200,10 @@ class NodeSupervisor:
         try:
             self._collect_exits()
             self._follow_roster()
-            self._follow_finalization()
             self._start_due()
             self._publish()
             self._publish_software()
+            self._follow_finalization()
         except OSError as error:  # such as a full disk, which must not stop the roles that are running
             self._status.show(f"cannot update {self._plan.directory.root}: {error}")
 

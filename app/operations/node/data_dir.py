@@ -157,7 +157,7 @@ class DataDir:
 
     @property
     def same_release(self) -> Path:
-        """Exists unless an earlier release has run here unnoticed: each of its starts empties `run`."""
+        """Exists while only this release has run here since the agent wrote it: earlier ones empty `run`."""
         return self.run / f"format-level-{FINALIZED}"
 
     @property
@@ -352,7 +352,7 @@ def is_stopped(root: Path) -> bool:
 def create_directories(directory: DataDir) -> None:
     """Create the directories, and empty `run`. Raises CannotStart."""
     try:
-        is_same_release = directory.same_release.exists() or not directory.run.exists()
+        is_same_release = directory.same_release.exists()
         shutil.rmtree(directory.run, ignore_errors=True)
         directory.run.mkdir(parents=True, exist_ok=True)
         disk_space.disable_copy_on_write(directory.run)

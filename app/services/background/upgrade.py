@@ -11,20 +11,20 @@ from typing import Final
 from app.core.cluster.state import FINALIZED
 from app.core.cluster.upgrade import ROLLBACK_DAYS, ROLLBACK_RELEASE, UpgradeStatus
 from app.core.errors import CommandRefused
-from app.core.garbage_collection import RESTORE_PAUSE, RESTORED_DATABASE
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.model import iso_extended
 from app.core.s3.lifecycle import DAY_MS
 from app.core.trusted_date import TrustedDate
 from app.ports.metadata import MetadataStore
-from app.services.background.pauses import read_pause
+from app.services.background.pauses import last_deletion_pause_ms, read_pause
 from app.services.cluster.rollout import Releases, finalize, release_text
 from app.services.context import CommandSubmitter
 from app.services.lookups import has_note, read_note
 
 _HOLD_NOTE: Final = f"upgrade/{FINALIZED}/hold"
 _SINCE_NOTE: Final = f"upgrade/{FINALIZED}/since"
+_CLOCK_DIFFERENCE_MS: Final = 60_000  # by which another gateway may find the finalization due earlier
 
 
 class Upgrade:
@@ -60,7 +60,7 @@ class Upgrade:
         older, is_held = self._older_nodes(), has_note(self._store, _HOLD_NOTE)
         if any(older.values()) and has_note(self._store, _SINCE_NOTE):
             self.begin_again()
-        due_ms = None if older else self._due_ms()
+        due_ms = self._due_ms(may_begin=not older)
         obstacles = tuple(
             f"{name} runs release {release_text(release)}" if release else f"{name} has not reported its release"
             for name, release in older.items()
@@ -70,8 +70,8 @@ class Upgrade:
 
     def step(self) -> None:
         """Finalize if that is due. To be called every few seconds."""
-        due_ms = self.status().finalizes_ms
-        if due_ms is not None and due_ms <= self._date().trusted_ms:
+        status = self.status()
+        if not status.obstacles and status.finalizes_ms is not None and status.finalizes_ms <= self._date().trusted_ms:
             finalize(self._commands)
 
     def finalize(self) -> None:
@@ -85,12 +85,20 @@ class Upgrade:
         finalize(self._commands)
 
     def hold(self) -> None:
-        """Prevent the automatic finalization. Raises CommandRefused if it is too late."""
-        if not self.is_finalized:
-            self._store.note_put(_HOLD_NOTE, b"held")
+        """Prevent the automatic finalization. Raises CommandRefused if it is, or may be, too late."""
         if self.is_finalized:
             text = f"The upgrade is finalized, so only a restore leads back to release {ROLLBACK_RELEASE}."
             raise CommandRefused("InvalidInput", text)
+        if has_note(self._store, _HOLD_NOTE):
+            return
+        self._store.note_put(_HOLD_NOTE, b"held")
+        due_ms = self._due_ms(may_begin=False)
+        if due_ms is not None and due_ms <= self._date().now_ms + _CLOCK_DIFFERENCE_MS:  # a step may have missed it
+            raise CommandRefused(
+                "UpgradeInProgress",
+                "The hold is recorded, but the finalization was already due, and may be in progress. Repeat this "
+                "command in a minute: it succeeds if the hold came in time.",
+            )
 
     def resume(self) -> None:
         """End the hold. The days begin again, so that this never finalizes at once."""
@@ -103,21 +111,24 @@ class Upgrade:
         if not self.is_finalized and self._last is not None:
             yield codes.UPGRADE_NOT_FINALIZED(f"you can go back to release {ROLLBACK_RELEASE} {_until(self._last)}")
 
-    def _due_ms(self) -> int | None:
-        """Only measured time counts, so neither downtime nor a wrong clock finalizes. None while that is in doubt."""
+    def _due_ms(self, *, may_begin: bool) -> int | None:
+        """Only measured time counts, so neither downtime nor a wrong clock finalizes. None while that is in doubt, and
+        before the days have begun."""
         date = self._date()
         if not date.is_trusted:
             return None
         since_ms = read_note(self._store, _SINCE_NOTE, _parse_time, 0)
-        if not self._restored_ms(date.now_ms) < since_ms <= date.now_ms + DAY_MS:
+        if not min(self._paused_ms(), date.now_ms - 1) < since_ms <= date.now_ms + DAY_MS:
+            if not may_begin:
+                return None
             since_ms = date.now_ms
             self._store.note_put(_SINCE_NOTE, b"%d" % since_ms)
         return since_ms + ROLLBACK_DAYS * DAY_MS + date.now_ms - date.reached_since(since_ms)
 
-    def _restored_ms(self, now_ms: int) -> int:
-        """When the database was restored, until the operator has reviewed that; otherwise 0."""
+    def _paused_ms(self) -> int:
+        """When garbage collection was last paused, as it is whenever the database may have lost changes; or 0."""
         pause = read_pause(self._store)
-        return min(pause.since_ms, now_ms - 1) if pause and pause.reason in (RESTORE_PAUSE, RESTORED_DATABASE) else 0
+        return max(pause.since_ms if pause else 0, last_deletion_pause_ms(self._store))
 
 
 def _parse_time(document: bytes) -> int:
@@ -130,4 +141,7 @@ def _until(status: UpgradeStatus) -> str:
         return "until you finalize the upgrade, which is on hold"
     if status.finalizes_ms is None:
         return "until the upgrade is finalized, which waits for a node or for a trusted date"
-    return f"until the upgrade is finalized, which happens by itself at {iso_extended(status.finalizes_ms // 1000)}"
+    later = ", or once every node has reported its release" if status.obstacles else ""
+    return (
+        f"until the upgrade is finalized, which happens by itself at {iso_extended(status.finalizes_ms // 1000)}{later}"
+    )

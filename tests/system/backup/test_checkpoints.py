@@ -6,9 +6,12 @@ import shutil
 import sqlite3
 import time
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 
+from app.adapters.cluster import state_file
 from app.adapters.standby.lineage_notes import advance_position
+from app.operations.node.data_dir import MARKER, create_marker
 from tests.support.backup.backups import (
     BUCKET,
     Objects,
@@ -110,6 +113,23 @@ def test_a_restore_that_undoes_protection_needs_consent(tmp_path):
         "restored checkpoint"
         in zapfs(server, "checkpoint", "restore", "--allow", "public,unlocked,unrestricted").stdout
     )
+
+
+def test_control_state_of_an_earlier_checkpoint_does_not_undo_a_finalization(tmp_path):
+    server = server_at(tmp_path, "server")
+    with server:
+        server.stop()
+    state = server.data_dir / "cluster" / "state"
+    state_file.store(state, replace(state_file.load(state), formats=0))  # as after an upgrade
+    create_marker(server.data_dir, "id", 1)
+    with server:
+        zapfs(server, "checkpoint", "create")
+        assert not json.loads(server.admin("upgrade", "--json"))["finalized"]
+        server.admin("upgrade", "--finalize")
+    (server.data_dir / MARKER).unlink()
+    zapfs(server, "checkpoint", "restore", "--with-control-state")
+    with server:
+        assert json.loads(server.admin("upgrade", "--json"))["finalized"]
 
 
 def test_damaged_database_is_reported_pauses_collection_and_displaces_no_checkpoint(tmp_path):

@@ -1,6 +1,7 @@
 """An upgrade is finalized on request, or after seven measured days in which no older release ran, unless it is held."""
 
 import json
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
@@ -8,6 +9,7 @@ import pytest
 from app.adapters.cluster.backups import size_in_command
 from app.adapters.cluster.local import StateFileWriter
 from app.adapters.cluster.state_file import load
+from app.adapters.cluster.state_journal import read_recovered_state
 from app.core.cluster import ClusterState, apply
 from app.core.cluster.commands import (
     FoundCluster,
@@ -19,7 +21,7 @@ from app.core.cluster.commands import (
 )
 from app.core.cluster.state import FINALIZED, ROLLBACK_FORMATS, SERVER_FORMATS
 from app.core.errors import CommandRefused, Unavailable
-from app.core.garbage_collection import RESTORE_PAUSE, RESTORED_DATABASE, Pause
+from app.core.garbage_collection import Pause
 from app.core.placement.cluster_map import IN, NodeHealth, NodeRelease
 from app.core.placement.local_disks import NODE_ID, profile_for_disks
 from app.core.s3.lifecycle import DAY_MS
@@ -27,7 +29,7 @@ from app.core.trusted_date import Gap, TrustedDate
 from app.operations.clock import CLOCK_AND_IDS
 from app.operations.node import data_dir
 from app.operations.node.credentials import command_submitter
-from app.services.background.pauses import add_pause
+from app.services.background.pauses import add_pause, end_pause
 from app.services.background.upgrade import Upgrade
 from app.services.cluster.backups import submit_restore
 from app.services.cluster.rollout import finalize, nodes_below
@@ -107,6 +109,7 @@ def test_node_of_unknown_release_delays_the_finalization_without_beginning_the_d
     assert not upgraded.after(8)
     with pytest.raises(CommandRefused, match="manager-2 has not reported its release"):
         upgraded.upgrade.finalize()
+    assert upgraded.message().endswith("at 2027-01-22T08:00:00Z, or once every node has reported its release")
     upgraded.older = {}
     assert upgraded.after(0)
 
@@ -124,11 +127,21 @@ def test_date_in_doubt_finalizes_nothing(upgraded):
     assert upgraded.upgrade.status().finalizes_ms is None
 
 
-@pytest.mark.parametrize("reason", [RESTORE_PAUSE, RESTORED_DATABASE])
-def test_restore_begins_the_days_again(upgraded, reason):
-    add_pause(upgraded.store, Pause(reason, START_MS + 20 * DAY_MS))
+@pytest.mark.parametrize(("lifecycle", "has_ended"), [(False, False), (True, False), (True, True)])
+def test_restore_begins_the_days_again(upgraded, lifecycle, has_ended):
+    add_pause(upgraded.store, Pause("checkpoint 1 was restored", START_MS + 20 * DAY_MS, lifecycle))
+    if has_ended:
+        end_pause(upgraded.store)
     assert not upgraded.after(21)
     assert upgraded.after(7)
+
+
+def test_hold_promises_nothing_while_another_gateway_may_be_finalizing(upgraded):
+    upgraded.date = TrustedDate.exact(START_MS + 7 * DAY_MS)
+    with pytest.raises(CommandRefused, match="may be in progress"):
+        upgraded.upgrade.hold()
+    assert not upgraded.after(1)
+    upgraded.upgrade.hold()
 
 
 def test_hold_that_cannot_be_read_is_not_taken_for_absent(upgraded, monkeypatch):
@@ -194,11 +207,17 @@ def test_cluster_that_can_go_back_refuses_a_finalized_backup():
 
 
 def test_finalization_reaches_the_document_whose_level_older_releases_check(tmp_path):
-    writer = StateFileWriter(tmp_path, create=True)
-    finalize(command_submitter(writer, CLOCK_AND_IDS))
-    level = load(tmp_path / "state").formats
-    writer.close()
-    assert level == FINALIZED
+    with closing(StateFileWriter(tmp_path, create=True)) as writer:
+        finalize(command_submitter(writer, CLOCK_AND_IDS))
+        assert [load(tmp_path / name).formats for name in ("state", "state.previous")] == [FINALIZED, FINALIZED]
+
+
+def test_finalization_fails_as_a_whole_if_the_document_cannot_be_written(tmp_path):
+    with closing(StateFileWriter(tmp_path, create=True)) as writer:
+        (tmp_path / "state.tmp").mkdir()
+        with pytest.raises(Unavailable):
+            finalize(command_submitter(writer, CLOCK_AND_IDS))
+        assert (writer.state().formats, read_recovered_state(tmp_path).formats) == (0, 0)
 
 
 def test_marker_keeps_its_fields_when_it_is_finalized(tmp_path):
@@ -213,9 +232,8 @@ def test_marker_keeps_its_fields_when_it_is_finalized(tmp_path):
 
 def test_start_keeps_the_sign_that_no_earlier_release_has_run(tmp_path):
     directory = data_dir.DataDir(tmp_path)
-    for _ in range(2):
-        data_dir.create_directories(directory)
-        assert directory.same_release.exists()
-    directory.same_release.unlink()  # as a start of 0.6.0 does
     data_dir.create_directories(directory)
     assert not directory.same_release.exists()
+    directory.same_release.touch()
+    data_dir.create_directories(directory)
+    assert directory.same_release.exists()
