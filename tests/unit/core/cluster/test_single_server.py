@@ -12,28 +12,33 @@ from app.adapters.cluster.local import StateFileFollower
 from app.adapters.kms.local import Sealer
 from app.core.cluster import ClusterState, apply
 from app.core.cluster.commands import PutManagerAddress
-from app.core.cluster.state import FORMATS, SERVER_FORMATS
+from app.core.cluster.state import FORMATS, ROLLBACK_FORMATS, SERVER_FORMATS
 from tests.support.server import ROOT
 from tests.support.stopped_server import Machine
 
 
 @pytest.fixture
 def server(tmp_path, monkeypatch) -> ClusterState:
-    """With devices. It records the same level as release 0.5.0 did."""
+    """A new one with devices."""
     machine = Machine(tmp_path, monkeypatch, "ab")
     machine.start()
     with closing(StateFileFollower(machine.directory.cluster)) as follower:
         return follower.state()
 
 
-def test_server_writes_every_format_until_it_is_converted_to_a_cluster(server):
-    assert (server.formats, server.written_formats) == (SERVER_FORMATS, FORMATS)
-    converted, _ = apply(server, PutManagerAddress("id", "manager-1", "10.0.0.1:8050"))
-    assert [converted.all_nodes_read(level) for level in (SERVER_FORMATS, FORMATS)] == [True, False]
+def test_new_server_is_finalized_and_has_the_layout_of_a_server(server):
+    assert (server.written_formats, server.placement.zoning) == (FORMATS, "")
+
+
+def test_upgraded_server_writes_every_format_of_the_previous_release_until_it_is_converted_to_a_cluster(server):
+    upgraded = replace(server, formats=SERVER_FORMATS)
+    assert upgraded.written_formats == ROLLBACK_FORMATS
+    converted, _ = apply(upgraded, PutManagerAddress("id", "manager-1", "10.0.0.1:8050"))
+    assert [converted.all_nodes_read(level) for level in (SERVER_FORMATS, ROLLBACK_FORMATS)] == [True, False]
 
     backups = BackupFormat(Sealer(os.urandom(32), os.urandom))
     restored = backups.decode(backups.encode(converted, 0))
-    assert replace(restored, formats=0).all_nodes_read(FORMATS)
+    assert replace(restored, formats=0).all_nodes_read(ROLLBACK_FORMATS)
 
 
 def test_only_the_layout_and_the_upgrade_compare_format_levels():
