@@ -13,9 +13,6 @@ _RELEASE = "0.5.0"
 def upgrade(root: Path) -> None:
     """Settings can be shared, and the database requires a certificate, only once the last machine is upgraded."""
     old = releases.unpack(releases.COMMITS[_RELEASE], root / "release")
-    metadata = root / f"release/zapfs-{_RELEASE}.dist-info/METADATA"  # from which it reads its version
-    metadata.parent.mkdir()
-    metadata.write_text(f"Name: zapfs\nVersion: {_RELEASE}\n")
 
     def install(machine: NodeMachine) -> None:
         machine.program = old

@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 import tarfile
+import tomllib
 from collections.abc import Mapping
 from io import BytesIO
 from pathlib import Path
@@ -37,9 +38,18 @@ def unpack(commit: str, directory: Path) -> tuple[str, ...]:
         )
     with tarfile.open(fileobj=BytesIO(made.stdout)) as archive:
         unpack_archive(archive, directory)
+    _write_metadata(directory)
     # Its own `app` is found first, also by the processes that it starts. They share what is compiled.
     unset = ("-u", "PYTHONSAFEPATH", "-u", "PYTHONDONTWRITEBYTECODE")
     return ("env", "-C", os.fspath(directory), *unset, f"PYTHONPATH={directory}", *ZAPFS)
+
+
+def _write_metadata(directory: Path) -> None:
+    """Without it, the release would report the version that is installed today."""
+    version = tomllib.loads((directory / "pyproject.toml").read_text())["project"]["version"]
+    metadata = directory / f"zapfs-{version}.dist-info/METADATA"
+    metadata.parent.mkdir(exist_ok=True)
+    metadata.write_text(f"Metadata-Version: 2.1\nName: zapfs\nVersion: {version}\n")
 
 
 def old_settings(settings: Mapping[str, Any]) -> bytes:
