@@ -148,6 +148,11 @@ def test_finished_job_is_kept_until_it_expires(server, stored):
         assert_same_fields([job], [expected])
 
 
+def test_upgrade_is_not_finalized_except_in_a_cluster_that_was_installed_for_the_restore(server, stored):
+    is_new_cluster = stored.is_cluster and stored.archive.endswith("backup")
+    assert admin_get(server, "/v1/upgrade")["finalized"] == is_new_cluster
+
+
 def test_configurations_are_kept(server):
     client = server.client()
     assert client.get_bucket_lifecycle_configuration(Bucket="plain")["Rules"]

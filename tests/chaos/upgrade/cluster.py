@@ -16,6 +16,7 @@ from app.runtime.process import die_with_parent
 from tests.chaos.upgrade.balancer import Balancer
 from tests.chaos.upgrade.releases import old_settings
 from tests.support.ports import own_ports
+from tests.support.waiting import wait_until
 from tests.support.wire.signer import Credentials
 
 READY_SECONDS_MAX = 90.0
@@ -96,6 +97,13 @@ class RollingCluster:
     def migrate(self, zapfs: tuple[str, ...] = ZAPFS) -> None:
         """Run `zapfs migrate`."""
         assert run_migration(self.plan.of_kind(GATEWAY)[0], self.plan.logs, zapfs), "zapfs migrate failed"
+
+    def finalize(self) -> None:
+        """Finalize the upgrade through a manager, once every node has reported today's release."""
+        admin = self.cluster.admin(self.plan.of_kind(MANAGER)[0])
+        status = partial(admin.request, "GET", "/v1/upgrade")
+        wait_until(lambda: not status()["obstacles"], describe=status, interval_s=0.5)
+        admin.request("POST", "/v1/upgrade/finalize")
 
     def status(self) -> dict[str, object]:
         """GET /v1/cluster of the first manager that responds."""

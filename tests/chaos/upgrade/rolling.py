@@ -8,7 +8,7 @@ from pathlib import Path
 
 from app.cli.serve.local_cluster import ClusterSize
 from app.cli.serve.role_plan import FILE_HOST, GATEWAY, MANAGER
-from app.core.cluster.state import FORMATS
+from app.core.cluster.state import FORMATS, ROLLBACK_FORMATS
 from app.core.limits import FORMATS_SETTLE_SECONDS
 from tests.chaos.upgrade.clients import Application, Figures, Load, client_of
 from tests.chaos.upgrade.cluster import RollingCluster
@@ -94,13 +94,17 @@ def _replace(cluster: RollingCluster, plan: Plan, operator: Operator, tell: Call
     for name in others:
         replace(name)
     if set(chosen) == set(cluster.names()):
-        _wait_for_formats(cluster)
-        tell(f"all nodes read formats of level {FORMATS}")
+        _wait_for_formats(cluster, ROLLBACK_FORMATS)
+        tell(f"formats of level {ROLLBACK_FORMATS} are written")
+        operate()
+        cluster.finalize()
+        _wait_for_formats(cluster, FORMATS)
+        tell(f"the upgrade is finalized, at level {FORMATS}")
         operate()
 
 
-def _wait_for_formats(cluster: RollingCluster) -> None:
+def _wait_for_formats(cluster: RollingCluster, level: int) -> None:
     deadline = time.monotonic() + RAISED_SECONDS_MAX
-    while cluster.status()["formats"] != FORMATS:
-        assert time.monotonic() < deadline, f"formats are not raised: {cluster.status()}"
+    while cluster.status()["formats"] != level:
+        assert time.monotonic() < deadline, f"the formats are not of level {level}: {cluster.status()}"
         time.sleep(0.5)
