@@ -25,7 +25,8 @@ class Trial:
 
     @classmethod
     def of_checkout(cls, checkout: Path, root: Path) -> "Trial":
-        """Includes uncommitted changes."""
+        """Includes uncommitted changes, and the history, from which tests take earlier releases."""
+        subprocess.run(["git", "clone", "--quiet", "--shared", "--no-checkout", checkout, root], check=True)
         listing = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
         for name in subprocess.check_output(listing, cwd=checkout, text=True).split("\0"):
             if (checkout / name).is_file():
