@@ -39,29 +39,25 @@ def play(scenario: Callable[[Path], None]) -> None:
     subprocess.run(["rm", "-r", root], check=True)  # kept after a failure
 
 
+def run_in_namespace(module: str, **variables: str) -> int | None:
+    """Run this command again with its own network and mounts, and return its exit code. None if it has them."""
+    if _IN_NAMESPACE in os.environ:
+        return None
+    isolated = "unshare", "--net", "--mount", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"
+    environment = os.environ | {_IN_NAMESPACE: "1", "PATH": PATH, **variables}
+    return subprocess.run(
+        [*isolated, sys.executable, "-m", module, *sys.argv[1:]], env=environment, check=False
+    ).returncode
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--victim", action="append", choices=("joiner", "cluster", "none"))
     parser.add_argument("--scenario", action="append", choices=SCENARIOS)
     parser.add_argument("--defaults", action="store_true", help="use the default timers and sizes")
     given = parser.parse_args()
-    if _IN_NAMESPACE not in os.environ:
-        script = 'ip link set lo up && exec "$@"'
-        environment = {_IN_NAMESPACE: "1", "PATH": PATH, DEFAULTS_VARIABLE: "1" if given.defaults else ""}
-        command = [
-            "unshare",
-            "--net",
-            "--mount",
-            "sh",
-            "-c",
-            script,
-            "sh",
-            sys.executable,
-            "-m",
-            __spec__.name,
-            *sys.argv[1:],
-        ]
-        return subprocess.run(command, env=os.environ | environment, check=False).returncode
+    if (code := run_in_namespace(__spec__.name, **{DEFAULTS_VARIABLE: "1" if given.defaults else ""})) is not None:
+        return code
     for name in given.scenario or SCENARIOS:
         say(f"scenario: {name}")
         if name == "joins":

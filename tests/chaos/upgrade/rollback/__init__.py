@@ -1,0 +1,1 @@
+"""Upgrades from the latest release, rolls back, upgrades again and finalizes."""
