@@ -63,6 +63,9 @@ def split_in_c(head: bytes, limits: WireLimits) -> SplitHead:
         raise BadRequest(431, "The request has too many header fields.") from None
     except gunicorn_h1c.InvalidHTTPVersion:
         raise BadRequest(*_UNSUPPORTED) from None
+    except (gunicorn_h1c.InvalidHeader, gunicorn_h1c.UnsupportedTransferCoding):
+        # It also judges the framing of the body. request.py does that for both parsers, with the status of each case.
+        return split_in_python(head, limits)
     except (IncompleteError, ValueError):
         # IncompleteError although the end was found: the head starts with an empty line, for example.
         raise BadRequest(*_MALFORMED) from None
