@@ -19,6 +19,7 @@ FOLIO_BYTES_MAX: Final = mmap.PAGESIZE * mmap.PAGESIZE // 8
 _EVICTED_BYTES_MAX: Final = 2 << 20  # a larger folio counts as in use; with 64 KiB pages, a huge page has 512 MiB
 _NOWAIT: int = getattr(os, "RWF_NOWAIT", 8)  # a Python built for old systems lacks it
 _TMPFS_MAGIC: Final = 0x01021994
+_OVERLAYFS_MAGIC: Final = 0x794C7630
 _MAP_FAILED: Final = ctypes.c_void_p(-1).value
 _CACHESTAT: Final = 451  # the number of the system call, on x86-64 and arm64
 _LOWEST_BIT: Final = bytes(value & 1 for value in range(256))
@@ -134,7 +135,7 @@ def _mincore(fd: int, offset: int, length: int) -> bool | None:
 
 
 def read_without_waiting(fd: int, offset: int, length: int) -> bytearray | None:
-    """Bytes of a file if all of them are in the page cache. None also where RWF_NOWAIT is not supported."""
+    """Bytes of a file if all of them are in the page cache. None also if the kernel does not say."""
     data = bytearray(length)
     return data if fill_without_waiting(fd, offset, data) else None
 
@@ -164,7 +165,7 @@ def read_direct(fd: int, offset: int, room: memoryview) -> int:
 
 
 def is_evicted(fd: int, offset: int) -> bool:
-    """Whether the kernel says that a byte is not in the page cache. Without RWF_NOWAIT, it does not say."""
+    """Whether the kernel says that a byte is not in the page cache. Some file systems do not say."""
     return _read_error(fd, offset) == errno.EAGAIN
 
 
@@ -178,6 +179,23 @@ def _read_error(fd: int, offset: int) -> int | None:
 
 
 def _read_cached(fd: int, offset: int, buffer: bytearray | memoryview) -> int:
+    """Raises OSError, with EAGAIN if the bytes are not cached.
+
+    overlayfs rejects RWF_NOWAIT, although it reads from the page cache of a local file system, so mincore(2) is asked.
+    A network file system could wait for its server even then.
+    """
+    try:
+        return _read_with_nowait(fd, offset, buffer)
+    except OSError as error:
+        is_overlay = error.errno == errno.EOPNOTSUPP and file_system_magic(fd) == _OVERLAYFS_MAGIC
+        if not is_overlay or _mincore(fd, _BEYOND_ANY_FILE, 1) is not False:  # it is denied, or reports all pages
+            raise
+    if not is_resident(fd, offset, len(buffer)):
+        raise OSError(errno.EAGAIN, os.strerror(errno.EAGAIN))
+    return os.preadv(fd, [buffer], offset)
+
+
+def _read_with_nowait(fd: int, offset: int, buffer: bytearray | memoryview) -> int:
     """preadv2(2) with RWF_NOWAIT. Raises OSError."""
     try:
         return os.preadv(fd, [buffer], offset, _NOWAIT)

@@ -6,7 +6,6 @@ import os
 import time
 from contextlib import ExitStack
 from mmap import PAGESIZE
-from unittest.mock import Mock
 
 import pytest
 
@@ -243,12 +242,65 @@ def test_without_cachestat_another_probe_is_chosen(disk, monkeypatch, mincore):
     if mincore:
         monkeypatch.setattr(page_cache._libc, "mincore", mincore)
     os.pread(disk.fd, 1, 0)
-    expected = page_cache._are_samples_readable if mincore else page_cache.is_resident
-    assert page_cache.find_cache_probe(disk.fd) is expected
+    last_resort = page_cache._are_samples_readable if has_nowait(disk.fd) else None
+    assert page_cache.find_cache_probe(disk.fd) is (last_resort if mincore else page_cache.is_resident)
+
+
+def has_nowait(fd):
+    """overlayfs has not."""
+    try:
+        page_cache._read_with_nowait(fd, 0, bytearray(1))
+    except OSError as error:
+        return error.errno != errno.EOPNOTSUPP
+    return True
+
+
+def reject_flags(monkeypatch, error):
+    """Returns the offsets of the reads without flags, which may wait for the disk."""
+    preadv = os.preadv
+    offsets = []
+
+    def read(fd, buffers, offset, flags=0):
+        if flags:
+            raise error()
+        offsets.append(offset)
+        return preadv(fd, buffers, offset)
+
+    monkeypatch.setattr(os, "preadv", read)
+    return offsets
+
+
+@pytest.fixture
+def waiting_reads(disk, monkeypatch):
+    """As on overlayfs."""
+    monkeypatch.setattr(page_cache, "file_system_magic", lambda fd: page_cache._OVERLAYFS_MAGIC)
+    return reject_flags(monkeypatch, lambda: OSError(errno.EOPNOTSUPP, "Operation not supported"))
+
+
+def test_on_overlayfs_only_cached_bytes_are_read_without_a_thread(disk, waiting_reads):
+    assert page_cache.read_without_waiting(disk.fd, 100, 5_000) is None
+    assert waiting_reads == []
+    cached = os.pread(disk.fd, 5_000, 100)
+    assert page_cache.read_without_waiting(disk.fd, 100, 5_000) == cached
+
+
+@pytest.mark.parametrize("mincore", [lambda *_: -1, claim_all_pages], ids=["is denied", "lies"])
+def test_on_overlayfs_nothing_is_read_without_a_thread_unless_mincore_works(disk, waiting_reads, monkeypatch, mincore):
+    monkeypatch.setattr(page_cache._libc, "mincore", mincore)
+    assert page_cache.read_without_waiting(disk.fd, 100, 5_000) is None
+    assert not page_cache.is_evicted(disk.fd, 100)
+    assert waiting_reads == []
+
+
+def test_on_a_network_file_system_even_cached_bytes_need_a_thread(disk, waiting_reads, monkeypatch):
+    monkeypatch.setattr(page_cache, "file_system_magic", lambda fd: 0x6969)  # NFS
+    os.pread(disk.fd, 5_000, 100)
+    assert page_cache.read_without_waiting(disk.fd, 100, 5_000) is None
+    assert waiting_reads == []
 
 
 def test_python_without_preadv2_reads_the_cache_without_waiting(disk, monkeypatch):
-    monkeypatch.setattr(os, "preadv", Mock(side_effect=NotImplementedError))
+    reject_flags(monkeypatch, NotImplementedError)
     cached = os.pread(disk.fd, 5_000, 100)
     assert page_cache.read_without_waiting(disk.fd, 100, 5_000) == cached
     assert page_cache.read_without_waiting(disk.fd, 1 << 40, 1) is None
