@@ -404,7 +404,9 @@ groups:
           runbook_url: docs/reference/monitoring.md#a-machine-needs-attention
 
       - alert: ZapfsCertificateExpires
-        expr: zapfs_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        expr: >-
+          zapfs_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+          unless zapfs_tls_certificate_expiry_timestamp_seconds - time() > zapfs_tls_certificate_lifetime_seconds / 6
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.certificate }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"

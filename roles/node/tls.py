@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from app.config.settings import Settings
 from app.core.health import codes
 from app.core.health.conditions import Condition
-from app.core.limits import CERTIFICATE_WARNING_INTERVAL_SECONDS, CERTIFICATE_WARNING_SECONDS
+from app.core.limits import CERTIFICATE_WARNING_INTERVAL_SECONDS
 from app.operations.node.data_dir import InvalidSetting
 from roles.node import inherited_config
 
@@ -35,6 +35,7 @@ _LISTENERS: Final[Mapping[str, str]] = {
 """Process -> its name in tls_listeners. The blob port has its own setting, node_tls."""
 _RENEWAL_SECONDS_MAX: Final = 60  # between the writes of a certificate and of its key
 _EXPIRES: Final = "zapfs_tls_certificate_expiry_timestamp_seconds"
+_LIFETIME: Final = "zapfs_tls_certificate_lifetime_seconds"
 
 
 def is_encrypted(settings: Settings, listener: str) -> bool:
@@ -96,7 +97,7 @@ class CertificateWatch:
         self._changed = changed
         self._logs = role not in inherited_config.MULTI_WORKER_ROLES
         self._usable_at = monotonic()
-        self._warned = time()  # the start has printed the warnings
+        self._warned = time() if any(self._certificates.warnings(time())) else 0.0  # the start has printed them
         self.step()  # a worker that replaces another has the certificates of the first start
 
     def step(self) -> None:
@@ -110,18 +111,17 @@ class CertificateWatch:
             self._usable_at = monotonic()
         now = time()
         if self._logs and now - self._warned >= CERTIFICATE_WARNING_INTERVAL_SECONDS:
-            self._warned = now
             for text in self._certificates.warnings(now):
+                self._warned = now
                 self._log.write("warning", "certificate needs attention", reason=text)
 
     def conditions(self) -> Iterator[Condition]:
-        """A short-lived certificate is reported only in the last sixth of its life, when its renewal is overdue."""
+        """Certificates that are not valid or expire soon, and changed files that cannot be used."""
         now = time()
         for certificate in self._certificates.certificates:
-            notice_s = min(CERTIFICATE_WARNING_SECONDS, (certificate.expires - certificate.begins) / 6)
             if not certificate.begins <= now < certificate.expires:
                 yield codes.CERTIFICATE_EXPIRED(certificate.warning(now))
-            elif now >= certificate.expires - notice_s:
+            elif certificate.expires_soon(now):
                 yield codes.CERTIFICATE_EXPIRING(certificate.warning(now))
         if (errors := self._certificates.errors) and monotonic() - self._usable_at > _RENEWAL_SECONDS_MAX:
             yield codes.CERTIFICATE_UNUSABLE(f"{errors[0]}; the previous certificate stays in use until the next start")
@@ -135,10 +135,16 @@ class CertificateWatch:
 
 
 def gauges(settings: Settings) -> "dict[str, tuple[str, float | Mapping[Labels, float]]]":
-    """When the certificates in use expire; empty without any."""
+    """When the certificates in use expire, and their lifetimes; empty without any."""
     if not settings.tls_certificates:
         return {}
-    values: dict[Labels, float] = {
-        (("certificate", str(one.files.certificate)),): one.expires for one in certificates(settings).certificates
+    expiries: dict[Labels, float] = {}
+    lifetimes: dict[Labels, float] = {}
+    for certificate in certificates(settings).certificates:
+        labels = (("certificate", str(certificate.files.certificate)),)
+        expiries[labels] = certificate.expires
+        lifetimes[labels] = certificate.lifetime_s
+    return {
+        _EXPIRES: ("Expiry time of a certificate in use, in seconds since the epoch.", expiries),
+        _LIFETIME: ("Time from the start of a certificate's validity to its expiry, in seconds.", lifetimes),
     }
-    return {_EXPIRES: ("Expiry time of a certificate in use, in seconds since the epoch.", values)}

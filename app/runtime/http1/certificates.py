@@ -61,6 +61,14 @@ class Certificate:
     leaf: str
     context: SSLContext
 
+    @property
+    def lifetime_s(self) -> float:
+        return self.expires - self.begins
+
+    def expires_soon(self, now: float) -> bool:
+        """A short-lived certificate does so only in the last sixth of its life, when its renewal is overdue."""
+        return now >= self.expires - min(CERTIFICATE_WARNING_SECONDS, self.lifetime_s / 6)
+
     def warning(self, now: float) -> str:
         """Why clients refuse this certificate, or soon will; "" for none."""
         if not self.names:
@@ -69,7 +77,7 @@ class Certificate:
             return f"{self.files.certificate} is not valid before {_utc(self.begins)}"
         if now >= self.expires:
             return f"{self.files.certificate} expired on {_utc(self.expires)}, so clients reject it; renew it"
-        if now >= self.expires - CERTIFICATE_WARNING_SECONDS:
+        if self.expires_soon(now):
             return f"{self.files.certificate} expires on {_utc(self.expires)}; renew it"
         return ""
 

@@ -37,6 +37,14 @@ def condition(code: str, minute: int) -> Case:
     return Case(minute, {series: f"1+0x{minute}"}, {series: f"1+0x{minute - 1} stale"})
 
 
+def certificate(lifetime_days: int, days_left: int) -> dict[str, str]:
+    """It has so many days left shortly before minute 60."""
+    return {
+        "zapfs_tls_certificate_expiry_timestamp_seconds": f"{days_left * 86400 + 3570}+0x70",
+        "zapfs_tls_certificate_lifetime_seconds": f"{lifetime_days * 86400}+0x70",
+    }
+
+
 def requests(failed: int, refused: int) -> dict[str, str]:
     """1,000 requests a minute, of which so many return 5xx, and so many of these by a rate limit."""
     return {
@@ -170,6 +178,8 @@ CASES: Mapping[str, Case] = {
         {"zapfs_tls_certificate_expiry_timestamp_seconds": f"{14 * 86400 + 3570}+0x70"},
         {"zapfs_tls_certificate_expiry_timestamp_seconds": f"{15 * 86400}+0x70"},
     ),
+    "ZapfsCertificateExpires with a lifetime of 90 days": Case(60, certificate(90, 14), certificate(90, 15)),
+    "ZapfsCertificateExpires with a lifetime of 6 days": Case(60, certificate(6, 1), certificate(6, 2)),
     "ZapfsManagersUnreachable": Case(
         6, {"zapfs_control_unconfirmed_seconds": "0+60x9"}, {"zapfs_control_unconfirmed_seconds": "0+60x5 0"}
     ),

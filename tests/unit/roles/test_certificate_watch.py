@@ -74,6 +74,20 @@ def test_a_certificate_that_expires_soon_is_warned_of_once_a_day(authority, tmp_
     assert CERTIFICATE_WARNING_INTERVAL_SECONDS == 24 * 3600
 
 
+def test_a_six_day_certificate_is_warned_of_only_when_its_last_day_begins(authority, tmp_path, monkeypatch):
+    files = authority.write(tmp_path, "server", "localhost", days=(-0.5, 5.5))
+    settings = Settings(tls_certificates=(str(files[0]),), tls_keys=(str(files[1]),))
+    assert list(tls.check_certificates(settings)) == []
+    assert list(tls.gauges(settings)["zapfs_tls_certificate_lifetime_seconds"][1].values()) == [6 * 86400]
+    watch, lines, _ = watched(files)
+    now = tls.time()
+    for hours in range(110):
+        assert lines == []
+        monkeypatch.setattr(tls, "time", lambda hours=hours: now + hours * 3600 - 60)
+        watch.step()
+    assert [(level, event) for level, event, _ in lines] == [("warning", "certificate needs attention")]
+
+
 @pytest.mark.parametrize("days", [(-1, 30), (-9, -1)])
 def test_only_own_certificate_is_trusted_regardless_of_name_and_expiry(authority, tmp_path, days):
     files = authority.write(tmp_path, "server", "s3.example.com", days=days)

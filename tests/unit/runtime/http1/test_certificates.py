@@ -135,7 +135,8 @@ def test_one_file_may_hold_certificate_chain_and_key(authority, tmp_path, line_e
     ("days", "names", "warning"),
     [
         ((-1, 15), ["localhost"], ""),
-        ((-1, 13), ["localhost"], "expires on"),
+        ((-77, 13), ["localhost"], "expires on"),
+        ((-5.5, 0.5), ["localhost"], "expires on"),
         ((-9, -1), ["localhost"], "expired on"),
         ((1, 30), ["localhost"], "is not valid before"),
         ((-1, 30), [], "has no subjectAltName"),
