@@ -26,7 +26,7 @@ PROCESSORS: Final = {"amd64": "x86_64", "arm64": "aarch64"}
 _PYTHON: Final = "python3.11"
 _RUNTIME: Final = (f"{_PYTHON}-minimal", f"lib{_PYTHON}-minimal", f"lib{_PYTHON}-stdlib", f"lib{_PYTHON}-dev")
 _GLIBC_MINOR: Final = 36
-_SITE: Final = "lib/python3/dist-packages"
+SITE: Final = "lib/python3/dist-packages"
 _EXTRAS: Final = "amqp,c-parser,kafka,nats,redis"
 _WITHOUT_WHEELS: Final = ("gunicorn_h1c", "nkeys", "pysyncobj")
 _UNUSED: Final = ("sitecustomize.py", "EXTERNALLY-MANAGED", "config-*", "test", "curses", "dbm")
@@ -130,7 +130,7 @@ class PackageBuild:
         [own] = wheels.glob("zapfs-*")
         systems = ["linux", "manylinux2014", *(f"manylinux_2_{minor}" for minor in range(17, _GLIBC_MINOR + 1))]
         platforms = [f"--platform={system}_{PROCESSORS[self.architecture]}" for system in reversed(systems)]
-        site = self.payload / _SITE
+        site = self.payload / SITE
         choice = ("--only-binary=:all:", *platforms, "--find-links", wheels, "--constraint=requirements.txt")
         run(*pip, "install", "--root-user-action=ignore", "--no-compile", "-t", site, *choice, f"{own}[{_EXTRAS}]")
         (site / "share/zapfs").rename(self.payload / "share/zapfs")
@@ -200,7 +200,7 @@ class PackageBuild:
 
     def libraries(self) -> list[str]:
         """NAME==VERSION of each included Python library."""
-        return ["==".join(path.stem.split("-")) for path in (self.payload / _SITE).glob("*.dist-info")]
+        return ["==".join(path.stem.split("-")) for path in (self.payload / SITE).glob("*.dist-info")]
 
 
 def required_packages(payload: Path) -> Iterator[str]:

@@ -11,9 +11,10 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
-from deploy.deb import PROCESSORS, ROOT, build_packages, project_version, run
+from deploy import tls_libraries
+from deploy.deb import PROCESSORS, ROOT, SITE, build_packages, project_version, run
 
-IMAGES: Final = {"zapfs": "zapfs", "minio": "zapfs-minio", "database": "zapfs-database"}
+IMAGES: Final = {"zapfs": "zapfs", "minio": "zapfs-minio", "database": "zapfs-database", "node": "zapfs-node"}
 """By the Dockerfile's target."""
 ARCHITECTURES: Final = {processor: name for name, processor in PROCESSORS.items()}
 """The names of images, by those of the kernel."""
@@ -21,9 +22,9 @@ _LIST_PYTHON: Final = "import importlib.metadata as m; print(*(f'{d.name}=={d.ve
 
 
 def write_bill(out: Path, name: str, version: str, packages: dict[str, Iterable[str]]) -> None:
-    """Write a CycloneDX bill of materials. `packages`: NAME==VERSION, by the type of their package URLs."""
+    """Write a CycloneDX bill of materials. `packages`: NAME==VERSION or NAME, by the type of their package URLs."""
     components = [
-        {"type": "library", "name": package, "version": pin, "purl": f"pkg:{kind}/{quote(package)}@{quote(pin, ':')}"}
+        _component(kind, package, pin)
         for kind, pins in packages.items()
         for package, _, pin in sorted({each.lower().replace("_", "-").partition("==") for each in pins})
     ]
@@ -37,6 +38,13 @@ def write_bill(out: Path, name: str, version: str, packages: dict[str, Iterable[
     (out / f"{name}-{version}.cdx.json").write_text(json.dumps(bill, indent=1) + "\n")
 
 
+def _component(kind: str, name: str, version: str) -> dict[str, str]:
+    component = {"type": "library", "name": name, "purl": f"pkg:{kind}/{quote(name)}"}
+    if version:
+        component |= {"version": version, "purl": f"{component['purl']}@{quote(version, ':')}"}
+    return component
+
+
 def build_package(out: Path, version: str) -> None:
     """The wheel and the source archive."""
     run(sys.executable, "-m", "hatchling", "build", "--directory", out)
@@ -47,7 +55,11 @@ def build_package(out: Path, version: str) -> None:
 def build_debian_packages(out: Path, version: str) -> None:
     """For both architectures. A bill lists what a package includes, and not what it depends on."""
     for build, _ in build_packages(out, sorted(PROCESSORS)):
-        included = {"pypi": build.libraries(), "deb/debian": [f"python3.11=={build.python_version}"]}
+        included: dict[str, Iterable[str]] = {
+            "pypi": build.libraries(),
+            "deb/debian": [f"python3.11=={build.python_version}"],
+            "generic": tls_libraries.find(build.payload / SITE),
+        }
         write_bill(out, f"zapfs-deb-{build.architecture}", version, included)
 
 
@@ -69,9 +81,11 @@ def build_images(out: Path, version: str, engine: str, options: list[str], forei
         machine = run(*inside, "dpkg", tag, "--print-architecture").strip()
         if foreign and machine != foreign:
             sys.exit(f"make: {tag} was built for {machine}, not for {foreign}. Use a base image that has both")
-        python = run(*inside, "/opt/zapfs/.venv/bin/python", tag, "-c", _LIST_PYTHON)
+        python = (*inside, "/opt/zapfs/.venv/bin/python", tag, "-c")
+        pypi = run(*python, _LIST_PYTHON)
+        tls = run(*python, Path(tls_libraries.__file__).read_text())
         debian = run(*inside, "dpkg-query", tag, "--show", "--showformat=${Package}==${Version} ")
-        write_bill(out, stem, version, {"pypi": python.split(), "deb/debian": debian.split()})
+        write_bill(out, stem, version, {"pypi": pypi.split(), "deb/debian": debian.split(), "generic": tls.split()})
 
 
 def write_checksums(out: Path) -> None:

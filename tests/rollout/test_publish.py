@@ -65,7 +65,7 @@ def test_images_of_both_architectures_and_the_chart_can_be_pulled(engine: Engine
     *wanted, last = [(name, architecture) for name in dist.IMAGES.values() for architecture in ("amd64", "arm64")]
     for name, architecture in wanted:
         save_image(engine, tmp_path, name, architecture)
-    assert "zapfs-database is not built for amd64 and arm64" in publish(engine, tmp_path)
+    assert f"{last[0]} is not built for amd64 and arm64" in publish(engine, tmp_path)
     assert json.loads(engine.call("curl", "-s", f"http://{REGISTRY}/v2/_catalog")) == {"repositories": []}
 
     save_image(engine, tmp_path, *last)
