@@ -31,8 +31,14 @@ class DebianArchive:
         }
         if architecture:
             options |= {"APT::Architecture": architecture, "APT::Architectures": architecture}
-        self._apt = ["apt-get", "-qq", *(f"--option={name}={value}" for name, value in options.items())]
+        self._options = [f"--option={name}={value}" for name, value in options.items()]
+        self._apt = ["apt-get", "-qq", *self._options]
         self._run(*self._apt, "update", "--error-on=any")
+
+    def version(self, package: str) -> str:
+        """The one that apt would install."""
+        record = self._run("apt-cache", *self._options, "show", "--no-all-versions", package)
+        return record.partition("\nVersion: ")[2].split()[0]
 
     def unpack(self, packages: Sequence[str], root: Path, *, with_dependencies: bool = False) -> dict[str, str]:
         """Extract packages into `root`, and return their versions by name."""

@@ -58,7 +58,9 @@ def test_the_source_archive_omits_the_secrets_of_a_compose_cluster(tmp_path):
 @pytest.mark.system
 def test_the_workflow_passes_actionlint():
     program = fetch_from_conda_forge("actionlint ==1.7.12") / "bin/actionlint"
-    done = subprocess.run([program, ".github/workflows/ci.yml"], cwd=ROOT, capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        [program, *ROOT.glob(".github/workflows/*")], cwd=ROOT, capture_output=True, text=True, check=False
+    )
     assert (done.returncode, done.stdout + done.stderr) == (0, "")
 
 
