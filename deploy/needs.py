@@ -66,6 +66,7 @@ SYSTEM_TESTS: Final[Mapping[str, Callable[[], bool]]] = {
     "galera-4": lambda: Path("/usr/lib/galera/libgalera_smm.so").exists(),
     "mariadb-backup": _program("mariadb-backup"),
     "socat": _program("socat"),
+    "procps": _program("ps"),  # a dependency of mariadb-server, whose scripts are only extracted
     "openssl": _program("openssl"),
     "iproute2": _program("ss"),
     "iptables": _program("iptables"),  # links that lose packets
@@ -129,6 +130,13 @@ ROLLOUT: Final[Mapping[str, Callable[[], bool]]] = {
 KUBERNETES: Final[Mapping[str, Callable[[], bool]]] = {
     **{package: ROLLOUT[package] for package in ("debootstrap", "iproute2", "podman", "runc", "iptables")},
     "procps": _program("pgrep"),
+}
+
+WORKFLOW: Final[Mapping[str, Callable[[], bool]]] = {
+    **{package: ROLLOUT[package] for package in ("debootstrap", "docker-registry", "podman", "runc")},
+    **{package: SYSTEM_TESTS[package] for package in ("e2fsprogs", "git")},
+    "catatonit": _program("catatonit"),  # for `podman run --init`
+    "qemu-user-static": _program("qemu-aarch64-static"),
 }
 
 BROKERS: Final[Mapping[str, Callable[[], bool]]] = {
@@ -223,7 +231,7 @@ def _can_install() -> bool:
 def main(what: list[str]) -> int:
     """Check or install the system packages for a make target.
 
-    `what`: run, compiler, deb, deb-cross, test-system, rollout, kubernetes, brokers, providers, zfs.
+    `what`: run, compiler, deb, deb-cross, test-system, rollout, kubernetes, workflow, brokers, providers, zfs.
     Returns 0 once everything is installed.
     """
     if _VERSION not in PYTHONS:
@@ -237,6 +245,7 @@ def main(what: list[str]) -> int:
         "test-system": SYSTEM_TESTS,
         "rollout": ROLLOUT,
         "kubernetes": KUBERNETES,
+        "workflow": WORKFLOW,
         "brokers": BROKERS,
         "providers": PROVIDERS,
         "zfs": ZFS,
