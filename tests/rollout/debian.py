@@ -8,8 +8,18 @@ import sys
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from deploy.deb import PROCESSORS
+
 SUITES: Final = {12: "bookworm", 13: "trixie"}
 _BASE: Final = "systemd,systemd-sysv,dbus,libpam-systemd,openssh-server,sudo,iproute2,ca-certificates,procps,curl"
+
+_EMULATING: Final = """\
+formats=/proc/sys/fs/binfmt_misc
+mount -t binfmt_misc binfmt_misc $formats
+sed "s/^:[^:]*/:zapfs-$$/" "/usr/lib/binfmt.d/qemu-$0.conf" >$formats/register
+trap 'echo -1 >$formats/zapfs-$$' EXIT
+"$@"
+"""
 
 
 class System(NamedTuple):
@@ -18,6 +28,7 @@ class System(NamedTuple):
     release: int
     packages: str  # separated by commas
     services: tuple[str, ...] = ()  # installed, and not running on a new host
+    foreign: str = ""  # the architecture, if it is not this machine's; needs qemu-user-static
 
 
 FRESH_12: Final = System(12, f"{_BASE},nftables,needrestart", ("nftables",))
@@ -31,6 +42,8 @@ PREPARED: Final = System(
     ("mariadb.service", "mariadb.socket", "haproxy", "keepalived", "nginx", "nftables"),
 )
 """With the packages that the playbooks install, because hosts under test have no route to a registry."""
+MINIMAL_12: Final = System(12, "apt")
+"""The packages of the image debian:12."""
 
 
 def cache_directory() -> Path:
@@ -43,7 +56,8 @@ def root(system: System = PREPARED) -> Path:
     if ready and system == PREPARED:
         return Path(ready).resolve(strict=True)
     # A changed package list gets a new root.
-    made = cache_directory() / f"debian-{system.release}-{hashlib.sha256(system.packages.encode()).hexdigest()[:12]}"
+    digest = hashlib.sha256((system.packages + system.foreign).encode()).hexdigest()
+    made = cache_directory() / f"debian-{system.release}-{digest[:12]}"
     if not made.exists():
         _make(system, made)
     return made
@@ -55,6 +69,9 @@ def _make(system: System, made: Path) -> None:
     part = made.with_suffix(f".{os.getpid()}")
     made.parent.mkdir(parents=True, exist_ok=True)
     command = ["debootstrap", "--variant=minbase", f"--include={system.packages}", SUITES[system.release], str(part)]
+    if system.foreign:
+        command.insert(1, f"--arch={system.foreign}")
+        command = ["unshare", "--mount", "sh", "-ec", _EMULATING, PROCESSORS[system.foreign], *command]
     try:
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         if done.returncode != 0:

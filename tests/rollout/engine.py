@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 from tests.rollout import debian
 from tests.rollout.hosts import Run
@@ -55,16 +56,23 @@ network_config_dir = "{0}/networks"
 """
 
 
+class Place(NamedTuple):
+    """For an engine whose containers use this machine's network."""
+
+    folder: Path
+    inside: tuple[str, ...] = ()
+
+
 class Engine:
     """podman with its own storage below the run's folder."""
 
-    def __init__(self, run: Run) -> None:
+    def __init__(self, run: Run | Place) -> None:
         self._run = run
         self.folder = run.folder / "engine"
         self.folder.mkdir()
         (self.folder / "storage.conf").write_text(STORAGE.format(self.folder))
         (self.folder / "containers.conf").write_text(CONTAINERS.format(self.folder))
-        self._environment = os.environ | {
+        self.environment = os.environ | {
             "CONTAINERS_STORAGE_CONF": str(self.folder / "storage.conf"),
             "CONTAINERS_CONF": str(self.folder / "containers.conf"),
             "ZAPFS_IMAGE": "localhost/zapfs",
@@ -80,7 +88,7 @@ class Engine:
         """Everything that a command says. `inside`: it runs in the containers' network, which has no way out."""
         words = [str(word) for word in (*(self._run.inside if inside else ()), *command)]
         done = subprocess.run(
-            words, env=self._environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False
+            words, env=self.environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False
         )
         assert not check or done.returncode == 0, f"{words} ended with {done.returncode}: {done.stdout[-4000:]}"
         return done.stdout
@@ -93,7 +101,7 @@ class Engine:
         return self.call(BIN / "aws", "s3", *words)
 
     def sign_as(self, access_key: str, secret_key: str) -> None:
-        self._environment |= {"AWS_ACCESS_KEY_ID": access_key, "AWS_SECRET_ACCESS_KEY": secret_key}
+        self.environment |= {"AWS_ACCESS_KEY_ID": access_key, "AWS_SECRET_ACCESS_KEY": secret_key}
 
     def build(self, **images: str) -> None:
         """The images by target, on a base that trusts what this machine trusts, and one with the other programs."""
@@ -126,7 +134,7 @@ class Engine:
         program = next(fetch_from_conda_forge("docker-compose ==5.5.1").rglob("docker-compose"))
         socket = self.folder / "api.sock"
         serve = [*self._run.inside, "podman", "system", "service", "--time=0", f"unix://{socket}"]
-        with subprocess.Popen(serve, env=self._environment) as service:
+        with subprocess.Popen(serve, env=self.environment) as service:
             try:
                 until(socket.exists, "podman does not serve its API")
                 yield partial(self.call, "env", f"DOCKER_HOST=unix://{socket}", program, "-f", file)
