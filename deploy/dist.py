@@ -3,7 +3,6 @@
 import argparse
 import hashlib
 import json
-import platform
 import shutil
 import sys
 from collections.abc import Iterable
@@ -12,12 +11,10 @@ from typing import Final
 from urllib.parse import quote
 
 from deploy import tls_libraries
-from deploy.deb import PROCESSORS, ROOT, SITE, build_packages, project_version, run
+from deploy.deb import PROCESSORS, ROOT, SITE, build_packages, native_architecture, project_version, run
 
 IMAGES: Final = {"zapfs": "zapfs", "minio": "zapfs-minio", "database": "zapfs-database", "node": "zapfs-node"}
 """By the Dockerfile's target."""
-ARCHITECTURES: Final = {processor: name for name, processor in PROCESSORS.items()}
-"""The names of images, by those of the kernel."""
 _LIST_PYTHON: Final = "import importlib.metadata as m; print(*(f'{d.name}=={d.version}' for d in m.distributions()))"
 
 
@@ -70,17 +67,18 @@ def build_images(out: Path, version: str, engine: str, options: list[str], forei
     """
     if Path(engine).name == "podman":
         options = ["--format=docker", "--ignorefile=deploy/docker/Dockerfile.dockerignore", *options]
-    chosen = [f"--platform=linux/{foreign}"] if foreign else []
+    architecture = foreign or native_architecture()
+    chosen = f"--platform=linux/{architecture}"  # without it, podman takes the base image that it pulled last
     for target, name in IMAGES.items():
         tag = f"{name}:{version}"
         stem = f"{name}-image-{foreign}" if foreign else f"{name}-image"
         source = ("--file=deploy/docker/Dockerfile", f"--target={target}", f"--tag={tag}", ".")
-        run(engine, "build", *chosen, *options, *source)
+        run(engine, "build", chosen, *options, *source)
         run(engine, "save", "--output", out / f"{stem}-{version}.tar", tag)
-        inside = (engine, "run", *chosen, "--rm", "--network=none", "--entrypoint")
+        inside = (engine, "run", chosen, "--rm", "--network=none", "--entrypoint")
         machine = run(*inside, "dpkg", tag, "--print-architecture").strip()
-        if foreign and machine != foreign:
-            sys.exit(f"make: {tag} was built for {machine}, not for {foreign}. Use a base image that has both")
+        if machine != architecture:
+            sys.exit(f"make: {tag} was built for {machine}, not for {architecture}. Use a base image that has both")
         python = (*inside, "/opt/zapfs/.venv/bin/python", tag, "-c")
         pypi = run(*python, _LIST_PYTHON)
         tls = run(*python, Path(tls_libraries.__file__).read_text())
@@ -102,7 +100,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, allow_abbrev=False)
     parser.add_argument("--helm", default="helm")
     parser.add_argument("--engine", default=shutil.which("docker") or shutil.which("podman"))
-    parser.add_argument("--also", choices=sorted(ARCHITECTURES.values()), help="a further architecture; needs QEMU")
+    parser.add_argument("--also", choices=sorted(PROCESSORS), help="a further architecture; needs QEMU")
     options, build_options = parser.parse_known_args()
     if not options.engine:
         sys.exit("make: the images cannot be built without Docker or Podman. Install one of them")
@@ -113,7 +111,7 @@ def main() -> None:
     build_package(out, version)
     build_debian_packages(out, version)
     run(options.helm, "package", "deploy/helm/zapfs", "--destination", out)
-    if options.also and options.also != ARCHITECTURES.get(platform.machine()):
+    if options.also and options.also != native_architecture():
         build_images(out, version, options.engine, build_options, options.also)  # first, so that the tags stay native
     build_images(out, version, options.engine, build_options)
     write_checksums(out)

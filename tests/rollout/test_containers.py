@@ -283,7 +283,7 @@ def test_make_dist_builds_every_file_with_its_checksum(engine: Engine) -> None:
     options = ("--engine=podman", "--network=host", "--pull=never", "--build-arg=BASE=localhost/debian")
     engine.call(BIN / "python", ROOT / "deploy/dist.py", "--helm", helm.program(), *options, inside=False)
     out = ROOT / "build/dist"
-    assert engine.call("env", f"--chdir={out}", "sha256sum", "--check", "SHA256SUMS").count(": OK") == 10
+    assert engine.call("env", f"--chdir={out}", "sha256sum", "--check", "SHA256SUMS").count(": OK") == 17
     bill = json.loads(next(out.glob("zapfs-database-image-*.cdx.json")).read_text())
-    assert {"zapfs", "gunicorn-h1c", "galera-4"} <= {each["name"] for each in bill["components"]}
+    assert {"zapfs", "gunicorn-h1c", "galera-4", "aws-lc"} <= {each["name"] for each in bill["components"]}
     shutil.rmtree(out)

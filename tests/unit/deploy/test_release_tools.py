@@ -34,6 +34,15 @@ def test_images_of_another_architecture_are_checked_and_named_after_it(tmp_path,
     assert (tmp_path / "zapfs-image-arm64-1.cdx.json").exists()
 
 
+def test_native_images_are_not_built_on_the_base_image_of_the_other_architecture(tmp_path, monkeypatch):
+    commands = []
+    monkeypatch.setattr(dist, "native_architecture", lambda: "amd64")
+    monkeypatch.setattr(dist, "run", lambda *command: commands.append(command) or "arm64\n")
+    with pytest.raises(SystemExit, match="built for arm64, not for amd64"):
+        dist.build_images(tmp_path, "1", "podman", [])
+    assert "--platform=linux/amd64" in commands[0]
+
+
 @pytest.mark.system
 def test_the_package_has_checksums_and_a_bill_of_materials(tmp_path):
     dist.build_package(tmp_path, "1")
