@@ -61,7 +61,9 @@ class Site(ZonedState):
         self.tasks: dict[str, object] = {}
         self.closers: list = []
         self.apply(PutRoster, Roster(1, (Machine("c", "10.0.0.3", "a", "key", file_host="file-c", is_new=False),)))
-        self.add("aa", 1).boot()
+        for _ in range(2):  # as large as the real disk, which otherwise gets no group on a small file system
+            self.register("a", 1, shutil.disk_usage(root).total)
+        self.add("").boot()
         self.add("").step()
 
     def boot(self) -> None:
