@@ -62,7 +62,7 @@ QUICK_TESTS = tuple(
 _OTHER_TESTS = (
     *(f"tests/{name}/" for name in ("bench", "brokers", "chaos", "console", "faults", "kubernetes", "providers")),
     *(f"tests/{name}/" for name in ("qualify", "rollout", "scale", "sdks", "soak", "sources", "system", "tidy", "zfs")),
-    *("tests/durations.tsv", "tests/gate.txt"),
+    *("tests/workflow/", "tests/durations.tsv", "tests/gate.txt"),
 )
 
 ALL_BUT_CHANGELOG = (*PRODUCT, *PACKAGES, *IMAGES, *CHART, *ANSIBLE, *VITESS, *MANUAL, *CI, *QUICK_TESTS, *_OTHER_TESTS)

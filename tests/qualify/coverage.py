@@ -51,6 +51,7 @@ _BY_FAMILY_OR_NAME = {
     "rollout": _ROLLOUT,
     "rollout/installation": (*_ROLLOUT, *areas.INSTALLATION),
     "kubernetes": (*_HOSTS, *areas.CHART, *areas.IMAGES, *areas.BACKUP, "tests/kubernetes/"),
+    "workflow": (*areas.CI, "deploy/", "tests/workflow/", "tests/rollout/"),
     # Other programs
     "brokers": (*areas.BROKERS, *areas.S3, "roles/jobs/", "tests/brokers/"),
     "providers": (*areas.IDENTITY, *areas.CONSOLE, "roles/admin/", "tests/providers/", "tests/console/"),

@@ -53,7 +53,7 @@ class Suite(NamedTuple):
     @property
     def runs_alone(self) -> bool:
         """Whether its result depends on times that it measures, or it keeps two cores busy by itself."""
-        return self.measures or self.family in ("gate", "kubernetes", "test-system")
+        return self.measures or self.family in ("gate", "kubernetes", "test-system", "workflow")
 
     @property
     def has_containers(self) -> bool:
@@ -168,6 +168,7 @@ def all_suites(s3_tests: str) -> list[Suite]:
         Suite("mariadb-11", f"SKIPS_FAIL=1 {with_mariadb_11} {PYTHON} -m pytest -n 0 {_MEMBER_TESTS}", needs_root=True),
         Suite("chaos", "make chaos SEEDS=5"),
         *(Suite(target, f"make {target}", needs_root=True) for target in ("brokers", "providers", "setups")),
+        _module("workflow", "workflow"),
         Suite("zfs", "make zfs", needs_root=True),
         *_rollouts(),
         *_scales(),

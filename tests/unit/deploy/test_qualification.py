@@ -89,6 +89,8 @@ def test_dating_the_changelog_selects_only_the_gate_and_the_manual():
         ("ansible/site.yml", {"rollout/site"}),
         ("deploy/helm/zapfs/values.yaml", {"kubernetes/upgrade"}),
         ("deploy/debian/control", {"rollout/debian_package", "rollout/server_package"}),
+        (".github/workflows/ci.yml", {"workflow"}),
+        ("deploy/dist.py", {"workflow", "rollout/publish"}),
         ("docs/guide/server.md", {"docs", "rollout/systemd"}),
     ],
 )
