@@ -92,11 +92,7 @@ def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer, j
     kms_keys = KmsKeys(submitter, sealer.seal_material, settings.region, build_key_services(running, cluster.state))
     rollout = Rollout(cluster, cluster, cluster, submitter, monotonic)
     was_leader = partial(cluster.was_leader, settings.node_id)  # as of the last heartbeats that were fetched
-    running.run_every(
-        "rollout",
-        limits.HEARTBEAT_SECONDS,
-        lambda: rollout.step(cluster.state().formats < ROLLBACK_FORMATS and leads()),
-    )
+    running.run_every("rollout", limits.HEARTBEAT_SECONDS, lambda: rollout.step(_has_old_formats(cluster) and leads()))
     nodes = ObservedNodes(cluster)
     running.run_every("health", limits.HEARTBEAT_SECONDS, nodes.refresh).run_now()
     status = ClusterStatus(cluster, nodes, now_ms, rollout.managers, redundancy_file.open_history(running))
@@ -133,6 +129,10 @@ def _admin_api(running: WorkerProcess, cluster: RemoteCluster, sealer: Sealer, j
             *live.common_endpoints(running),
         ],
     )
+
+
+def _has_old_formats(cluster: RemoteCluster) -> bool:
+    return cluster.state().formats < ROLLBACK_FORMATS
 
 
 def _start_health(

@@ -18,7 +18,7 @@ def test_opens_a_file():
     cycle.append(cycle)
     {ending}
 
-def test_freezes_what_is_left():
+def test_freezes_all_objects():
     gc.freeze()
 """
 _OPTION = "def pytest_addoption(parser):\n    parser.addoption('--suite', default='quick')\n"

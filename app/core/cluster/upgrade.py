@@ -16,8 +16,8 @@ WAITING_FEATURES: Final[tuple[str, ...]] = ()
 
 
 class UpgradeStatus(NamedTuple):
-    """`obstacles`: why the upgrade cannot be finalized now. `finalizes_ms`: when it happens by itself, unless
-    an obstacle delays it."""
+    """Whether an upgrade can be undone. `obstacles`: why it cannot be finalized now. `finalizes_ms`: when that happens
+    by itself, unless an obstacle delays it."""
 
     finalized: bool
     held: bool = False

@@ -55,7 +55,7 @@ def _install(tree: Path, *machines: NodeMachine) -> None:
 
 
 class _Scenario:
-    """`cluster` runs the release `old`, whose files are in `old_tree`, at first. `endpoint`: of the balancer."""
+    """The cluster first runs the release `old`, whose files are in `old_tree`. `endpoint`: of the balancer."""
 
     def __init__(
         self, cluster: WrittenCluster, old: Sequence[str], old_tree: Path, contents: Contents, endpoint: str

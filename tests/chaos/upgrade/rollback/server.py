@@ -48,7 +48,7 @@ def _restart(server: Server, program: Sequence[str]) -> None:
 
 
 class _Scenario:
-    """`server` runs the release `old` at first."""
+    """The server first runs the release `old`."""
 
     def __init__(
         self, root: Path, old: Sequence[str], server: Server, contents: Contents, clients: checks.Clients

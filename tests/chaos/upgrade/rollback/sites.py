@@ -22,7 +22,7 @@ _FULL_ACCESS = {"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Acti
 
 
 def run(root: Path, old: Sequence[str], first: str) -> None:
-    """`first`: the role of the site that is upgraded first. It has both roles before the other one follows."""
+    """The site with the role `first` is upgraded first. It has both roles before the other one follows."""
     a = ServerSite(root, "a")
     b = ServerSite(root, "b")
     b.server.environment = {"ZAPFS_DEVICES": ",".join(str(root / f"b-disk{number}") for number in range(4))}
