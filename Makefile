@@ -22,6 +22,8 @@ DIR ?= cluster
 SEED ?= 1
 SEEDS ?= 1
 MYSQL ?= 8.0.33 8.4.2 9.6.0
+override FULL := $(filter-out 0,$(FULL))
+override DRY_RUN := $(filter-out 0,$(DRY_RUN))
 # Without its cache, pip writes nothing outside the checkout and the temporary directory.
 PIP_OPTIONS ?= --disable-pip-version-check --no-cache-dir
 
