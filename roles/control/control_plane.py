@@ -102,6 +102,8 @@ def _restore(
         if state.cluster_id and state.placement.nodes.keys() <= {NODE_ID}:  # a server with disks
             found_layout(submitter)
         standbys, rotation = _standby_states(settings, state), master_key_rotation(submitter, sealer)
+        if any(one.is_finalized for one in (state, *(standby.state for standby in standbys))):
+            finalize(submitter)
         backups = control_state_backups(submitter, sealer, rotation, survivors=lambda: standbys)
         for harm in backups.restore(document, (UNRESTRICTED,), has_data=has_data).harm:
             say(Verbatim.of_lines([f"restore_from: {harm}", *(f"  {name}" for name in harm.examples)]))

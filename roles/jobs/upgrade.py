@@ -1,9 +1,11 @@
 """Starts the finalization of an upgrade, in the agent of a server or gateway."""
 
 from collections.abc import Callable
+from time import monotonic
 from typing import Final
 
 from app.api.admin.upgrade import upgrade_endpoints
+from app.core.cluster.upgrade import ROLLBACK_DAYS
 from app.operations.clock import trusted_date
 from app.operations.node.data_dir import DataDir, tolerating_full_disk
 from app.ports.metadata import MetadataStore
@@ -24,7 +26,8 @@ def start(
     catch_up: Callable[[], object],
 ) -> Component:
     """The process must have its clock guard. `older_nodes`: see Upgrade. `catch_up`: see `upgrade_endpoints`."""
-    upgrade = Upgrade(commands, store, older_nodes, trusted_date)
+    started_s = monotonic()
+    upgrade = Upgrade(commands, store, older_nodes, trusted_date, lambda: int((monotonic() - started_s) * 1000))
     same_release = DataDir(running.config.settings.data_dir).same_release
     is_noted = same_release.exists()
 
@@ -38,7 +41,8 @@ def start(
 
     def step() -> None:
         note_start()
-        upgrade.step()
+        if upgrade.step():
+            running.log.write("info", "upgrade finalized", reason=f"{ROLLBACK_DAYS} days have passed without a hold")
 
     def prepare() -> None:
         catch_up()

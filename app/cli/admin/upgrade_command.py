@@ -53,6 +53,6 @@ UPGRADE: Final = AdminCommand(
     helps={
         "finalize": "allow the new formats now; the previous release then refuses the data for good",
         "hold": "prevent the automatic finalization",
-        "resume": f"end the hold; the upgrade is finalized {ROLLBACK_DAYS} days later",
+        "resume": f"end a hold, and begin the {ROLLBACK_DAYS} days until the automatic finalization again",
     },
 )

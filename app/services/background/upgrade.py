@@ -24,13 +24,17 @@ from app.services.lookups import has_note, read_note
 
 _HOLD_NOTE: Final = f"upgrade/{FINALIZED}/hold"
 _SINCE_NOTE: Final = f"upgrade/{FINALIZED}/since"
+_AFTER_START_MS: Final = (
+    3_600_000  # in which an operator can still hold, if the service was stopped beyond the due time
+)
 _CLOCK_DIFFERENCE_MS: Final = 60_000  # by which another gateway may find the finalization due earlier
 
 
 class Upgrade:
     """For the agent of a server, or of any number of gateways. Methods raise StoreError.
 
-    `older_nodes()`: those that are not known to run this release, as of now."""
+    `older_nodes()`: those that are not known to run this release, as of now. `running_ms()`: for how long this
+    process has run."""
 
     def __init__(
         self,
@@ -38,11 +42,13 @@ class Upgrade:
         store: MetadataStore,
         older_nodes: Callable[[], Releases],
         date: Callable[[], TrustedDate],
+        running_ms: Callable[[], int],
     ) -> None:
         self._commands = commands
         self._store = store
         self._older_nodes = older_nodes
         self._date = date
+        self._running_ms = running_ms
         self._last: UpgradeStatus | None = None
 
     @property
@@ -61,6 +67,8 @@ class Upgrade:
         if any(older.values()) and has_note(self._store, _SINCE_NOTE):
             self.begin_again()
         due_ms = self._due_ms(may_begin=not older)
+        if due_ms is not None and self._running_ms() < _AFTER_START_MS:
+            due_ms = max(due_ms, self._date().now_ms + _AFTER_START_MS - self._running_ms())
         obstacles = tuple(
             f"{name} runs release {release_text(release)}" if release else f"{name} has not reported its release"
             for name, release in older.items()
@@ -68,11 +76,13 @@ class Upgrade:
         self._last = UpgradeStatus(False, is_held, None if is_held else due_ms, obstacles)
         return self._last
 
-    def step(self) -> None:
-        """Finalize if that is due. To be called every few seconds."""
+    def step(self) -> bool:
+        """Finalize if that is due; whether it did. To be called every few seconds."""
         status = self.status()
-        if not status.obstacles and status.finalizes_ms is not None and status.finalizes_ms <= self._date().trusted_ms:
-            finalize(self._commands)
+        if status.obstacles or status.finalizes_ms is None or status.finalizes_ms > self._date().trusted_ms:
+            return False
+        finalize(self._commands)
+        return True
 
     def finalize(self) -> None:
         """Also during a hold. Raises CommandRefused while there are obstacles."""
@@ -140,7 +150,9 @@ def _until(status: UpgradeStatus) -> str:
     if status.held:
         return "until you finalize the upgrade, which is on hold"
     if status.finalizes_ms is None:
-        return "until the upgrade is finalized, which waits for a node or for a trusted date"
+        return (
+            f"until the upgrade is finalized, which waits for {'every node' if status.obstacles else 'a trusted date'}"
+        )
     later = ", or once every node has reported its release" if status.obstacles else ""
     return (
         f"until the upgrade is finalized, which happens by itself at {iso_extended(status.finalizes_ms // 1000)}{later}"

@@ -33,7 +33,6 @@ from app.core.limits import BACKUP_BYTES_MAX, CONTROL_COMMAND_BYTES_MAX, RESTORE
 from app.core.placement.cluster_map import Layout, Placement
 from app.ports.cluster import Survivors
 from app.services.cluster.restore_plan import newest_survivors, plan_restore
-from app.services.cluster.rollout import finalize
 from app.services.context import CommandSubmitter
 
 _SINGLE: Final = "a single server"
@@ -115,6 +114,7 @@ class Backups:
         contents, found = plan_restore(backup, survivors, self._commands.now_ms(), self._codec.sealing_key_of)
         contents, harm = _as_restored_into(state, contents, has_data), summarize(found, allow)
         self._check_kind(contents)
+        require_formats_of(contents, state)
         problem = self._secrets_problem(contents)
         if problem:
             raise CommandRefused(
@@ -159,6 +159,12 @@ class Backups:
         )
 
 
+def require_formats_of(contents: ClusterState, state: ClusterState) -> None:
+    """Raise CommandRefused if restoring `contents` into `state` would close the way back to the previous release."""
+    if contents.is_finalized:
+        require_finalized(state, "A backup of a finalized installation")
+
+
 def _as_restored_into(state: ClusterState, contents: ClusterState, has_data: bool) -> ClusterState:
     """A cluster that never had devices has nothing to protect, and no file host could confirm its recovery."""
     contents = with_unconfirmed_deletions(contents)
@@ -178,10 +184,6 @@ def submit_restore(
     is_import: bool = False,
 ) -> None:
     """Submit all commands of a restore. Raises CommandRefused, Unavailable, Full."""
-    if contents.is_finalized:  # its data may have the newest formats
-        if commands.cluster.state().managers:
-            require_finalized(commands.cluster.state(), "A backup of a finalized installation")
-        finalize(commands)
     pieces = stage_restore(commands, contents, size_of, restore_id, is_import=is_import)
     commands.submit(lambda command_id: EndRestore(command_id, restore_id, pieces))
 

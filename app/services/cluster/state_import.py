@@ -10,7 +10,7 @@ from app.core.cluster.restore_transitions import why_has_identities
 from app.core.cluster.state import INCARNATIONS
 from app.core.errors import CommandRefused
 from app.core.placement.cluster_map import EMPTY_PLACEMENT
-from app.services.cluster.backups import submit_restore
+from app.services.cluster.backups import require_formats_of, submit_restore
 from app.services.context import CommandSubmitter
 
 
@@ -33,11 +33,12 @@ def import_state(
 
     Root gets the backup's ids, and the access keys of both states. The caller has sealed `contents` with this cluster's
     master key, and has verified that the database has no buckets. Repeating a `restore_id` that has succeeded changes
-    nothing. Raises CommandRefused (NotEmpty, InvalidInput), Unavailable.
+    nothing. Raises CommandRefused (NotEmpty, InvalidInput, UpgradeInProgress), Unavailable.
     """
     state = commands.cluster.state()
     if reason := import_refusal(state, restore_id):
         raise CommandRefused("NotEmpty", f"The backup cannot be restored, because {reason}.")
+    require_formats_of(contents, state)
     if state.imported != restore_id:
         contents = replace(with_unconfirmed_deletions(contents), placement=EMPTY_PLACEMENT)
         submit_restore(commands, contents, size_of, restore_id, is_import=True)

@@ -10,7 +10,7 @@ from app.adapters.cluster.backups import size_in_command
 from app.adapters.cluster.local import StateFileWriter
 from app.adapters.cluster.state_file import load
 from app.adapters.cluster.state_journal import read_recovered_state
-from app.core.cluster import ClusterState, apply
+from app.core.cluster import Account, ClusterState, apply
 from app.core.cluster.commands import (
     FoundCluster,
     PutManagerAddress,
@@ -31,8 +31,9 @@ from app.operations.node import data_dir
 from app.operations.node.credentials import command_submitter
 from app.services.background.pauses import add_pause, end_pause
 from app.services.background.upgrade import Upgrade
-from app.services.cluster.backups import submit_restore
+from app.services.cluster.backups import BackupCodec, Backups
 from app.services.cluster.rollout import finalize, nodes_below
+from app.services.cluster.state_import import import_state
 from app.services.iam.iam import DryRunCluster
 
 START_MS = 1_800_000_000_000
@@ -46,8 +47,12 @@ class Installation:
         self.cluster = DryRunCluster(ClusterState())
         self.older = {}
         self.date = TrustedDate.exact(START_MS)
+        self.start()
+
+    def start(self):
+        started_ms, commands = self.date.now_ms, command_submitter(self.cluster, CLOCK_AND_IDS)
         self.upgrade = Upgrade(
-            command_submitter(self.cluster, CLOCK_AND_IDS), store, lambda: self.older, lambda: self.date
+            commands, self.store, lambda: self.older, lambda: self.date, lambda: self.date.now_ms - started_ms
         )
         self.upgrade.step()
 
@@ -112,6 +117,14 @@ def test_node_of_unknown_release_delays_the_finalization_without_beginning_the_d
     assert upgraded.message().endswith("at 2027-01-22T08:00:00Z, or once every node has reported its release")
     upgraded.older = {}
     assert upgraded.after(0)
+
+
+def test_service_that_was_stopped_beyond_the_due_time_leaves_an_hour_for_a_hold(upgraded):
+    upgraded.date = TrustedDate.exact(START_MS + 9 * DAY_MS)
+    upgraded.start()
+    assert upgraded.upgrade.status().finalizes_ms == START_MS + 9 * DAY_MS + 3_600_000
+    assert not upgraded.after(0.04)
+    assert upgraded.after(0.01)
 
 
 def test_downtime_does_not_count(upgraded):
@@ -187,23 +200,29 @@ def test_only_a_gateway_that_is_down_does_not_count_as_older():
     assert found == {"file-1": OLD, "gateway-2": OLD, "manager-2": None}
 
 
-def restore(state, formats):
+def restore(state, formats, **options):
     cluster = DryRunCluster(state)
     contents = ClusterState(cluster_id=state.cluster_id, formats=formats)
-    submit_restore(command_submitter(cluster, CLOCK_AND_IDS), contents, size_in_command, "1" * 32)
+    codec = BackupCodec(None, lambda _: contents, size_in_command)
+    Backups(command_submitter(cluster, CLOCK_AND_IDS), codec, lambda _: "").restore(b"", **options)
     return cluster.state()
 
 
-def test_restored_server_is_finalized_only_if_its_backup_was():
-    assert not restore(ClusterState(), SERVER_FORMATS).is_finalized
-    assert restore(ClusterState(), FINALIZED).is_finalized
+CLUSTER = (FOUND, PutManagerAddress("", "manager-1", "10.0.0.1:1"), RaiseFormats("", ROLLBACK_FORMATS))
 
 
-def test_cluster_that_can_go_back_refuses_a_finalized_backup():
-    cluster = applied(FOUND, PutManagerAddress("", "manager-1", "10.0.0.1:1"), RaiseFormats("", ROLLBACK_FORMATS))
+@pytest.mark.parametrize("commands", [(), CLUSTER], ids=["server", "cluster"])
+def test_installation_that_can_go_back_refuses_a_finalized_backup(commands):
     with pytest.raises(CommandRefused, match="zapfs admin upgrade --finalize"):
-        restore(cluster, FINALIZED)
-    assert restore(cluster, ROLLBACK_FORMATS).restored
+        restore(applied(*commands), FINALIZED, dry_run=True)
+    assert not restore(applied(*commands), ROLLBACK_FORMATS).is_finalized
+    assert restore(applied(*commands, RaiseFormats("", FINALIZED)), FINALIZED).restored
+
+
+def test_cluster_that_can_go_back_imports_no_finalized_backup():
+    cluster = DryRunCluster(replace(applied(*CLUSTER), accounts={"root": Account("root", "1", "c", "", 1, root=True)}))
+    with pytest.raises(CommandRefused, match="zapfs admin upgrade --finalize"):
+        import_state(command_submitter(cluster, CLOCK_AND_IDS), ClusterState(formats=FINALIZED), size_in_command, "1")
 
 
 def test_finalization_reaches_the_document_whose_level_older_releases_check(tmp_path):
