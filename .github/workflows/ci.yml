@@ -36,7 +36,7 @@ jobs:
       SKIPS_FAIL: "1"
     container: # the system tests need root on Debian 12, namespaces, loop devices and the root control group
       image: debian:12
-      options: --privileged --init --cgroupns=host --volume /dev:/dev
+      options: --privileged --init --cgroupns=host --volume /dev:/dev --shm-size=8g # some tests use it as a second disk
     steps:
       - run: apt-get update && apt-get install --yes --no-install-recommends ca-certificates git make python3
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1

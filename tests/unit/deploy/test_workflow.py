@@ -29,7 +29,7 @@ def test_each_command_of_the_matrix_is_a_job_in_the_root_control_group():
     assert (commands["gate"], commands["part-3"]) == (".ci/run", "make test-system PART=3/6")
     job = jobs.job(workflow, "test", commands["part-3"])
     assert [step for step in job.steps if isinstance(step, Script)][-1].text.endswith("make test-system PART=3/6")
-    assert "--cgroupns=host" in job.options
+    assert {"--cgroupns=host", "--shm-size=8g"} <= set(job.options)
     assert job.variables["SKIPS_FAIL"] == "1"
 
 
