@@ -50,7 +50,7 @@ _BY_FAMILY_OR_NAME = {
     "zfs": (*areas.STORAGE, "app/adapters/standby/", "tests/zfs/", "tests/chaos/"),
     "rollout": _ROLLOUT,
     "rollout/installation": (*_ROLLOUT, *areas.INSTALLATION),
-    "kubernetes": (*_HOSTS, *areas.CHART, *areas.IMAGES, *areas.BACKUP, "tests/kubernetes/"),
+    "kubernetes": (*_HOSTS, *areas.CHART, *areas.IMAGES, *areas.BACKUP, "deploy/deb.py", "tests/kubernetes/"),
     "workflow": (*areas.CI, "deploy/", "tests/workflow/", "tests/rollout/"),
     # Other programs
     "brokers": (*areas.BROKERS, *areas.S3, "roles/jobs/", "tests/brokers/"),
