@@ -85,7 +85,11 @@ def assert_admin_api_answers(server: Server) -> None:
     paths = admin_get(server, "/v1/openapi.json")["paths"]
     responses = {path: ask(server, "GET", path) for path in paths if "get" in paths[path] and "{" not in path}
     assert {path: response for path, response in responses.items() if response[0] >= 500} == {}
-    assert [task for task in responses["/v1/work"][1]["tasks"] if task["error"]] == []
+
+    def failing_tasks() -> list[dict[str, Any]]:
+        return [task for task in admin_get(server, "/v1/work")["tasks"] if task["error"]]
+
+    wait_until(lambda: not failing_tasks(), describe=failing_tasks, interval_s=1)  # a restart elsewhere fails one turn
 
 
 def changing_routes(server: Server) -> set[str]:
