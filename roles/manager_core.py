@@ -108,6 +108,8 @@ class ManagerCore:
         self._ending.set()
         await server.stop(_STOP_SECONDS)
         service.close()
+        if calls := asyncio.all_tasks() - {asyncio.current_task()}:  # gRPC prints a traceback if the loop cancels one
+            await asyncio.wait(calls, timeout=_STOP_SECONDS)
         return 0
 
     def close(self) -> None:
